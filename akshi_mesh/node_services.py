@@ -28,6 +28,7 @@ from akshi_mesh.features.journal import service as journal
 from akshi_mesh.features.journal.config import QuotaConfig
 from akshi_mesh.features.journal.keepers import KeeperPolicy
 from akshi_mesh.features.node.service import NodeService
+from akshi_mesh.features.peers.metered import follow_metered
 from akshi_mesh.features.secrets import service as secret
 from akshi_mesh.features.secrets.known import KnownSecrets
 from akshi_mesh.features.task import service as task
@@ -210,6 +211,7 @@ class NodeServices(NodeContext):
             grants=grants,
         )
         self.follow(lambda config: self.links.pass_on(allowed=config.mesh.relay))
+        follow_metered(self, self._policy.may_sync)
         self.effects: TrustEffects = build_effects(self, self.trust, self._policy)
         self.trust.listen(lambda _before, _after: self.links.streams.recheck())
         self.follow(lambda _config: self.links.streams.recheck(), after_agents=True)

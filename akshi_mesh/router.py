@@ -105,7 +105,7 @@ class MessageRouter:
             node knows the key.
         error: the reason why the node cannot write to its disk, or None.
         growths: how often a journal has gained entries.
-        on_growth: called with the name of a journal that has new entries.
+        growth_observers: each is called with the name of a journal that has new entries.
         on_fork: called with the proof that an author has forked a journal.
         on_hello: called with each hello on a link; returns False if it has closed that link.
         window: batches the engine's database changes into shared commits. It is only available once
@@ -133,7 +133,7 @@ class MessageRouter:
         self._observers: list[LinkObserver] = []
         self._engine_goes_first: set[bytes] = set()  # peers; see `link_room`
         self.on_revocation: Hook[[bytes, bytes], bool] = Hook(lambda _author, _proof: False)
-        self.on_growth: Hook[[str], None] = Hook(lambda _journal: None)
+        self.growth_observers: list[Callable[[str], None]] = []
         self.on_fork: Hook[[ForkFound], None] = Hook(lambda _: None)
         self.on_hello: Hook[[bytes, Hello], bool] = Hook(lambda _peer, _hello: True)
         self.on_message: dict[int, Callable[[bytes, bytes], None]] = {}
@@ -418,7 +418,8 @@ class MessageRouter:
         log.debug("journal.grew", journal=journal)
         self.growths += 1
         self.changed(journal)
-        self.on_growth(journal)
+        for observer in self.growth_observers:
+            observer(journal)
 
     def misbehaved(self, peer: bytes, why: str, *, forged: bool) -> None:
         log.warning("peer.misbehaved", did=str(Did(peer)), why=why)

@@ -50,6 +50,7 @@ from sync.messages import (
     pack_hello,
     unpack_hello,
 )
+from sync.metering import METERED, Metering
 from sync.peer_clocks import PeerClocks
 from sync.storage.database import Database
 from sync.support import (
@@ -358,11 +359,24 @@ class SyncEngine:
             for peer in self.clocks.greeted - {self.me}:
                 self._greet(peer)
 
+    @property
+    def metering(self) -> Metering:
+        return self.journals.metering
+
+    def set_metered(self, *, is_on: bool) -> None:
+        """Ask all peers for quiet links, or stop asking."""
+        if is_on != self.metering.is_on:
+            self.metering.is_on = is_on
+            for peer in list(self.metering.peers):
+                self._greet(peer)
+
     def hello_for(self, peer: bytes) -> bytes:
         """Return the hello that `peer` gets on a link."""
         announces = self._announced_for.get(peer)
         names = FEATURE_NAMES | {announces.value} if announces else FEATURE_NAMES
         names |= self._agent_names.get(peer, frozenset())
+        if self.metering.is_on:
+            names |= {METERED}
         if self._write_failure:
             names |= {self._write_failure.value}
         return self._pack_hello(names, wall_ms=self._clock().wall_ms, generation=self.generation)
@@ -372,6 +386,7 @@ class SyncEngine:
 
     def link_down(self, peer: bytes) -> None:
         self.clocks.link_down(peer)
+        self.metering.peers.pop(peer, None)
         self.write_failures.pop(peer, None)
         self._answers.drop(peer)
         self._held.drop(peer)
@@ -508,6 +523,7 @@ class SyncEngine:
             return (journal_events.Received(peer, body),)
         if message_type == HELLO:
             hello = unpack_hello(body)
+            self.metering.note_hello(peer, hello.features)
             if hello.wall_ms is not None:
                 self.clocks.heard(peer, hello.wall_ms)
                 self.clocks.greeted.add(peer)

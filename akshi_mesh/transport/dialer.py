@@ -87,7 +87,9 @@ class Dialer:
             except NotReached as reason:
                 failure = reason
         if at_broker is not None:
-            raise NoAddressAnswers(f"{at_broker}; {failure}", hint=at_broker.hint)
+            both = NoAddressAnswers(f"{at_broker}; {failure}", hint=at_broker.hint)
+            both.is_refusal = failure.is_refusal
+            raise both
         raise failure
 
     async def dial_once(

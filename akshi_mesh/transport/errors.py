@@ -52,7 +52,10 @@ class DialFailed(AkshiError):
         topic: the kind of failure, by default its message. Consecutive failures with the same topic
             are logged only once.
         address: the address that was dialed, or empty if the attempt was not direct.
+        is_refusal: whether the peer seems not to trust this node.
     """
+
+    is_refusal = False
 
     def __init__(
         self, why: str, *, hint: str | None = None, pause_s: float = 0.0, topic: str = ""
@@ -98,6 +101,8 @@ class Unanswered(NotReached):
 
     `join` catches this and reports that the invitation was not accepted.
     """
+
+    is_refusal = True
 
 
 class StaleTimestamp(DialFailed):

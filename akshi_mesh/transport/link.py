@@ -50,6 +50,7 @@ from sandbox.pacing.rate import TURN_MS, LoopShare
 from sandbox.pacing.socket_stream import FastSocketStream
 
 PING_AFTER_S: Final = 20.0  # idle time before a ping is sent
+QUIET_CHECK_S: Final = 5.0  # on a quiet link, a ping follows a message sent after this idle time
 PINGS_KEPT: Final = 5
 MEASURE_S: Final = 20.0  # the age at which the round-trip time is measured again
 SILENT_S: Final = 30.0  # idle time before the link is closed, 10 s after the ping
@@ -126,6 +127,8 @@ class Link:
         self._credited_at = -math.inf
         self._partial_since: float | None = None
         self._transit = Transit()
+        self._quiet_s: float | None = None
+        self._has_sent = False  # since the last tick
         self._pings_unanswered = 0
         self._pinged = False
         self._pinged_at: float | None = None  # when the outstanding ping was sent
@@ -191,6 +194,7 @@ class Link:
         """
         if not self.is_open or not self._outbox.put(message_type, body):
             return False
+        self._has_sent = True
         if not has_more and self._send_now and self._write_began is None and not self._unsent:
             now = trio.current_time()
             if now - self._wrote_now_at >= NOW_AGAIN_S and self._write_now(self._send_now, now):
@@ -217,12 +221,15 @@ class Link:
             self._sends_bye = send_bye
             self._scope.cancel()
 
-    def tick(self, now: float, *, has_streams: bool = False) -> None:
+    def tick(self, now: float, *, has_streams: bool = False, quiet_s: float | None = None) -> None:
         """Send a keepalive ping if one is due, and close the link if it is unresponsive or too old.
 
-        Call this about once a second. With `has_streams`, a longer maximum age applies.
+        Call this about once a second. With `has_streams`, a longer maximum age applies. `quiet_s`
+        is the keepalive interval if the link is quiet.
         """
-        silent_s = now - self._received_at
+        if self._quiet_s and not quiet_s:
+            self._ping(now)  # the silence so far was agreed, and must not close the link
+        self._quiet_s = quiet_s
         is_busy = self.is_busy
         if self._outbox.awaits_features and now - self._began >= SILENT_S:
             self.note_features(reads_fragments=False)
@@ -230,6 +237,7 @@ class Link:
         is_pinging = self._pings_unanswered > 0
         if self._transit.tick(now, moved_bytes=moved_bytes, is_busy=is_busy, is_pinging=is_pinging):
             self._ping(now)
+        silent_s = now - self._received_at
         silent_s_max = self._silent_s_max
         record_s = silent_s_max + crossing_s(self._reader.buffered_bytes)
         write_began = math.inf if self._write_began is None else self._write_began
@@ -237,12 +245,19 @@ class Link:
             self._break(f"the peer read no data for {self._write_s:.0f} s")
         elif self._partial_since is not None and now - self._partial_since >= record_s:
             self._break("a record arrived too slowly; a link needs 8 kbit/s", send_bye=True)
-        elif silent_s >= silent_s_max:
+        elif silent_s >= silent_s_max and (self._pinged or not quiet_s):
             self._break(f"silent for {silent_s_max:.0f} s")
         elif now - self._began >= (LIFE_WITH_STREAMS_S if has_streams else LIFE_S):
             self.close("closed after 24 h; reconnecting")
-        elif not self._pinged and (silent_s >= PING_AFTER_S or now >= self._measure_at):
+        elif not self._pinged and self._is_ping_due(now, silent_s):
             self._ping(now)
+        self._has_sent = False
+
+    def _is_ping_due(self, now: float, silent_s: float) -> bool:
+        if not self._quiet_s or self.is_busy or not self._round_trips:
+            return silent_s >= PING_AFTER_S or now >= self._measure_at
+        # A quiet link may have died unnoticed, and new work must not wait for the next keepalive.
+        return silent_s >= (QUIET_CHECK_S if self._has_sent else self._quiet_s)
 
     def _break(self, why: str, *, is_timeout: bool = True, send_bye: bool = False) -> None:
         if self.is_open:
@@ -252,8 +267,8 @@ class Link:
 
     def probe(self, now: float) -> None:
         """Ping immediately with a short timeout, for use after a suspend or network change."""
-        self._received_at = min(self._received_at, now - self._silent_s_max + AWAKE_S)
         self._ping(now)
+        self._received_at = min(self._received_at, now - self._silent_s_max + AWAKE_S)
 
     async def measure(self) -> float | None:
         """Return the round-trip time of a ping, or None if the link ends first."""
@@ -274,6 +289,9 @@ class Link:
         self._send_transport(_PING_MESSAGE)
 
     def _note_ping(self, now: float) -> None:
+        if self._quiet_s and not self._pinged:
+            # Discount the agreed silence, so that this ping gets the usual time for its answer.
+            self._received_at = max(self._received_at, now if self.is_busy else now - PING_AFTER_S)
         self._pinged = True
         self._pings_unanswered += 1
         self._bytes_at_ping = self.bytes_received

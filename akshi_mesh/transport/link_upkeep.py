@@ -9,6 +9,7 @@ import trio
 from akshi_mesh.transport.demand import IDLE, Demand
 from akshi_mesh.transport.interfaces import is_gone
 from akshi_mesh.transport.live_link import LiveLink
+from akshi_mesh.transport.metered import keepalive_s
 from akshi_mesh.transport.streams.multiplexer import Multiplexer
 from sandbox.pacing.ticks import wait_tick
 
@@ -24,6 +25,7 @@ class LinkUpkeep:
     streams: Multiplexer
     is_trusted: Callable[[bytes], bool]
     is_permanent: Callable[[bytes], bool]
+    is_quiet: Callable[[bytes], bool]
     slept_s: Callable[[], float]
     probe: Callable[[], None]
     upgrade_if_due: Callable[[LiveLink, float], None]
@@ -41,14 +43,21 @@ class LinkUpkeep:
                 self.probe()
             for live in list(self.live.values()):
                 if self.is_trusted(live.peer):
-                    live.link.tick(now, has_streams=self.streams.has_streams(live.peer))
-                    if not self.streams.has_streams(live.peer):
-                        self.upgrade_if_due(live, now)
+                    self._tick(live, now)
                 else:
                     self.close(live, UNTRUSTED)
             self.streams.recheck()
             self._end_stranded()
             self._end_unused(now)
+
+    def _tick(self, live: LiveLink, now: float) -> None:
+        has_streams = self.streams.has_streams(live.peer)
+        quiet_s = None
+        if self.is_quiet(live.peer):
+            quiet_s = keepalive_s(is_direct=live.is_direct, dialled_by_us=live.dialled_by_us)
+        live.link.tick(now, has_streams=has_streams, quiet_s=quiet_s)
+        if not has_streams:
+            self.upgrade_if_due(live, now)
 
     def _end_stranded(self) -> None:
         """Close links whose local address is gone, which would otherwise only time out."""

@@ -65,6 +65,7 @@ from akshi_mesh.transport.reconnect_policy import (
     CloseLink,
     Dial,
     DialEnded,
+    DialsHastened,
     Effect,
     Event,
     JitterSource,
@@ -117,6 +118,7 @@ class Links:
         hint_if_moved: returns the hint for a previously connected peer that is now unreachable.
         explain: adds what higher layers know to the state of a link.
         screen_for: returns the check that a peer's HELLO must pass before its link is used, if any.
+        is_quiet: returns whether the link to a peer is quiet, because either end is metered.
         listener: accepts connections, once `run` has started with an address.
         streams: opens and accepts byte streams inside the links.
     """
@@ -186,6 +188,7 @@ class Links:
             lambda _peer, failure: failure.hint
         )
         self.explain: Hook[[LinkInfo], LinkInfo] = Hook(lambda link: link)
+        self.is_quiet: Hook[[bytes], bool] = Hook(lambda _peer: False)
         self.screen_for: Hook[[bytes], HelloScreen | None] = Hook(lambda _peer: None)
 
     def _add_dialer(self, run: NodeRun, random: JitterSource) -> None:
@@ -216,6 +219,7 @@ class Links:
             streams=self.streams,
             is_trusted=self._is_trusted,
             is_permanent=self._policy.is_wanted,
+            is_quiet=self.is_quiet,
             slept_s=self._slept_s,
             probe=self.probe,
             upgrade_if_due=self._dials.upgrade_if_due,
@@ -388,6 +392,17 @@ class Links:
         """Ping all links and close the unresponsive ones, after an address change or suspend."""
         for live in self._live.values():
             live.link.probe(trio.current_time())
+        self.hasten()
+
+    def set_metered(self, *, is_on: bool) -> None:
+        if not is_on:
+            self.hasten()
+        self._policy.is_metered = is_on
+
+    def hasten(self, has_news: Callable[[bytes], bool] | None = None) -> None:
+        """End a metered node's backoff for all peers, or for those that `has_news` selects."""
+        if self._policy.is_metered:
+            self._inform_policy(DialsHastened(has_news))
 
     def forget(self, peer: bytes, why: str) -> None:
         """Close the link to `peer` now, stop dialling it, and lift its ban."""
@@ -660,7 +675,7 @@ class Links:
 
     def _dial_failed(self, peer: bytes, failure: DialFailed, had_way: bool) -> None:
         self._status.note_failure(peer, failure, had_way=had_way)
-        self._inform_policy(DialEnded(peer, failure.pause_s))
+        self._inform_policy(DialEnded(peer, failure.pause_s, failure.is_refusal))
         self._status.tidy(peer)
 
     def _end_need(self, peer: bytes) -> None:

@@ -8,7 +8,8 @@ A node cannot know when an unresponsive peer will return: it may be given trust,
 woken up at any time. So the node redials every 2 s, which is cheaper than any notification scheme.
 If many peers are offline, they share 10 dials per second. If more than CROWD are, most are probably
 gone: those that never connected queue for their first dial, and those that do not respond within
-seconds are dialed rarely. They can still dial this node at any time.
+seconds are dialed rarely. They can still dial this node at any time. A refused dial costs a
+handshake, so those slow down to every 20 s. A metered node waits for minutes (`metered.py`).
 
 A *wanted* peer is dialed whenever it has no link. A *needed* peer has pending work (`demand.py`);
 it is dialed with priority, but only until it connects.
@@ -22,14 +23,17 @@ abandoned.
 import heapq
 import itertools
 import math
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, Protocol, TypeAlias, assert_never
 
+from akshi_mesh.transport import metered
 from akshi_mesh.transport.address import Address, AddressBook
 from identity.errors import AkshiError
 
 PAUSE_FIRST_S: Final = 0.1  # a node that restarts listens again within a second
-PAUSE_MAX_S: Final = 2.0  # the longest wait after `trust add` on the other machine
+PAUSE_MAX_S: Final = 2.0  # the longest wait after the peer has started
+REFUSED_PAUSE_MAX_S: Final = 20.0  # the longest wait after `trust add` on the other machine
 DIALS_PER_S_MAX: Final = 10  # for all missing peers; with more than 20, the pause grows
 DIALS_AT_ONCE_MAX: Final = 64  # if more are due, as at a start, the others follow in groups
 GROUP_EVERY_S: Final = 0.5
@@ -119,6 +123,17 @@ class DialEnded:
 
     peer: bytes
     pause_s: float = 0.0
+    is_refusal: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class DialsHastened:
+    """Event: dial once without the backoff, because the network has changed.
+
+    With `has_news`, the reason is new journal entries for the peers that it selects.
+    """
+
+    has_news: Callable[[bytes], bool] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,6 +189,7 @@ Event: TypeAlias = (
     | LinkOpened
     | LinkClosed
     | DialEnded
+    | DialsHastened
     | NeighboursChanged
 )
 Effect: TypeAlias = Dial | CancelDial | Adopt | CloseLink
@@ -196,6 +212,9 @@ class _Peer:
     is_dialling: bool = False
     failures: int = 0  # failed dials and short links, since the last link that lasted
     dial_at: float = math.inf
+    dial_by: float = math.inf  # caps the backoff, until the next dial starts
+    news_at: float = -math.inf  # the time of the last dial for new journal entries
+    refused_since: float | None = None
     link: _OpenLink | None = None
 
     @property
@@ -219,6 +238,7 @@ class ReconnectPolicy:
         self._plan: list[tuple[float, int, bytes]] = []
         self._order = itertools.count()
         self._has_neighbours = False
+        self.is_metered = False
 
     @property
     def deadline(self) -> float:
@@ -275,8 +295,10 @@ class ReconnectPolicy:
                 return self._open(peer, _OpenLink(link, dialled_by_us, now))
             case LinkClosed(peer, link):
                 self._close(peer, link, now)
-            case DialEnded(peer, pause_s):
-                self._end_dial(peer, pause_s, now)
+            case DialEnded(peer, pause_s, is_refusal):
+                self._end_dial(peer, pause_s, now, is_refusal=is_refusal)
+            case DialsHastened(has_news):
+                self._hasten(has_news, now)
             case NeighboursChanged(exist):
                 self._set_neighbours(exist, now)
             case _:
@@ -298,6 +320,7 @@ class ReconnectPolicy:
                 addresses = self._addresses.to_dial(key, now)
                 if addresses or self._has_neighbours:
                     self._peers[key].is_dialling = True
+                    self._peers[key].dial_by = math.inf
                     effects.append(Dial(key, addresses))
                 else:
                     # Its addresses are cooling down or expired.
@@ -335,6 +358,19 @@ class ReconnectPolicy:
             self._plan_dial(key, now)
         elif peer.dial_at > now + PAUSE_MAX_S:
             self._plan_dial(key, min(peer.dial_at, max(now, peer.rests_until)))
+
+    def _hasten(self, has_news: Callable[[bytes], bool] | None, now: float) -> None:
+        for key, peer in self._peers.items():
+            if peer.link:
+                continue
+            if has_news is None:
+                peer.dial_by = now
+            elif peer.dial_by == math.inf and has_news(key):
+                if peer.news_at <= now:
+                    peer.news_at = max(now, peer.news_at + metered.HASTEN_EVERY_S)
+                peer.dial_by = peer.news_at
+            if peer.dial_at < math.inf:
+                self._plan_dial(key, min(peer.dial_at, max(peer.dial_by, peer.rests_until)))
 
     def _end_need(self, key: bytes) -> None:
         if (peer := self._peers.get(key)) is not None:
@@ -388,6 +424,7 @@ class ReconnectPolicy:
         if link.dialled_by_us:
             peer.is_dialling = False
         peer.needed_since = None
+        peer.refused_since = None
         peer.had_link = True
         self._away.discard(key)
         older = peer.link
@@ -423,22 +460,39 @@ class ReconnectPolicy:
         peer.failures = 0 if lasted_s >= STABLE_S else peer.failures + 1
         self._dial_later(key, 0.0, now)
 
-    def _end_dial(self, key: bytes, pause_s: float, now: float) -> None:
+    def _end_dial(self, key: bytes, pause_s: float, now: float, *, is_refusal: bool) -> None:
         peer = self._peers.get(key)
         if peer is None or not peer.is_dialling:
             return
         peer.is_dialling = False
         if peer.link is None and not self._drop_if_unused(key):
             peer.failures += 1
+            if not is_refusal:
+                peer.refused_since = None
+            elif peer.refused_since is None:
+                peer.refused_since = now
             peer.rests_until = now + max(pause_s, PAUSE_MAX_S)
             self._dial_later(key, pause_s, now)
 
     def _dial_later(self, key: bytes, pause_min_s: float, now: float) -> None:
         peer = self._peers[key]
         if self._has_way(key, now) and not peer.is_dialling:
+            backoff_s = (
+                self._metered_backoff_s(key, now) if self.is_metered else self._backoff_s(peer, now)
+            )
             # Jitter only half of the pause: with full jitter, some dials would follow at once.
-            pause_s = self._backoff_s(peer, now) * (0.5 + self._random.random() / 2)
+            pause_s = backoff_s * (0.5 + self._random.random() / 2)
+            pause_s = min(pause_s, max(peer.dial_by - now, PAUSE_MAX_S))
             self._plan_dial(key, now + max(pause_s, pause_min_s))
+
+    def _metered_backoff_s(self, key: bytes, now: float) -> float:
+        peer = self._peers[key]
+        longest_s = metered.RETRY_S
+        if peer.needed_since is not None:
+            longest_s = min(longest_s, max(PAUSE_MAX_S, now - peer.needed_since))
+        elif peer.refused_since is not None or not self._addresses.addresses(key, now):
+            longest_s = metered.RARELY_S  # a peer that returns to a broker dials this node itself
+        return min(PAUSE_FIRST_S * 4.0 ** min(peer.failures, DOUBLINGS_MAX), longest_s)
 
     def _backoff_s(self, peer: _Peer, now: float) -> float:
         """Return the seconds to wait before redialing `peer`, using capped exponential backoff."""
@@ -452,4 +506,8 @@ class ReconnectPolicy:
             return pause_s
         if away > CROWD and not (peer.has_lost_link and peer.failures <= CROWD_RETRIES):
             return min(pause_s, 2 * away / CROWD_DIALS_PER_S)  # the jitter leaves half or more
-        return min(pause_s, doubled_s, max(PAUSE_MAX_S, away / DIALS_PER_S_MAX))
+        longest_s = max(PAUSE_MAX_S, away / DIALS_PER_S_MAX)
+        if peer.refused_since is not None:
+            # Grow gradually, because the owner may be about to add trust on the other machine.
+            longest_s = max(longest_s, min((now - peer.refused_since) / 3, REFUSED_PAUSE_MAX_S))
+        return min(pause_s, doubled_s, longest_s)

@@ -59,6 +59,7 @@ from sync.journal.transfer import EntryTransfer
 from sync.journal.wants import Wants
 from sync.journal.writer import JournalWriter
 from sync.messages import InTransit, LinkDown, LinkRoom, LinkUp, Randomness
+from sync.metering import Metering
 
 ASK_AGAIN_S: Final = 1.0  # a comparison on request uses up the peer's work budget
 
@@ -100,6 +101,7 @@ class JournalEngine(JournalWriter):
         self.device_journals = self._sharing.device_journals
         # Called when a peer changes its own announcement. It must not use the engine.
         self.on_device_offer: Hook[[], None] = Hook(lambda: None)
+        self.metering = Metering()
         self._wants = Wants()
         self._ranges = RangeSearch(self._sharing, random)
         self._search = ForkSearch(store, network=network)
@@ -170,12 +172,20 @@ class JournalEngine(JournalWriter):
                 elif link.theirs is None:
                     effects.append(self._sharing.send_names(link))
                 else:
-                    effects += [
-                        self._reconciler.periodic_digest(link, now),
-                        *self._transfer.ask_for_holes(link),
-                        *self._transfer.follow_up_erasures(link),
-                    ]
+                    effects += self._reconcile(link, now)
         return effects + self._transfer.ask(now)
+
+    def _reconcile(self, link: JournalLink, now: Moment) -> list[Effect]:
+        is_quiet = self.metering.is_quiet(link.peer)
+        if is_quiet:
+            digest = self._sharing.rows(link).digest()
+            if not link.quiet_digests.take_turn(digest, now.mono_s):
+                return self._transfer.ask_for_holes(link)
+        return [
+            self._reconciler.periodic_digest(link, now, must_ask=is_quiet),
+            *self._transfer.ask_for_holes(link),
+            *self._transfer.follow_up_erasures(link),
+        ]
 
     def flush(self, now: Moment) -> list[Effect]:
         """Sign the new entries and return the effects that send them to peers."""
@@ -219,6 +229,8 @@ class JournalEngine(JournalWriter):
     def note_room(self) -> None:
         """Resume requesting the logs that a full quota blocked. Call this after freeing space."""
         self._wants.clear_skips()
+        for link in self._sharing.links.values():
+            link.quiet_digests.reset()
 
     def ask_progress(self, peer: bytes, now: Moment) -> list[Effect]:
         """Ask a connected `peer` to confirm its entries now, unless it was just asked."""

@@ -46,6 +46,7 @@ class JournalReconciler:
     def reconcile_soon(self, peer: bytes, now: Moment) -> None:
         link = self.sharing.links.get(peer)
         if link is not None:
+            link.quiet_digests.reset()
             pause_s = max(SOON_S, link.rows * SOON_ROW_S)
             soon = now.mono_s + pause_s * (1 + self.jitter())
             link.reconcile_at = min(link.reconcile_at, soon)
@@ -80,15 +81,15 @@ class JournalReconciler:
             effects.append(self.sharing.send_names(link))
         return [*effects, link.send_effect(messages.Digest(self.sharing.rows(link).digest()))]
 
-    def periodic_digest(self, link: JournalLink, now: Moment) -> Effect:
-        """Build a digest, which requests a response if the peer has unconfirmed entries.
+    def periodic_digest(self, link: JournalLink, now: Moment, *, must_ask: bool = False) -> Effect:
+        """Build a digest, which requests a response if `must_ask` or entries are unconfirmed.
 
         A peer does not otherwise respond to a digest that matches its own.
         """
         rows = self.sharing.rows(link)
         mine = rows.digest()
         link.progress.last_unconfirmed = link.progress.unconfirmed(rows)
-        if not (link.reads_members and link.progress.last_unconfirmed):
+        if not (link.reads_members and (must_ask or link.progress.last_unconfirmed)):
             return link.send_effect(messages.Digest(mine))
         link.progress.ask(mine, rows, now.mono_s)
         return link.send_effect(messages.Digest(mine, wants_answer=True))
@@ -100,6 +101,7 @@ class JournalReconciler:
         mine = rows.digest()
         if mine == theirs.digest:
             link.is_level = True
+            link.quiet_digests.note_match(mine, now.mono_s)
             link.skips.clear()
             self.ranges.end(link.peer)
             link.progress.confirm_all(rows, now.wall_ms)

@@ -33,6 +33,7 @@ from sync.journal.receiver import Admission
 from sync.journal.store import JournalStore
 from sync.journal.summaries import FIRST_LOG, LAST_LOG, LogSource, LogTable, Summary, tag
 from sync.journal.tables.rows import Log
+from sync.metering import QuietDigests
 
 ANNOUNCE_S: Final = 0.2  # announcement delay; a guess at how long pushes take to arrive
 KNOWN_MAX: Final = 8_192  # log sizes cached per peer; the cache is cleared when full
@@ -447,6 +448,7 @@ class JournalLink:
     reads_all_writers: bool = False  # supports that field of `Names`
     is_level: bool = False  # a matching digest arrived since `LevelAsked`
     progress: PeerProgress = field(default_factory=PeerProgress)  # outlives the link
+    quiet_digests: QuietDigests = field(default_factory=QuietDigests)
 
     # Author admission. The dicts are insertion-ordered sets, so the oldest key can be evicted.
     refused: dict[Writer, None] = field(default_factory=dict)  # writers that the peer refused

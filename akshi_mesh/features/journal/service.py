@@ -515,7 +515,7 @@ def _build_keepers(node: "NodeContext", policy: "KeeperPolicy") -> "Keepers":
         members_with=lambda tag: node.fleet.members_with(tag),
     )
     node.trust.listen(lambda _before, _after: keepers.trust_changed())
-    node.router.on_growth.fill(keepers.grew)
+    node.router.growth_observers.append(keepers.grew)
     node.warnings.append(keepers.warnings)
     node.runs.append(keepers.run)
     return keepers

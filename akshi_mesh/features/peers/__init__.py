@@ -2,5 +2,5 @@
 
 Start with `service.py`, which records connection attempts by untrusted nodes. `brokers.py` applies
 the configured brokers, and `demand.py` connects to peers that have pending tasks. `ping.py` tries
-one link.
+one link, and `metered.py` applies `[mesh] metered`.
 """

@@ -14,7 +14,7 @@ from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.base import Connection
 from akshi_mesh.transport.errors import BUG, NoAddressAnswers
 from akshi_mesh.transport.handshake import TIMESTAMP_AHEAD_MAX, TIMESTAMP_MAX
-from akshi_mesh.transport.reconnect_policy import PAUSE_MAX_S, REPLACED
+from akshi_mesh.transport.reconnect_policy import PAUSE_MAX_S, REFUSED_PAUSE_MAX_S, REPLACED
 from akshi_mesh.transport.tcp import LOOKUPS_MAX, NameLookups, TcpStream, _connect
 from akshi_mesh.transport.wire import ENVELOPE, SYNC
 from identity.errors import AkshiError
@@ -250,7 +250,7 @@ async def test_failed_dial_is_ignored_after_peer_connects_inbound(
         nursery.cancel_scope.cancel()
 
 
-async def test_a_peer_that_is_trusted_again_is_linked_within_two_seconds(
+async def test_a_peer_that_is_trusted_again_is_linked_within_twenty_seconds(
     autojump_clock: MockClock,
 ) -> None:
     """This holds after any period of distrust, after short-lived links, and after a ban."""
@@ -267,7 +267,7 @@ async def test_a_peer_that_is_trusted_again_is_linked_within_two_seconds(
             bob.trusted.add(alice.pk)
             began = trio.current_time()
             await alice.sink.wait_up(count + 1)
-            assert trio.current_time() - began <= PAUSE_MAX_S
+            assert trio.current_time() - began <= REFUSED_PAUSE_MAX_S
         nursery.cancel_scope.cancel()
 
 

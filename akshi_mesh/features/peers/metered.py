@@ -1,0 +1,22 @@
+"""Apply `[mesh] metered`, and end a long backoff when there is a reason to dial."""
+
+from collections.abc import Callable
+
+from akshi_mesh.config.model import Config
+from akshi_mesh.context.node_context import NodeContext
+
+
+def follow_metered(node: NodeContext, may_sync: Callable[[bytes, str], bool]) -> None:
+    """Follow the setting. `may_sync` returns whether a journal is shared with a peer."""
+
+    def apply(config: Config) -> None:
+        node.mesh.set_metered(is_on=config.mesh.metered)
+        node.links.set_metered(is_on=config.mesh.metered)
+
+    def dial_readers(journal: str) -> None:
+        node.links.hasten(lambda peer: may_sync(peer, journal))
+
+    apply(node.config)
+    node.follow(apply)
+    node.links.is_quiet.fill(node.mesh.metering.is_quiet)
+    node.router.growth_observers.append(dial_readers)

@@ -1,0 +1,45 @@
+"""A metered node keeps its links to this release and to 0.9, and only the first are quiet."""
+
+import time
+from contextlib import ExitStack
+
+import pytest
+
+from akshi_mesh.transport.link import SILENT_S
+from tests.releases import record
+from tests.releases.copies_home import LISTEN, append
+from tests.releases.nodes import wait_for
+
+pytestmark = pytest.mark.slow("night")
+
+
+def test_idle_links_of_a_metered_node_stay_up_and_deliver(tmp_path):
+    station, new = (record.new_node(tmp_path / name) for name in ("station", "new"))
+    old = record.new_node(tmp_path / "old", "0007e003")
+
+    def peers(key):
+        return {peer["name"]: peer[key] for peer in station.post("peers")}
+
+    with ExitStack() as stack:
+        for node in (station, new, old):
+            stack.enter_context(node.running(*LISTEN))
+        for node in (new, old):
+            rights = ("--allow", "journal:readings", "--allow", "a2a:echo")
+            line = station.command("invite", "--name", node.home.name, *rights)
+            node.command("join", "--name", "station", typed=line)
+            node.command("trust", "add", "station", "--tag", "field")
+        config = station.home / "runtime.toml"
+        config.write_text(config.read_text().replace("[mesh]", "[mesh]\nmetered = true"))
+        station.command("reload")
+        append(station, "readings", "first")
+        wait_for(lambda: set(peers("condition").values()) == {"up_to_date"})
+        time.sleep(SILENT_S)
+        before = peers("bytes_out")
+        since_ms = peers("since_ms")
+        time.sleep(SILENT_S + 10)
+        assert peers("bytes_out")["new"] == before["new"]
+        assert peers("bytes_out")["old"] > before["old"]
+        assert peers("since_ms") == pytest.approx(since_ms, abs=5_000)
+        assert set(peers("condition").values()) == {"up_to_date"}
+        for node in (new, old):
+            assert node.ask("@field/echo", "hello") == "hello"
