@@ -19,5 +19,6 @@ class BrokerAccess:
     proxy: Url | None = None
     proxy_login: str | None = field(default=None, repr=False)  # the Proxy-Authorization value
     hint: str = ""  # replaces the default hint if the broker rejects the credentials or a subject
+    is_metered: Callable[[], bool] = lambda: False  # called from the connection's thread
     takes_large: bool = False  # accept messages that are larger than a frame, instead of dropping
     is_slow: bool = False  # the previous connection was lost on a slow link

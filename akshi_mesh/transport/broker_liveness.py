@@ -11,6 +11,7 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Final
 
+from akshi_mesh.transport.metered import KEEPALIVE_S
 from akshi_mesh.transport.pace import BYTES_PER_S_MIN
 
 LOGIN_S: Final = 30  # a certificate chain and credentials take about 10 s at 8 kbit/s
@@ -23,6 +24,7 @@ SILENT_DELAYS: Final = 16  # TCP's timeout is about four round trips, and double
 DELAY_KEPT_S: Final = 300.0
 REPEAT_S: Final = 20.0  # between unanswered pings; one every 2 s would take 8% of 8 kbit/s
 PINGS_MAX: Final = 1_024  # unanswered pings; a broker could send other bytes forever
+_KEEPALIVE_BYTES: Final = len(b"PING\r\nPONG\r\n")  # our last ping, and an answer to the broker's
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +39,7 @@ class BrokerLiveness:
     def __init__(self, now: float) -> None:
         self._pings: deque[_Ping] = deque()
         self._answered = _Ping(now, 0)
+        self._idle_at = now
         self._bytes_per_s = 0.0  # the highest rate that the connection has proven
         self.delay_s = 0.0  # the longest that a recent ping waited while the broker was sending
         self._delayed_at = now
@@ -44,7 +47,15 @@ class BrokerLiveness:
     @property
     def confirmed_at(self) -> float:
         """The broker has read everything that was written before this time."""
-        return self._answered.sent_at
+        return max(self._answered.sent_at, self._idle_at)
+
+    def skip_if_idle(self, now: float, *, written_bytes: int) -> bool:
+        """Return whether a metered node skips this ping, because there is nothing to confirm."""
+        has_written = written_bytes - self._answered.written_bytes > _KEEPALIVE_BYTES
+        if self._pings or has_written or now - self._answered.sent_at >= KEEPALIVE_S:
+            return False
+        self._idle_at = now
+        return True
 
     def may_ping(self, now: float) -> bool:
         return not self._pings or now - self._pings[-1].sent_at >= REPEAT_S

@@ -44,7 +44,10 @@ class BrokerSession:
     `me` is this node's `subject_name`.
     """
 
-    def __init__(self, connection: BrokerConnection, me: str) -> None:
+    def __init__(
+        self, connection: BrokerConnection, me: str, is_metered: Callable[[], bool] = lambda: False
+    ) -> None:
+        self.is_metered = is_metered
         self.url = connection.url
         self.payload_bytes_max = connection.payload_bytes_max
         self.on_denied: list[Callable[[str], None]] = []  # called with the lowercased subject

@@ -44,9 +44,11 @@ from akshi_mesh.transport.duplicate_nodes import DuplicateNodeDetector, NodeRun
 from akshi_mesh.transport.errors import BrokerLost, NoAddressAnswers, NotReached, key_shared
 from akshi_mesh.transport.iroh_relay import IrohAccess, IrohRelay
 from akshi_mesh.transport.limits import THROUGH, SourceBudgets, StrangerLogLimit
+from akshi_mesh.transport.metered import RETRY_S
 from sandbox.formats.hints import RunOn
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.rate import TokenBucket
+from sandbox.pacing.signal import Signal
 
 log = structlog.get_logger()
 
@@ -76,6 +78,7 @@ class _Broker:
     session: BrokerSession | None = None
     failure: BrokerLost = field(default_factory=lambda: BrokerLost("not connected yet"))
     hint: str = ""  # shown for permission errors
+    needed: Signal = field(default_factory=Signal)  # ends a metered node's backoff
     circuits: int = 0
     unread: UnreadBudget = field(default_factory=partial(UnreadBudget, UNREAD_BYTES_MAX))
     openings: TokenBucket = field(
@@ -104,6 +107,7 @@ class Brokers:
         # Returns a broker's settings and credentials for each attempt. Raises BrokerLost.
         self.access: Callable[[BrokerUrl], BrokerAccess] = BrokerAccess
         self.iroh_access: IrohAccess | None = None  # must be set before an iroh relay is used
+        self.is_metered = False
         self.relays: dict[BrokerUrl, IrohRelay] = {}
         self._me = subject_name(me)
         self._run = run
@@ -198,6 +202,7 @@ class Brokers:
         """
         why: NotReached = NoAddressAnswers("this node has no broker")
         for broker in sorted(self._brokers.values(), key=lambda broker: broker.connection is None):
+            broker.needed.notify()
             await broker.tried.wait()
             try:
                 return await self._dial(broker, peer)
@@ -255,20 +260,26 @@ class Brokers:
                 broker.tried.set()
                 has_lasted = trio.current_time() - began >= STABLE_S
                 failures = 0 if has_lasted else failures + 1
+                broker.needed.clear()
                 await trio.sleep(backoff.pause_s(failures + 1))
+                if self.is_metered:
+                    with trio.move_on_after(Backoff(PAUSE_FIRST_S, RETRY_S).pause_s(2 * failures)):
+                        await broker.needed.wait()
 
     async def _serve(self, broker: _Broker) -> None:
         connect = await load_client()
         access = replace(self.access(broker.url), is_slow=broker.failure.was_slow)
+        access = replace(access, is_metered=lambda: self.is_metered)
         broker.hint = access.hint
         async with connect(access, f"akshi.link.{self._me}.*.*") as connection:
             broker.connection = connection
-            broker.session = session = BrokerSession(connection, self._me)
+            broker.session = session = BrokerSession(connection, self._me, access.is_metered)
             broker.tried.set()
             if self._lines.may_write(str(broker.url), trio.current_time()):
                 log.info("broker.up", url=str(broker.url))
             try:
-                self._start(partial(session.run, lambda _: broker.copies.run(connection.publish)))
+                probe = partial(broker.copies.run, connection.publish, access.is_metered)
+                self._start(partial(session.run, lambda _: probe()))
                 for service in self._services:
                     self._start(partial(session.run, service))
                 while not broker.copies.is_on_standby:

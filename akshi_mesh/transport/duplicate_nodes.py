@@ -17,6 +17,7 @@ from typing import Final, NoReturn
 
 import trio
 
+from akshi_mesh.transport.metered import RARELY_S
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.rate import TokenBucket
 from sandbox.pacing.signal import Signal
@@ -73,7 +74,9 @@ class DuplicateNodeDetector:
         """Whether this node must wait, because an earlier-started node with its key is active."""
         return self._probes - self._earlier_at <= UNANSWERED_MAX
 
-    async def run(self, publish: Callable[[str, bytes], None]) -> NoReturn:
+    async def run(
+        self, publish: Callable[[str, bytes], None], is_metered: Callable[[], bool] = lambda: False
+    ) -> NoReturn:
         """Probe for another node with our key, sending each probe to the broker with `publish`."""
         backoff = Backoff(PROBE_S, PROBE_S_MAX)
         quiet = 0
@@ -84,7 +87,9 @@ class DuplicateNodeDetector:
             publish(self.subject, self._run.sealed(_PROBE + self._run.id + nonce))
             await trio.sleep(PROBE_S)
             quiet = 0 if self.has_copy else quiet + 1
-            with trio.move_on_after(backoff.pause_s(quiet) if quiet else 0):
+            # A duplicate probes when it connects, so it is found even during a long pause.
+            pause_s = RARELY_S if is_metered() else backoff.pause_s(quiet)
+            with trio.move_on_after(pause_s if quiet else 0):
                 await self._suspicion.wait()
 
     def suspect(self) -> None:

@@ -397,7 +397,7 @@ class Links:
     def set_metered(self, *, is_on: bool) -> None:
         if not is_on:
             self.hasten()
-        self._policy.is_metered = is_on
+        self._policy.is_metered = self.brokers.is_metered = is_on
 
     def hasten(self, has_news: Callable[[bytes], bool] | None = None) -> None:
         """End a metered node's backoff for all peers, or for those that `has_news` selects."""

@@ -212,7 +212,7 @@ class NatsBridge:
 
     async def _serve(self, connected: WatchedSocket) -> None:
         self._wire = wire = await NatsWire.over(connected)
-        client = _Client(wire, self._put, self._liveness, takes_large=self._access.takes_large)
+        client = _Client(wire, self._put, self._liveness, self._access)
         try:
             await self._open(client)
             self.version = client.version
@@ -307,13 +307,13 @@ class _Client(Client):
         wire: NatsWire,
         put: Callable[[BrokerMessage], None],
         liveness: BrokerLiveness,
-        *,
-        takes_large: bool,
+        access: BrokerAccess,
     ) -> None:
         super().__init__()
         self.version = ""
         self.payload_bytes_max = DEFAULT_MAX_PAYLOAD_SIZE
-        self._message_bytes_max = PAYLOAD_BYTES_MAX if takes_large else FRAME_BYTES_MAX
+        self._message_bytes_max = PAYLOAD_BYTES_MAX if access.takes_large else FRAME_BYTES_MAX
+        self._is_metered = access.is_metered
         self._wire = wire
         self._put = put
         self._liveness = liveness
@@ -340,8 +340,11 @@ class _Client(Client):
             if self._liveness.is_stale(now, read_at=self._wire.socket.read_at):
                 await self._process_op_err(StaleConnectionError())
                 return
+            written_bytes = self._wire.written_bytes
+            if self._is_metered() and self._liveness.skip_if_idle(now, written_bytes=written_bytes):
+                continue
             if self._liveness.may_ping(now):
-                self._liveness.pinged(now, written_bytes=self._wire.written_bytes)
+                self._liveness.pinged(now, written_bytes=written_bytes)
                 self._wire.write(PING_PROTO)
 
     async def _process_pong(self) -> None:

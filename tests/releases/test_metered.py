@@ -13,6 +13,11 @@ from tests.releases.nodes import wait_for
 pytestmark = pytest.mark.slow("night")
 
 
+def make_metered(node):
+    config = node.home / "runtime.toml"
+    config.write_text(config.read_text().replace("[mesh]", "[mesh]\nmetered = true"))
+
+
 def test_idle_links_of_a_metered_node_stay_up_and_deliver(tmp_path):
     station, new = (record.new_node(tmp_path / name) for name in ("station", "new"))
     old = record.new_node(tmp_path / "old", "0007e003")
@@ -28,8 +33,7 @@ def test_idle_links_of_a_metered_node_stay_up_and_deliver(tmp_path):
             line = station.command("invite", "--name", node.home.name, *rights)
             node.command("join", "--name", "station", typed=line)
             node.command("trust", "add", "station", "--tag", "field")
-        config = station.home / "runtime.toml"
-        config.write_text(config.read_text().replace("[mesh]", "[mesh]\nmetered = true"))
+        make_metered(station)
         station.command("reload")
         append(station, "readings", "first")
         wait_for(lambda: set(peers("condition").values()) == {"up_to_date"})
@@ -43,3 +47,25 @@ def test_idle_links_of_a_metered_node_stay_up_and_deliver(tmp_path):
         assert set(peers("condition").values()) == {"up_to_date"}
         for node in (new, old):
             assert node.ask("@field/echo", "hello") == "hello"
+
+
+def test_new_entry_ends_the_backoff_of_a_metered_node(tmp_path):
+    station, base = (record.new_node(tmp_path / name) for name in ("station", "base"))
+    make_metered(station)
+
+    def next_try_s():
+        return station.post("peers")[0]["next_try_s"] or 0
+
+    with station.running("--listen", "off"), base.running(*LISTEN):
+        rights = ("--allow", "journal:readings")
+        station.command(
+            "trust", "add", base.did, "--address", base.post("status")["listen"], *rights
+        )
+        while next_try_s() < 45:
+            time.sleep(1)
+        backoff_ends_at = time.monotonic() + next_try_s()
+        base.command("trust", "add", station.did, *rights)
+        append(station, "readings", "first")
+        wait_for(lambda: station.post("peers")[0]["condition"] == "up_to_date")
+        assert base.texts("readings") == ["first"]
+        assert time.monotonic() < backoff_ends_at

@@ -29,6 +29,7 @@ from akshi_mesh.transport.broker_session import REQUEST_S, BrokerSession
 from akshi_mesh.transport.circuit import DENIED, FRAME_BYTES_MAX, BrokerMessage, subject_name
 from akshi_mesh.transport.errors import MailRefused
 from akshi_mesh.transport.jetstream import NO_CONSUMER, NO_STREAM, NS, STREAM
+from akshi_mesh.transport.metered import RARELY_S
 from sandbox.formats.hints import run_on
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.rate import LoopShare
@@ -66,6 +67,7 @@ class Pull:
 
 
 WAIT: Final = Pull(1, PULL_S, bytes_max=1)
+_METERED_WAIT: Final = Pull(1, RARELY_S, bytes_max=1)
 FETCH: Final = Pull(BATCH, FETCH_S, FETCH_BYTES_MIN)
 # nats-server 2.9 postpones a redelivery that finds only pulls without room, so those need this one.
 _AWAIT_REDELIVERY: Final = Pull(1, PULL_S)
@@ -146,7 +148,6 @@ class Mailbox:
 
     async def run(self) -> NoReturn:
         """Read mail until cancelled."""
-        backoff = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S)
         failures = 0
         self.session.on_denied.append(self._denied)
         self.session.subscribe(self._inbox, self._arrived)
@@ -155,6 +156,7 @@ class Mailbox:
             if self.error is None and not self._lacks_leader:
                 await self._read()
             failures = failures + 1 if self.error else 0
+            backoff = Backoff(PAUSE_FIRST_S, RARELY_S if self.session.is_metered() else PAUSE_MAX_S)
             await trio.sleep(backoff.pause_s(failures + 1))
 
     async def wait_empty(self) -> None:
@@ -255,7 +257,7 @@ class Mailbox:
             await self._pull(_AWAIT_REDELIVERY)
         self._has_missed_mail = False
         while True:
-            waited = await self._pull(WAIT)
+            waited = await self._pull(_METERED_WAIT if self.session.is_metered() else WAIT)
             if waited.status != TOO_LARGE and not waited.messages:
                 return
             async with self.turn:

@@ -34,6 +34,7 @@ Texts = tuple[str, ...]
 CHANGES_LIVE: Final = frozenset(
     {
         "[mesh] relay",
+        "[mesh] metered",
         "[mesh] brokers",
         "[mesh] reachable",
         "[discovery] lan",

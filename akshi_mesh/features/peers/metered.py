@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.transport.broker_session import BrokerSession
 
 
 def follow_metered(node: NodeContext, may_sync: Callable[[bytes, str], bool]) -> None:
@@ -16,7 +17,11 @@ def follow_metered(node: NodeContext, may_sync: Callable[[bytes, str], bool]) ->
     def dial_readers(journal: str) -> None:
         node.links.hasten(lambda peer: may_sync(peer, journal))
 
+    async def dial_all(_session: BrokerSession) -> None:
+        node.links.hasten()
+
     apply(node.config)
     node.follow(apply)
     node.links.is_quiet.fill(node.mesh.metering.is_quiet)
+    node.links.brokers.serve(dial_all)
     node.router.growth_observers.append(dial_readers)

@@ -53,3 +53,12 @@ def test_unanswered_ping_is_rarely_repeated():
     assert [liveness.may_ping(now) for now in (4, 22)] == [False, True]
     liveness.ponged(5)
     assert liveness.may_ping(6)
+
+
+@pytest.mark.parametrize(
+    ("now", "written_bytes", "is_skipped"), [(100, 12, True), (112, 12, False), (4, 200, False)]
+)
+def test_metered_node_pings_only_after_writing_or_to_keep_alive(now, written_bytes, is_skipped):
+    liveness = BrokerLiveness(0)
+    assert liveness.skip_if_idle(now, written_bytes=written_bytes) is is_skipped
+    assert liveness.confirmed_at == (now if is_skipped else 0)

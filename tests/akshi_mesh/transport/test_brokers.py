@@ -14,7 +14,7 @@ from akshi_mesh.transport.broker_access import BrokerAccess
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.circuit import ABSENT, DIALLER, BrokerMessage, LinkSubject, subject_name
 from akshi_mesh.transport.duplicate_nodes import DuplicateNodeDetector, NodeRun
-from akshi_mesh.transport.errors import MalformedAddress, NoAddressAnswers, Unanswered
+from akshi_mesh.transport.errors import BrokerLost, MalformedAddress, NoAddressAnswers, Unanswered
 from akshi_mesh.transport.wire import SYNC
 from tests.akshi_mesh.transport.world import Node, at, start_virtual, trusting
 
@@ -321,3 +321,27 @@ async def test_dial_waits_until_congested_connection_has_drained(
     for connection in broker.connections:
         connection.lag_s = 0
     await alice.sink.wait_up()
+
+
+async def test_metered_node_spares_its_broker_until_there_is_work(
+    nursery: trio.Nursery, autojump_clock: MockClock, broker: MemoryBroker
+) -> None:
+    alice, bob = nodes = trusting(1, 2)
+    await start_virtual(nursery, nodes)
+    attempts = []
+
+    def unreachable(url: BrokerUrl) -> BrokerAccess:
+        attempts.append(url)
+        raise BrokerLost("could not connect")
+
+    alice.links.brokers.access = unreachable
+    for node in nodes:
+        node.links.set_metered(is_on=True)
+        node.links.use_brokers([URL])
+    await trio.sleep(200)
+    assert len(attempts) == 6
+    assert len(broker.seen) == 1  # Bob's first probe for a duplicate
+    alice.links.brokers.access = BrokerAccess
+    alice.links.need(bob.pk)
+    with trio.fail_after(3):
+        await bob.sink.wait_up()

@@ -155,3 +155,12 @@ async def test_mail_slower_than_ack_wait_crosses_only_one_connection_once(url, m
             async with reading(second, turn=turn):
                 assert [await received.receive() for _ in backlog] == backlog
     assert path.carried_bytes < 140_000
+
+
+async def test_long_pull_of_metered_node_ends_when_mail_arrives(url):
+    async with session_at(url, ME) as session:
+        session.is_metered = lambda: True
+        async with reading(session) as received:
+            await wait_for_pulls(session, 1)
+            await jetstream.ask(session, SUBJECT, b"hello")
+            assert await received.receive() == b"hello"
