@@ -113,7 +113,7 @@ def _ip(prefix: list[str], command: str) -> None:
 
 
 def _ip_bytes() -> int:
-    """Return the IP bytes that the station has sent and received."""
+    """Return the station's total IP bytes in both directions."""
     fields = Path("/proc/self/net/dev").read_text().partition("uplink:")[2].split()
     frame_bytes = int(fields[0]) + int(fields[8])
     frames = int(fields[1]) + int(fields[9])
