@@ -125,19 +125,16 @@ class AlwaysAllow:
         )
         return rule
 
-    async def release(self, id: str) -> list[str]:
-        """Approve the local requests like `id` that a saved rule covers, and return their IDs."""
-        like = self.views.find(id)
+    async def release(self, agent: str, rules: Sequence[str]) -> list[str]:
+        """Approve the local requests that an agent's saved `rules` cover, and return their IDs."""
         local = self.views.approvals
-        if like["node"] != self._me:
-            raise Denied(f"only {like['name']} knows which requests its rules cover")
         released = []
         deadline = trio.current_time() + QUEUED_S
         while True:
             has_queue = bool(local.queue.first_tasks(1))
             infos = await self.views.infos(closed=False)
             pending = [info for info in infos if info["node"] == self._me and not info["answer"]]
-            for info in await trio.to_thread.run_sync(self.rules.covered, like, pending):
+            for info in await trio.to_thread.run_sync(self.rules.covered, agent, rules, pending):
                 with suppress(ApprovalRefused):  # it was answered or closed meanwhile
                     subject = bytes.fromhex(info["hash"])
                     local.vote(info["id"], self._me, approves=True, subject=subject)

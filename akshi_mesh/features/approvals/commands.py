@@ -258,7 +258,7 @@ def always(
     session.call(node_operations.reload)
     session.answer(rule, text=f"{question['id']} approved, and the rule is written")
     if release:
-        count = len(session.call(operations.release, name))
+        count = len(session.call(operations.release, rule.agent, rule.scope.split("\n")))
         output.note(f"also approved {output.plural(count, 'waiting request')} that the rule covers")
 
 

@@ -2,7 +2,7 @@
 
 import base64
 import re
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, Literal, NotRequired, TypedDict
 
@@ -298,9 +298,9 @@ async def always(
 
 
 @operations.changes(timeout_s=600.0)
-async def release(approvals: "ApprovalService", id: str) -> list[str]:
-    """Approve the waiting requests that the rule saved for `id` covers, and return their IDs."""
-    return await approvals.always.release(id)
+async def release(approvals: "ApprovalService", agent: str, rules: Sequence[str]) -> list[str]:
+    """Approve an agent's waiting requests that these saved rules cover, and return their IDs."""
+    return await approvals.always.release(agent, rules)
 
 
 @operations.reads(timeout_s=60.0)

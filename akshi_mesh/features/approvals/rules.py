@@ -228,16 +228,18 @@ class RuleFile:
         rule = self.preview(info["agent"], capability, scope)
         return explained(rule, scope.split("\n"), info) if capability == LABELS else rule
 
-    def covered(self, like: ApprovalInfo, infos: Sequence[ApprovalInfo]) -> list[ApprovalInfo]:
-        """Return the requests with the agent and scope of `like` that the saved rules allow."""
+    def covered(
+        self, agent: str, rules: Sequence[str], infos: Sequence[ApprovalInfo]
+    ) -> list[ApprovalInfo]:
+        """Return the agent's requests in the scope of `rules` that its saved rules allow."""
         with _denying():
             specs = {spec.name: spec for spec in ConfigEdit(self.path).check().agents}
-        spec = specs.get(like["agent"])
+        spec = specs.get(agent)
         found = []
         for info in infos:
             with suppress(Denied, MalformedInput):  # no rule can describe this request
-                is_alike = info["agent"] == like["agent"] and scope_of(info) == scope_of(like)
-                if spec and is_alike and _is_covered(spec, info):
+                is_named = any(f"{rule} ".startswith(f"{scope_of(info)} ") for rule in rules)
+                if spec and info["agent"] == agent and is_named and _is_covered(spec, info):
                     found.append(info)
         return found
 

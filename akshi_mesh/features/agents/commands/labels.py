@@ -11,8 +11,11 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.operations import AgentLabels
+from akshi_mesh.features.approvals import operations as approvals
 
 _CLEAR_HELP = "Clear the labels on the agent's journal, database and MCP servers."
+_LESS_HELP = "Do not ask about changes that you can undo, or calls written from your words."
+_RELEASE_HELP = "Also approve the waiting requests that --allow covers."
 
 
 def labels(
@@ -34,16 +37,11 @@ def labels(
         list[str] | None,
         Option(metavar="LINE", help="Allow calls that match this rule without approval."),
     ] = None,
+    release: Annotated[bool, Option("--release", help=_RELEASE_HELP)] = False,
     remove: Annotated[
         list[str] | None, Option(metavar="ENTRY", help="Remove this source or rule.")
     ] = None,
-    ask_less: Annotated[
-        bool | None,
-        Option(
-            "--ask-less/--no-ask-less",
-            help="Do not ask about changes that you can undo, or calls written from your words.",
-        ),
-    ] = None,
+    ask_less: Annotated[bool | None, Option("--ask-less/--no-ask-less", help=_LESS_HELP)] = None,
 ) -> None:
     """Show, turn on, change or clear an agent's labels.
 
@@ -56,6 +54,8 @@ def labels(
     has_entries = bool(trust or public or allow or remove) or ask_less is not None
     if off and (on or clear or has_entries):
         raise UsageError("--off cannot be combined with other options")
+    if release and not allow:
+        raise UsageError("--release needs --allow")
     found = session.call(operations.labels, agent)
     if on or off:
         _switch(session, found, on=on)
@@ -83,6 +83,9 @@ def labels(
     if ask_less:
         output.note(operations.ASK_LESS_COST)
     _note_stored(found, trust or ())
+    if release and allow:
+        count = len(session.call(approvals.release, found.agent, allow))
+        output.note(f"approved {output.plural(count, 'waiting request')}")
 
 
 def _switch(session: Session, found: AgentLabels, *, on: bool) -> None:

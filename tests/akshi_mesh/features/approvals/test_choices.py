@@ -304,7 +304,7 @@ async def test_request_shown_in_chat_is_held_from_notification_for_a_minute(
 
 def covered_after(file, rule, *infos):
     file.write("a", *rule, shown=file.preview("a", *rule).after)
-    return [info in file.covered(infos[0], infos) for info in infos]
+    return [info in file.covered("a", rule[1].split("\n"), infos) for info in infos]
 
 
 def test_folder_rule_releases_only_calls_of_its_tool_inside_the_folder(file):
@@ -354,4 +354,4 @@ async def test_release_also_approves_the_calls_in_the_queue(nursery, file, monke
     await eventually(lambda: len(local.queue.first_tasks(9)) == 4)
     info = service.views.find(local.table.open()[0].id)
     assert covered_after(file, ("labels", file.default(info).scope), info) == [True]
-    assert len(await service.always.release(info["id"])) == 12
+    assert len(await service.always.release("a", ["GET https://api.example.com"])) == 12

@@ -229,7 +229,7 @@ def test_always_with_release_approves_the_requests_of_its_agent() -> None:
             call(task_operations.send, "self/other", "remember this")
             world.wait_until(lambda: len(call(operations.list_)) == 9, "the requests")
             first = call(operations.list_, agent="scribe")[0]["id"]
-            assert call(operations.release, first) == []  # there is no rule yet
+            assert call(operations.release, "scribe", ["append"]) == []  # it is not saved yet
             host.must("approvals", "always", first, "--yes", "--release")
             assert {ended(host, task)["state"] for task in tasks} == {"TASK_STATE_COMPLETED"}
             assert waiting(host)["agent"] == "other"

@@ -201,7 +201,7 @@ def test_only_a_request_that_was_sent_ends_the_retries(base):
         wait_until(lambda: "does not retry" in info(base, "alarm").problem, "the end of retries")
 
 
-def test_consumer_that_waits_for_approval_says_so(base):
+def test_consumer_that_waits_for_approval_says_so_until_a_rule_releases_it(base):
     source = MONITOR.replace('"stored"', 'akshi.journal.open("levels").append("", "1")')
     add_consumer(base, "asker", source, "--labels")
     base.must("agents", "allow", "asker", "journal:levels", "--write")
@@ -209,6 +209,11 @@ def test_consumer_that_waits_for_approval_says_so(base):
     append(base, "asker", 1)
     wait_until(lambda: base.must("approvals", "list", "--json").objects, "an approval request")
     assert "waits for approval" in info(base, "asker").problem
+    allow = ("agents", "labels", "asker", "--allow")
+    base.must(*allow, "append levels")
+    assert "approved 0" in base.must(*allow, "append levels2", "--release").err
+    assert "approved 1" in base.must(*allow, "append levels", "--release").err
+    wait_until(lambda: entry_count(base, "levels"), "the approved entry")
     base.must("schedule", "remove", "asker")
 
 
