@@ -48,7 +48,7 @@ class _Pace:
     was_full: bool = False
     announced: object = None
     unpaused: int = 0  # entries that a smaller batch left behind, which need not wait for agents
-    money_left: float = math.inf  # when the last task failed
+    money_left: float = math.inf  # the least around the last task, which may span midnight
     retried_code: str = ""  # what was set aside by any other code is already being retried
     notice_at_s: float = -math.inf
     has_news: bool = False  # an entry was set aside since the last notification
@@ -169,7 +169,7 @@ class ConsumerRunner:
         lacks_money = consumer.halt == "budget"
         pause_s = BUDGET_RETRY_S if lacks_money else RETRIES.pause_s(consumer.failures)
         pace.retry_at_s = self._runs.clock().mono_s + pause_s
-        pace.money_left = self.outcomes.money_left(consumer) if lacks_money else math.inf
+        pace.money_left = min(pace.money_left, self.outcomes.money_left(consumer))
         if is_set_aside:
             log.warning("consumer.set_aside", schedule=schedule_id)
             pace.has_news = True
@@ -217,7 +217,7 @@ class ConsumerRunner:
         has_chance = sets_aside and pace.retry_at_s == -math.inf
         if consumer.halt == "denied" or (consumer.halt == "spent" and not has_chance):
             return math.inf
-        if self.outcomes.money_left(consumer) > pace.money_left:
+        if consumer.halt == "budget" and self.outcomes.money_left(consumer) > pace.money_left:
             return 0.0
         return pace.retry_at_s - self._runs.clock().mono_s
 
@@ -245,6 +245,7 @@ class ConsumerRunner:
                 return 0.0 if batch.is_full else wait_s
             task_id = self.configured.start_batch(consumer.schedule, count_of(batch.ranges))
             self.outcomes.begin(consumer, task_id, batch, code)
+        pace.money_left = self.outcomes.money_left(consumer)
         self._set_pauses(consumer, batch, is_cut=count_of(batch.ranges) == size < ENTRIES_MAX)
         # The task may already have been rejected, and then no event follows.
         return RECHECK_S if self._runs.is_open(task_id) else 0.0

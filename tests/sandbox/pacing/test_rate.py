@@ -362,3 +362,9 @@ async def test_poll_interval_grows_with_the_tasks_that_are_waiting(autojump_cloc
                 nursery.start_soon(share.settle)
         intervals = [at_s - began_s for at_s in busy_polls[tasks:]]
         assert intervals == [1] * IDLE_POLLS_MAX + [tasks / IDLE_POLLS_MAX]
+
+
+def test_bucket_reports_its_tokens_after_refilling():
+    bucket = rate.TokenBucket(burst=4, per_s=1, now_s=0)
+    bucket.charge(3)
+    assert [bucket.left(now_s) for now_s in (0, 2, 9)] == [1, 3, 4]

@@ -431,3 +431,11 @@ def test_small_batches_share_one_pause_for_the_entries_of_agents():
     node.started()
     node.append(["x"], DIGEST)
     assert [node.end() for _ in range(3)] == [1, 1, 0]
+
+
+def test_budget_that_renews_while_the_refused_task_ends_is_noticed():
+    node = Sorter("x", MONEY, 30)
+    node.left = 0
+    node.started()
+    node.left = 30
+    assert node.fail(NO_MONEY) == 1

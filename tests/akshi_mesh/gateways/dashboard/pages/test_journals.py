@@ -46,7 +46,11 @@ async def test_search_results_continue_on_next_page() -> None:
 
 
 async def test_first_page_shows_latest_values_and_consumers() -> None:
-    scheduled = [SimpleNamespace(agent="monitor", backlog=1_200, problem="entry 7 failed")]
+    scheduled = [
+        SimpleNamespace(
+            agent="monitor", backlog=1_200, waits_for="", set_aside=0, problem="entry 7 failed"
+        )
+    ]
     text, _ = await pages("/journals/notes", scheduled=scheduled)
     for shown in ("&lt;b&gt;2.31", "--latest --all", "monitor", "1,200", "entry 7 failed"):
         assert shown in text
