@@ -33,7 +33,7 @@ class BatchPlan(NamedTuple):
 
 
 @dataclass(slots=True)
-class Demand:
+class UseEstimate:
     """What batches have used of one supply.
 
     Attributes:
@@ -89,13 +89,15 @@ class BatchSizer:
     streak: int = 0
     margin: int = 0
     has_changed: bool = False
-    demands: dict[str, Demand] = field(default_factory=dict)
+    estimates: dict[str, UseEstimate] = field(default_factory=dict)
 
     @classmethod
     def parse(cls, text: str) -> Self:
         fields = json.loads(text)
-        demands = {name: Demand(**value) for name, value in fields.pop("demands", {}).items()}
-        return cls(**fields, demands=demands)
+        estimates = {
+            name: UseEstimate(**value) for name, value in fields.pop("estimates", {}).items()
+        }
+        return cls(**fields, estimates=estimates)
 
     def __str__(self) -> str:
         return json.dumps(asdict(self))
@@ -105,43 +107,47 @@ class BatchSizer:
         self.count = count
         self.streak += count
         self.margin = report.margin if report.used[MONEY] else self.margin
-        for name, demand in self.demands.items():
-            demand.learn(report.used[name], count, is_money=name == MONEY, is_full=is_full)
+        for name, estimate in self.estimates.items():
+            estimate.learn(report.used[name], count, is_money=name == MONEY, is_full=is_full)
 
     def failed(self, report: CallReport, count: int) -> None:
         """Learn from a batch that would have used at least what `report` says."""
         if report.used[MONEY]:
             self.streak = 0
-        for name, demand in self.demands.items():
+        for name, estimate in self.estimates.items():
             used = report.used[name]
-            demand.per_entry = max(demand.per_entry, used / count)
-            demand.most = max(demand.most, used)
-            if count > 1 and used > demand.single * math.sqrt(count):
-                demand.is_flat = False
+            estimate.per_entry = max(estimate.per_entry, used / count)
+            estimate.most = max(estimate.most, used)
+            if count > 1 and used > estimate.single * math.sqrt(count):
+                estimate.is_flat = False
 
     def plan(self, supplies: Mapping[str, Supply], backlog: int) -> BatchPlan:
         if supplies and not self.limit:
             self.limit = 1
         size = self.limit or ENTRIES_MAX
         for name, supply in supplies.items():
-            demand = self.demands.setdefault(name, Demand(per_entry=0 if name == MONEY else 1))
+            estimate = self.estimates.setdefault(
+                name, UseEstimate(per_entry=0 if name == MONEY else 1)
+            )
             needed = self._needed(name, supply, min(size, backlog))
             if supply.left < needed:
                 return BatchPlan(
                     0, name, (needed - supply.left) / supply.capacity * supply.period_s
                 )
-            fitting = self._affordable(supply) if name == MONEY else demand.entries_for(supply.left)
+            fitting = (
+                self._affordable(supply) if name == MONEY else estimate.entries_for(supply.left)
+            )
             # If the supply covers only one entry, only a trial can show that two cost no more.
-            is_starved = demand.is_flat or backlog * supply.period_s > STARVED_S
-            if is_starved and demand.most <= supply.capacity < 2 * demand.single:
-                fitting = fitting if demand.is_flat is False else 2 * self.count
+            is_starved = estimate.is_flat or backlog * supply.period_s > STARVED_S
+            if is_starved and estimate.most <= supply.capacity < 2 * estimate.single:
+                fitting = fitting if estimate.is_flat is False else 2 * self.count
             size = min(size, max(1, fitting))
         return BatchPlan(size)
 
     def _needed(self, name: str, supply: Supply, count: int) -> float:
         """Return how much of a supply must be left before a batch starts."""
-        single = self.demands[name].single
-        if name != MONEY:  # capacity for two entries lets a flat demand show
+        single = self.estimates[name].single
+        if name != MONEY:  # capacity for two entries lets a flat use show
             return min(supply.capacity, single * min(2, count))
         # The entries may be free, or the agent may cope without money, so let it try if that
         # cannot interrupt its outside changes.
@@ -150,15 +156,15 @@ class BatchSizer:
         return min(supply.capacity, single + min(self.margin, STAKE * supply.capacity))
 
     def _affordable(self, budget: Supply) -> int:
-        demand = self.demands[MONEY]
-        if budget.left < demand.single and not demand.last:  # there is nothing left to waste
+        estimate = self.estimates[MONEY]
+        if budget.left < estimate.single and not estimate.last:  # there is nothing left to waste
             return ENTRIES_MAX
-        if demand.is_flat:
-            return demand.entries_for(min(budget.left, max(budget.left / 2, 2 * demand.last)))
-        fitting = demand.entries_for(max(0, budget.left - min(self.margin, budget.capacity / 2)))
-        if not demand.most:
+        if estimate.is_flat:
+            return estimate.entries_for(min(budget.left, max(budget.left / 2, 2 * estimate.last)))
+        fitting = estimate.entries_for(max(0, budget.left - min(self.margin, budget.capacity / 2)))
+        if not estimate.most:
             return fitting
-        if demand.is_flat is None:
+        if estimate.is_flat is None:
             return min(fitting, 2)
-        staked = max(2, demand.entries_for(STAKE * budget.capacity))
+        staked = max(2, estimate.entries_for(STAKE * budget.capacity))
         return min(fitting, staked, self.streak // PROVEN_PER_RISKED)

@@ -216,7 +216,11 @@ class JournalService:
         return {
             consumer.schedule: count
             for consumer in consumers.all()
-            if consumer.journal == journal and (count := consumers.handled.backlog(consumer.name))
+            if consumer.journal == journal
+            and (
+                count := consumers.handled.backlog(consumer.name)
+                + consumers.aside.count(consumer.name)
+            )
         }
 
     async def drop(self, journal: str) -> DroppedJournal:

@@ -499,7 +499,7 @@ def test_bad_entries_are_set_aside_and_outlive_retention_until_they_are_settled(
     base.must("agents", "reload", "sorter", "--cid", cid)
     wait_until(lambda: info(base, "sorter").set_aside == 1, "a retry with the new code")
     assert stored(base, "sorter") == [1, 3, 2.5]
-    base.must("journal", "remove", "sorter-in", "--yes")
+    assert "discarded 1 " in base.must("journal", "remove", "sorter-in", "--yes").err
     assert aside(base, "sorter") == []
     assert "discarded the consumer's progress" in base.must("schedule", "remove", "sorter").err
 
