@@ -143,6 +143,7 @@ def test_result_and_conversation_from_an_old_date_get_the_corrected_date(board):
     assert board.call(tasks.wait, task, wait_s=60)["text"] == "hello"
     board.clock.set_error(0)
     board.warns("200 days behind")
+    board.node.ask("self/echo", "stores the corrected time")
     board.boot(0)  # this start deletes what is too old
     board.node.ask("self/echo", "later")
     assert board.call(tasks.get, task)["text"] == "hello"
