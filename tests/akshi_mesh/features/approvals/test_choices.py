@@ -354,4 +354,4 @@ async def test_release_also_approves_the_calls_in_the_queue(nursery, file, monke
     await eventually(lambda: len(local.queue.first_tasks(9)) == 4)
     info = service.views.find(local.table.open()[0].id)
     assert covered_after(file, ("labels", file.default(info).scope), info) == [True]
-    assert len(await service.always.release("a", ["GET https://api.example.com"])) == 12
+    assert len(await service.always.release("a", ["call-tool files/edit"])) == 12
