@@ -40,6 +40,7 @@ from bench import (
     remote_model,
     scale,
     slow_links,
+    slow_mail,
     steady,
     streams,
     table,
@@ -80,6 +81,7 @@ def _long_promises(options: argparse.Namespace) -> Sequence[Promise]:
     return (
         *distance.promises(options.long),
         *slow_links.promises(options.long),
+        *slow_mail.promises(options.long, options.rounds),
         *streams.promises(options.long),
         *anywhere.promises(options.long),
         *remote_model.PROMISES,

@@ -8,7 +8,7 @@ A cluster keeps a pull request open after its node has gone, and mail that is de
 locked for `ACK_WAIT_S`. So the long pull that waits for mail has no room for a message: the broker
 ends it with a status instead. Only the short pull that follows takes messages.
 
-nats-server disconnects a client if a write to it blocks for 10 s. So a fetch starts with room for
+nats-server disconnects a client if a write to it blocks for 10 s. So a fetch first allows only
 one message of the largest size, which fits in the server's socket buffer, and grows with the rate.
 
 Everything that the broker sends is untrusted. Messages wait in a short queue and get a limited
