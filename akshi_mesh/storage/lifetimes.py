@@ -47,7 +47,7 @@ class Lifetimes:
         self._settled_ms = settled_ms
         self._database = database
         self._kind = kind
-        self._is_starting = True
+        self._skipped_ms = 0  # the sum of the jumps since the last run, or the latest move
         self._last = Moment(now_with_sleep().mono_s, stored_ms)
         sql = "SELECT from_ms, to_ms, left_ms FROM moved_dates WHERE kind = ?"
         rows = database.rows(sql, (kind,)) if database else []
@@ -72,13 +72,14 @@ class Lifetimes:
         now = Moment(now_with_sleep().mono_s, now_ms)
         last = self._last
         skipped_ms = now_ms - last.wall_ms - round((now.mono_s - last.mono_s) * 1_000)
+        skipped_ms += self._skipped_ms
         targets = {move.to_ms for move in self._moves.values()}
         moves = {}
         for from_ms, move in self._moves.items():
             back_ms = from_ms - move.to_ms
             has_returned = now_ms + STEP_MS >= move.left_ms
-            # At a start, a shorter gap is downtime. Later, any jump can complete a correction.
-            needed_ms = back_ms - STEP_MS if self._is_starting else STEP_MS
+            # A shorter gap is downtime. The 1% allows for a clock that has also drifted.
+            needed_ms = back_ms - max(STEP_MS, back_ms // 100)
             if has_returned and back_ms > 0 and skipped_ms >= needed_ms:
                 moves[move.to_ms] = move._replace(to_ms=from_ms)
             elif from_ms in starts or (not has_returned if back_ms > 0 else from_ms in targets):
@@ -87,6 +88,7 @@ class Lifetimes:
             if is_correction(now_ms, start_ms):
                 left_ms = max(last.wall_ms, start_ms)
                 moves[start_ms] = _DateMove(max(1, start_ms - (left_ms - now_ms)), left_ms)
+                skipped_ms = 0
         if self._database and moves != self._moves:
             with self._database.transaction(fsync=True):
                 self._database.execute("DELETE FROM moved_dates WHERE kind = ?", (self._kind,))
@@ -95,4 +97,4 @@ class Lifetimes:
                     self._database.execute("INSERT INTO moved_dates VALUES (?, ?, ?, ?)", row)
         self._moves = moves
         self._last = now
-        self._is_starting = False
+        self._skipped_ms = max(0, skipped_ms)

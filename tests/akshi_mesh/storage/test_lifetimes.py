@@ -60,7 +60,10 @@ def test_dates_survive_a_slow_clock(monkeypatch, correct, wrong_days, setbacks):
 
 @pytest.mark.parametrize("correct", WAYS)
 @pytest.mark.parametrize("period", [0.01, 14])
-def test_permission_from_a_fast_clock_ends_after_its_period_for_good(monkeypatch, correct, period):
+@pytest.mark.parametrize("skip_downtime", WAYS)  # without a clock battery, NTP skips it
+def test_permission_from_a_fast_clock_ends_after_its_period_for_good(
+    monkeypatch, correct, period, skip_downtime
+):
     permit = Permit(monkeypatch, period)
     permit.run(period / 2)
     correct(permit, -30)
@@ -69,7 +72,8 @@ def test_permission_from_a_fast_clock_ends_after_its_period_for_good(monkeypatch
     permit.run(period / 4)
     for _ in range(25):
         assert not permit.is_valid()
-        permit.reboot(2)
+        permit.reboot(0)
+        skip_downtime(permit, 2)
 
 
 def test_old_date_does_not_revive_an_expired_permission(monkeypatch):
@@ -77,3 +81,13 @@ def test_old_date_does_not_revive_an_expired_permission(monkeypatch):
     permit.run(15)
     permit.reboot(-30)
     assert not permit.is_valid()
+
+
+@pytest.mark.parametrize("correct", WAYS)
+def test_dates_return_after_an_inexact_correction_in_two_steps(monkeypatch, correct):
+    permit = Permit(monkeypatch)
+    permit.reboot(-30)
+    permit.run(1)
+    correct(permit, 20)
+    permit.jump(9.99)
+    assert permit.dates == permit.original
