@@ -369,7 +369,8 @@ class RunningTasks:
         sql = (
             "SELECT 1 FROM task_calls_in_doubt WHERE task_id = ?1"
             " UNION ALL SELECT 1 FROM tasks_sent WHERE origin_task = ?1 AND"
-            " (result ->> '$.metadata.inDoubt' OR result ->> '$.metadata.code' = 'unknown') LIMIT 1"
+            " (result ->> '$.metadata.inDoubt'"
+            " OR result ->> '$.metadata.code' IN ('unknown', 'interrupted')) LIMIT 1"
         )
         return bool(self._db.value(sql, (task_id,)))
 

@@ -384,8 +384,13 @@ class TaskSender:
             return self._offer_cancel(outgoing.peer, outgoing.task_id, until_ms, now)
         task = self._store.sent.get(outgoing.task_id)
         assert task is not None, "a task in the outbox has its row"
-        why = "the task was sent while this node's clock was ahead; send it again"
-        return self._end(task, SenderEvent.UNDELIVERABLE, Failed("expired", why), now)
+        return self._end_misdated(task, "ahead", "expired", now)
+
+    def _end_misdated(self, task: SentTask, way: str, code: str, now: Moment) -> list[Effect]:
+        why = f"the task was sent while this node's clock was {way}; send it again"
+        if task.id not in self._store.unsent:
+            why += ", but if the peer's clock was also wrong, first check there that it did not run"
+        return self._end(task, SenderEvent.UNDELIVERABLE, Failed(code, why), now)
 
     def was_accepted(self, task: SentTask) -> bool:
         return task.status is DeliveryStatus.ACKNOWLEDGED or bool(self._store.received.get(task.id))
@@ -397,7 +402,6 @@ class TaskSender:
 
         The new time may be the wrong one, so an earlier time or the task's peer must confirm it.
         """
-        why = "the task was sent while this node's clock was behind; send it again"
         effects: list[Effect] = []
         for task in self._store.sent.overdue(DeliveryStatus.QUEUED, now.wall_ms, _SWEEP_ROWS):
             life_ms = self._sealed_expiry_ms(task) - task.created_ms
@@ -407,7 +411,8 @@ class TaskSender:
                 and task.peer != self._author.public_key
                 and (step.was_behind or agrees(task.peer))
             ):
-                effects += self._end(task, SenderEvent.UNDELIVERABLE, Failed("expired", why), now)
+                code = "unknown" if self._outbox.mail.may_have_arrived(task) else "expired"
+                effects += self._end_misdated(task, "behind", code, now)
         return effects
 
     def result(self, envelope: Envelope, now: Moment) -> list[Effect]:

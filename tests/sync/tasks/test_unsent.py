@@ -1,14 +1,17 @@
 """A task is reported as never run only if stored state proves it."""
 
+import json
 import random
 
 import pytest
 
 from akshi_mesh.context.home_hooks import HomeHooks
 from akshi_mesh.features.pool.hooks import fill
+from sync.clock import DAY_MS, EARLIEST_MS, ClockStep
 from sync.messages import ENVELOPE
-from sync.tasks.messages import text_parts
-from sync.tasks.sender import NewTask
+from sync.tasks.events import AttemptEnded
+from sync.tasks.messages import Failed, text_parts
+from sync.tasks.sender import NewTask, Origin
 from tests.sync import engine_node
 from tests.sync.task_nodes import deliver, linked, pair, pass_time, ready, unlinked
 
@@ -139,3 +142,61 @@ def test_task_that_started_is_never_reported_as_not_run(seed):
         ready(bob)
         task_ids = list(filter(ann.store.sent.get, task_ids))
         assert not any(ann.tasks.views.get(key).never_ran for key in task_ids if key in bob.begun)
+
+
+def step_clock(node, days, *, peer_agrees=True):
+    step = ClockStep(days * DAY_MS, 0, node.clock.now.wall_ms, was_behind=False)
+    node.clock.ahead_ms += step.by_ms
+    with node.db.transaction():
+        effects = node.tasks.clock_stepped(step, lambda _: peer_agrees, node.clock.now)
+    node.perform(effects)
+
+
+def result_metadata(node, task_id):
+    return json.loads(node.store.sent.get(task_id).result)["metadata"]
+
+
+@pytest.mark.parametrize("peer_agrees", [False, True])
+def test_forward_jump_fails_a_waiting_task_only_if_its_peer_confirms_the_time(peer_agrees):
+    ann, bob = pair()
+    task_id = ann.submit(bob)
+    step_clock(ann, 30, peer_agrees=peer_agrees)
+    view = ann.tasks.views.get(task_id)
+    assert view.is_ended == view.reason.endswith("send it again") == peer_agrees
+
+
+@pytest.mark.parametrize(("days", "code"), [(-30, "expired"), (30, "unknown")])
+def test_task_that_ran_while_both_clocks_were_wrong_is_not_called_safe_to_repeat(days, code):
+    ann, bob = pair()
+    ann.clock.ahead_ms = EARLIEST_MS
+    linked(ann, bob)
+    task_id = ann.submit(bob)
+    deliver(ann, bob)
+    unlinked(ann, bob)
+    bob.restart()  # loses the receipt
+    ann.tasks.mail.is_used = True
+    step_clock(ann, days)
+    linked(ann, bob)
+    deliver(ann, bob)
+    view = ann.tasks.views.get(task_id)
+    assert task_id in bob.begun
+    assert not view.never_ran
+    assert "first check there" in view.reason
+    assert result_metadata(ann, task_id)["code"] == code
+
+
+@pytest.mark.parametrize("code", ["guest-error", "unknown", "interrupted"])
+def test_unknown_outcome_of_a_subtask_puts_its_ancestors_in_doubt(code):
+    ann, bob = pair()
+    bob.policy.slot_count = 3
+    linked(ann, bob)
+    chain = [ann.submit(bob)]
+    deliver(ann, bob)
+    for _ in range(2):
+        chain.append(bob.submit(bob, origin=Origin(chain[-1], 0)))
+        deliver(ann, bob)
+    for task_id in reversed(chain):
+        outcome = Failed(code if task_id == chain[-1] else "guest-error", "failed")
+        bob.handle(AttemptEnded(task_id, outcome))
+        deliver(ann, bob)
+    assert result_metadata(ann, chain[0]).get("inDoubt", False) == (code != "guest-error")
