@@ -39,7 +39,7 @@ def peers(session: Session) -> None:
 def _print_ping(answer: operations.PingAnswer) -> None:
     output.print_lines(f"{answer.name} answered in {answer.round_trip_ms:g} ms, {answer.path}")
     if answer.why:
-        output.note(f"nothing else gets through: {answer.why}")
+        output.note(f"other traffic is held back: {answer.why}")
     if answer.hint:
         output.hint(answer.hint)
 

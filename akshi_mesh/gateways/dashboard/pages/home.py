@@ -178,7 +178,9 @@ def _peers(peers: list[PeerInfo]) -> Iterator[Health]:
         tasks = "1 task is waiting" if queued == 1 else f"{queued} tasks are waiting"
         name = peer["name"] or short(peer["did"])
         path = "/devices" if peer.get("device_role") else "/peers"
-        if _is_blocked(peer):
+        if _is_blocked(peer) and peer.get("cause") == "clock":
+            yield Health("warn", path, f"Tasks are delayed to and from {name}", f": {peer['why']}")
+        elif _is_blocked(peer):
             yield Health("warn", path, f"Nothing gets through to {name}", f": {peer['why']}")
         else:
             yield Health("warn", path, f"{name} is down", f", {tasks} for it" if queued else "")

@@ -292,10 +292,14 @@ def test_activity_tells_writing_from_reading(function, words):
     assert activity_line(line("asked", function=f"filesystem.{function}"), {}).rest == f"to {words}"
 
 
-async def test_home_says_that_nothing_gets_through_a_blocked_link() -> None:
-    why = "the clocks differ: studio is 10 min behind this machine"
-    peers = [PEER | {"condition": "blocked", "cause": "clock", "why": why}]
+@pytest.mark.parametrize(
+    ("cause", "title"),
+    [("disk", "Nothing gets through to"), ("clock", "Tasks are delayed to and from")],
+)
+async def test_home_says_what_a_blocked_link_holds_back(cause: str, title: str) -> None:
+    why = f"its {cause} has a problem"
+    peers = [PEER | {"condition": "blocked", "cause": cause, "why": why}]
     text = await page({node_operations.status: STATUS | {"agents": [AGENT], "peers": peers}})
-    assert "Nothing gets through to studio" in text
+    assert f"{title} studio" in text
     assert why in text
     assert "1 of 1 peers" not in text

@@ -50,6 +50,7 @@ async def devices_page(*, held=(), last_copy=None, state="online", **peer_fields
         ("online", {"condition": "behind", "entries_behind": 1_200}, "1,200 entries behind"),
         ("online", {"condition": "connected"}, "nothing to sync"),
         ("online", {"condition": "blocked", "remedy": "free some space"}, "free some space"),
+        ("online", {"condition": "blocked", "cause": "clock"}, "clocks differ"),
         ("offline", {"condition": "offline", "entries_behind": 1}, "1 entry behind"),
         ("offline", {"condition": "unreachable"}, "unreachable"),
     ],
