@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from akshi_mesh.assistant.memory.port import AssistantStore
-from akshi_mesh.process.machine_clock import wall_ms
+from akshi_mesh.process.machine_clock import settled, wall_ms
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from sandbox.assistant.calls.clean_prompt import OwnWords
 from sandbox.assistant.calls.offers import CleanInput
@@ -160,7 +160,7 @@ class OfferStore:
 
     async def erase_old(self) -> None:
         """Delete the words that are too old for any new turn's prompt."""
-        cutoff_ms = wall_ms() - KEPT_MS
+        cutoff_ms = settled(wall_ms()) - KEPT_MS
         if self.database.value("SELECT 1 FROM own_words WHERE at_ms <= ?", (cutoff_ms,)):
             with self.database.transaction():
                 self.database.execute("DELETE FROM own_words WHERE at_ms <= ?", (cutoff_ms,))

@@ -69,6 +69,7 @@ class WorkspaceService:
     now_ms: Callable[[], int] = wall_ms
     received: "ReceivedTable | None" = None
     end_program: Callable[[Path], Awaitable[None]] = _end_nothing
+    last_run_ms: int = 0  # the latest time that the node's last run stored
 
     def __post_init__(self) -> None:
         self._busy: set[Path] = set()  # directories that are in use, being created or being deleted
@@ -86,10 +87,9 @@ class WorkspaceService:
 
     async def sweep(self) -> None:
         """Remove expired workspaces, and anything that a crash left in the trash directory."""
+        now_ms = settled(self.now_ms())
         for directory in self.store.directories():
-            if directory not in self._busy and self._info(Workspace(directory)).until_ms <= settled(
-                self.now_ms()
-            ):
+            if directory not in self._busy and self._info(Workspace(directory)).until_ms <= now_ms:
                 await self._delete([directory], "expired")
             await trio.lowlevel.checkpoint()
         for left in self.store.trash():
@@ -98,7 +98,7 @@ class WorkspaceService:
 
     def _used_ms(self, workspace: Workspace) -> int:
         """Return the time to record for a use. A slow clock must not age the workspace."""
-        return max(workspace.facts.used_ms, self.now_ms())
+        return max(workspace.facts.used_ms, self.last_run_ms, self.now_ms())
 
     # --- for the owner ----------------------------------------------------------------------------
 
@@ -204,7 +204,7 @@ class WorkspaceService:
             caller=task.sender.partition("/")[2],
             conversation=row.context.name,
             is_named=bool(row.context_id),
-            used_ms=self.now_ms(),
+            used_ms=max(self.last_run_ms, self.now_ms()),
             label=[[], []],
         )
 
@@ -326,6 +326,7 @@ def build(node: "NodeContext") -> WorkspaceService:
         now_ms=lambda: min(wall_ms(), node.passed_ms()),  # a clock jump must not expire workspaces
         received=node.tasks.received,
         end_program=node.programs.end_in,
+        last_run_ms=node.last_run_ms,
     )
     node.ports.workspaces = service
     node.workspace = service

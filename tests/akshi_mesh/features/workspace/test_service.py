@@ -211,3 +211,11 @@ async def test_workspace_survives_boots_with_an_old_and_a_future_date(server, mo
     monkeypatch.setattr(machine_clock, "settled_ms", lambda: machine_clock.wall_ms() - 900 * DAY_MS)
     await server.service.sweep()
     assert await server.names() == ["kept"]
+
+
+async def test_workspace_created_under_an_old_date_survives_the_correction(server):
+    server.service.last_run_ms = 30 * DAY_MS
+    await server.use("kept")
+    server.now_ms = 31 * DAY_MS
+    await server.service.sweep()
+    assert await server.names() == ["kept"]

@@ -12,6 +12,7 @@ import trio
 
 from akshi_mesh.assistant.memory import offers as stored_offers
 from akshi_mesh.assistant.memory import port
+from akshi_mesh.process import machine_clock
 from identity.trust import Capability
 from sandbox.assistant.calls.clean_prompt import OwnWords, clean_prompt
 from sandbox.assistant.calls.offers import has_offers
@@ -519,3 +520,13 @@ def test_any_reply_gives_at_most_three_short_offers():
         texts = ("".join(rng.choices(pieces, k=rng.randrange(6))) for _ in range(8))
         offers = offers_in(purpose, [{"name": purpose, "arguments": text} for text in texts], [])
         assert [offer.text for offer in offers] in ([], ["a b"])
+
+
+async def test_words_survive_a_boot_with_a_future_date(new_world, clock, monkeypatch):
+    world = new_world()
+    world.turn("my plan")
+    clock.ahead_ms = 900 * DAY_MS
+    monkeypatch.setattr(machine_clock, "settled_ms", lambda: machine_clock.wall_ms() - 900 * DAY_MS)
+    await world.offers.erase_old()
+    clock.ahead_ms = 0
+    assert "my plan" in await next_prompt(world)
