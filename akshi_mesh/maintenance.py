@@ -1,11 +1,12 @@
 """Periodic maintenance: WAL checkpoints, agent attestations and clock monitoring.
 
-Each job is short or runs in a thread, so it does not delay messages. `ClockSteps` only reports wall
-clock jumps; code that depends on time guards itself (see `sync/clock.py`).
+Each job is short or runs in a thread, so it does not delay messages. `watch_clock` reports wall
+clock jumps, and corrects the dates of tasks. Other code guards itself (see `sync/clock.py`).
 """
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import NoReturn
 
@@ -16,11 +17,12 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.journal.search import JournalSearch
 from akshi_mesh.process.machine_clock import CLOCK, now, now_with_sleep, wall_ms
+from akshi_mesh.storage.clock_setbacks import note_jump
 from identity.attestation import attest
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import InvalidAgent
 from sandbox.pacing.ticks import wait_tick
-from sync.clock import DAY_MS, STEP_MS, ClockStep, StepWatch
+from sync.clock import DAY_MS, ClockStep, StepWatch
 from sync.errors import StorageUnavailable
 from sync.storage.database import WAL_BYTES_KEPT
 
@@ -150,7 +152,6 @@ class ClockSteps:
     def __init__(self, *, stored_ms: int, on_step: Callable[[ClockStep], None]) -> None:
         self._since = now_with_sleep()  # the start, or the latest jump
         self._watch = StepWatch(self._since, stored_ms=stored_ms)
-        self._high_ms = stored_ms
         self._on_step = on_step
         self.warnings: list[str] = []  # at most one
 
@@ -178,11 +179,7 @@ class ClockSteps:
                 check = "; check the expiry times of trust granted earlier: akshi-node trust list"
                 self.warnings = [why + check if by_ms < 0 else why]
                 last_ms = moment.wall_ms - by_ms
-                was_behind = self._since.wall_ms < self._high_ms - STEP_MS <= moment.wall_ms
-                self._on_step(
-                    ClockStep(by_ms, self._since.wall_ms, last_ms, was_behind and by_ms > 0)
-                )
-                self._high_ms = max(self._high_ms, last_ms)
+                self._on_step(ClockStep(by_ms, self._since.wall_ms, last_ms, was_behind=False))
                 self._since = moment
             await wait_tick()
 
@@ -195,11 +192,16 @@ def watch_clock(node: NodeContext, *, on_step: Callable[[], None]) -> None:
         mesh.clock_stepped()
         try:
             with mesh.transaction():
+                step = note_jump(node.database, step.last_ms, step.last_ms + step.by_ms) or step
                 mesh.after_commit(mesh.tasks.clock_stepped(step, mesh.clocks.agrees, now()))
         except StorageUnavailable as error:
             log.error("store.trouble", why=str(error), hint=error.hint)
         on_step()
 
+    # A jump since the last run may have been downtime, so no task fails because of it.
+    with suppress(StorageUnavailable), node.database.transaction():
+        if correction := note_jump(node.database, node.last_run_ms, wall_ms()):
+            node.tasks.redate(correction)
     steps = ClockSteps(stored_ms=node.last_run_ms, on_step=stepped)
     node.runs.append(steps.run)
     node.warnings.insert(0, lambda: steps.warnings)  # a wrong clock explains other warnings

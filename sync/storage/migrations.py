@@ -367,6 +367,10 @@ def _moved_dates(_database: "Database") -> None:
     """Format 23: the schema creates `moved_dates`."""
 
 
+def _clock_setbacks(_database: "Database") -> None:
+    """Format 24: the schema creates `clock_setbacks`."""
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -412,6 +416,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _task_proofs,
     _consumer_failures,
     _moved_dates,
+    _clock_setbacks,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

@@ -1,7 +1,5 @@
 """A node that boots with a wrong date loses nothing, and says what the date holds back."""
 
-import time
-
 import pytest
 
 from akshi_mesh.features.client import operations as clients
@@ -10,18 +8,12 @@ from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.trust import operations as trust
 from testnet.clock import ShiftedClock
 from tests.promises import world
+from tests.promises.world import wait_until
 
 pytestmark = pytest.mark.slow("processes")
 
 DAY_S = 86_400
 DAY_MS = DAY_S * 1_000
-
-
-def wait_until(condition, what):
-    deadline = time.monotonic() + 15
-    while not condition():
-        assert time.monotonic() < deadline, what
-        time.sleep(0.05)
 
 
 class Board:
@@ -89,7 +81,7 @@ def test_task_sent_with_a_wrong_date_fails_once_it_is_corrected(board, error_s, 
     task = board.call(tasks.send, "base/echo", "hello")["id"]
     wait_until(lambda: board.base.process.client.call(node_api.status)["refusals"], "refusal")
     board.clock.set_error(0)
-    ended = board.call(tasks.wait, task, wait_s=20)
+    ended = board.call(tasks.wait, task, wait_s=world.WAIT_S)
     assert ended["state"] == "TASK_STATE_FAILED"
     assert f"clock was {way}; send it again" in str(ended)
     assert board.base.type("task", "get", task).code != 0
@@ -136,13 +128,17 @@ def test_waiting_tasks_survive_boots_with_a_future_and_an_old_date(board):
         assert states() == {"TASK_STATE_INPUT_REQUIRED"}, way
 
 
-def test_result_and_conversation_from_an_old_date_get_the_corrected_date(board):
+@pytest.mark.parametrize("by_reboot", [False, True])
+def test_result_and_conversation_from_an_old_date_get_the_corrected_date(board, by_reboot):
     board.node.must("agents", "add", str(board.echo))
     board.boot(-200 * DAY_S)
     task = board.call(tasks.send, "self/echo", "hello", context_id="talk")["id"]
     assert board.call(tasks.wait, task, wait_s=60)["text"] == "hello"
-    board.clock.set_error(0)
-    board.warns("200 days behind")
+    if by_reboot:
+        board.boot(0)
+    else:
+        board.clock.set_error(0)
+        board.warns("200 days behind")
     board.node.ask("self/echo", "stores the corrected time")
     board.boot(0)  # this start deletes what is too old
     board.node.ask("self/echo", "later")

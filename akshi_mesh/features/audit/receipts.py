@@ -10,6 +10,7 @@ The table is bounded, and old rows are deleted along with old audit records.
 
 import hashlib
 import json
+import sys
 from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
 from typing import Final, NamedTuple
@@ -214,7 +215,10 @@ class ReceiptStore(TaskObserver):
             surplus = max(count - ROWS_MAX, 0)
             if self._bytes > BYTES_MAX:
                 surplus = max(surplus, count // 4)
-            self._delete(f"at_ms < ? OR {_OLDEST}", before_ms, surplus)
+            # A receipt that follows a current one is not old, even if a slow clock has dated it.
+            sql = "SELECT min(number) FROM audit_receipts WHERE at_ms BETWEEN ? AND ?"
+            current = self.database.value(sql, (before_ms, self.wall_ms())) or sys.maxsize
+            self._delete(f"(at_ms < ? AND number < ?) OR {_OLDEST}", before_ms, current, surplus)
 
     def prune_oldest(self, before_ms: int, count: int) -> None:
         """Delete up to `count` of the oldest undisputed receipts, if they predate `before_ms`."""

@@ -37,7 +37,7 @@ WITHOUT_TEXT = """
     erasures journal_confirmations journal_peers journal_tombstones
     journal_known_gaps journal_late journal_marks
     blob_holders blobs channel_tasks channels client_pushes client_pushes_retired clients
-    clients_without_links moved_dates
+    clients_without_links clock_setbacks moved_dates
     clients_without_images delegated_conversations deploy_orders deploy_releases deploy_rights
     deploy_tags deploy_targets directory_sightings dropped_turns fleet_accepted fleet_enrolment
     fleet_lines fleet_papers fleet_revoked_logins fleet_roll fleet_sites fleet_uses

@@ -188,6 +188,18 @@ def test_stored_receipts_are_limited_in_number_and_age(monkeypatch: pytest.Monke
     assert ann.leaves[-1].event.value == "receipt"
 
 
+def test_receipt_with_an_old_date_lasts_as_long_as_the_one_before_it() -> None:
+    ann, bob = signing_pair()
+    at_ms = held(ann, done(ann, bob, "first")).at_ms
+    second = done(ann, bob, "second")
+    with ann.db.transaction():
+        ann.db.execute("UPDATE audit_receipts SET at_ms = 1 WHERE task_id = ?", (second,))
+    ann.receipts.prune(at_ms)
+    assert of_task(ann.db, second)
+    ann.receipts.prune(at_ms + 1)
+    assert not of_task(ann.db, second)
+
+
 def test_stored_envelopes_stay_within_byte_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each row holds a copy of its receipt, which a peer can make 60 KB long."""
     monkeypatch.setattr(receipts, "BYTES_MAX", 5_000)
