@@ -18,6 +18,7 @@ from akshi_mesh.features.node.label_checks import label_findings
 from identity.trust import Capability
 from sandbox.rules import destinations
 from sandbox.rules.approvals import Approval, ApprovalState, digest_of
+from sandbox.rules.labels import THE_WEB
 from sandbox.rules.objections import Objection
 from tests.akshi_mesh.features.approvals.linked_nodes import NODE, Asking, Net, row, seen, settle
 from tests.akshi_mesh.features.approvals.local_world import ALICE
@@ -355,3 +356,13 @@ async def test_release_also_approves_the_calls_in_the_queue(nursery, file, monke
     info = service.views.find(local.table.open()[0].id)
     assert covered_after(file, ("labels", file.default(info).scope), info) == [True]
     assert len(await service.always.release("a", ["call-tool files/edit"])) == 12
+
+
+def test_rule_for_one_question_to_the_web_releases_no_other(file):
+    def sending(text):
+        shown = ["a2a.send", "self/web", json.dumps([{"text": text}]), {"at": "self/web"}]
+        call = {"capability": "a2a", "function": shown[0], "request": json.dumps(shown)}
+        return info_of("self/web", {}, place=THE_WEB) | call | {"tier": "low"}
+
+    asked, leak = map(sending, ("Will it rain?", "Is 4711 a good PIN?"))
+    assert covered_after(file, ("labels", file.default(asked).scope), asked, leak) == [True, False]
