@@ -161,11 +161,11 @@ class JournalErasures:
         return [(log, seq) for key, seq in distinct if (log := logs[key])]
 
     def _apply(self, journal: str, due: Sequence[tuple[Log, int]]) -> None:
+        SetAsideTable(self.store.database).erase(EntryPlace(log.id, seq) for log, seq in due)
         for log, seq in due:
             if freed_bytes := self.store.tombstones.replace_entry(log, seq):
                 self.quotas.release(log.name, freed_bytes)
             self.store.tombstones.refresh(log, seq, seq + 1)
         if due:
-            SetAsideTable(self.store.database).erase(EntryPlace(log.id, seq) for log, seq in due)
             self.store.database.require_flush()
             self.on_erased(journal, [(log.row, seq) for log, seq in due])

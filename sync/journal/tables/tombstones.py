@@ -138,7 +138,8 @@ class TombstoneTable:
         rest = (log.name.journal, log.name.author)
         self._db.execute(
             f"UPDATE erasures SET unapplied = (SELECT iif(eraser = {_NODE}, 'valid', 'void')"
-            " FROM journal_entries e WHERE e.log = ?4 AND e.seq = erasures.seq)"
+            " WHERE EXISTS (SELECT 1 FROM journal_entries WHERE log = ?4 AND seq = erasures.seq)"
+            " OR EXISTS (SELECT 1 FROM consumer_copies WHERE log = ?1 AND seq = erasures.seq))"
             f" {_IN_RANGE} AND journal = ?5",
             (log.id, start, end, log.row, *rest),
         )

@@ -381,3 +381,20 @@ def test_exhausted_reserve_accepts_only_erasures_of_stored_entries(mesh):
     mesh.sign_records(ann, secret)
     assert bob.store.log(erasure_log(ann)).size == 1
     assert any(isinstance(effect, EntryNotKept) for effect in bob.effects)
+
+
+@pytest.mark.parametrize("is_trusted", [True, False])
+def test_erasure_reaches_a_consumers_copy_after_the_original_is_gone(mesh, is_trusted):
+    ann, bob, cy = mesh.nodes
+    mesh.link(bob, cy)
+    places = mesh.append(ann)[:2]
+    aside = cy.engine.consumers.aside
+    for place, data in zip(places, whole_log(ann, places[0].log).entries, strict=False):
+        aside.add("c", place, data, code="", why="")
+    if not is_trusted:
+        remove(mesh, cy, ann)
+    mesh.erase(ann, places[0])
+    remove_all(cy)
+    mesh.erase(ann, places[1])
+    assert aside.count("c") == release(cy, ann) == (0 if is_trusted else 2)
+    assert (aside.count("c"), cy.engine.erasures.waiting()) == (0, {})
