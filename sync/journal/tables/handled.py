@@ -47,6 +47,12 @@ CONSUMERS_SCHEMA: Final = (
     f" BEGIN {_ENQUEUE.format('l.id = new.id')}; END",
 )
 _PENDING: Final = "consumer_pending p CROSS JOIN journal_logs l ON l.key = p.log"
+_PENDING_PREDECESSOR: Final = (
+    "SELECT p.log FROM journal_logs l CROSS JOIN journal_logs b INDEXED BY journal_logs_epoch"
+    " ON (b.author, b.epoch, b.journal) = (l.author, l.previous_epoch, l.journal)"
+    " CROSS JOIN consumer_pending p ON p.consumer = ? AND p.log = b.key WHERE l.key = ?"
+)
+CHAIN_MAX: Final = 4_096  # predecessors to follow, with one query each; a writer chooses how many
 
 
 class EntryRange(NamedTuple):
@@ -111,12 +117,26 @@ class HandledTable:
             self._db.execute(f"DELETE FROM consumer_{table} WHERE consumer = ?", (consumer,))
 
     def pending(self, consumer: str, *, with_agents: bool, limit: int) -> list[tuple[bytes, bool]]:
-        """Return (log ID, whether an agent wrote it) for logs that may have unhandled entries."""
-        return self._db.rows(
+        """Return (log ID, whether an agent wrote it) for logs that may have unhandled entries.
+
+        The oldest come first, but never before their predecessors: a clock may have been wrong.
+        """
+        oldest = self._db.rows(
             "SELECT log, l.author IN (SELECT author FROM journal_attestations) AS is_of_agent"
             f" FROM {_PENDING} WHERE consumer = ? AND (? OR NOT is_of_agent) ORDER BY time LIMIT ?",
             (consumer, with_agents, limit),
         )
+        ordered: dict[bytes, bool] = {}
+        for last, is_of_agent in oldest:
+            chain: dict[bytes, bool] = {}
+            log = last
+            while log and log not in ordered and log not in chain and len(chain) < CHAIN_MAX:
+                chain[log] = is_of_agent
+                log = self._db.value(_PENDING_PREDECESSOR, (consumer, log))
+            ordered.update(reversed(chain.items()))
+            if len(ordered) >= limit:
+                break
+        return list(ordered.items())[:limit]
 
     def unhandled(self, consumer: str, log: bytes) -> Iterator[EntryRange]:
         """Yield a log's entries that are stored, visible and not handled, in order."""

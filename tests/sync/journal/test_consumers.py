@@ -5,9 +5,10 @@ from collections import Counter
 
 import pytest
 
+from sync.clock import DAY_MS, Moment
 from sync.journal.check import repair_journals
 from sync.journal.consumers import BYTES_MAX, RANGES_MAX, Consumer, count_of
-from sync.journal.entry import ENTRY_BYTES_MAX, Entry, EntryPlace
+from sync.journal.entry import ENTRY_BYTES_MAX, Entry, EntryPlace, LogName, Previous
 from sync.journal.messages import PeerSupports
 from sync.keep import Keep
 from tests.sync.journal_mesh import NETWORK, Mesh
@@ -209,3 +210,26 @@ def test_entry_that_is_set_aside_holds_no_retention_back_and_is_retried_from_its
     base.drain()
     assert base.handled == ["odd"]
     assert not base.node.database.value("SELECT count(*) FROM consumer_copies")
+
+
+@pytest.mark.parametrize("ranges_max", [2, RANGES_MAX])
+def test_logs_of_a_writer_keep_their_order_after_boots_with_an_old_date(monkeypatch, ranges_max):
+    monkeypatch.setattr("sync.journal.consumers.RANGES_MAX", ranges_max)
+    base = Base().add()
+    days = [-3, -2, -1, -30, 0, -40]
+    for day in days:
+        now = Moment(0, base.mesh.now.wall_ms + day * DAY_MS)
+        base.node.start(now)
+        base.node.write(str(day), now)
+    assert base.drain() == list(map(str, days))
+
+
+def test_logs_that_name_each_other_are_handled():
+    base = Base().add()
+    node = base.node
+    for number in (1, 2):
+        node.start(base.mesh.now, run=bytes([number]) * 16)
+        other = Previous(bytes([3 - number]) * 16, 1, bytes(32))
+        node.store.create(LogName("notes", node.id, node.run), other, node.run)
+        base.write(node, 1)
+    assert sorted(base.drain()) == base.written
