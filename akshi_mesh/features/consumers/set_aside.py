@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cache
-from typing import Final
 
 import trio
 
@@ -13,9 +12,7 @@ from identity.keys import Did
 from sync.engine import SyncEngine
 from sync.journal.consumers import Consumer
 from sync.journal.entry import Entry, wall_of
-from sync.journal.tables.set_aside import AsideRow
-
-STEP_ENTRIES: Final = 256  # between two turns of the event loop
+from sync.journal.tables.set_aside import STEP_ENTRIES, AsideRow
 
 
 @dataclass(eq=False, repr=False)

@@ -13,7 +13,8 @@ GROWTH: Final = 4
 DECAY: Final = 0.9  # of an estimate, per cheaper batch, because the next entries may cost more
 STAKE: Final = 0.1  # the share of a day's budget that one failed batch may waste
 PROVEN_PER_RISKED: Final = 4  # so that four fifths of the money go into entries that commit
-STARVED_S: Final = 3_600.0
+HEADROOM: Final = 3  # how many times its average a batch with sporadic calls may use
+STARVED_S: Final = 3_600.0  # a backlog that would take longer justifies a batch that may fail
 
 
 class Supply(NamedTuple):
@@ -38,6 +39,8 @@ class UseEstimate:
 
     Attributes:
         single: The use of a batch with one entry, or 0 if no batch has used any.
+        last: The use of the last batch that committed.
+        most: The highest use of any batch.
         is_flat: The use hardly grows with the batch. None until that was measured.
     """
 
@@ -69,6 +72,25 @@ class UseEstimate:
             return max(1, int(amount / self.per_entry))
         # A smaller batch than the last one still has the whole fixed cost.
         return 1 + int((amount - self.single) / self.per_entry)
+
+    @property
+    def is_sporadic(self) -> bool:
+        """Whether only some entries make a call, so that a batch may need far more than usual."""
+        return self.per_entry < 1 and self.is_flat is False
+
+    def calls_needed(self, rate: Supply, count: int) -> float:
+        """Return how many calls must be left before a batch of up to `count` entries starts."""
+        if self.is_sporadic:
+            wanted = min(rate.capacity / 2, HEADROOM * self.per_entry * (count - 1))
+        else:  # calls for a second entry let a flat use show
+            wanted = self.single + min(self.single, self.per_entry) if count > 1 else 0
+        return min(rate.capacity, max(self.single, wanted))
+
+    def entries_within(self, rate: Supply) -> int:
+        fitting = self.entries_for(rate.left)
+        if self.is_sporadic and HEADROOM * self.per_entry * fitting > rate.left:
+            return int(rate.left / HEADROOM / self.per_entry)
+        return fitting
 
 
 @dataclass(slots=True)
@@ -126,34 +148,33 @@ class BatchSizer:
             self.limit = 1
         size = self.limit or ENTRIES_MAX
         for name, supply in supplies.items():
-            estimate = self.estimates.setdefault(
-                name, UseEstimate(per_entry=0 if name == MONEY else 1)
-            )
-            needed = self._needed(name, supply, min(size, backlog))
+            if name == MONEY:
+                estimate = self.estimates.setdefault(name, UseEstimate(per_entry=0))
+                needed = self._money_needed(supply)
+                fitting = self._affordable(supply)
+            else:
+                estimate = self.estimates.setdefault(name, UseEstimate(per_entry=1))
+                needed = estimate.calls_needed(supply, min(size, backlog))
+                fitting = estimate.entries_within(supply)
             if supply.left < needed:
-                return BatchPlan(
-                    0, name, (needed - supply.left) / supply.capacity * supply.period_s
-                )
-            fitting = (
-                self._affordable(supply) if name == MONEY else estimate.entries_for(supply.left)
-            )
+                wait_s = (needed - supply.left) / supply.capacity * supply.period_s
+                return BatchPlan(0, name, wait_s)
             # If the supply covers only one entry, only a trial can show that two cost no more.
-            is_starved = estimate.is_flat or backlog * supply.period_s > STARVED_S
-            if is_starved and estimate.most <= supply.capacity < 2 * estimate.single:
-                fitting = fitting if estimate.is_flat is False else 2 * self.count
+            covers_one = estimate.most <= supply.capacity < 2 * estimate.single
+            needs_trial = estimate.is_flat is None and backlog * supply.period_s > STARVED_S
+            if covers_one and (estimate.is_flat or needs_trial):
+                fitting = 2 * self.count
             size = min(size, max(1, fitting))
         return BatchPlan(size)
 
-    def _needed(self, name: str, supply: Supply, count: int) -> float:
-        """Return how much of a supply must be left before a batch starts."""
-        single = self.estimates[name].single
-        if name != MONEY:  # capacity for two entries lets a flat use show
-            return min(supply.capacity, single * min(2, count))
+    def _money_needed(self, budget: Supply) -> float:
+        """Return how much of the budget must be left before a batch starts."""
+        single = self.estimates[MONEY].single
         # The entries may be free, or the agent may cope without money, so let it try if that
         # cannot interrupt its outside changes.
         if not (self.has_changed and single):
             return 0
-        return min(supply.capacity, single + min(self.margin, STAKE * supply.capacity))
+        return min(budget.capacity, single + min(self.margin, STAKE * budget.capacity))
 
     def _affordable(self, budget: Supply) -> int:
         estimate = self.estimates[MONEY]
@@ -164,7 +185,7 @@ class BatchSizer:
         fitting = estimate.entries_for(max(0, budget.left - min(self.margin, budget.capacity / 2)))
         if not estimate.most:
             return fitting
-        if estimate.is_flat is None:
+        if estimate.is_flat is None and estimate.last:  # two entries show whether the cost grows
             return min(fitting, 2)
         staked = max(2, estimate.entries_for(STAKE * budget.capacity))
         return min(fitting, staked, self.streak // PROVEN_PER_RISKED)

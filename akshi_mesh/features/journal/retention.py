@@ -208,16 +208,18 @@ class JournalTrimmer:
             sizes |= page
             await trio.lowlevel.checkpoint()
         total = 0
+        has_copies = True
 
         def drop_batch() -> int:
+            nonlocal has_copies
             self._set_dropped(journal, is_dropped=True)
             count = self.mesh.journals.retention.drop(journal, sizes)
-            self.mesh.journals.consumers.aside.erase_journal(journal)
+            has_copies = self.mesh.journals.consumers.aside.erase_journal(journal)
             for listener in self.on_drop:
                 listener(journal)
             return count
 
-        while sizes:
+        while sizes or has_copies:
             total += self._step(drop_batch)
             await trio.sleep(PAUSE_S)
         log.info("journal.dropped", journal=journal, entries=total)

@@ -319,16 +319,22 @@ class ScheduleService(StoppedSchedules):
         if stored := self._find_stored(name):
             self.stored.remove(stored)
             return self.listing.of_stored(stored)
-        if orphan := self._remove_orphan(name):
+        if orphan := await self._remove_orphan(name):
             return orphan
         schedule_id = self._find(name)
         removed = self.reports.info(schedule_id)
         name = consumer_name(schedule_id, self.schedules[schedule_id])
         await self.editor.remove(schedule_id)
         if consumer := self._runs.mesh.journals.consumers.get(name):
-            removed = replace(removed, note=self.reports.removal_note(consumer))
-            self._remove_consumer(name)
+            removed = replace(removed, note=await self._discard(consumer))
         return removed
+
+    async def _discard(self, consumer: Consumer) -> str:
+        """Delete a consumer, and return a note on what was lost."""
+        note = self.reports.removal_note(consumer)
+        await self.aside.settle(consumer, None, None, drops=True)  # in small transactions
+        self._remove_consumer(consumer.name)
+        return note
 
     async def change_options(self, name: str, values: Mapping[str, object]) -> ScheduleInfo:
         """Set keys of a schedule in runtime.toml. Raises NotFound or UsageError."""
@@ -364,7 +370,7 @@ class ScheduleService(StoppedSchedules):
         consumer = self.find_consumer(name)
         return SettledEntries(await self.aside.settle(consumer, writer, entry, drops=drops))
 
-    def _remove_orphan(self, name: str) -> ScheduleInfo | None:
+    async def _remove_orphan(self, name: str) -> ScheduleInfo | None:
         """Remove a consumer that is no longer configured, if `name` can only refer to that one."""
         found = [
             orphan
@@ -373,8 +379,7 @@ class ScheduleService(StoppedSchedules):
         ]
         if len(found) != 1 or self._is_configured(name):
             return None
-        note = self.reports.removal_note(found[0])
-        self._remove_consumer(found[0].name)
+        note = await self._discard(found[0])
         agent, _, old_name = found[0].schedule.partition("/")
         return ScheduleInfo(
             agent, "", "", None, None, "", "", "", old_name, journal=found[0].journal, note=note

@@ -14,6 +14,7 @@ from sync.sql import SqlConnection
 
 SET_ASIDE_MAX: Final = 10_000  # per consumer; 160 MiB at the maximum entry size
 RETRIED_MAX: Final = 128  # per batch; 2 MiB at the maximum entry size
+STEP_ENTRIES: Final = 128  # per transaction; deleting them takes up to about 30 ms
 SET_ASIDE_SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS consumer_aside (
         consumer TEXT NOT NULL, log BLOB NOT NULL, seq INTEGER NOT NULL, author BLOB NOT NULL,
@@ -114,6 +115,11 @@ class SetAsideTable:
             for table in ("consumer_aside", "consumer_copies"):  # a repair may have kept only one
                 self._db.execute(f"DELETE FROM {table} WHERE log = ? AND seq = ?", place)
 
-    def erase_journal(self, journal: str) -> None:
-        names = "SELECT name FROM consumers WHERE journal = ?"
-        self._db.execute(f"DELETE FROM consumer_aside WHERE consumer IN ({names})", (journal,))
+    def erase_journal(self, journal: str) -> bool:
+        """Delete up to `STEP_ENTRIES` of a journal's entries. Return whether more may remain."""
+        self._db.execute(
+            "DELETE FROM consumer_aside WHERE rowid IN (SELECT a.rowid FROM consumers"
+            " CROSS JOIN consumer_aside a ON consumer = name WHERE journal = ? LIMIT ?)",
+            (journal, STEP_ENTRIES),
+        )
+        return self._db.changes() == STEP_ENTRIES

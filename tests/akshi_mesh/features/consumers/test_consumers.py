@@ -3,22 +3,28 @@
 import json
 import math
 import random
+from collections import Counter
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
+import trio
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.features.consumers.port import ConsumerAdapter
-from akshi_mesh.features.consumers.sizing import Supply
+from akshi_mesh.features.consumers.sizing import BatchSizer, Supply
+from akshi_mesh.features.journal.retention import JournalTrimmer
+from akshi_mesh.features.journal.service import TABLES
 from akshi_mesh.features.schedule.config import ScheduleConfig
 from akshi_mesh.features.schedule.hooks import _copy_progress
 from akshi_mesh.features.schedule.restore import pass_over_due_tasks
 from akshi_mesh.features.schedule.runs import NewRun
-from sandbox.call_report import MONEY
+from sandbox.call_report import MONEY, CallReport
 from sandbox.errors import ActFailed, Fault, FaultCode
 from sandbox.hostcall import TEXT_BYTES_MAX
 from sync.journal import consumers
 from sync.journal.entry import Entry
+from sync.journal.view import JournalView
 from sync.keep import Keep
 from sync.tasks.events import TaskLimits
 from sync.tasks.messages import Failed
@@ -439,3 +445,51 @@ def test_budget_that_renews_while_the_refused_task_ends_is_noticed():
     node.started()
     node.left = 30
     assert node.fail(NO_MONEY) == 1
+
+
+def test_batches_grow_again_after_a_rare_payment():
+    node = Sorter("x" * 300, MONEY, 100)
+    node.drain(lambda _count: int(len(node.sizes) == 2))
+    assert len(node.sizes) < 30
+
+
+@pytest.mark.parametrize("share", [0.02, 0.3])
+def test_no_batch_exceeds_a_rate_if_only_some_entries_make_a_call(share):
+    dice = random.Random(1)
+    sizer = BatchSizer()
+    left = 20
+    for _ in range(300):
+        plan = sizer.plan({"mcp": Supply(left, 20, 60)}, backlog=100_000)
+        calls = sum(dice.random() < share for _ in range(plan.size))
+        assert calls <= left
+        left += math.ceil(plan.wait_s / 3) - calls
+        if plan.size:
+            sizer.committed(CallReport(used=Counter(mcp=calls)), plan.size, is_full=True)
+    assert sizer.streak > 300 / share
+
+
+@pytest.mark.parametrize("removed", ["schedule", "journal"])
+async def test_removal_deletes_the_copies_in_steps(nursery, removed):
+    node = Sorter("!")
+    node.fail()
+    table = node.mesh.journals.consumers.aside
+    (row,) = table.rows("monitor:notes")
+    data, _ = table.copy_of("monitor:notes", row.place)
+    with node.mesh.transaction():
+        for seq in range(300):
+            table.add("monitor:notes", row.place._replace(seq=seq), data, code="", why="")
+    if removed == "schedule":
+        node.service.editor = AsyncMock()
+        nursery.start_soon(node.service.remove, "monitor")
+    else:
+        unused = dict.fromkeys(("journals", "settled_ms", "is_shared", "on_expiry"))
+        for statement in TABLES:
+            node.database.execute(statement)
+        trimmer = JournalTrimmer(node.mesh, JournalView(node.database), on_drop=(), **unused)
+        nursery.start_soon(trimmer.drop, "notes")
+    counts = set()
+    while nursery.child_tasks:
+        await trio.lowlevel.checkpoint()
+        counts.add(node.database.value("SELECT count(*) FROM consumer_copies"))
+    assert 0 in counts
+    assert counts - {0, 300}

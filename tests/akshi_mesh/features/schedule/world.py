@@ -10,6 +10,7 @@ from zoneinfo import ZoneInfo
 from akshi_mesh.features.consumers.outcomes import BatchOutcomes
 from akshi_mesh.features.consumers.reports import ConsumerReports
 from akshi_mesh.features.consumers.runner import ConsumerRunner
+from akshi_mesh.features.consumers.set_aside import SetAsideEntries
 from akshi_mesh.features.schedule.clock import ScheduleClock
 from akshi_mesh.features.schedule.config import ScheduleConfig
 from akshi_mesh.features.schedule.configured import ConfiguredSchedules
@@ -175,6 +176,7 @@ class Node:
             code_of=lambda _agent: "",
             exists=listing.stored.is_taken,
         )
+        self.service.aside = SetAsideEntries(self.mesh, bytes.hex, self.service.consumers.wake)
         self.configured.forget_others()
 
     def poll(self) -> None:
