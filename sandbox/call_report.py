@@ -60,9 +60,6 @@ class CallReport:
         self.denied.add(next(reversed(self.asked.values()), ANY_CALL))
         self.problems.add("denied")
 
-    def note_call(self, capability: str) -> None:
-        self.used[capability] += 1
-
     def note_payment(self, *, reserved: int, spent: int) -> None:
         self.used[MONEY] += spent
         self.margin = max(self.margin, reserved - spent)

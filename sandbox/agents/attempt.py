@@ -248,7 +248,7 @@ class Attempt:
         is_outside = request.function.effect is Effect.OUTSIDE
         report.unanswered.discard(request.number)
         if capability is not None and not is_replayed:
-            report.note_call(capability.value)
+            report.used[capability.value] += 1
         if isinstance(answer, Fault):
             is_local = not is_outside or isinstance(request.call, Unreadable)
             report.note_fault(request.number, answer, is_local=is_local)

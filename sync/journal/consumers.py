@@ -265,10 +265,8 @@ class JournalConsumers:
         """Return whether a task failed only because of its single entry, and there is space."""
         if cause != "entry" or consumer.changes or count_of(consumer.batch) != 1:
             return False
-        has_space = self.aside.is_due(consumer.name, consumer.batch[0]) or not self.is_full(
-            consumer
-        )
-        return has_space and not self.has_lost_entries(consumer)
+        is_retried = self.aside.is_due(consumer.name, consumer.batch[0])
+        return (is_retried or not self.is_full(consumer)) and not self.has_lost_entries(consumer)
 
     def is_full(self, consumer: Consumer) -> bool:
         return self.aside.count(consumer.name) >= SET_ASIDE_MAX

@@ -13,6 +13,7 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import Denied
+from akshi_mesh.features.consumers.notices import ConsumerNotices
 from akshi_mesh.features.consumers.outcomes import BatchOutcomes
 from akshi_mesh.features.consumers.reports import ConsumerReports
 from akshi_mesh.features.schedule.config import agent_of, consumer_name
@@ -29,7 +30,6 @@ FETCH_S: Final = 60.0  # well within the time for which a read keeps a link to a
 END_WAIT_S: Final = 5.0  # how long `schedule run` waits for a task, such as an automatic retry
 SEARCH_WAIT_S: Final = 45.0  # how long `--skip` waits for the entry behind a request to be found
 BUDGET_RETRY_S: Final = 3_600.0  # unless the budget grows sooner
-NOTICE_PAUSE_S: Final = 3_600.0  # between notifications about entries that were set aside
 # A task counts toward this node's own quota for a day, so a task for each entry of a steady stream
 # would lock the owner out. Beyond this share of the quota, consumers add only another 43%.
 UNPACED_QUOTA_SHARE: Final = 0.25
@@ -46,12 +46,9 @@ class _Pace:
     agents_at_s: float = -math.inf  # until then, the entries that agents wrote wait
     batch_at_s: float = -math.inf  # until then, all new entries wait
     was_full: bool = False
-    announced: object = None
     unpaused: int = 0  # entries that a smaller batch left behind, which need not wait for agents
     money_left: float = math.inf  # the least around the last task, which may span midnight
     retried_code: str = ""  # what was set aside by any other code is already being retried
-    notice_at_s: float = -math.inf
-    has_news: bool = False  # an entry was set aside since the last notification
 
 
 @dataclass(eq=False, repr=False)
@@ -74,6 +71,7 @@ class ConsumerRunner:
         self._runs = self.configured.runs
         self._mesh = self._runs.mesh
         self._consumers = self._mesh.journals.consumers
+        self._notices = ConsumerNotices(self.reports)
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -144,6 +142,7 @@ class ConsumerRunner:
             consumer = self._consumers.get(name)
             if consumer is None:
                 self._paces.pop(name, None)
+                self._notices.reset(name)
                 self.outcomes.forget(name)
                 author = self.configured.author_of(agent_of(schedule_id))
                 new = Consumer(name, schedule.on_journal or "", author, schedule_id)
@@ -171,8 +170,7 @@ class ConsumerRunner:
         pace.retry_at_s = self._runs.clock().mono_s + pause_s
         pace.money_left = min(pace.money_left, self.outcomes.money_left(consumer))
         if is_set_aside:
-            log.warning("consumer.set_aside", schedule=schedule_id)
-            pace.has_news = True
+            self._notices.note_set_aside(consumer)
         return consumer
 
     def _renew(self, consumer: Consumer) -> Consumer:
@@ -192,7 +190,7 @@ class ConsumerRunner:
         return is_unfinished or self._runs.is_open(consumer.task)
 
     def _poll(self, consumer: Consumer) -> float:
-        self._announce(consumer)
+        self._notices.announce(consumer)
         if consumer.batch:
             return RECHECK_S
         self._runs.deliver_ended(self.exists)
@@ -232,7 +230,7 @@ class ConsumerRunner:
         plan = self.outcomes.plan(consumer, code)
         self.reports.lacking[consumer.name] = plan.lacking
         if plan.lacking:
-            self._announce(consumer)
+            self._notices.announce(consumer)
             return min(plan.wait_s, RECHECK_S)
         size = min(plan.size, self.configured.schedules[consumer.schedule].batch or ENTRIES_MAX)
         is_paused = now_s < pace.agents_at_s and pace.unpaused <= 0
@@ -261,31 +259,6 @@ class ConsumerRunner:
             pace.agents_at_s = now_s + JOURNAL_PAUSE_S
             pace.unpaused = min(ENTRIES_MAX, self._consumers.waiting(consumer)) if is_cut else 0
         pace.unpaused -= count_of(batch.ranges)
-
-    def _announce(self, consumer: Consumer) -> None:
-        """Notify the owner once of each obstacle, and again after a restart."""
-        pace = self._pace_of(consumer)
-        now_s = self._runs.clock().mono_s
-        if pace.has_news and now_s >= pace.notice_at_s:
-            pace.has_news = False
-            pace.notice_at_s = now_s + NOTICE_PAUSE_S
-            self._notify(consumer, self.reports.set_aside_note(consumer))
-        is_held = bool(self.reports.why_held(consumer))
-        halt = "budget" if self.reports.waits_for(consumer) == "budget" else consumer.halt
-        suspects = () if consumer.is_waiting else consumer.suspects
-        obstacle = (halt, suspects, consumer.is_restored, is_held)
-        if not (halt or consumer.is_restored or is_held):
-            pace.announced = None
-        elif obstacle != pace.announced:
-            pace.announced = obstacle
-            # The agent chooses the reason for its failure, so it could leak data through it.
-            sentence = self.reports.problem(consumer, with_reason=False)
-            log.warning("consumer.stopped", why=sentence)
-            self._notify(consumer, sentence)
-
-    def _notify(self, consumer: Consumer, sentence: str) -> None:
-        if sentence and self.configured.schedules[consumer.schedule].notify != "never":
-            self._runs.announce(consumer.schedule, sentence)
 
     def _cancel_waiting(self, consumer: Consumer) -> bool:
         """Cancel a task that waits, if that leads to a single entry. Return whether it did."""
@@ -339,7 +312,8 @@ class ConsumerRunner:
         note = self.reports.release_note(consumer, skips=skips)
         with self._mesh.transaction(fsync=True):
             consumer = self._consumers.release(consumer, skips=skips)
-        self._paces[consumer.name] = _Pace(has_news=self._pace_of(consumer).has_news)
+        self._paces.pop(consumer.name, None)
+        self._notices.reset(consumer.name)
         self._pause.cancel()
         self._poll(consumer)
         return replace(self.reports.info(schedule_id), note=note)

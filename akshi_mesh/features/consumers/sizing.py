@@ -125,7 +125,7 @@ class BatchSizer:
         return json.dumps(asdict(self))
 
     def committed(self, report: CallReport, count: int, *, is_full: bool) -> None:
-        self.limit = min(ENTRIES_MAX, max(self.limit, GROWTH * count)) if self.limit else 0
+        self.limit = min(ENTRIES_MAX, max(self.limit, GROWTH * count))
         self.count = count
         self.streak += count
         self.margin = report.margin if report.used[MONEY] else self.margin

@@ -213,15 +213,12 @@ class JournalService:
     def backlogs(self, journal: str) -> dict[str, int]:
         assert self.mesh is not None, "the node runs"
         consumers = self.mesh.journals.consumers
-        return {
-            consumer.schedule: count
-            for consumer in consumers.all()
-            if consumer.journal == journal
-            and (
-                count := consumers.handled.backlog(consumer.name)
-                + consumers.aside.count(consumer.name)
-            )
-        }
+        backlogs = {}
+        for consumer in consumers.all():
+            count = consumers.handled.backlog(consumer.name) + consumers.aside.count(consumer.name)
+            if count and consumer.journal == journal:
+                backlogs[consumer.schedule] = count
+        return backlogs
 
     async def drop(self, journal: str) -> DroppedJournal:
         """Remove all entries of `journal` from this node. Raises NotFound if it is unknown."""
