@@ -34,6 +34,7 @@ from sync.journal.store import JournalStore
 from sync.journal.tables.entries import complete_subtrees
 from sync.journal.tables.holes import COUNT_HOLES
 from sync.journal.tables.rows import Batch, Hole, Log
+from sync.journal.tables.set_aside import SET_ASIDE_SCHEMA
 from sync.journal.tables.tombstones import ENTRIES_AND_TOMBSTONES
 from sync.journal.unsynced import UnsyncedEntries
 from sync.merkle import Frontier
@@ -125,6 +126,8 @@ def repair_journals(database: SqlConnection, *, network: str) -> JournalCheck:
     """
     if not database.has_table("journal_logs"):
         return JournalCheck(())
+    for statement in SET_ASIDE_SCHEMA:  # the node may not have started since an upgrade
+        database.execute(statement)
     store = JournalStore(database, network=network)
     checks = []
     for log in _logs(database, store):

@@ -233,3 +233,15 @@ def test_logs_that_name_each_other_are_handled():
         node.store.create(LogName("notes", node.id, node.run), other, node.run)
         base.write(node, 1)
     assert sorted(base.drain()) == base.written
+
+
+def test_repair_works_before_the_first_start_after_an_upgrade():
+    base = Base()
+    base.write(base.node, 3)
+    database = base.node.database
+    with database.transaction():
+        for table in ("consumer_aside", "consumer_copies", "journal_marks"):
+            database.execute(f"DROP TABLE {table}")
+        database.execute("DELETE FROM journal_entries WHERE seq = 1")
+        repair_journals(database, network=NETWORK)
+    assert base.node.texts(base.mesh.now) == []
