@@ -114,7 +114,8 @@ class HandledTable:
 
     def forget(self, consumer: str) -> None:
         for table in ("handled", "pending", "denials", "sizing", "aside"):
-            self._db.execute(f"DELETE FROM consumer_{table} WHERE consumer = ?", (consumer,))
+            if self._db.has_table(f"consumer_{table}"):  # only a start creates new tables
+                self._db.execute(f"DELETE FROM consumer_{table} WHERE consumer = ?", (consumer,))
 
     def pending(self, consumer: str, *, with_agents: bool, limit: int) -> list[tuple[bytes, bool]]:
         """Return (log ID, whether an agent wrote it) for logs that may have unhandled entries.

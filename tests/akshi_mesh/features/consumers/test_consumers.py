@@ -493,3 +493,11 @@ async def test_removal_deletes_the_copies_in_steps(nursery, removed):
         counts.add(node.database.value("SELECT count(*) FROM consumer_copies"))
     assert 0 in counts
     assert counts - {0, 300}
+
+
+def test_purge_works_before_the_first_start_after_an_upgrade():
+    node = Base()
+    node.started()
+    for table in ("aside", "copies", "denials", "sizing"):
+        node.database.execute(f"DROP TABLE consumer_{table}")
+    assert node.service.clear("monitor") == 1
