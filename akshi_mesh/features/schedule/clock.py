@@ -122,10 +122,13 @@ class ScheduleClock:
         self._saved_ms: int = seen_ms
         self._saved_gap = None if gap_from_ms is None else _Gap(gap_from_ms, gap_to_ms)
         self._gap = self._saved_gap
+        self._left_ms = 0  # the last run's time, if this run began with an earlier date
         self._update_gap(self._saved_ms or now.wall_ms, now.wall_ms)
         # The clock may have been set back while the node was off. If the gap has changed, however,
         # the clock has skipped ahead or has returned from doing so.
         self.jump: Jump | None = Jump(is_behind=self._gap == self._saved_gap)
+        if self.jump.is_behind and is_correction(now.wall_ms, seen_ms):
+            self._left_ms = seen_ms
 
     def now_ms(self) -> int:
         """Return the time that the user sees."""
@@ -165,6 +168,9 @@ class ScheduleClock:
             self._settled.resume_from(wall_ms)
         elif gap and self._unsettled_gap(before_ms) and wall_ms - before_ms > GAP_MS:
             from_ms = gap.from_ms  # a second large jump within the hour extends the gap
+        elif before_ms < self._left_ms <= wall_ms:
+            from_ms = self._left_ms  # continue as if the node had started with this date
+            self._settled.resume_from(wall_ms)
         elif self._is_behind:
             from_ms = max(before_ms, self._settled.ms())  # catching up again skips no real time
         else:

@@ -117,6 +117,19 @@ def test_clock_that_is_briefly_behind_does_not_repeat_a_task(behind_s, restart):
     assert len(node.tasks()) == 1
 
 
+def test_task_is_on_time_after_an_old_date_is_corrected(node, restart):
+    add_by_command(node, at="2027-01-15T08:30Z")
+    node.poll()
+    set_clock(node, -300 * DAY_S, restart=restart)
+    run_for(node, MINUTE_S)
+    set_clock(node, 300 * DAY_S)
+    assert list(node.service.warnings()) == []
+    run_for(node, 29 * MINUTE_S - 1)
+    assert node.tasks() == []
+    run_for(node, 1)
+    assert len(node.tasks()) == 1
+
+
 def test_drift_does_not_repeat_a_daily_reminder(node, restart):
     add_by_command(node, remind=True, **DAILY)
     run_for(node, 23 * HOUR_S)
