@@ -62,7 +62,8 @@ class SetAsideEntries:
         places = [row.place for row in self._rows(consumer, writer, entry)]
         if not places and (writer, entry) != (None, None):
             hint = f"akshi-node schedule aside {consumer.schedule}"
-            raise NotFound(f"{consumer.schedule} has set no such entry aside", hint=hint)
+            why = f"{consumer.schedule} has set no such entry aside"
+            raise NotFound(f"{why}; give the whole ID or writer, as listed", hint=hint)
         change = self._table.drop if drops else self._table.retry
         for start in range(0, len(places), STEP_ENTRIES):
             with self.mesh.transaction(fsync=True):

@@ -472,7 +472,8 @@ def _check_grants(spec: AgentSpec, journal: str) -> str:
     options = " --allow ".join(map(shlex.quote, rules))
     note = (
         "labels will stop a run for approval whenever it sends data after reading its entries; "
-        f"to let it run unattended: akshi-node agents labels {spec.name} --allow {options}"
+        "to let it run unattended: "
+        f"akshi-node agents labels {spec.name} --allow {options} --release"
     )
     return note if rules else ""
 

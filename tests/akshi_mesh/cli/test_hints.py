@@ -332,6 +332,9 @@ ELSEWHERE = {  # other tests run these as printed
     "agents labels X --on": "tests/akshi_mesh/features/agents/test_labels_command.py",
     "agents labels X --ask-less": "tests/akshi_mesh/features/agents/test_labels_command.py",
     "agents labels X --allow X": "tests/akshi_mesh/features/consumers/test_real_consumers.py",
+    "agents labels X --allow X --release": (
+        "tests/akshi_mesh/features/consumers/test_real_consumers.py"
+    ),
     "agents labels X --off": "tests/akshi_mesh/features/agents/test_labels_command.py",
     "agents labels X --clear": "tests/akshi_mesh/features/agents/test_labels_command.py",
     "agents labels X --remove X": "tests/akshi_mesh/features/agents/test_labels_command.py",
