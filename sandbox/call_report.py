@@ -34,6 +34,7 @@ class CallReport:
         denied: The keys of those that were denied.
         used: The number of calls by capability, and the micro-units of `MONEY`.
         margin: The largest excess of a reservation over its cost, in micro-units.
+        has_paid_late: The task paid after it may have changed something outside.
         unanswered: The outside calls that have not returned.
     """
 
@@ -43,6 +44,7 @@ class CallReport:
     denied: set[bytes] = field(default_factory=set)
     used: Counter[str] = field(default_factory=Counter)
     margin: int = 0
+    has_paid_late: bool = False
     unanswered: set[int] = field(default_factory=set)
     problems: set[CallProblem] = field(default_factory=set)
 

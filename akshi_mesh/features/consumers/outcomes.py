@@ -81,7 +81,8 @@ class BatchOutcomes:
         if (started := self._started.pop(consumer.name, None)) and sizer.limit:
             report = self.report_of(consumer)
             sizer.committed(report, started.count_entries, is_full=started.is_full)
-            sizer.has_changed |= bool(consumer.changes)
+            if consumer.changes:
+                sizer.changed(report, started.count_entries)
             self.consumers.save_sizing(consumer, str(sizer))
 
     def fail(

@@ -70,6 +70,8 @@ class ConsumerAdapter:
 
     def note_effect(self, task_id: bytes, *, changes: int = 0, has_spent: bool = False) -> None:
         try:
+            if has_spent and (consumer := self._consumers.of_task(task_id)) and consumer.changes:
+                self._outcomes.report_of(consumer).has_paid_late = True
             self._consumers.note_effect(task_id, changes=changes, has_spent=has_spent)
         except StorageUnavailable as error:
             raise ActFailed(FaultCode.UNAVAILABLE, "the node's disk cannot be written") from error

@@ -103,6 +103,7 @@ class BatchSizer:
         streak: How many entries have committed since a paid batch failed.
         margin: See `CallReport`.
         has_changed: A task has changed something outside.
+        pays_first: The agent pays for an entry before such a change. None until that was seen.
     """
 
     code: str = ""
@@ -111,6 +112,7 @@ class BatchSizer:
     streak: int = 0
     margin: int = 0
     has_changed: bool = False
+    pays_first: bool | None = None
     estimates: dict[str, UseEstimate] = field(default_factory=dict)
 
     @classmethod
@@ -131,6 +133,13 @@ class BatchSizer:
         self.margin = report.margin if report.used[MONEY] else self.margin
         for name, estimate in self.estimates.items():
             estimate.learn(report.used[name], count, is_money=name == MONEY, is_full=is_full)
+
+    def changed(self, report: CallReport, count: int) -> None:
+        """Learn from a committed batch that changed something outside."""
+        self.has_changed = True
+        is_conclusive = count == 1 or not report.has_paid_late  # or a later entry may have paid
+        if report.used[MONEY] and is_conclusive and self.pays_first is not False:
+            self.pays_first = not report.has_paid_late
 
     def failed(self, report: CallReport, count: int) -> None:
         """Learn from a batch that would have used at least what `report` says."""
@@ -172,14 +181,14 @@ class BatchSizer:
         single = self.estimates[MONEY].single
         # The entries may be free, or the agent may cope without money, so let it try if that
         # cannot interrupt its outside changes.
-        if not (self.has_changed and single):
+        if self.pays_first or not (self.has_changed and single):
             return 0
         return min(budget.capacity, single + min(self.margin, STAKE * budget.capacity))
 
     def _affordable(self, budget: Supply) -> int:
         estimate = self.estimates[MONEY]
         if budget.left < estimate.single and not estimate.last:  # there is nothing left to waste
-            return ENTRIES_MAX
+            return 1 if self.has_changed else ENTRIES_MAX
         if estimate.is_flat:
             return estimate.entries_for(min(budget.left, max(budget.left / 2, 2 * estimate.last)))
         fitting = estimate.entries_for(max(0, budget.left - min(self.margin, budget.capacity / 2)))

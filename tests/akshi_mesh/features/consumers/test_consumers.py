@@ -501,3 +501,17 @@ def test_purge_works_before_the_first_start_after_an_upgrade():
     for table in ("aside", "copies", "denials", "sizing"):
         node.database.execute(f"DROP TABLE consumer_{table}")
     assert node.service.clear("monitor") == 1
+
+
+@pytest.mark.parametrize("pays_first", [True, False])
+def test_agent_may_try_without_money_unless_a_refusal_could_follow_its_post(pays_first):
+    """An agent that catches the refusal must still be able to post its alarms."""
+    node = Sorter("abc", MONEY, 10, 86_400)
+    node.report().note_payment(reserved=10, spent=10)
+    adapter = ConsumerAdapter(node.mesh.journals, node.service.consumers.outcomes)
+    effects = [{"has_spent": True}, {"changes": 1}]
+    with node.mesh.transaction():
+        for effect in effects if pays_first else reversed(effects):
+            adapter.note_effect(*node.open_tasks(), **effect)
+    node.left = 0
+    assert node.end() == (1 if pays_first else 0)
