@@ -506,7 +506,7 @@ def test_purge_works_before_the_first_start_after_an_upgrade():
 @pytest.mark.parametrize("pays_first", [True, False])
 def test_agent_may_try_without_money_unless_a_refusal_could_follow_its_post(pays_first):
     """An agent that catches the refusal must still be able to post its alarms."""
-    node = Sorter("abc", MONEY, 10, 86_400)
+    node = Sorter("abc", MONEY, 100, 86_400)
     node.report().note_payment(reserved=10, spent=10)
     adapter = ConsumerAdapter(node.mesh.journals, node.service.consumers.outcomes)
     effects = [{"has_spent": True}, {"changes": 1}]
