@@ -12,6 +12,7 @@ import trio
 from identity.trust import Capability
 from sandbox.agents.agent_context import HostContext
 from sandbox.agents.attempt import Attempt
+from sandbox.call_report import CallReport
 from sandbox.capabilities.inference.answer import ModelAnswer
 from sandbox.capabilities.inference.prompt import Prompt
 from sandbox.capabilities.inference.route import Route
@@ -80,7 +81,7 @@ async def test_consumer_learns_of_effects_that_outlast_a_failure(
     function, arguments, changes, has_spent
 ) -> None:
     host_context = FakeNode().host_context()
-    port = Mock()
+    port = Mock(report_of=lambda _task_id: CallReport())
     host_context.ports = replace(
         host_context.ports, spend=FakeSpend(), models=Models(), consumers=port
     )

@@ -151,6 +151,7 @@ def test_build_registers_service_with_clock_that_ignores_jumps(
         home=SimpleNamespace(workspaces_path=tmp_path),
         name_of=str,
         passed_ms=lambda: passed_ms,
+        last_run_ms=0,
         tasks=SimpleNamespace(received=None),
         programs=SimpleNamespace(end_in=None),
         ports=SimpleNamespace(),
