@@ -4,8 +4,10 @@ from contextlib import ExitStack, contextmanager
 from itertools import count
 from pathlib import Path
 
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.features.deploy import operations as deploy
 from akshi_mesh.features.node import operations as node_api
+from akshi_mesh.features.task import operations as tasks
 from testnet.broker import configured_broker
 from testnet.processes import running_nodes
 from tests.akshi_mesh.features.deploy.packing import package
@@ -54,8 +56,17 @@ class WorkerFleet:
 
     def deploy(self, version, source, *wants, to="@gpu", **wishes):
         file = package(self.folder, "clerk", version, *wants, source=source, **wishes)
+        world.wait_until(self._lists_all_workers, "complete member list")
         self.hq.must("agents", "deploy", file, "--to", to)
         return self.versions()
+
+    def _lists_all_workers(self):
+        """The registrar caches its member list for two seconds, so a new worker can be missing."""
+        try:
+            listed = self.call(tasks.recipients, "@gpu/clerk")["targets"].values()
+        except NotFound:
+            listed = ()
+        return all(f"{worker.did}/clerk" in listed for worker in self.workers)
 
     def versions(self):
         """Wait for the rollout to end, and return the version of each worker."""
