@@ -146,7 +146,7 @@ test-nightly: $(DEV) ## run the long crash and attack tests (90 minutes)
 	$(BIN)/python -u -m tests.attacks.pressure --seconds 20
 	$(BIN)/python -u -m tests.attacks.neighbour --seconds 20
 
-test-month: $(DEV) ## run the field stations unattended for a simulated month (5 minutes)
+test-month: $(DEV) ## run the field stations unattended for a simulated month (2 minutes)
 	$(BIN)/python -m pytest -rP --slow night tests/stories/test_unattended_month.py
 
 # Uses about half a core. For a short trial: make test-soak MINUTES=2 SEED=7.

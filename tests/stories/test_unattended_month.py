@@ -155,7 +155,9 @@ class FieldStations:
 
     def is_done_for_today(self):
         consumer = self.consumer()
-        return consumer.backlog == 0 or (consumer.waits_for == "budget" and self.prompts_today)
+        # Yesterday's wait is reported until today's first task has committed.
+        has_spent = self.prompts_today >= PROMPTS_PER_DAY - 1
+        return consumer.backlog == 0 or (consumer.waits_for == "budget" and has_spent)
 
     def switch_off(self, signal_number):
         """End the base, in the middle of a prompt if the budget allows one."""
@@ -207,13 +209,12 @@ def test_each_good_reading_is_handled_once_and_each_bad_one_is_listed():
             exhausted_days = [day for day in range(DAYS) if mesh.live_a_day(day)]
             stored = json.loads(mesh.base.ask("self/monitor", "report")["text"])
             listed = mesh.base.must("schedule", "aside", "monitor", "--limit=999", "--json").objects
-            kept = mesh.entries()
+            wait_until(lambda: len(mesh.entries()) < len(stored) / 2, "removal of old entries")
     print(f"{len(stored)} readings for {len(model.requests)} prompts; {len(listed)} set aside")
-    print(f"{len(alarms)} alarms; {len(kept)} entries kept; no budget on days {exhausted_days}")
+    print(f"{len(alarms)} alarms; no budget on days {exhausted_days}")
     assert sorted(stored) == sorted(mesh.good)
     assert sorted(alarms) == sorted(reading for reading in mesh.good if reading[1] >= 4)
     assert sorted(entry["id"] for entry in listed) == sorted(mesh.bad_ids)
     assert STORM_DAYS.issubset(exhausted_days)
     assert mesh.interruptions >= 2
-    assert len(kept) < len(stored) / 2  # retention was not held back
     assert len(stored) >= 0.8 * len(model.requests)
