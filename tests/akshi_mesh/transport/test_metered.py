@@ -32,7 +32,8 @@ async def link_quietly(station, base):
         node.is_quiet = True
         node.links.is_quiet.fill(lambda _peer, node=node: node.is_quiet)
     station.dial(base)
-    await trio.sleep(60)
+    # End between two ticks. A tick that finds a message still queued allows it the full timeout.
+    await trio.sleep(60.5)
     return line
 
 
