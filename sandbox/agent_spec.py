@@ -229,7 +229,7 @@ class AgentSpec:
         self._check_name()
         self._check_command()
         self._check_workspace()
-        memory_mb_max = NATIVE_MEMORY_MB_MAX if self.command else MEMORY_MB_MAX
+        memory_mb_max = NATIVE_MEMORY_MB_MAX if self.is_native else MEMORY_MB_MAX
         self._check_number("memory_mb", self.memory_mb, 1, memory_mb_max)
         self._check_number("fuel", self.fuel, 1, FUEL_MAX)
         self._check_number("wall_clock_s", self.wall_clock_s, 0.001, WALL_CLOCK_S_MAX)
@@ -279,11 +279,21 @@ class AgentSpec:
     @property
     def is_python(self) -> bool:
         """Return whether the agent is a Python file or folder that runs in WebAssembly."""
-        return bool(self.source) and not self.command
+        return bool(self.source) and not self.is_native
+
+    @property
+    def is_native(self) -> bool:
+        """Whether the agent runs in the native jail: as a `command`, or in the runner."""
+        return self.tier > 1
+
+    @property
+    def uses_runner(self) -> bool:
+        """Whether this is Python source that uses the SDK in tier 2, with any libraries."""
+        return self.is_native and not self.command
 
     @property
     def is_own_python(self) -> bool:
-        """Whether this is a tier-1 Python agent that a user wrote."""
+        """Whether this is an agent that a user wrote with the Python SDK, in either tier."""
         return bool(self.source) and not (self.command or self.builtin or self.url)
 
     @property
@@ -391,7 +401,7 @@ class AgentSpec:
             raise self._malformed("name", "this name is reserved for the node's own secrets")
 
     def _check_command(self) -> None:
-        if self.tier > 1 and not self.command:
+        if self.uses_runner and not (self.tier == 2 and self.is_own_python):
             why = f'tier {self.tier} requires a command, such as ["python", "agent.py"]'
             raise self._malformed("tier", why)
         if self.command and self.tier == 1:
@@ -408,8 +418,9 @@ class AgentSpec:
             raise self._malformed("command", "an argument is too long or contains a NUL")
 
     def _check_workspace(self) -> None:
-        if self.environment and not self.command:
-            raise self._malformed("environment", "only applies to an agent with a command")
+        if self.environment and not self.is_native:
+            why = "only applies to an agent with a command, or with tier = 2"
+            raise self._malformed("environment", why)
         if self.protocol and not self.workspace:
             raise self._malformed("protocol", "requires a workspace: the path of a git repository")
         if not self.workspace:
@@ -423,7 +434,7 @@ class AgentSpec:
             for key in filter(given.get, given):
                 raise self._malformed(key, "only applies to an agent with a workspace")
             return
-        if not self.protocol or self.tier != 2:
+        if not (self.protocol and self.command) or self.tier != 2:
             raise self._malformed("workspace", 'requires protocol = "acp", tier = 2 and a command')
         for key in ("a2a_port", "share_originators"):
             if getattr(self, key):
@@ -546,7 +557,7 @@ class AgentSpec:
         """Return how this agent could read private data or act on others, or "" if it cannot."""
         if self.labels is None:
             return "and needs [agents.labels] to enforce that"
-        if self.command or self.url or self.builtin == ASSISTANT:
+        if self.is_native or self.url or self.builtin == ASSISTANT:
             return "so it cannot be a native program, a remote server or the assistant"
         if self.pinned_skills:
             return "so it cannot have skills"

@@ -257,8 +257,8 @@ def _with_defaults(spec: AgentSpec, limits: Section, chosen: DefaultLimits) -> A
     memory_mb = spec.memory_mb
     wall_clock_s = spec.wall_clock_s
     if spec.source and "memory_mb" not in limits:
-        memory_mb = NATIVE_MEMORY_MB if spec.command else PYTHON_MEMORY_MB
-    if spec.command and "wall_clock_s" not in limits:
+        memory_mb = NATIVE_MEMORY_MB if spec.is_native else PYTHON_MEMORY_MB
+    if spec.is_native and "wall_clock_s" not in limits:
         wall_clock_s = NATIVE_WALL_CLOCK_S
     if spec.url and "wall_clock_s" not in limits:
         wall_clock_s = SERVER_WALL_CLOCK_S

@@ -108,7 +108,7 @@ class Attempt:
         self.context.module_cid = module_cid or agent_context.module_cid
         # The calls for the trace. None if they grow too large, or for a native agent, which cannot
         # be replayed.
-        is_native = bool(agent_context.spec.command)
+        is_native = agent_context.spec.is_native
         self._answered_calls: dict[int, AnsweredCall] | None = None if is_native else {}
         self._answered_chars = 0
         self._priced: set[int] = set()  # calls that may hold a budget reservation
@@ -150,7 +150,7 @@ class Attempt:
     def accept(self, call: Call) -> None:
         """Register `call` in arrival order. Raises ProtocolBroken if it is out of sequence."""
         # The node itself numbers a native agent's calls, to match earlier attempts.
-        if call.number != self._next and not self.context.agent.command:
+        if call.number != self._next and not self.context.agent.is_native:
             raise ProtocolBroken("worker", why=f"expected call {self._next}, got {call.number}")
         self._next += 1
         self._unanswered.add(call.number)

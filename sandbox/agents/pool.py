@@ -130,7 +130,7 @@ class WorkerPool:
 
         Native agents keep state between tasks, so they have their own, longer idle timeout.
         """
-        while not self.spec.command:
+        while not self.spec.is_native:
             await trio.sleep_until(self._used_s + IDLE_S)
             async with self._spawning:
                 if not self._leased and trio.current_time() >= self._used_s + IDLE_S:
@@ -194,7 +194,7 @@ class WorkerPool:
         """
         self._note_use()
         self._leased.remove(lease.worker)
-        served = 0 if self.spec.command else lease.served + 1  # a native server keeps its state
+        served = 0 if self.spec.is_native else lease.served + 1  # a native server keeps its state
         if not is_reusable or lease.image is not self.image or served >= WORKER_TASKS_MAX:
             _dismiss(lease.worker)
             self._want_fresh.notify()

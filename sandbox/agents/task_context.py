@@ -351,7 +351,7 @@ class TaskContext:
         """
         agent = self.agent
         began_s = trio.current_time()
-        is_waiting = agent.command or not call.is_started
+        is_waiting = agent.is_native or not call.is_started
         is_patient = agent.has_renewing_clock and self._failed_calls_s < agent.wall_clock_s
         if not (
             is_waiting and is_patient and call.request.function.capability in _SERVER_CAPABILITIES
@@ -390,7 +390,7 @@ class TaskContext:
     def waits(self, call: OpenHostCall) -> None:
         """Report that `call` has started waiting, so that the task's worker can be released."""
         if self.worker_lease is not None:
-            if not call.is_started or self.agent.command:
+            if not call.is_started or self.agent.is_native:
                 self.worker_lease.waits()
             self.worker_lease.notify()
 

@@ -157,7 +157,7 @@ class WorkerLease:
         self._node = attempt.agent_context.host_context
         self._lease: Lease | None = lease
         self.process = lease.worker  # the most recent process
-        self._frames = FrameLog(None if self._spec.command else attempt.stored_from)
+        self._frames = FrameLog(None if self._spec.is_native else attempt.stored_from)
         self._is_killed = False
         self._is_behind = False  # the process was released, and no new one has caught up yet
         self._since_s = trio.current_time()
@@ -166,7 +166,7 @@ class WorkerLease:
         self._node.processes += 1
         attempt.context.worker_lease = self
         self._program: ProgramWorker | None = None
-        if self._spec.command and isinstance(lease.worker, ProgramWorker):
+        if self._spec.is_native and isinstance(lease.worker, ProgramWorker):
             self._program = lease.worker
             self._program.assign(self._assignment(lease.whose))
 
@@ -207,7 +207,7 @@ class WorkerLease:
 
     @property
     def _is_native_alone(self) -> bool:
-        return bool(self._spec.command) and self.slots.holds(self._id)
+        return self._spec.is_native and self.slots.holds(self._id)
 
     def leave(self) -> None:
         """Return the worker process to the pool at the end of the task's attempt."""
@@ -240,7 +240,7 @@ class WorkerLease:
         The task keeps its worker, its slot or both if the agent's configuration or the task's state
         requires that.
         """
-        if self._spec.command:
+        if self._spec.is_native:
             self.attempt.checkpoint_if_long_wait()
             if self._program is not None and not self._spec.keeps_slots:
                 waiting = self.attempt.waiting()
@@ -402,7 +402,7 @@ class WorkerLease:
         return self.process.pid
 
     async def send(self, frame: Frame) -> None:
-        if self._lease is None or not (self._spec.command or self.slots.holds(self._id)):
+        if self._lease is None or not (self._spec.is_native or self.slots.holds(self._id)):
             await self._resume()
         if self._is_killed and self._program is None:  # its pipelined calls must not be processed
             raise WorkerLost(why="the worker was killed")

@@ -201,7 +201,7 @@ class WorkerSession(Generic[AnswererT]):
         if not isinstance(frame, Call):  # a task without calls needs no nursery
             return self._outcome_of(frame)
         outcome: Outcome | WorkerBroken | None = None
-        if context.spec.command:  # a native agent
+        if context.spec.is_native:
             self._send_lock = trio.Lock()
         async with trio.open_nursery() as nursery:
             self.nursery = nursery

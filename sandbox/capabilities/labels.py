@@ -153,7 +153,7 @@ def gets_offers(agent: AgentSpec) -> bool:
 
     A native agent's tasks share a process, so an offer could not be confined to one of them.
     """
-    return agent.labels is not None and agent.labels.ask_less and not agent.command
+    return agent.labels is not None and agent.labels.ask_less and not agent.is_native
 
 
 def labels_of(context: CallContext) -> LabelPort:

@@ -17,7 +17,7 @@ class TieredRuntime:
     native: NativeRuntime
 
     def _of(self, agent: AgentSpec) -> Runtime:
-        return self.native if agent.command else self.wasm
+        return self.native if agent.is_native else self.wasm
 
     async def cid(self, agent: AgentSpec) -> str:
         return await self._of(agent).cid(agent)

@@ -196,7 +196,7 @@ def _programs(agents: "Sequence[AgentSpec]", host: "HostReport") -> "IsolationIn
     found = host.programs
     remedies = [found.remedy] if found.remedy else []
     has_servers = any(server.argv for agent in agents for server in agent.mcp_servers)
-    has_programs = any(agent.command for agent in agents)
+    has_programs = any(agent.is_native for agent in agents)
     why = f"{found.why}; {_verdict(2, works=found.level == 'full', is_needed=has_programs)}"
     if found.level is None:
         remedies.append("run MCP servers on another machine, and configure them by url")

@@ -422,7 +422,7 @@ class Explainer:
             why = f"agent {agent.name} is stopped: {agent.why}"
             return why, agent.hint or "akshi-node agents list"
         if agent.condition is Condition.STARTING and not agent.cid:
-            if self.supervisor.agent(agent.name).spec.command:
+            if self.supervisor.agent(agent.name).spec.is_native:
                 return f"agent {agent.name} is starting", ""
             why = (
                 f"agent {agent.name} is being compiled (once; the first takes about half a minute)"

@@ -97,7 +97,7 @@ def update(
     package = load(node, upload, terms.signer)
     spec = node.spec(name or package.manifest.name)
     before = PackageStore(node.home, spec.name).manifest(spec.path)
-    if spec.builtin or spec.command or spec.url:
+    if spec.builtin or spec.is_native or spec.url:
         kind = "a built-in agent" if spec.builtin else "a native program or a remote server"
         raise UsageError(f"{spec.name} is {kind}, so a package cannot replace it")
     if replaces not in (None, spec.path):

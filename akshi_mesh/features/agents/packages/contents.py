@@ -77,8 +77,8 @@ def contents_of(spec: AgentSpec, include: Sequence[str]) -> Contents:
             f"{spec.name} is built into every node and needs no package: akshi-node agents "
             f"add {spec.builtin}"
         )
-    if spec.command or spec.url:
-        kind = "a native program" if spec.command else "a remote server"
+    if spec.is_native or spec.url:
+        kind = "a native program" if spec.is_native else "a remote server"
         raise BadRequest(f"{spec.name} is {kind}; only Python agents and components can be packed")
     if spec.source:
         found = _python(Path(spec.source), include)

@@ -1,0 +1,38 @@
+"""The code that the runner loads: a copy of an agent's source, and an environment for its lock."""
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol
+
+from sandbox.agent_spec import AgentSpec
+
+
+@dataclass(frozen=True, slots=True)
+class RunnerCode:
+    """One version of an agent. Both folders are outside the node's home, and never change.
+
+    Attributes:
+        cid: The content ID of the source and the lock, which is what the owner approves.
+        source: The copy of the source.
+        main: The name of the module that defines `answer`.
+        environment: The virtual environment. Its interpreter must never run outside the jail,
+            because it executes the libraries' `.pth` files.
+    """
+
+    cid: str
+    source: Path
+    main: str
+    environment: Path
+
+
+class RunnerCodePort(Protocol):
+    """Provides the code of agents that use the runner. It raises the same errors as `Runtime`."""
+
+    async def cid(self, agent: AgentSpec) -> str:
+        """Return the content ID of the agent's current source and lock."""
+
+    async def copy(self, agent: AgentSpec) -> RunnerCode:
+        """Copy the agent's current source and lock. The environment may not exist yet."""
+
+    async def wait_installed(self, code: RunnerCode) -> None:
+        """Return once the environment exists, which can take minutes after a restore."""
