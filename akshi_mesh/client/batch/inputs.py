@@ -233,7 +233,7 @@ def _unmatched(columns: list[str], schema: Mapping[str, Any]) -> str:
     for name, field in fields.items():
         is_required = all(name in record.get("required", []) for record in records)
         match field:
-            case {"enum": [_]}:  # a tag has only one value, and needs no column
+            case {"enum": [_]} | {"const": _}:  # a tag has only one value, and needs no column
                 continue
         if not is_required and folded(name) not in given:
             unset.append(name)

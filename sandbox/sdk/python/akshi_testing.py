@@ -23,11 +23,13 @@ import inspect
 import json
 import mimetypes
 import secrets
+import shlex
 import sys
+import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from enum import Enum
-from functools import partial, wraps
+from functools import cache, partial, wraps
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -66,6 +68,11 @@ _LOAD_CONVERSATION = '{"url": "http://assistant.akshi.internal/load-conversation
 _JOURNALS = "http://journal.akshi.internal/"
 _BLOBS = "http://blobs.akshi.internal/"
 _PIECE_BYTES = 240 << 10  # per read of a blob
+# Listed by name, because many libraries with native code, such as PyYAML, also work without it.
+_NATIVE_LIBRARIES = {
+    *("PIL", "cryptography", "cv2", "duckdb", "lxml", "matplotlib", "numpy", "onnxruntime"),
+    *("pandas", "polars", "pyarrow", "scipy", "sklearn", "tokenizers", "torch"),
+}
 # Not imported from `akshi_values`, because a project may have an older copy of that module.
 _BAD_INPUT_PREFIX = "akshi:invalid-input: "
 
@@ -311,6 +318,8 @@ def run_here(path: str, task: str) -> str:
     _enter_test()
     akshi = _import_sdk()
     with _imported(Path(path)) as agent:
+        if libraries := _native_libraries(agent):
+            _note_tier_2(path, Path(str(agent.__file__)), ", ".join(sorted(libraries)))
 
         @wraps(agent.answer)
         def answered(*arguments: Any) -> Any:  # older copies of the SDK do not run coroutines
@@ -319,6 +328,23 @@ def run_here(path: str, task: str) -> str:
 
         answer: str = akshi.agent(answered)().run(task)
     return answer
+
+
+def _native_libraries(agent: ModuleType) -> set[str]:
+    """Return the well-known libraries in the agent's main module that tier 1 cannot run."""
+    modules = filter(None, map(inspect.getmodule, list(vars(agent).values())))
+    found = {module.__name__.partition(".")[0] for module in modules} & _NATIVE_LIBRARIES
+    signature = getattr(agent.answer, "_akshi_signature", None)
+    return found | {"pydantic"} if getattr(signature, "has_models", False) else found
+
+
+@cache
+def _note_tier_2(path: str, main: Path, libraries: str) -> None:
+    if not main.with_suffix(".tier2.lock").exists():
+        command = f"akshi-node agents add {shlex.quote(path)} --tier 2"
+        note = f"this agent uses {libraries}, so it needs tier 2, a weaker sandbox: {command}"
+        # `warn` would fail the tests of a project that turns warnings into errors.
+        warnings.showwarning(UserWarning(note), UserWarning, str(main), 0)
 
 
 def _import_sdk() -> ModuleType:

@@ -8,7 +8,7 @@ from akshi_values import BAD_INPUT_PREFIX, BadInput, Fault, GiveUp, Message, Par
 from componentize_py_types import Err
 
 from akshi._files import _compact, _loaded, _written, files
-from akshi._host import _fault, _named, _Parameters, _ResultT
+from akshi._host import _fault, _is_library_value, _named, _Parameters, _plain, _ResultT
 from akshi._http import _suspect_replies
 from akshi._task import _attached
 
@@ -35,8 +35,8 @@ def agent(answer: Callable[..., object]) -> type:
     """Wrap an `answer` function in the `WitWorld` class that componentize-py requires.
 
     `answer` may return a string, bytes, a dict, a dataclass, a list of dataclasses, a list of parts
-    or a `Message`. An uncaught `Fault` or `GiveUp` fails the task with its message. Any other
-    exception is treated as a bug, and traps.
+    or a `Message`. Pydantic models and NumPy values work like dataclasses. An uncaught `Fault` or
+    `GiveUp` fails the task with its message. Any other exception is treated as a bug, and traps.
     """
     signature = getattr(answer, "__dict__", {}).get("_akshi_signature")
 
@@ -82,8 +82,7 @@ def _answered(value: object) -> Parts:
             return list(value)
     items = value if isinstance(value, list) else [value]
     # A `Reply` is a mistake for its `text`, and would disclose the model's reasoning.
-    if all(is_dataclass(type(item)) and not isinstance(item, Reply) for item in items):
-        from akshi_schema.convert import to_json
-
-        return [{"data": to_json(value)}]
+    is_data = all(is_dataclass(type(item)) or _is_library_value(item) for item in items)
+    if is_data and not any(isinstance(item, Reply) for item in items):
+        return [{"data": _plain(value)}]
     raise TypeError(f"answer() returned {_named(value)}, expected str")

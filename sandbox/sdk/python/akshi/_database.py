@@ -5,10 +5,10 @@ import itertools
 import json
 from collections.abc import Iterable, Iterator, Sequence
 
-from akshi_values import Json, Rows, Value
+from akshi_values import Rows, Value
 from wit_world.imports import database as _database
 
-from akshi._host import _PIECE_BYTES, _async, _base64, _named, runtime
+from akshi._host import _PIECE_BYTES, _async, _base64, _named, _plain, runtime
 
 _SQL_ROWS_MAX = 500  # per call of `execute_many`; more would only take more memory
 _SQL_ROWS_FIRST = 100
@@ -69,7 +69,9 @@ def _in_calls(rows: Iterable[Sequence[Value]], count: int = _SQL_ROWS_FIRST) -> 
             yield f'{{"rows": "{escaped}"}}'
 
 
-def _blob(value: object) -> Json:
+def _blob(value: object) -> object:
+    if hasattr(type(value), "__array__") and not isinstance(value, bytes):  # NumPy
+        return _plain(value)
     if not isinstance(value, bytes):
         raise TypeError(f"expected None, a number, str or bytes for SQL, but got {_named(value)}")
     return {"base64": _base64(value)}

@@ -5,10 +5,10 @@ import io
 import json
 from collections.abc import Iterator
 
-from akshi_values import Document, Json, Parts, is_file
+from akshi_values import Document, Fault, Json, Parts, is_file
 from wit_world.imports import http_fetch as _http_fetch
 
-from akshi._host import _PIECE_BYTES, _base64, _joined, runtime
+from akshi._host import _PIECE_BYTES, _base64, _joined, _plain, runtime
 from akshi._http import _BLOBS, _fetch
 
 _PARTS_MAX = 64
@@ -89,24 +89,51 @@ def _loaded(parts: Parts) -> Parts:
 
 def _written(parts: Parts) -> str:
     """Serialize `parts` as JSON, moving the largest into blobs until the rest fits."""
-    if len(text := json.dumps(parts)) <= _PARTS_BYTES_MAX:
-        return text
+    parts = [dict(part) if isinstance(part, dict) else part for part in parts]
+    # Encoding is the main cost of a large result, so its data is encoded only once.
+    data = {
+        at: _encode_data(part)
+        for at, part in enumerate(parts)
+        if isinstance(part, dict) and "data" in part
+    }
+    if sum(map(len, data.values())) <= _PARTS_BYTES_MAX:
+        if len(text := json.dumps(parts)) <= _PARTS_BYTES_MAX:
+            return text
+        del text  # agents have little memory
     if len(parts) > _PARTS_MAX:  # the node refuses this many, so store none of them
         return json.dumps([{"text": ""}] * (_PARTS_MAX + 1))
-    del text  # agents have little memory
-    encoders: Json = {"text": str.encode, "raw": base64.b64decode, "data": _compact}
-    parts = [dict(part) for part in parts]
-    sizes = [len(_compact(part)) + 1 for part in parts]
+    encoders: Json = {"text": str.encode, "raw": base64.b64decode, "data": None}
+    sizes = [
+        len(_compact(part | {"data": 0})) + len(data[at]) if at in data else len(_compact(part)) + 1
+        for at, part in enumerate(parts)
+    ]
     for at, part in sorted(enumerate(parts), key=lambda pair: -sizes[pair[0]]):
         kind = next((kind for kind in encoders if part.get(kind)), None)
         if sum(sizes) >= _PARTS_BYTES_MAX and kind is not None:
-            part["url"] = _stored(encoders[kind](part.pop(kind))).replace("raw", kind, 1)
+            content = part.pop(kind)
+            url = _stored(data.pop(at) if kind == "data" else encoders[kind](content))
+            part["url"] = url.replace("raw", kind, 1)
             sizes[at] = len(_compact(part)) + 1
     return _compact(parts).decode()
 
 
-def _compact(value: object) -> bytes:
-    return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
+def _encode_data(part: Json) -> bytes:
+    """Return the JSON of a part's data, which is replaced with plain values if necessary."""
+    try:
+        return _compact(part["data"], allow_nan=False)
+    except TypeError:
+        part["data"] = _plain(part["data"])
+        return _compact(part["data"])
+    except ValueError as error:  # the node would refuse it with this code
+        raise Fault(
+            "invalid", f"the data is not JSON ({error}); use None for such a value"
+        ) from None
+
+
+def _compact(value: object, *, allow_nan: bool = True) -> bytes:
+    return json.dumps(
+        value, ensure_ascii=False, allow_nan=allow_nan, separators=(",", ":")
+    ).encode()
 
 
 def _stored(data: bytes) -> str:

@@ -89,5 +89,17 @@ def _joined(pieces: Iterable[str]) -> str:
     return text
 
 
+def _is_library_value(value: object) -> bool:
+    """Return whether `value` is a pydantic model, a NumPy value or a data frame."""
+    return hasattr(type(value), "__pydantic_validator__") or hasattr(type(value), "__array__")
+
+
+def _plain(value: object) -> Any:
+    """Convert `value` to plain JSON values. Most agents never need the converter's import."""
+    from akshi_schema.plain import to_json
+
+    return to_json(value)
+
+
 def _named(value: object) -> str:
     return "None" if value is None else f"{type(value).__name__} {value!r:.80}"

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 from akshi_values import Json, ToolAnswer
 from wit_world.imports import mcp as _mcp
 
-from akshi._host import _async, runtime
+from akshi._host import _async, _plain, runtime
 
 if TYPE_CHECKING:
     from akshi_assistant import ToolSource
@@ -24,7 +24,7 @@ class mcp:
     @staticmethod
     def call_tool(server: str, tool: str, arguments: Json) -> ToolAnswer:
         """Call a tool on an MCP server. Check `is_error` for errors reported by the tool."""
-        text = runtime.call(_mcp.call_tool, server, tool, json.dumps(arguments))
+        text = runtime.call(_mcp.call_tool, server, tool, json.dumps(arguments, default=_plain))
         answer = json.loads(text)
         structured = answer.get("structuredContent")
         return ToolAnswer(answer["content"], answer.get("isError", False), structured)

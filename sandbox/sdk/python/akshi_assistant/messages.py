@@ -3,8 +3,10 @@
 import json
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any
 
+from akshi._host import _is_library_value, _plain
 from akshi_values import IMAGE_TYPES, Json, Message, Parts, is_earlier, is_file
 
 SHORT_CHARS = 1_000  # shorter results are never truncated to fit the context window
@@ -51,7 +53,18 @@ def user_message(text: str) -> Json:
 def text_of(value: Any) -> str:
     if value is None:
         return "Done."
-    return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, default=str)
+    return (
+        value
+        if isinstance(value, str)
+        else json.dumps(value, ensure_ascii=False, default=_for_json)
+    )
+
+
+def _for_json(value: object) -> object:
+    with suppress(TypeError):
+        if _is_library_value(value):
+            return _plain(value)
+    return str(value)
 
 
 def text_of_message(message: Message, *, reads: bool) -> str:

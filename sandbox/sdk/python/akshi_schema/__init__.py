@@ -7,10 +7,11 @@ This module serves a model's tools. Typed agents support more types: start with 
 import json
 import types
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import MISSING, fields, is_dataclass
 from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
 
-from .hints import is_tag
+from .hints import is_model, is_tag, model_in
 
 Json = dict[str, Any]
 
@@ -39,7 +40,7 @@ _ANY_ARRAY_DEPTH = 2  # levels of arrays whose items have types; enough for a ta
 
 
 def schema_of(kind: Any) -> Json:
-    """Return the JSON schema for a primitive, date, list, dict, Literal, union or dataclass type.
+    """Return the JSON schema for a primitive, date, list, dict, Literal, union, dataclass or model.
 
     `Annotated[int, "in euros"]` adds a description.
 
@@ -52,6 +53,11 @@ def schema_of(kind: Any) -> Json:
         return {}
     if origin is Annotated:
         return schema_of(parts[0]) | {"description": " ".join(map(str, parts[1:]))}
+    if is_model(kind):
+        from .models import inlined
+        from .unions import Title
+
+        return inlined(kind) | {"title": Title.of(kind)}
     if origin is Literal:
         is_text = all(isinstance(part, str) for part in parts)
         return {"type": "string", "enum": list(parts)} if is_text else {"enum": list(parts)}
@@ -138,7 +144,7 @@ def _with_portable_members(schema: Json) -> Json:
     if "properties" in schema:
         written["properties"] = {key: portable(kind) for key, kind in schema["properties"].items()}
     others = written.pop("additionalProperties", {})
-    if others != {}:  # an empty schema allows anything, which is also the default
+    if others not in ({}, True):  # an empty schema allows anything, which is also the default
         written["additionalProperties"] = others and portable(others)
     return written
 
@@ -168,6 +174,14 @@ def problem_in(value: Any, schema: Json, name: str) -> str | None:
 
     The message refers to the value as `name`. Keywords that `schema_of` never emits are ignored.
     """
+    if model := model_in(schema):
+        from .plain import Mismatch
+
+        try:
+            value_of(model, value)
+        except Mismatch as mismatch:
+            return str(mismatch.under(name))
+        return None
     if "anyOf" in schema:
         problems = [problem_in(value, option, name) for option in schema["anyOf"]]
         return None if None in problems else " or ".join(filter(None, problems))
@@ -200,6 +214,15 @@ def value_of(kind: Any, value: Any) -> Any:
     parts = get_args(kind)
     if origin is Annotated:
         return value_of(parts[0], value)
+    if is_model(kind):
+        from .models import read
+
+        return read(kind, value)
+    if origin in _UNIONS and any(map(is_model, parts)):
+        from .convert import from_json
+
+        with suppress(TypeError, ValueError):  # prefer the model that uses the most keys
+            return from_json(kind, value)
     if origin in _UNIONS:
         fitting = (part for part in parts if problem_in(value, schema_of(part), "") is None)
         return value_of(next(fitting), value)

@@ -8,7 +8,8 @@ from contextlib import suppress
 from typing import Any
 
 from akshi_schema.convert import RESULT, Shape, folded
-from akshi_schema.plain import Json, Literals, Mismatch, Row, data_in
+from akshi_schema.hints import model_in
+from akshi_schema.plain import DECIMAL, Json, Literals, Mismatch, Row, data_in
 
 _BOOLEANS = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
 # pandas writes 2026 as 2026.0. An exponent is refused, because a spreadsheet rounds such a number.
@@ -33,12 +34,13 @@ def read_row(cells: Json, shape: Shape, delimiter: str) -> Any:
     return shape.read(row, mode)
 
 
-def _nulls(row: Json, record: Json) -> Json:
+def _nulls(row: Json, schema: Json) -> Json:
     """Return None for each field that allows it, and has a column but no default."""
-    columns = _renamed(row, set(record["properties"]))
     return {
         name: None
-        for name in columns.keys() & record["required"]
+        for record in _options(schema)
+        if "required" in record
+        for name in _renamed(row, set(record["properties"])).keys() & record["required"]
         for option in _options(record["properties"][name])
         if option.get("type") == "null" or None in option.get("enum", ())
     }
@@ -54,10 +56,12 @@ def row_to_json(row: Json, schema: Json, delimiter: str, literals: Literals | No
             converted[column] = cell
         elif cell.strip():
             members = [
-                option.get("properties", {}).get(column, option["additionalProperties"])
+                option.get("properties", {}).get(column, option.get("additionalProperties"))
                 for option in objects
             ]
-            options = _options({"anyOf": [member for member in members if member is not False]})
+            options = _options(
+                {"anyOf": [member for member in members if isinstance(member, dict)]}
+            )
             try:
                 converted[column] = _value(cell, options, delimiter, literals)
             except Mismatch as mismatch:
@@ -78,6 +82,10 @@ def _renamed(row: Json, names: set[str]) -> Json:
 
 
 def _options(schema: Json) -> list[Json]:
+    if kind := model_in(schema):
+        from akshi_schema.models import inlined
+
+        schema = inlined(kind)
     if "anyOf" not in schema:
         return [schema]
     return [option for member in schema["anyOf"] for option in _options(member)]
@@ -98,7 +106,7 @@ def _value(cell: str, options: list[Json], delimiter: str, literals: Literals | 
                 return int(whole[1])
             case {"type": "number"} if _NUMBER.fullmatch(text):
                 return float(_with_point(text, delimiter))
-            case {"type": ["string", "number"]} if _NUMBER.fullmatch(text):
+            case {"pattern": pattern} if pattern == f"^{DECIMAL}$" and _NUMBER.fullmatch(text):
                 return _with_point(text, delimiter)  # as text, a Decimal keeps every digit
             case {"type": "array" | "object"} | {"$ref": _}:
                 with suppress(Mismatch):

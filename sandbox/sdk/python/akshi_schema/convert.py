@@ -20,8 +20,9 @@ from itertools import combinations
 from typing import Any, Final, Literal, get_args, get_origin
 from uuid import UUID
 
-from .hints import field_hints, is_qualified, is_record, is_tag
+from .hints import field_hints, has_aliases, is_model, is_qualified, is_record, is_tag
 from .plain import (
+    DECIMAL,
     FLOAT_DIGITS,
     PROBLEMS_MAX,
     Json,
@@ -29,10 +30,11 @@ from .plain import (
     Mismatch,
     Row,
     data_in,
+    is_vector,
     quoted,
     to_json,
 )
-from .unions import Fit, Title, confusions, fit_of, is_dict
+from .unions import Fit, Title, confusions, fit_of, is_container, is_dict
 
 __all__ = [
     "INPUT",
@@ -54,9 +56,8 @@ _DATE = "[0-9]{4}-[0-9]{2}-[0-9]{2}"
 _HOUR_MINUTE = "([01][0-9]|2[0-3]):[0-5][0-9]"
 _TIME = rf"{_HOUR_MINUTE}(:[0-5][0-9](\.[0-9]+)?)?(Z|[+-]{_HOUR_MINUTE})?"
 _UUID = "[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}"
-_DECIMAL = r"-?[0-9]+(\.[0-9]+)?([eE][+-]?[0-9]{1,3})?"
 _DATETIME = f"{_DATE}[T ]{_TIME}"
-TEXT_PATTERNS = {date: _DATE, datetime: _DATETIME, time: _TIME, UUID: _UUID, Decimal: _DECIMAL}
+TEXT_PATTERNS = {date: _DATE, datetime: _DATETIME, time: _TIME, UUID: _UUID, Decimal: DECIMAL}
 
 
 class Mode:
@@ -88,7 +89,7 @@ class Shape:
         self.schema = schema
         self.expected = expected
         self.convert = convert
-        self.classes: set[type] = set()  # `shape_of` lists the records that the type declares
+        self.classes: set[type] = set()  # `shape_of` lists the declared records and models
 
     def read_parts(self, parts: Sequence[Json], mode: Mode) -> Any:
         """Read a message's data, or else its text as JSON, whose numbers keep every digit."""
@@ -119,6 +120,18 @@ def shape_of(kind: Any, *, is_output: bool = False) -> Shape:
     return shape
 
 
+def agent_shape(kind: Any, *, is_output: bool = False) -> tuple[Shape, Json]:
+    """Return the shape of an agent's input or result, and the schema to publish."""
+    builder = _ShapeBuilder(is_output, is_agent=True)
+    shape = builder.build(kind)
+    schema = shape.schema
+    if builder.models:
+        from .models import published
+
+        schema = published(schema, is_output=is_output)
+    return shape, json.loads(json.dumps(schema))
+
+
 def from_json(kind: Any, value: Any) -> Any:
     """Convert a JSON result to the type `kind`, ignoring unknown keys. Raises `Mismatch`."""
     return shape_of(kind).read(value, RESULT)
@@ -126,7 +139,7 @@ def from_json(kind: Any, value: Any) -> Any:
 
 def unreachable_in(kind: Any) -> list[str]:
     """Describe each class in a union within `kind` that an earlier alternative can hide."""
-    builder = _ShapeBuilder(is_output=False, has_all_titles=True)
+    builder = _ShapeBuilder(is_output=False, has_all_titles=True, is_agent=True)
     builder.build(kind)
     found = []
     for options in builder.unions:
@@ -135,7 +148,8 @@ def unreachable_in(kind: Any) -> list[str]:
                 hidden = getattr(sent.get("title"), "kind", None)
                 taker = getattr(reader.get("title"), "kind", dict)
                 is_plain = hidden is None or (issubclass(hidden, dict) and issubclass(taker, dict))
-                if not is_plain and hidden is not taker and not hasattr(taker, "model_dump"):
+                has_model = hasattr(taker, "model_dump") or is_model(taker) or is_model(hidden)
+                if not is_plain and hidden is not taker and not has_model:
                     name = reader.get("title") or f"a plain {reader.get('type', 'value')}"
                     found.append(f"{sent['title']} can arrive as {name}")
     return list(dict.fromkeys(found))
@@ -144,11 +158,15 @@ def unreachable_in(kind: Any) -> list[str]:
 class _ShapeBuilder:
     """Builds the shape of one type, and tracks the records that contain themselves."""
 
-    def __init__(self, is_output: bool, *, has_all_titles: bool = False) -> None:
+    def __init__(
+        self, is_output: bool, *, has_all_titles: bool = False, is_agent: bool = False
+    ) -> None:
+        self._is_agent = is_agent
         self._is_output = is_output
         self._has_all_titles = has_all_titles  # including enums, dates and the like
         self._started: set[type] = set()
         self.records: dict[type, Shape] = {}
+        self.models: set[type] = set()
         self.cyclic: dict[type, str] = {}  # with their names in `$defs`
         self.definitions: Json = {}
         self.unions: list[list[Shape]] = []
@@ -172,13 +190,16 @@ class _ShapeBuilder:
         if is_qualified(kind):
             notes = arguments[1:]
             if not all(isinstance(note, str) for note in notes):  # nothing would enforce it
-                raise TypeError(f"{kind!r} may only add descriptions; check it in __post_init__")
+                raise TypeError(
+                    f"{kind!r} may only add descriptions; check it in __post_init__, "
+                    "or move it into a pydantic model or RootModel"
+                )
             keywords = {"description": " ".join(notes)} if notes else {}
             return _with_keywords(self.shape(arguments[0]), keywords)
         if origin in (typing.Union, types.UnionType):
             options = [self.shape(argument) for argument in arguments]
             self.unions.append(options)
-            return _union(options, self.definitions)
+            return _union(options, self.definitions, self.models)
         if origin is Literal or isinstance(kind, type(Enum)):
             return self._titled(_choice(list(arguments or kind)), kind)
         if origin in (list, Sequence) or (origin is tuple and arguments[1:] == (...,)):
@@ -189,6 +210,10 @@ class _ShapeBuilder:
         return self._named(kind)
 
     def _named(self, kind: Any) -> Shape:
+        if kind is Any and self._is_output:  # `to_json` may have left models in the value
+            return Shape({}, "any value", lambda value, _: to_json(value) if self.models else value)
+        if is_model(kind):
+            return self._pydantic(kind)
         if kind in _SCALARS:
             _SCALARS[kind].convert("", INPUT)  # compiles any pattern now, and not in each task
             return self._titled(_SCALARS[kind], kind)
@@ -199,10 +224,30 @@ class _ShapeBuilder:
         for attribute in ("__supertype__", "__value__"):  # NewType, and the `type` statement
             if hasattr(kind, attribute):
                 return self.shape(getattr(kind, attribute))
+        if hasattr(kind, "parse_obj"):  # pydantic 1, which is the version that tier 1 installs
+            raise TypeError(
+                f"{kind.__name__} is a pydantic model, which needs pydantic 2 and --tier 2"
+            )
         raise TypeError(
             f"{kind!r} is not supported; use str, int, float, bool, Decimal, date, datetime, an "
             "enum, a Literal, a list, a dict, a dataclass or a union"
         )
+
+    def _pydantic(self, kind: Any) -> Shape:
+        from .models import read, write
+
+        if is_record(get_origin(kind) or kind) and not (
+            self._is_agent or kind in self.models or has_aliases(kind)
+        ):
+            with suppress(TypeError):  # callers read it like any other dataclass, if they can
+                return self._record(kind)
+
+        def convert(value: Any, mode: Mode) -> Any:
+            return read(kind, value) if mode.builds else write(kind, value)
+
+        self.models.add(kind)
+        self.records[kind] = Shape({"title": Title.of(kind)}, kind.__name__, convert)
+        return self.records[kind]
 
     def _record(self, kind: type) -> Shape:
         if kind not in self._started:
@@ -299,7 +344,7 @@ def _record(kind: type, members: dict[str, Shape], required: list[str]) -> Shape
 
 
 def _model(kind: Any) -> Shape:
-    """Return the shape of a caller's pydantic model. Pydantic cannot run in a WebAssembly agent."""
+    """Return the shape of a class that only imitates a pydantic model."""
 
     def convert(value: Any, mode: Mode) -> Any:
         try:
@@ -310,7 +355,7 @@ def _model(kind: Any) -> Shape:
     return Shape({"title": Title.of(kind)}, kind.__name__, convert)
 
 
-def _union(options: list[Shape], definitions: Json) -> Shape:
+def _union(options: list[Shape], definitions: Json, models: set[type]) -> Shape:
     unranked = [(option, Fit()) for option in options]
     containers = sum(option.schema.get("type") in ("object", "array", None) for option in options)
 
@@ -318,7 +363,7 @@ def _union(options: list[Shape], definitions: Json) -> Shape:
         if type(value) is int and abs(value) > _EXACT_FLOAT_MAX:  # a float would round it
             return sorted(unranked, key=lambda pair: pair[0].schema.get("type") == "number")
         # If unknown keys are refused, every alternative that fits uses all the keys.
-        if containers < 2 or not mode.skips_unknown or not isinstance(value, dict | list):
+        if containers < 2 or not (mode.skips_unknown or models) or not is_container(value):
             return unranked
         known: dict[object, Fit] = {}
         pairs: list[tuple[Shape, Fit]] = []
@@ -363,10 +408,15 @@ def _union(options: list[Shape], definitions: Json) -> Shape:
 
 
 def _array(item: Shape, container: type) -> Shape:
+    unchanged = [kind for kind in (float, int, bool) if item.convert is _SCALARS[kind].convert]
+
     def convert(value: Any, mode: Mode) -> Any:
         if not isinstance(value, list):
             return MISSING
-        items = [item.read(member, mode, f"[{index}]") for index, member in enumerate(value)]
+        if is_vector(value, unchanged):
+            items = value
+        else:
+            items = [item.read(member, mode, f"[{index}]") for index, member in enumerate(value)]
         return container(items) if mode.builds else items
 
     return Shape({"type": "array", "items": item.schema}, "an array", convert)
@@ -454,7 +504,7 @@ def _integer(value: Any, mode: Mode) -> Any:
 
 def _decimal(value: Any, mode: Mode) -> Any:
     _, written = mode.literals.get(id(value), (None, value))
-    if not (_is_number(written) or _matches(_DECIMAL, written)):
+    if not (_is_number(written) or _matches(DECIMAL, written)):
         return MISSING
     if not mode.builds:
         return value
@@ -477,7 +527,7 @@ _SCALARS: dict[Any, Shape] = {
         lambda value: float(value) if abs(value) < 1e308 else value,  # an integer could overflow
     ),
     Decimal: Shape(
-        {"type": ["string", "number"], "pattern": f"^{_DECIMAL}$"},
+        {"type": ["string", "number"], "pattern": f"^{DECIMAL}$"},
         'a decimal number such as "1234.50"',
         _decimal,
     ),

@@ -26,6 +26,29 @@ def is_record(kind: Any) -> bool:
     return isinstance(kind, type) and (is_dataclass(kind) or hasattr(kind, "__required_keys__"))
 
 
+def is_model(kind: Any) -> bool:
+    """Return whether `kind` is a model or a dataclass of pydantic 2."""
+    return hasattr(get_origin(kind) or kind, "__pydantic_validator__")
+
+
+def model_in(schema: dict[str, Any]) -> Any:
+    """Return the pydantic class that the `Title` of `schema` names, or None."""
+    kind = getattr(schema.get("title"), "kind", None)
+    return kind if is_model(kind) else None
+
+
+def distance_to(kind: Any, value: object) -> int | None:
+    """Return the index of `kind` in the MRO of `value`. A bare `Page` counts as a `Page[int]`."""
+    if type(value) is getattr(kind, "__pydantic_generic_metadata__", {}).get("origin"):
+        return 0
+    kind = get_origin(kind) or kind
+    return type(value).__mro__.index(kind) if kind in type(value).__mro__ else None
+
+
+def has_aliases(kind: Any) -> bool:
+    return any(field.alias for field in getattr(kind, "__pydantic_fields__", {}).values())
+
+
 def field_hints(kind: Any) -> dict[str, Any]:
     """Return the annotations of a record such as `Page[int]`, with its type variables replaced."""
     origin = get_origin(kind) or kind

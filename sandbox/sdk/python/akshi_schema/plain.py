@@ -11,13 +11,22 @@ from enum import Enum
 from typing import Any
 from uuid import UUID
 
+from .hints import is_model
+
 Json = dict[str, Any]
 # How each float of a JSON text was written, by its `id`. The entry keeps that ID in use.
 Literals = dict[int, tuple[float, str]]
 
+DECIMAL = r"-?[0-9]+(\.[0-9]+)?([eE][+-]?[0-9]{1,3})?"
 PROBLEMS_MAX = 8  # per message
 FLOAT_DIGITS = 15  # every decimal number with this many digits survives as a float
 _QUOTED_CHARS_MAX = 60
+_REMEDIES = {  # by the name of the class
+    "float": "; replace it with None or a finite number",
+    "NAType": "; replace it with None",
+    "DataFrame": '; use to_dict("records") in pandas, or to_dicts() in polars',
+    "Series": "; use to_list()",
+}
 
 
 class Mismatch(ValueError):
@@ -55,6 +64,7 @@ def to_json(value: Any, declared: Collection[type] = ()) -> Any:
     """Convert `value` to plain JSON values, or raise TypeError. Dates and decimals become text.
 
     With `declared`, the classes of a shape, each dataclass becomes an `Instance` for that shape.
+    If they include a pydantic class, models stay as they are, for the shape to serialize.
     """
     if isinstance(value, Enum):
         return to_json(value.value)
@@ -68,9 +78,30 @@ def to_json(value: Any, declared: Collection[type] = ()) -> Any:
             raise TypeError('two keys, such as 1 and "1", would be the same key in JSON')
         return members
     if isinstance(value, list | tuple | set | frozenset):
-        items = [to_json(item, declared) for item in value]
+        items = list(value) if is_vector(value) else [to_json(item, declared) for item in value]
         return sorted(items, key=str) if isinstance(value, set | frozenset) else items
+    if is_model(type(value)) and any(map(is_model, declared)):
+        return value
     return _fields_to_json(value, declared) if is_dataclass(type(value)) else _object_to_json(value)
+
+
+def is_vector(items: Collection[Any], kinds: Collection[type] = (float, int, bool)) -> bool:
+    """Return whether all `items` are finite and of one type in `kinds`, without a Python loop."""
+    kind = type(next(iter(items), None))
+    if kind not in kinds or len(set(map(type, items))) > 1:
+        return False
+    return kind is not float or math.isfinite(sum(items))
+
+
+def dumped(dump: Callable[..., Any]) -> Any:
+    """Return the JSON from a pydantic serializer such as `model_dump`, or raise TypeError."""
+    try:
+        plain = dump(mode="json", by_alias=True)
+    except ValueError as error:
+        if type(error).__name__ != "PydanticSerializationError":
+            raise
+        plain = dump(mode="json", by_alias=True, fallback=to_json)  # needs pydantic 2.11
+    return to_json(plain)
 
 
 def _fields_to_json(value: Any, declared: Collection[type]) -> Json:
@@ -96,12 +127,13 @@ def _object_to_json(value: Any) -> Any:
     if isinstance(value, UUID) or (isinstance(value, Decimal) and value.is_finite()):
         return str(value)
     if hasattr(type(value), "model_dump"):
-        return to_json(value.model_dump(mode="json", by_alias=True))
+        return dumped(value.model_dump)
     numpy = sys.modules.get("numpy")
     if numpy and isinstance(value, numpy.generic | numpy.ndarray):
         return to_json(_from_numpy(value))
     name = value if isinstance(value, float | Decimal) else f"a {type(value).__name__} object"
-    raise TypeError(f"{name} cannot be converted to JSON")
+    remedy = _REMEDIES.get(type(value).__name__, "")
+    raise TypeError(f"{name} cannot be converted to JSON{remedy}")
 
 
 def _from_numpy(value: Any) -> Any:

@@ -9,7 +9,8 @@ from typing import Any, get_type_hints
 
 # The unused names could be imported from here in release 0.9.
 from akshi_schema.cells import read_row, row_to_json  # noqa: F401
-from akshi_schema.convert import INPUT, OUTPUT, RESULT, shape_of, unreachable_in  # noqa: F401
+from akshi_schema.convert import INPUT, OUTPUT, RESULT, agent_shape, shape_of, unreachable_in  # noqa: F401
+from akshi_schema.hints import is_model
 from akshi_schema.plain import Json, Mismatch, data_in, to_json
 from akshi_values import BadInput, GiveUp, Parts, Task
 
@@ -41,11 +42,12 @@ class TypedSignature:
                 "def answer(query: Query, task: akshi.Task) -> Result"
             )
         self._takes_task = len(kinds) == 2
-        self._input = shape_of(kinds[0])
-        self._output = shape_of(hints.get("return", Any), is_output=True)
-        self.schemas = {"input_schema": self._input.schema, "output_schema": self._output.schema}
+        self._input, input_schema = agent_shape(kinds[0])
+        self._output, output_schema = agent_shape(hints.get("return", Any), is_output=True)
+        self.schemas = {"input_schema": input_schema, "output_schema": output_schema}
+        self.has_models = any(map(is_model, self._input.classes | self._output.classes))
         if warning := _warning_about(kinds[0], hints.get("return", Any)):
-            self.schemas["input_schema"] = self._input.schema | {"$comment": warning}
+            self.schemas["input_schema"] = input_schema | {"$comment": warning}
             if sys.platform != "wasi":  # in the jail, the node's commands show the comment
                 warnings.warn(f"{warning}; {_ADD_TAG}", stacklevel=3)
 

@@ -5,11 +5,13 @@ JSON does not name a value's class, so the class has to be inferred from the key
 
 import re
 from collections.abc import Iterator
+from dataclasses import is_dataclass
 from functools import lru_cache
 from itertools import product
 from typing import Any
 
-from .plain import Instance, Json
+from .hints import distance_to, is_model
+from .plain import Instance, Json, is_vector
 
 
 class Title(str):
@@ -36,6 +38,10 @@ def alternatives(schema: Json, definitions: Json) -> list[Json]:
 
 def is_dict(schema: Json) -> bool:
     return isinstance(schema.get("additionalProperties"), dict)
+
+
+def is_container(value: Any) -> bool:
+    return isinstance(value, dict | list) or is_model(type(value))
 
 
 class Fit:
@@ -75,14 +81,18 @@ def fit_of(value: Any, schema: Json, definitions: Json, known: dict[object, Fit]
 
 def _fit(value: Any, schema: Json, definitions: Json, known: dict[object, Fit]) -> Fit:
     kind: Any = getattr(schema.get("title"), "kind", None)
+    fit = Fit()
+    if not isinstance(value, dict | list):  # a model that an agent returned
+        if (distance := distance_to(kind, value)) is not None:
+            fit.classes.append((0, -distance))
+        return fit
     if kind and "type" not in schema:
         fits = (fit_of(value, own, own.get("$defs", {}), known) for own in _model_schemas(kind))
         fit = max(fits, key=lambda fit: fit.rank)
         fit.kinds.add(kind)
         return fit
-    fit = Fit()
     expected = "object" if isinstance(value, dict) else "array"
-    if schema.get("type", expected) != expected or "enum" in schema:
+    if schema.get("type", expected) != expected or "enum" in schema or is_vector(value):
         return fit
     if kind:
         fit.kinds.add(kind)
@@ -96,7 +106,7 @@ def _fit(value: Any, schema: Json, definitions: Json, known: dict[object, Fit]) 
             fit.keys.add((id(value), key))
             if item not in member.get("enum", [member.get("const", item)]):
                 fit.wrong_choices.add((id(value), key))
-        if isinstance(item, dict | list):
+        if is_container(item):
             inner = fit_of(item, member, definitions, known)
             fit.classes += [(depth - 1, index) for depth, index in inner.classes]
             fit.kinds |= inner.kinds
@@ -118,8 +128,10 @@ def _model_schemas(model: Any) -> list[Json]:
     """Return the schemas of a pydantic model, whose input may use aliases or names."""
     try:
         return [model.model_json_schema(by_alias=by_alias) for by_alias in (True, False)]
-    except (AttributeError, TypeError, RuntimeError):  # a field has no JSON schema
-        return [{"properties": {name: {} for name in getattr(model, "model_fields", ())}}]
+    except (AttributeError, TypeError, RuntimeError):  # a dataclass, or a field without a schema
+        fields = getattr(model, "model_fields", getattr(model, "__pydantic_fields__", {}))
+        aliases = [field.alias for field in fields.values()] if is_dataclass(model) else []
+        return [{"properties": {name: {} for name in [*fields, *aliases]}}]
 
 
 def confusions(first: Json, later: Json, definitions: Json) -> Iterator[tuple[Json, Json]]:
