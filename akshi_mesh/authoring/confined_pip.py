@@ -13,7 +13,7 @@ from akshi_mesh.process.installer import run_installer
 
 RUNTIME: Final = "3.14.0"  # the Python version that tier 1 agents run on
 PIP_S_MAX: Final = 3_600.0  # a native agent's wheels can total several gigabytes
-_ALWAYS: Final = ("--disable-pip-version-check", "--no-input", "--no-cache-dir", "--quiet")
+_ALWAYS: Final = ("--disable-pip-version-check", "--no-input", "--no-cache-dir")
 
 
 def pip(verb: str, *arguments: str, into: Path | None = None, python: Path | None = None) -> str:
@@ -26,13 +26,8 @@ def pip(verb: str, *arguments: str, into: Path | None = None, python: Path | Non
         UsageError: pip failed; the message is pip's error.
         CommandFailed: pip timed out.
     """
-    package = find_spec("pip")
-    assert package is not None, "pip is a dependency"
-    assert package.origin is not None
-    runner = Path(package.origin).with_name("__pip-runner__.py")  # as for `pip --python`
-    script = _CONFINED if python else _AS_RUNTIME + _CONFINED
-    confined = (str(python or sys.executable), "-IB", "-c", script, str(into or "."), str(runner))
-    done = run_python("pip", *confined, verb, *_ALWAYS, "--only-binary", ":all:", *arguments)
+    argv = pip_command(verb, into=into, python=python, prelude="" if python else _AS_RUNTIME)
+    done = run_python("pip", *argv, "--quiet", *arguments)
     if done.returncode:
         errors = re.findall(r"^ERROR: (.+)", done.stderr, re.M) or done.stderr.splitlines()[-1:]
         why = "; ".join(errors) or "pip failed"
@@ -43,6 +38,22 @@ def pip(verb: str, *arguments: str, into: Path | None = None, python: Path | Non
             )
         raise UsageError(why)
     return done.stdout
+
+
+def pip_command(
+    verb: str, *, into: Path | None, python: Path | None = None, prelude: str
+) -> list[str]:
+    """Return the command for a pip that writes only under `into` and its working directory.
+
+    `prelude` is Python code that runs first.
+    """
+    package = find_spec("pip")
+    assert package is not None, "pip is a dependency"
+    assert package.origin is not None
+    runner = Path(package.origin).with_name("__pip-runner__.py")  # as for `pip --python`
+    script = prelude + _CONFINED
+    confined = (str(python or sys.executable), "-IB", "-c", script, str(into or "."), str(runner))
+    return [*confined, verb, *_ALWAYS, "--only-binary", ":all:"]
 
 
 def run_python(name: str, *argv: str) -> "subprocess.CompletedProcess[str]":

@@ -17,11 +17,11 @@ from sandbox.errors import InvalidAgent
 from sandbox.runtimes.files import read_file
 from sandbox.runtimes.python.source import SOURCE_BYTES_MAX
 
-_NAMES: Final = frozenset({"akshi-mesh", "akshi-mesh-client", "akshi-node"})
+OWN_NAMES: Final = frozenset({"akshi-mesh", "akshi-mesh-client", "akshi-node"})
 
 
 def is_ours(name: str) -> bool:
-    return canonicalize_name(name) in _NAMES
+    return canonicalize_name(name) in OWN_NAMES
 
 
 def name_at(location: str, folder: Path) -> str:

@@ -75,6 +75,7 @@ class Requirements:
         file: the name of the file that lists them.
         text: a string that changes whenever the dependencies do, for detecting a stale lock.
         allows_pre: whether pre-releases may be selected.
+        python: the `requires-python` of inline script metadata.
     """
 
     file: str = REQUIREMENTS
@@ -83,6 +84,7 @@ class Requirements:
     constraints: list[WantedLibrary] = field(default_factory=list)
     lock: locks.LockFile = field(default_factory=locks.LockFile)
     allows_pre: bool = False
+    python: str = ""
 
     def on_python(self, version: str) -> "Requirements":
         """Return the requirements whose markers match this machine and Python `version`."""
@@ -163,6 +165,7 @@ def script_requirements(script: Path) -> Requirements:
             about = toml_values(found.text, file=f"{script.name}, below `# /// script`,")
             _add(found, _strings(about.get("dependencies", [])))
             _refuse_uv_sources(about, found)
+            found.python = str(about.get("requires-python", ""))
     return found
 
 

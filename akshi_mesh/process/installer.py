@@ -1,16 +1,20 @@
 """Run pip, npm or uv non-interactively, with a timeout."""
 
 import os
+import select
 import shutil
 import stat
 import subprocess
-from collections.abc import Mapping, Sequence
+import time
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from akshi_mesh.errors import CommandFailed
 
 INSTALL_S_MAX: Final = 900.0
+POLL_S: Final = 0.1  # how soon an installation notices that it was cancelled
+_OUTPUT_BYTES_MAX: Final = 1 << 16  # the error is at the end
 SHOWN_LINES_MAX: Final = 8
 SYSTEM_PATH: Final = ("/usr/bin", "/bin")  # the default search path if PATH is unset
 
@@ -49,8 +53,55 @@ def run_installer(
     except OSError as failure:
         raise CommandFailed(f"could not start {name}: {failure}") from failure
     except subprocess.TimeoutExpired as late:
-        hint = "check the connection to the package registry, and try again"
-        raise CommandFailed(f"{name} timed out after {timeout_s:g} s", hint=hint) from late
+        raise _timed_out(name, timeout_s) from late
+
+
+def follow_installer(
+    name: str,
+    argv: Sequence[str],
+    *,
+    folder: Path,
+    environment: Mapping[str, str],
+    on_line: Callable[[str], object] = lambda _: None,
+    check_cancelled: Callable[[], object] = lambda: None,
+    timeout_s: float = INSTALL_S_MAX,
+) -> str | None:
+    """Run an installer, and return the end of its output if it fails, or None if it succeeds.
+
+    If a callback raises, the installer is killed. Raises OSError, or CommandFailed on a timeout.
+    """
+    deadline = time.monotonic() + timeout_s
+    output = b""
+    with subprocess.Popen(
+        argv,
+        cwd=folder,
+        env=environment,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    ) as process:
+        assert process.stdout is not None
+        readable = select.poll()
+        readable.register(process.stdout, select.POLLIN)
+        try:
+            while time.monotonic() < deadline:
+                check_cancelled()
+                if not readable.poll(POLL_S * 1000):
+                    continue
+                chunk = os.read(process.stdout.fileno(), _OUTPUT_BYTES_MAX)
+                if not chunk:
+                    return output.decode(errors="replace") if process.wait() else None
+                for line in (output.rpartition(b"\n")[2] + chunk).split(b"\n")[:-1]:
+                    on_line(line.decode(errors="replace"))
+                output = (output + chunk)[-_OUTPUT_BYTES_MAX:]
+        finally:
+            process.kill()
+    raise _timed_out(name, timeout_s)
+
+
+def _timed_out(name: str, timeout_s: float) -> CommandFailed:
+    hint = "check the connection to the package registry, and try again"
+    return CommandFailed(f"{name} timed out after {timeout_s:g} s", hint=hint)
 
 
 def output_of(argv: Sequence[str], folder: Path, settings: Mapping[str, str]) -> str:

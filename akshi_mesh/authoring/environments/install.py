@@ -1,0 +1,226 @@
+"""Install a lock into a virtual environment, without running any library's code.
+
+pip runs on the node's own interpreter and only unpacks wheels. The environment's interpreter must
+never run outside the jail, because it executes the libraries' `.pth` files.
+"""
+
+import errno
+import fcntl
+import hashlib
+import os
+import re
+import shutil
+import sys
+import sysconfig
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from packaging.markers import Marker
+from packaging.specifiers import SpecifierSet
+
+from akshi_mesh.authoring.confined_pip import PIP_S_MAX, pip_command
+from akshi_mesh.authoring.environments.index import (
+    IndexUnreachable,
+    NoWheel,
+    index_environment,
+    without_urls,
+)
+from akshi_mesh.authoring.environments.lock import LOCK_SUFFIX, InvalidLock, Lock, LockedLibrary
+from akshi_mesh.errors import CommandFailed, OperatorError, UsageError
+from akshi_mesh.process.installer import POLL_S, follow_installer, make_world_readable
+from identity.files import flush_path, replace_file
+
+STAMP: Final = "installed.lock"  # written last; contains the lock
+_PYTHON: Final = ".".join(map(str, sys.version_info[:3]))
+# pip treats a failing index like an empty one, and logs the difference only at debug level.
+_LOG_INDEX_FAILURES: Final = """\
+import logging
+logging.getLogger("pip._internal.index.collector").setLevel(logging.DEBUG)
+logging.getLogger("pip._internal.index.collector").addHandler(logging.StreamHandler())
+"""
+_INDEX_FAILURE: Final = re.compile(
+    r"Could not fetch URL \S{1,2000} (?!404)|HTTP error (?!404)|Max retries exceeded"
+    r"|error: (?:incomplete-download|connection-|ssl-|proxy-)|Read timed out|Connection broken"
+)
+_PIN: Final = re.compile(r"(?:the requirement|Collecting|\n   ) ([\w.-]{1,200})==")
+_AVAILABLE: Final = re.compile(r"\(from versions: (\d[^()]{0,20000})\)")
+
+
+def base_interpreter() -> Path:
+    """Return the Python that runs the node, outside any virtual environment."""
+    return Path(getattr(sys, "_base_executable", sys.executable)).resolve()
+
+
+def environment_key(lock: Lock) -> str:
+    """Return a folder name that depends on the lock, the platform and the base interpreter."""
+    abi = sysconfig.get_config_var("SOABI")  # a patch release of Python keeps its environments
+    facts = (lock.digest, sysconfig.get_platform(), abi, str(base_interpreter()))
+    return hashlib.sha256(repr(facts).encode()).hexdigest()[:32]
+
+
+def is_installed(folder: Path) -> bool:
+    return (folder / STAMP).is_file()
+
+
+def install(
+    lock: Lock,
+    folder: Path,
+    on_progress: Callable[[str], object] = lambda _: None,
+    check_cancelled: Callable[[], object] = lambda: None,
+) -> None:
+    """Create the environment `folder` atomically and durably, unless it is installed already.
+
+    This blocks. `on_progress` gets one line for each step, and `check_cancelled` is called several
+    times a second. Either can raise to cancel. The work happens in the sibling `.NAME.partial`,
+    which is locked with `flock` while in use, and remains only after a kill.
+
+    Raises:
+        NoWheel: A library does not support this Python or platform, or the index lacks it.
+        IndexUnreachable: A later attempt may succeed.
+        UsageError: A wheel is invalid or has the wrong hash.
+        CommandFailed: The folder could not be written, or pip timed out.
+    """
+    if is_installed(folder):
+        return
+    libraries = libraries_here(lock)
+    partial = folder.absolute().with_name(f".{folder.name}.partial")
+    try:
+        with _workspace(partial, check_cancelled) as work:
+            if is_installed(folder):
+                return
+            new = work / "environment"
+            packages = _create_empty(new)
+            if libraries:
+                _unpack(libraries, packages, work / "pip", on_progress, check_cancelled)
+            make_world_readable(new)
+            for path in new.rglob("*"):
+                check_cancelled()
+                if not path.is_symlink():
+                    flush_path(path)
+            replace_file(new / STAMP, str(lock).encode(), mode=0o644)
+            with suppress(FileNotFoundError):
+                folder.rename(work / "damaged")
+            new.rename(folder)
+            flush_path(folder.parent)
+    except OSError as failure:
+        why = f"could not install the libraries: {failure.strerror}"
+        hint = f"make sure that {folder.parent} is writable and has free space, then try again"
+        raise CommandFailed(why, hint=hint) from failure
+
+
+def libraries_here(lock: Lock) -> list[LockedLibrary]:
+    """Return the libraries that this machine needs. Raises NoWheel or InvalidLock."""
+    if _PYTHON not in SpecifierSet(lock.python):
+        raise NoWheel(
+            f"the libraries are locked for Python {lock.python}, but the node runs on {_PYTHON}",
+            hint=f"allow {_PYTHON} in `requires-python` and delete the {LOCK_SUFFIX} file, or "
+            "install the node with a matching Python",
+        )
+    try:
+        return [lib for lib in lock.libraries if not lib.marker or Marker(lib.marker).evaluate()]
+    except (ValueError, KeyError, RecursionError) as failure:
+        raise InvalidLock(f"the lock has an invalid marker: {failure}") from failure
+
+
+@contextmanager
+def _workspace(partial: Path, check_cancelled: Callable[[], object]) -> Iterator[Path]:
+    """Wait for exclusive use of `partial`, and yield an empty directory inside it."""
+    while True:
+        check_cancelled()
+        partial.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with ExitStack() as cleanup:
+            is_ours = False
+            with suppress(BlockingIOError, FileNotFoundError):
+                descriptor = os.open(partial, os.O_RDONLY)
+                cleanup.callback(os.close, descriptor)
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                # The previous holder deletes the directory before it releases the lock.
+                is_ours = os.path.samestat(os.fstat(descriptor), partial.stat())
+            if is_ours:
+                cleanup.callback(shutil.rmtree, partial, ignore_errors=True)
+                for abandoned in partial.iterdir():
+                    shutil.rmtree(abandoned, ignore_errors=True)
+                # The name is unique, because the pip of a killed process may still be writing.
+                yield Path(tempfile.mkdtemp(dir=partial))
+                return
+        time.sleep(POLL_S)
+
+
+def _create_empty(folder: Path) -> Path:
+    """Create a relocatable virtual environment (PEP 405), and return its site-packages."""
+    python = base_interpreter()
+    packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(folder)}))
+    packages.mkdir(parents=True)
+    (folder / "bin").mkdir()
+    for name in ("python", "python3"):
+        (folder / "bin" / name).symlink_to(python)
+    (folder / "pyvenv.cfg").write_text(
+        f"home = {python.parent}\ninclude-system-site-packages = false\nversion = {_PYTHON}\n"
+    )
+    return packages
+
+
+def _unpack(
+    libraries: list[LockedLibrary],
+    packages: Path,
+    scratch: Path,
+    on_progress: Callable[[str], object],
+    check_cancelled: Callable[[], object],
+) -> None:
+    pending = list(libraries)  # pip fetches them in order
+
+    def on_line(line: str) -> None:
+        if line.startswith(("Collecting ", "Processing ")) and pending:
+            library = pending.pop(0)
+            count = f"{len(libraries) - len(pending)} of {len(libraries)}"
+            on_progress(f"fetching {library.name} {library.version} ({count})")
+        elif line.startswith("Installing collected"):
+            on_progress("unpacking and compiling the libraries")
+
+    scratch.mkdir()
+    (scratch / "pins").write_text("\n".join(str(replace(lib, marker="")) for lib in libraries))
+    options = ("--require-hashes", "--no-deps", "--compile", "--progress-bar=off", "-r", "pins")
+    argv = pip_command("install", into=packages, prelude=_LOG_INDEX_FAILURES)
+    errors = follow_installer(
+        "pip",
+        [*argv, *options, "--target", str(packages)],
+        folder=scratch,
+        environment=index_environment(),
+        on_line=on_line,
+        check_cancelled=check_cancelled,
+        timeout_s=PIP_S_MAX,
+    )
+    if errors is not None:
+        for code in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
+            if f"[Errno {code}]" in errors:
+                raise OSError(code, os.strerror(code))
+        raise _explain(errors, libraries)
+
+
+def _explain(errors: str, libraries: list[LockedLibrary]) -> OperatorError:
+    """Translate pip's output. The last library that it mentions is the one that failed."""
+    last = _PIN.findall(errors)[-1:]
+    failed = [library for library in libraries if library.name in last] or libraries
+    named = ", ".join(f"{library.name} {library.version}" for library in failed)
+    if "DO NOT MATCH THE HASHES" in errors:
+        return UsageError(
+            f"the wheel of {named} has a hash that is not in the lock",
+            hint=f"if you trust the index, delete the {LOCK_SUFFIX} file, update any hashes in "
+            "the project's own files, and add the agent again",
+        )
+    if _INDEX_FAILURE.search(errors):
+        return IndexUnreachable(named, errors)
+    if "No matching distribution" in errors or "requires a different Python" in errors:
+        hint = f"use another library, or build a wheel and delete the {LOCK_SUFFIX} file"
+        hint += "; set PIP_FIND_LINKS to the wheel's folder"
+        if available := _AVAILABLE.search(errors):
+            hint = f"require {failed[0].name}=={available[1].split()[-1]}, which has a wheel"
+        machine = f"Python {_PYTHON} on {sysconfig.get_platform()}"
+        return NoWheel(f"the package index has no wheel of {named} for {machine}", hint=hint)
+    why = without_urls(errors.rpartition("ERROR: ")[2])[-500:]
+    return UsageError(f"could not install the libraries: {why}", hint="require another version")
