@@ -29,7 +29,8 @@ def guest(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[ModuleType, ModuleT
 
     yield akshi, akshi_testing
     akshi_testing.use(akshi_testing.Host())
-    for task_state in (akshi._attached, akshi._http._stored_bodies, akshi._http._suspect_replies):
+    state = akshi._host.runtime.state()
+    for task_state in (state.attached, state.stored_bodies, state.suspect_replies):
         task_state.clear()
     akshi._host._threads.cache_clear()
     for name in [name for name in sys.modules if name.partition(".")[0] in OURS]:

@@ -5,11 +5,12 @@ import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from identity.trust import Capability
 from sandbox.jail.listeners import NAME_SERVER
 from sandbox.jail.policy import JailPolicy
+from sandbox.rules.defaults import TODAY, ReleaseDefaults
 from sandbox.runtimes.native import in_jail, workspace_jail
 from sandbox.runtimes.native.folder import ProgramFolder
 from sandbox.runtimes.native.loopback.certificates import Authority
@@ -17,6 +18,9 @@ from sandbox.runtimes.native.loopback.endpoints import Endpoints
 from sandbox.runtimes.native.microvm import Microvm
 from sandbox.runtimes.native.program import files_of, thread_counts
 from sandbox.runtimes.native.tool_settings import tool_settings
+
+if TYPE_CHECKING:
+    from sandbox.runtimes.native.runner.code import RunnerCode
 
 THREADS_MAX: Final = 512  # threads and processes, for a program that runs tasks concurrently
 DESCRIPTORS_MAX: Final = 1_024  # an A2A server needs two for each task
@@ -80,6 +84,8 @@ class NativeImage:
     readable: tuple[str, ...] = ()
     disk_bytes: int = 0
     hide_thoughts: bool = False  # if true, an A2A server's reasoning is left out of its results
+    code: "RunnerCode | None" = None  # set if the runner loads the agent
+    defaults: ReleaseDefaults = TODAY  # for the runner's SDK
 
     @property
     def contents(self) -> str:
@@ -96,11 +102,12 @@ class NativeImage:
         hidden: tuple[str, ...],
         directory: Path | None = None,
         is_read_only: bool = False,
+        channel: int = -1,
     ) -> JailPolicy:
         """Build the jail policy for one run of the program. This may block.
 
-        `directory` is the conversation's workspace, for an ACP agent. The other arguments are as in
-        `JailPolicy`.
+        `directory` is the conversation's workspace, for an ACP agent. `channel` is the runner's
+        socket. The other arguments are as in `JailPolicy`.
         """
         folder = str(self.folder.path)
         own = str(Path(self.argv[0]).parent)
@@ -126,6 +133,8 @@ class NativeImage:
         )
         if self.a2a_port:  # `akshi_agent` raises the limit when it needs to
             program = program._replace(processes=THREADS_MAX)
+        if self.code:
+            program = self._with_runner(program, self.code, channel)
         if self.speaks_acp:
             assert directory is not None, "the task has a workspace"
             program = self._behind_client(self._for_tools(program))
@@ -140,6 +149,16 @@ class NativeImage:
             return program
         assert self.machine is not None, "tier 3 never runs without its machine"
         return self.machine.around(program, a2a_port=self.a2a_port)
+
+    def _with_runner(self, program: JailPolicy, code: "RunnerCode", channel: int) -> JailPolicy:
+        from sandbox.runtimes.native.runner.files import ARGUMENTS, runner_files
+
+        return program._replace(
+            argv=(*program.argv, *ARGUMENTS, code.main, str(channel)),
+            run=(*program.run, str(code.environment)),
+            files=(*program.files, *runner_files(_OURS, self.defaults).items()),
+            channels=(channel,),
+        )
 
     def _for_tools(self, program: JailPolicy) -> JailPolicy:
         """Return the policy `program` plus settings that route Cargo and Maven through the node."""

@@ -43,11 +43,14 @@ class ProgramLog:
         if not text:
             return
         self.last_line = text
+        self.write_text(text, "info", self.task_id)
+
+    def write_text(self, text: str, level: str, task_id: bytes) -> None:
         left_out = self._limit.take(trio.current_time())
         if left_out is not None:
             note = f" ({left_out} lines before this one were left out)" if left_out else ""
             self._lines.log_guest_line(
-                agent=self._agent, task_id=self.task_id, level="info", text=text + note
+                agent=self._agent, task_id=task_id, level=level, text=text + note
             )
 
 

@@ -42,6 +42,7 @@ from sandbox.errors import (
     InvalidAgent,
     MalformedInput,
     ProgramNotStarted,
+    ProtocolBroken,
     first_of,
     place_of,
 )
@@ -112,7 +113,7 @@ class ProgramProcess:
         self._program: Program | None = None
         self._nursery: trio.Nursery | None = None
         self._table = TaskTable(self._finish)
-        self._finder = TaskFinder(self._table)
+        self._finder = TaskFinder(self._table, is_runner=self.image.code is not None)
         self._log = ProgramLog(self.jailer.lines, self.image.agent)
         self._share = LoopShare(takes_idle_time=lambda: len(self._table.tasks) > 1)
         self._network = ProgramNetwork(self.image.authority, self._respond, self._share)
@@ -286,8 +287,9 @@ class ProgramProcess:
             return Faulted(FaultKind.REFUSED, why)
         output = ProgramOutput(self._log, self._table.stays, self._share)
         ours, theirs = socket.socketpair()
+        channel, their_channel = socket.socketpair()
         try:
-            with ours, theirs:
+            with ours, theirs, channel, their_channel:
                 make_policy = partial(
                     image.policy,
                     loopback=theirs.fileno(),
@@ -295,6 +297,7 @@ class ProgramProcess:
                     hidden=self.jailer.hidden,
                     directory=self.workspace,
                     is_read_only=self._is_read_only,
+                    channel=their_channel.fileno(),
                 )
                 policy = await trio.to_thread.run_sync(make_policy)  # follows untrusted symlinks
                 async with running(policy, "full", command=self.jailer.command) as program:
@@ -308,6 +311,9 @@ class ProgramProcess:
                             if image.a2a_port:
                                 self._nursery.start_soon(self._ask_all, sockets)
                             text = text_of(first.facts["message"]["parts"])
+                            if image.code:
+                                text = ""  # the import must not see a task
+                                self._nursery.start_soon(self._serve_runner, channel)
                             code = await output.communicate(program, text)
                             self._has_exited = True
                             self._nursery.cancel_scope.cancel()
@@ -315,8 +321,9 @@ class ProgramProcess:
             if self.workspace:  # a full workspace must not stop the agent's other conversations
                 return GuestReturned(ok=False, text=failure.why, fuel_used=0)
             return Faulted(FaultKind.REFUSED, failure.why)
-        if self._idle.cancelled_caught:
-            return None
+        return None if self._idle.cancelled_caught else self._outcome(code, output)
+
+    def _outcome(self, code: int, output: ProgramOutput) -> Faulted | GuestReturned | None:
         if code == SIGNALLED + signal.SIGSYS:
             self.how = Exit(signal=signal.SIGSYS)
             self.is_killed = True
@@ -324,8 +331,26 @@ class ProgramProcess:
         outcome = output.outcome(code, memory_mb=self.memory_bytes >> 20)
         # SIGKILL is probably the host's OOM killer, and so not the agent's fault. In a microVM, it
         # means that the agent exhausted its own memory.
-        was_killed = code == SIGNALLED + signal.SIGKILL and image.machine is None
+        was_killed = code == SIGNALLED + signal.SIGKILL and self.image.machine is None
         return None if was_killed and isinstance(outcome, GuestReturned) else outcome
+
+    async def _serve_runner(self, connected: socket.socket) -> None:
+        from sandbox.runtimes.native.runner.channel import RunnerChannel
+
+        channel = RunnerChannel(connected, self._table, self._finish, self._log)
+        self._table.stays.set()
+        try:
+            with self._share.charged():
+                hello = await channel.hello()
+                self.jailer.on_card(self.image.agent, Profile(schemas=hello.schemas))
+                self._table.overlaps = hello.is_async
+                await channel.serve()
+        except* trio.BrokenResourceError:
+            pass  # the exit code gives the reason
+        except* ProtocolBroken as broken:
+            for task in self._table.tasks.values():
+                task.end(Faulted(FaultKind.WORKER, str(first_of(broken))))
+            self.kill()
 
     async def _ask_all(self, sockets: JailSockets) -> None:
         """Forward each task to the program's A2A server."""
@@ -348,6 +373,8 @@ class ProgramProcess:
                     nursery.start_soon(ask, task)
 
     async def _respond(self, request: WebRequest) -> WebResponse:
+        if self.image.code and (fault := self._finder.runner_refusal(request)):
+            return refusal(fault)
         if request.host == tasks.HOST and request.read_more is not None:
             return refusal(TOO_LARGE)
         if request.host == tasks.HOST and request.path in tasks.PATHS:

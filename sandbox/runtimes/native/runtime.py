@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
 
@@ -25,12 +25,15 @@ from sandbox.runtimes.native.process import Jailer, ProgramProcess
 from sandbox.runtimes.native.program import COMMAND, NativeJail, probe, require
 from sandbox.runtimes.native.worker import NativeWorker, ProcessTable
 
+if TYPE_CHECKING:
+    from sandbox.runtimes.native.runner.code import RunnerCode, RunnerCodePort
+
 _READS_MAX: Final = 3  # an installer may still be linking to the files during the first read
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
 class NativeRuntime:
-    """The `Runtime` for agents with a `command`. Start it with ``nursery.start(native.run)``.
+    """The `Runtime` for native agents. Start it with ``nursery.start(native.run)``.
 
     See `Jailer` for `lines`, `hidden`, `command` and `on_card`.
     """
@@ -43,6 +46,7 @@ class NativeRuntime:
     command: Sequence[str] = COMMAND
     microvms: MicrovmHost | None = None  # for tier 3 agents
     on_card: Callable[[str, Profile], None] = lambda _agent, _card: None
+    code: "RunnerCodePort | None" = None  # for agents that use the runner
 
     def __post_init__(self) -> None:
         jailer = Jailer(tuple(self.command), tuple(self.hidden), self.lines, self.on_card)
@@ -61,9 +65,15 @@ class NativeRuntime:
         raise AssertionError("unreachable: the runtime sleeps until it is cancelled")
 
     async def cid(self, agent: AgentSpec) -> str:
+        if agent.uses_runner:
+            assert self.code is not None, "every node has one"
+            return await self.code.cid(agent)
         return await trio.to_thread.run_sync(self._current_cid, agent)
 
     async def prepare(self, agent: AgentSpec) -> NativeImage:
+        if agent.uses_runner:
+            assert self.code is not None, "every node has one"
+            return self.image_of(agent, await self.code.copy(agent))
         folder = ProgramFolder(Path(agent.source))
         program = folder.program(agent.command[0])
         return NativeImage(
@@ -84,6 +94,22 @@ class NativeRuntime:
             speaks_acp=agent.protocol == "acp",
             readable=agent.read,
             disk_bytes=agent.disk_mb << 20,
+        )
+
+    def image_of(self, agent: AgentSpec, code: "RunnerCode") -> NativeImage:
+        return NativeImage(
+            agent.name,
+            code.cid,
+            ProgramFolder(code.source),
+            lambda: code.cid,  # the copy never changes
+            argv=(str(code.environment / "bin" / "python"),),
+            authority=Authority(agent.name),
+            endpoints=Endpoints(agent, self.routes, self.traits),
+            has_workers=agent.keeps_slots,
+            capabilities=agent.used_capabilities,
+            environment=agent.environment,
+            code=code,
+            defaults=agent.release_defaults,
         )
 
     def _current_cid(self, agent: AgentSpec) -> str:
@@ -125,6 +151,8 @@ class NativeRuntime:
                 why = f"the workspace jail is unavailable: {obstacle.why}; {obstacle.remedy}"
                 raise JailMissing(why=why)
             self._has_workspace_jail = True
+        if image.code and self.code:
+            await self.code.wait_installed(image.code)
         if image.tier == 3:
             image = replace(image, machine=await self._machine())
         return NativeWorker(image, limits.memory_bytes, self._processes)

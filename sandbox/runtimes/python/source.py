@@ -161,10 +161,14 @@ def read_source(
     if any("zoneinfo" in text for _, _, text in own.values()):  # only if needed, as it is large
         own |= [_data(TIME_ZONES, (GUEST / TIME_ZONES).read_bytes())]
     if defaults != TODAY:  # stored as a module, so that a task keeps the defaults it started with
-        text = "".join(f"{name} = {getattr(defaults, name)}\n" for name in _GUEST_DEFAULTS)
-        own["akshi_kept_defaults"] = False, "akshi_kept_defaults.py", text
+        own["akshi_kept_defaults"] = False, "akshi_kept_defaults.py", kept_defaults(defaults)
     order = json.dumps({"main": main.removesuffix(".py"), "modules": own | _NOTHING_PREPARED})
     return Source(order.encode(), hashlib.sha256(parts).digest())
+
+
+def kept_defaults(defaults: ReleaseDefaults) -> str:
+    """Return the source of the module `akshi_kept_defaults`."""
+    return "".join(f"{name} = {getattr(defaults, name)}\n" for name in _GUEST_DEFAULTS)
 
 
 def released_a2a_order(url: str) -> bytes:

@@ -11,12 +11,12 @@ from typing import Final
 from sandbox.capabilities import named_journals
 from sandbox.capabilities.body_store import BodyStore
 from sandbox.capabilities.reserved_urls import url_starts_with
-from sandbox.errors import ActFailed, FaultCode, PortRefused
+from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.formats.original import Original
 from sandbox.hostcall import Argument
 from sandbox.runtimes.native.loopback.calls import ENDED, TASK_HEADER, HostCalls, OpenCall
 from sandbox.runtimes.native.loopback.server import WebRequest
-from sandbox.runtimes.native.loopback.tasks import ProgramTask, TaskTable, name_in
+from sandbox.runtimes.native.loopback.tasks import HOST, PATHS, ProgramTask, TaskTable, name_in
 
 CANCELLED_MAX: Final = 1_024  # after this many cancellations, new tasks get a new process
 _TASK_SPECIFIC: Final = ("task.", "database.", "journal.", "a2a.")  # these need the exact task
@@ -30,11 +30,12 @@ class TaskFinder:
             cancelled task or has had too many cancellations.
     """
 
-    def __init__(self, table: TaskTable) -> None:
+    def __init__(self, table: TaskTable, *, is_runner: bool = False) -> None:
         self.is_worn = False
         self._table = table
         self._cancelled: set[str] = set()
-        self._has_named = self._has_unnamed = False
+        self._has_named = is_runner
+        self._has_unnamed = False
 
     @property
     def names_tasks(self) -> bool:
@@ -57,6 +58,21 @@ class TaskFinder:
             self._has_named = True
             task.blocks |= blocks
         return task
+
+    def runner_refusal(self, request: WebRequest) -> Fault | None:
+        """Return why a library in the runner may not make `request`, or None."""
+        # These URLs need no grant, and only the SDK knows whether a model chose them.
+        is_for_task = request.host == HOST and request.path.startswith(PATHS)
+        if is_for_task or request.host.endswith(f".{HOST}"):
+            return Fault(FaultCode.NOT_ALLOWED, "this URL is reserved for the node; use the SDK")
+        name, _ = name_in(request)
+        if name:
+            task = self._table.tasks.get(name)
+            return None if task and task.is_taken else ENDED
+        if not any(task.is_taken for task in self._table.tasks.values()):
+            why = "only a task has a network, and an import has none; move this call into answer()"
+            return Fault(FaultCode.INVALID, why)
+        return None
 
     def calls_for(self, request: WebRequest) -> HostCalls:
         """Return the object that makes host calls on behalf of the task that sent `request`.

@@ -55,7 +55,7 @@ except ModuleNotFoundError:  # ordinary Python, where only a test can provide th
     from componentize_py_types import Err  # noqa: F401
 
 # Each namespace has a module of its name. `_host` has what they share.
-from akshi import _files, _http, _task
+from akshi import _files, _host, _http
 from akshi._a2a import a2a
 from akshi._agent import agent, typed
 from akshi._database import database
@@ -126,7 +126,7 @@ _loaded = _files._loaded
 _stored_file = _files._stored_file
 _written = _files._written
 _fetch = _http._fetch
-_attached = _task._attached
+_attached: Parts  # of the current task; see `__getattr__`
 
 
 def _together(jobs: Sequence[Callable[[], _ResultT]]) -> list[_ResultT]:
@@ -161,6 +161,8 @@ if not TYPE_CHECKING:  # mypy would accept any misspelled name in this module
 
         Importing them eagerly would take about a seventh of a short task's running time.
         """
+        if name == "_attached":
+            return _host.runtime.state().attached
         if name not in {"Assistant", "Tool", "Unfinished"}:
             raise AttributeError(f"module 'akshi' has no attribute {name!r}")
         import akshi_assistant

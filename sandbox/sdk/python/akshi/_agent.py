@@ -8,11 +8,10 @@ from akshi_values import BAD_INPUT_PREFIX, BadInput, Fault, GiveUp, Message, Par
 from componentize_py_types import Err
 
 from akshi._files import _compact, _loaded, _written, files
-from akshi._host import _fault, _is_library_value, _named, _Parameters, _plain, _ResultT
-from akshi._http import _suspect_replies
-from akshi._task import _attached
+from akshi._host import _fault, _is_library_value, _named, _Parameters, _plain, _ResultT, runtime
 
 _SCHEMA_QUERY = '{"schemas":true}'  # the node passes this in place of a task
+_FAILURES = (BadInput, GiveUp, Fault, Err)  # any other exception is a bug
 
 
 def typed(answer: Callable[_Parameters, _ResultT]) -> Callable[_Parameters, _ResultT]:
@@ -45,28 +44,37 @@ def agent(answer: Callable[..., object]) -> type:
             if task == _SCHEMA_QUERY:
                 return _compact(signature and signature.schemas).decode()
             try:
-                given = Task.parse(task)
-                _loaded(given.parts)
-                _attached.clear()
-                _suspect_replies.clear()
-                value = answer(*signature.arguments(given)) if signature else answer(given)
+                value = self.call(task)
                 if isinstance(value, CoroutineType):
                     import asyncio
 
                     value = asyncio.run(value)
-                if signature:
-                    value = signature.parts(value)
-                if isinstance(value, Message):
-                    return f'{{"parts":{_written([*value.parts, *_attached])}}}'
-                return _written(_answered(value) + _attached)
-            except BadInput as failure:
-                raise Err(f"{BAD_INPUT_PREFIX}{failure}") from failure
-            except (GiveUp, Fault) as failure:
-                raise Err(str(failure)) from failure
-            except Err as refusal:
-                raise Err(str(_fault(refusal))) from refusal
+                return self.encode(value)
+            except _FAILURES as failure:
+                raise Err(_why(failure)) from failure
+
+        def call(self, task: str) -> object:
+            given = Task.parse(task)
+            _loaded(given.parts)
+            runtime.state().attached.clear()
+            runtime.state().suspect_replies.clear()
+            return answer(*signature.arguments(given)) if signature else answer(given)
+
+        def encode(self, value: object) -> str:
+            attached = runtime.state().attached
+            if signature:
+                value = signature.parts(value)
+            if isinstance(value, Message):
+                return f'{{"parts":{_written([*value.parts, *attached])}}}'
+            return _written(_answered(value) + attached)
 
     return WitWorld
+
+
+def _why(failure: BaseException) -> str:
+    if isinstance(failure, BadInput):
+        return f"{BAD_INPUT_PREFIX}{failure}"
+    return str(_fault(failure) if isinstance(failure, Err) else failure)
 
 
 def _answered(value: object) -> Parts:

@@ -143,8 +143,9 @@ def _stored(data: bytes) -> str:
 
 def _stored_file(file: io.BufferedIOBase, size: int) -> str:
     """Like `_stored`, for an open file that need not fit into memory."""
-    for at in range(0, size, _PIECE_BYTES):
-        reply = _fetch(f"{_BLOBS}/{size}/{at}", method="PUT", body=file.read(_PIECE_BYTES))
+    with runtime.state().uploading:
+        for at in range(0, size, _PIECE_BYTES):
+            reply = _fetch(f"{_BLOBS}/{size}/{at}", method="PUT", body=file.read(_PIECE_BYTES))
     return str(reply.text)
 
 

@@ -82,6 +82,7 @@ class _Pieces(io.RawIOBase):
         self.name = path
         self.mode = "rb"
         first = filesystem.read_piece(path, 0, _BLOCK_BYTES)
+        self._read_piece = runtime.bound(filesystem.read_piece)
         self._size = first.bytes
         self._modified_ms = first.modified_ms
         self._blocks = {0: first.data}  # by number, the most recently used last
@@ -118,7 +119,7 @@ class _Pieces(io.RawIOBase):
 
     def _read(self, number: int) -> bytes:
         bytes(4 * _BLOCK_BYTES)  # raise MemoryError here, rather than trap inside the host call
-        piece = filesystem.read_piece(self.name, number * _BLOCK_BYTES, _BLOCK_BYTES)
+        piece = self._read_piece(self.name, number * _BLOCK_BYTES, _BLOCK_BYTES)
         if (piece.bytes, piece.modified_ms) != (self._size, self._modified_ms):
             raise Fault("unavailable", f"{self.name} has changed since it was opened")
         return bytes(piece.data)

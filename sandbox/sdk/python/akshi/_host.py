@@ -4,9 +4,10 @@ import base64
 import functools
 import sys
 from collections.abc import Callable, Coroutine, Iterable
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, ParamSpec, TypeVar
 
-from akshi_values import Fault, Json
+from akshi_values import Fault, Json, Parts
 from componentize_py_types import Err
 
 _PIECE_BYTES = 240 << 10
@@ -16,12 +17,36 @@ _Parameters = ParamSpec("_Parameters")
 _ResultT = TypeVar("_ResultT")
 
 
+class SdkState:
+    """What the SDK remembers during one task."""
+
+    def __init__(self, uploading: AbstractContextManager[object]) -> None:
+        self.uploading = uploading  # the node takes one upload at a time from a task
+        self.attached: Parts = []  # the files that `task.attach` adds to the result
+        # References by SHA-256, as `fetch_async` runs `fetch` twice in WebAssembly.
+        self.stored_bodies: dict[bytes, str] = {}
+        # The `_letters` of the model replies that name a host under akshi.internal.
+        self.suspect_replies: set[bytes] = set()
+
+
+_state = SdkState(nullcontext())
+
+
 class runtime:
-    """What depends on where the agent runs. The node's Python runtime replaces each member."""
+    """What depends on where the agent runs. Each of the node's runtimes replaces some members."""
 
     # A compiled component may run on an older node, so it cannot rely on newer options of host
     # calls, such as transferring a large HTTP body in chunks.
     is_node = False
+
+    @staticmethod
+    def state() -> SdkState:
+        return _state
+
+    @staticmethod
+    def bound(function: Callable[_Parameters, _ResultT]) -> Callable[_Parameters, _ResultT]:
+        """Tie `function` to the current task, whichever thread calls it."""
+        return function
 
     @staticmethod
     def call(function: Callable[..., str], *arguments: object) -> str:

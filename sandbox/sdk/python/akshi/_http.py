@@ -16,9 +16,6 @@ _INLINE_BODY_BYTES_MAX = 512 << 10
 _BODY_BYTES_MAX = 32 << 20
 _BLOBS = "http://blobs.akshi.internal"
 _NOT_LETTERS = bytes(code for code in range(128) if not chr(code).isalnum())
-_stored_bodies: dict[bytes, str] = {}  # references by SHA-256, as `fetch_async` runs `fetch` twice
-# The `_letters` of this task's model replies that name a host under akshi.internal.
-_suspect_replies: set[bytes] = set()
 
 
 class http:
@@ -49,7 +46,7 @@ class http:
                 It restarts after each MiB of a large body.
             payment: The payment ID from `spend.charge`, when retrying after HTTP 402.
         """
-        if _suspect_replies and _is_reserved_url_from_model(str(url)):
+        if runtime.state().suspect_replies and _is_reserved_url_from_model(str(url)):
             raise Fault(
                 "not-allowed", f"a model chose the URL {url}, which is reserved for the node"
             )
@@ -68,7 +65,8 @@ def _is_reserved_url_from_model(url: str) -> bool:
     """
     found = re.match(r"http://(\w+\.akshi\.internal)/([\w-]*)", url)
     return found is not None and any(
-        _letters(found[1]) in reply and _letters(found[2]) in reply for reply in _suspect_replies
+        _letters(found[1]) in reply and _letters(found[2]) in reply
+        for reply in runtime.state().suspect_replies
     )
 
 
@@ -122,13 +120,16 @@ def _store_body(body: bytes) -> str:
         why = "the body is over 32 MiB, the limit for an HTTP body; transfer it in parts"
         raise Fault("invalid", why)
     digest = hashlib.sha256(body).digest()
-    if digest not in _stored_bodies:
+    state = runtime.state()
+    if digest in state.stored_bodies:
+        return state.stored_bodies[digest]
+    with state.uploading:
         for offset in range(0, len(body), _PIECE_BYTES):
             end = offset + _PIECE_BYTES
             method = "PUT" if end < len(body) else "POST"
             reply = _fetch(f"{_BLOBS}/request/{offset}", method=method, body=body[offset:end])
-        _stored_bodies[digest] = reply.text
-    return _stored_bodies[digest]
+        state.stored_bodies[digest] = reply.text
+    return state.stored_bodies[digest]
 
 
 def _load_body(reference: str) -> bytes:

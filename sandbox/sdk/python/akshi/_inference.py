@@ -11,7 +11,7 @@ from wit_world.imports import inference as _inference
 
 from akshi._files import files
 from akshi._host import _async, _joined, runtime
-from akshi._http import _letters, _suspect_replies
+from akshi._http import _letters
 
 
 class inference:
@@ -93,7 +93,7 @@ class inference:
         arguments = [call.arguments for call in reply.tool_calls]
         written = _letters(f"{reply.text} {json.dumps(arguments, ensure_ascii=False)}")
         if b"akshiinternal" in written:
-            _suspect_replies.add(written)
+            runtime.state().suspect_replies.add(written)
         return reply
 
     @staticmethod

@@ -12,7 +12,6 @@ from akshi._host import _async, _timeout_ms, runtime
 from akshi._journal import _JOURNALS
 
 _WRITTEN_CHARS_MAX = 8 << 10  # per call; within the byte limit for any characters
-_attached: Parts = []  # the files that `task.attach` adds to the current task's result
 
 
 class task:
@@ -29,12 +28,13 @@ class task:
 
         It replaces an earlier attachment that has the same name and metadata.
         """
+        attached = runtime.state().attached
         if file.get("filename"):
             same = (file["filename"], file.get("metadata"))
-            _attached[:] = [
-                part for part in _attached if (part.get("filename"), part.get("metadata")) != same
+            attached[:] = [
+                part for part in attached if (part.get("filename"), part.get("metadata")) != same
             ]
-        _attached.append(file)
+        attached.append(file)
 
     @staticmethod
     def is_cancelled() -> bool:

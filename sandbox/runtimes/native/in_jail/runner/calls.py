@@ -1,0 +1,232 @@
+"""Make the SDK's host calls over the runner's socket, from any thread or coroutine of a task."""
+
+import asyncio
+import itertools
+import json
+import socket
+import sys
+import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from contextvars import Context, ContextVar
+from dataclasses import dataclass, field
+from typing import Any
+
+import akshi_agent
+
+from sandbox.errors import Fault, FaultCode
+from sandbox.hostcall import FUNCTIONS, STARTABLE, STARTED_MAX, Call, Frame, arguments_bytes_max
+from sandbox.runtimes.native.runner.frames import addressed
+
+_FETCH = "http-fetch.fetch"
+_WITHDRAWAL_S = 1.0  # between tries, because a withdrawal can overtake its question
+_abandoned: ContextVar[Future[Any] | None] = ContextVar("abandoned", default=None)
+_job = threading.local()  # has `turn` in a thread of `together`
+
+
+class Err(Exception):
+    def __init__(self, value: Any) -> None:
+        self.value = value
+
+
+@dataclass(eq=False)
+class RunnerTask:
+    id: str
+    text: str
+    state: Any  # the SDK's
+    asking: threading.Lock = field(default_factory=threading.Lock)
+    started: dict[int, Future[Any]] = field(default_factory=dict)  # by `task.start`
+    named: dict[int, Future[Any]] = field(default_factory=dict)  # by `task.next`
+    cancel: Callable[[], object] = lambda: None
+
+
+class NodeLink:
+    """The socket to the node, and the tasks and calls that are open on it."""
+
+    def __init__(self) -> None:
+        self.socket: socket.socket | None = None  # None in a child process
+        self.tasks: dict[str, RunnerTask] = {}
+        self.only_task_id = ""  # for threads that no task started, unless tasks overlap
+        self.results: dict[int, Future[Any]] = {}
+        self.numbers = itertools.count()
+        self._sending = threading.Lock()
+
+    def send(self, task_id: str, frame: Frame, *, flag: bool = False) -> None:
+        assert self.socket is not None, "a child process must exit, and not return from answer()"
+        data = addressed(task_id, frame, flag=flag)
+        with self._sending:
+            self.socket.sendall(data)
+
+
+link = NodeLink()
+threads = ThreadPoolExecutor(akshi_agent._THREADS_MAX)
+
+
+def _invalid(why: str) -> Err:
+    return Err(Fault(FaultCode.INVALID, why))
+
+
+def current_task() -> RunnerTask:
+    if link.socket is None:
+        raise _invalid("a child process cannot call the node; return the data to answer()")
+    task_id = akshi_agent._current_task_id() or link.only_task_id
+    if not task_id:
+        raise _invalid(
+            "only a task can call the node, and an import cannot; move this call into answer()"
+        )
+    if (task := link.tasks.get(task_id)) is None:
+        why = "the task that started this thread or coroutine has ended; wait for it in answer()"
+        raise Err(Fault(FaultCode.CANCELLED, why))
+    return task
+
+
+def call(function: str, *arguments: Any) -> str:
+    """Make a host call for the current task. Raises `Err`."""
+    try:
+        task = current_task()
+    except Err:
+        if function != "task.log":
+            raise
+        sys.stdout.write(f"{arguments[0]}: {arguments[1]}\n")
+        return ""
+    if function == "task.get":
+        return task.text
+    if function in ("task.start", "task.next", "task.take"):
+        return _background(task, function, *arguments)
+    if function == "task.ask":
+        return _ask(task, *arguments)
+    pending = _start(task, function, *arguments)
+    turn = getattr(_job, "turn", None)
+    if turn is None or not _may_wait(function, arguments):
+        return _result(pending)
+    turn.release()
+    try:
+        return _result(pending)
+    finally:
+        turn.acquire()
+
+
+def _start(task: RunnerTask, function: str, *arguments: Any) -> Future[Any]:
+    for kind, argument in zip(FUNCTIONS[function], arguments, strict=True):
+        if kind == "u" and not (isinstance(argument, int) and 0 <= argument < 1 << 32):
+            raise TypeError(f"{function} expected an unsigned 32-bit int, but got {argument!r:.80}")
+        if kind != "u" and not isinstance(argument, str):
+            raise TypeError(f"{function} expected a str, but got {argument!r:.80}")
+    _raise_if_abandoned()
+    if function == _FETCH:
+        arguments = (_request(*arguments),)
+    frame = Call.of_guest(next(link.numbers) % (1 << 32), function, arguments)
+    if frame.size > (bytes_max := arguments_bytes_max(function)):
+        raise _invalid(f"arguments over {bytes_max >> 20} MiB")
+    pending = link.results[frame.number] = Future()
+    blocks_loop = _may_wait(function, arguments) and akshi_agent._header_value("") != ""
+    link.send(task.id, frame, flag=blocks_loop)
+    return pending
+
+
+def _may_wait(function: str, arguments: Sequence[Any]) -> bool:
+    if function == _FETCH:
+        return ".akshi.internal/" not in arguments[0][:48]
+    return function in STARTABLE or function == "task.wait"
+
+
+def _request(text: str) -> str:
+    """Prepare an HTTP request, as `BodyChunker` does. The SDK only counts a body's characters."""
+    from akshi._http import _INLINE_BODY_BYTES_MAX, _store_body
+
+    if not text.endswith('"accept_stored_body": true}'):
+        return text
+    request = json.loads(text)
+    del request["accept_stored_body"]
+    if isinstance(request.get("body"), str):
+        body = request["body"].encode()
+        if len(body) > _INLINE_BODY_BYTES_MAX or len(text) > arguments_bytes_max(_FETCH):
+            del request["body"]
+            request["stored_body"] = _store_body(body)
+    return json.dumps(request)
+
+
+def _raise_if_abandoned() -> None:
+    if (abandoned := _abandoned.get()) and abandoned.done():
+        raise asyncio.CancelledError
+
+
+def _result(pending: Future[Any]) -> str:
+    if abandoned := _abandoned.get():
+        wait((pending, abandoned), return_when=FIRST_COMPLETED)
+        _raise_if_abandoned()
+    if isinstance(result := pending.result(), str):
+        return result
+    raise Err(result)
+
+
+def _ask(task: RunnerTask, question: str) -> str:
+    if question.startswith("[") and _abandoned.get():  # only this form can be withdrawn
+        question = f'{{"parts":{question}}}'
+    with task.asking:  # a withdrawal applies to whichever question is open
+        pending = _start(task, "task.ask", question)
+        try:
+            return _result(pending)
+        except asyncio.CancelledError:
+            _abandoned.set(None)
+            while not pending.done():
+                _start(task, "task.ask", '{"withdraw": true}')
+                wait([pending], _WITHDRAWAL_S)
+            raise
+
+
+def _background(task: RunnerTask, function: str, first: Any, listed: str = "") -> str:
+    if function == "task.take":
+        if first not in task.named:
+            raise _invalid(f"task.next has not named call {first}")
+        return _result(task.named.pop(first))
+    if function == "task.next":
+        wait(task.started.values() or [Future()], first / 1_000, FIRST_COMPLETED)
+        for number, pending in task.started.items():
+            if pending.done():
+                task.named[number] = task.started.pop(number)
+                return str(number)
+        return ""
+    if first not in STARTABLE:
+        raise _invalid(f"only {', '.join(sorted(STARTABLE))} can be started")
+    if len(task.started) + len(task.named) >= STARTED_MAX:
+        raise Err(Fault(FaultCode.RATE_LIMITED, f"{STARTED_MAX} started calls are not taken yet"))
+    number = next(link.numbers)
+    try:
+        task.started[number] = _start(task, first, *json.loads(listed))
+    except (TypeError, ValueError):
+        raise _invalid(f"expected a JSON array with the arguments of {first}") from None
+    return str(number)
+
+
+async def awaited(function: Callable[[], Any]) -> Any:
+    """Run a blocking SDK function in a thread, which stops if the coroutine is cancelled."""
+    abandoned: Future[Any] = Future()
+    context = Context()
+    context.run(_abandoned.set, abandoned)
+    try:
+        return await asyncio.get_running_loop().run_in_executor(threads, context.run, function)
+    finally:
+        abandoned.set_result(None)
+
+
+def bound(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Tie `function` to the current task, for libraries that call it from their native threads."""
+    context = Context()
+    context.run(akshi_agent._current.set, current_task().id)
+    return lambda *arguments: context.copy().run(function, *arguments)
+
+
+def together(jobs: Sequence[Callable[[], Any]]) -> list[Any]:
+    """Run `jobs`, which need not be thread-safe: they only overlap while waiting for the node."""
+    if len(jobs) < 2:
+        return [job() for job in jobs]
+    turn = threading.Lock()
+
+    def run(job: Callable[[], Any]) -> Any:
+        _job.turn = turn
+        with turn:
+            return job()
+
+    with ThreadPoolExecutor(STARTED_MAX) as pool:
+        return list(pool.map(run, jobs))

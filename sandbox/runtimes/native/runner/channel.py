@@ -1,0 +1,150 @@
+"""Exchange frames with a runner, whose agent can forge any of them. Spec: docs/spec/runner.md."""
+
+import json
+import socket
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Final, NoReturn
+
+import trio
+
+from sandbox.capabilities.task import WriteLog
+from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput, ProtocolBroken
+from sandbox.formats.agent_schemas import UNKNOWN_SCHEMAS, read_schemas
+from sandbox.hostcall import (
+    WHY_BYTES_MAX,
+    Answer,
+    AttemptLimits,
+    Call,
+    Frame,
+    FrameKind,
+    GuestReturned,
+    Run,
+)
+from sandbox.pacing.rate import settle
+from sandbox.pacing.signal import Signal
+from sandbox.pacing.socket_stream import FastSocketStream
+from sandbox.runtimes.native.loopback.calls import ENDED
+from sandbox.runtimes.native.loopback.tasks import ProgramTask, TaskTable
+from sandbox.runtimes.native.output import ProgramLog
+from sandbox.runtimes.native.runner.frames import CANCEL, AddressedParser, addressed
+
+OPEN_CALLS_MAX: Final = 512  # one for each thread that the jail allows
+OPEN_BYTES_MAX: Final = 40 << 20  # of their arguments; more than the longest prompt
+UNREAD_CHARS_MAX: Final = 64 << 20  # of their results; a runner reads each one immediately
+_NO_LIMITS: Final = AttemptLimits(fuel=0)  # the jail enforces them
+
+
+@dataclass(frozen=True, slots=True)
+class RunnerHello:
+    """The outcome of an agent's import. After an `error`, the runner fails each task with it."""
+
+    schemas: str = UNKNOWN_SCHEMAS  # as in `Profile.schemas`
+    is_async: bool = False
+    error: str = ""
+    schema_problem: str = ""
+
+
+@dataclass(eq=False, repr=False)
+class RunnerChannel:
+    """The node's end of a runner's socket. Call `hello`, then `serve`, in `LoopShare.charged`.
+
+    Both raise `trio.BrokenResourceError` when the runner has gone, and `ProtocolBroken`. `serve`
+    raises them in an exception group.
+    """
+
+    connected: socket.socket
+    table: TaskTable
+    finish: Callable[[ProgramTask, GuestReturned], None]
+    log: ProgramLog
+
+    def __post_init__(self) -> None:
+        self._stream = FastSocketStream(self.connected)
+        self._parser = AddressedParser(FrameKind.CALL, FrameKind.DONE)
+        self._received: Iterator[tuple[str, bool, Frame]] = iter(())
+        self._sending = trio.Lock()
+        self._open_calls = self._open_bytes = self._unread_chars = 0
+        self._call_ended = Signal()
+
+    async def hello(self) -> RunnerHello:
+        """Wait for the import. Schemas are public, so they must precede the first task."""
+        _, is_async, frame = await self._receive()
+        if not isinstance(frame, GuestReturned):
+            raise ProtocolBroken("worker", why="expected the outcome of the import")
+        if not frame.ok:
+            return RunnerHello(error=frame.text[-WHY_BYTES_MAX:] or "the import failed")
+        try:
+            return RunnerHello("" if frame.text == "null" else read_schemas(frame.text), is_async)
+        except MalformedInput as problem:
+            return RunnerHello(is_async=is_async, schema_problem=problem.why)
+
+    async def serve(self) -> None:
+        """Deliver the table's tasks, and make their host calls."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._deliver)
+            while True:
+                while self._open_calls >= OPEN_CALLS_MAX or self._open_bytes >= OPEN_BYTES_MAX:
+                    await self._call_ended.watch().wait()
+                task_id, blocks, frame = await self._receive()
+                task = self.table.tasks.get(task_id)
+                task = task if task and task.is_taken else None
+                if isinstance(frame, Call) and frame.function != "task.next":
+                    if task:
+                        task.blocks |= blocks
+                    self._open_calls += 1
+                    self._open_bytes += frame.size
+                    nursery.start_soon(self._answer, task_id, task, frame)
+                    await trio.lowlevel.checkpoint()  # so that calls start in order
+                elif not isinstance(frame, GuestReturned):
+                    raise ProtocolBroken("worker", why="expected a host call or a result")
+                elif task:
+                    self.finish(task, GuestReturned(frame.ok, frame.text, fuel_used=0))
+
+    async def _deliver(self) -> NoReturn:
+        while True:
+            event = await self.table.next(with_cancels=True)
+            if isinstance(event, str):
+                await self._send(event, CANCEL)
+            else:
+                await self._send(event.id, Run(_NO_LIMITS, json.dumps(event.facts)))
+
+    async def _answer(self, task_id: str, task: ProgramTask | None, call: Call) -> None:
+        result = await self._result(task, call) if task else ENDED
+        chars = len(result) if isinstance(result, str) else 0
+        self._unread_chars += chars
+        if self._unread_chars > UNREAD_CHARS_MAX:
+            raise ProtocolBroken("worker", why="the agent does not read the results of its calls")
+        await self._send(task_id, Answer(call.number, result))
+        self._unread_chars -= chars
+        self._open_calls -= 1
+        self._open_bytes -= call.size
+        self._call_ended.notify()
+
+    async def _result(self, task: ProgramTask, call: Call) -> str | Fault:
+        try:
+            # These two are not recorded, because a retry could not be expected to repeat them.
+            match call.function, call.arguments:
+                case "task.log", (str(level), str(text)):
+                    line = WriteLog.read(level, text)
+                    self.log.write_text(line.text, line.level, bytes.fromhex(task.id))
+                    return ""
+                case "task.is-cancelled", _:
+                    return "true" if task.cancelled.is_set() else "false"
+            return await task.calls.call(call.function, *call.arguments)
+        except MalformedInput as malformed:
+            return Fault(FaultCode.INVALID, malformed.why)
+        except ActFailed as refused:
+            return refused.fault
+
+    async def _send(self, task_id: str, frame: Frame) -> None:
+        async with self._sending:
+            await self._stream.send_all(addressed(task_id, frame))
+
+    async def _receive(self) -> tuple[str, bool, Frame]:
+        while True:
+            await settle()
+            if message := next(self._received, None):
+                return message
+            if not (data := await self._stream.receive_some()):
+                raise trio.BrokenResourceError
+            self._received = self._parser.feed(data)

@@ -1,0 +1,35 @@
+"""The frames of `sandbox.hostcall`, addressed to a task. Spec: docs/spec/runner.md."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from sandbox import hostcall
+from sandbox.errors import ProtocolBroken
+from sandbox.hostcall import Chunk, Frame, FrameKind
+
+NO_TASK: Final = "00" * 32
+CANCEL: Final = Chunk(b"")
+
+
+def addressed(task_id: str, frame: Frame, *, flag: bool = False) -> bytes:
+    return hostcall.encode(Chunk(bytes.fromhex(task_id) + bytes([flag]))) + hostcall.encode(frame)
+
+
+class AddressedParser:
+    """Splits a stream into (task ID, flag, frame), and buffers at most one frame."""
+
+    def __init__(self, *accepted: FrameKind) -> None:
+        self._parser = hostcall.Parser(frozenset({FrameKind.CHUNK, *accepted}))
+        self._address = b""
+
+    def feed(self, data: bytes) -> Iterator[tuple[str, bool, Frame]]:
+        """Yield the messages that `data` completes. Raises `ProtocolBroken`."""
+        self._parser.feed(data)
+        while (frame := self._parser.next()) is not None:
+            if address := self._address:
+                self._address = b""
+                yield address[:32].hex(), bool(address[32]), frame
+            elif isinstance(frame, Chunk) and frame.data[32:] in (b"\0", b"\1"):
+                self._address = frame.data
+            else:
+                raise ProtocolBroken("frame", why="expected a task ID and a flag")
