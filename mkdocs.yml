@@ -125,6 +125,7 @@ nav:
           - Agents: docs/reference/agents.md
           - Batches: docs/reference/batches.md
           - Python libraries: docs/reference/python-libraries.md
+          - Python agents in tier 2: docs/reference/libraries.md
           - Native agents: docs/reference/native-agents.md
           - Coding agents: docs/reference/coding-agents.md
           - Documents: docs/reference/documents.md
@@ -168,6 +169,7 @@ nav:
           - docs/spec/journal.md
           - docs/spec/erasures.md
           - docs/spec/agent-abi.md
+          - docs/spec/runner.md
           - docs/spec/approvals.md
           - docs/spec/labels.md
           - docs/spec/channels.md
