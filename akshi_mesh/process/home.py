@@ -6,6 +6,7 @@ $AKSHI_HOME_DIR, $XDG_DATA_HOME/akshi or ~/.local/share/akshi (mode 0700) contai
   run/          lock, api.sock, config, crash.json                          0700
   cache/        compiled agents
   kept-code/    agent code, including the versions that unfinished tasks started with
+  kept-sources/ the same for Python agents in tier 2, with their locks
   packages/     agents installed from packages
   pinned-skills/ copies of the skills that were added to agents
   copies/       sealed copies of this node, and of the owner's other devices
@@ -257,6 +258,7 @@ class Home:
     cache_path = _InHome("cache")
     exported_path = _InHome("cache/audit-exported")  # the audit log's checkpoint at the last export
     code_path = _InHome("kept-code")  # not `code`, because the owner may have such a directory
+    sources_path = _InHome("kept-sources")
     packages_path = _InHome("packages")
     # Packages that this node deployed to other nodes. No agent's name starts with a dot.
     sent_packages_path = _InHome("packages/.sent")
@@ -311,6 +313,15 @@ class Home:
     def package_source(self, path: str) -> str:
         """Resolve a path relative to the packages directory. An empty string stays empty."""
         return path and str(self.packages_path.resolve() / path)
+
+    @property
+    def environments_path(self) -> Path:
+        """The folder for the code and libraries of Python agents in tier 2. It may be a link.
+
+        It is beside the home, so a service and a shell find the same one, whatever their variables.
+        It is hidden, so it never becomes part of an agent's source or of a backup.
+        """
+        return self.path.parent / f".{self.path.name}-environments"
 
     @property
     def socket_path(self) -> Path:

@@ -6,6 +6,7 @@ directories. So a file is removed only if it is recognized as belonging to this 
 
 import os
 import tomllib
+from contextlib import suppress
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -19,11 +20,12 @@ from identity.files import NODE_KEY
 # What a node creates in its home, besides `security` and the databases in `agents`.
 _HOME_PATTERNS: Final = (
     *("cache", "encoders", "fleet", "kept-code", "packages", "restoring", "run", "workspaces"),
-    *("channels", "copies", "pinned-skills"),
+    *("channels", "copies", "kept-sources", "pinned-skills"),
     *("node.db*", "node.kept", "node.lost", "node.log*"),
     *("advisories.json", "format", "inventory.cbor", "reserve", "runtime.toml"),
 )
 _DATABASE_PATTERNS: Final = ("*.db", "*.db-*")
+_ENVIRONMENT_NAMES: Final = ("files", "sources", "libraries", "digests.json", ".gitignore")
 _FOREIGN: Final = "other"
 
 
@@ -49,6 +51,11 @@ def footprint(home: Home, config: Path | None, *, delete_data: bool) -> list[Foo
             kinds |= _program_files(path, "coding agent", delete_data=delete_data)
         else:
             kinds[path] = _FOREIGN
+    # The folder itself can be a volume. In a shared parent, another user can plant a link there.
+    with suppress(FileNotFoundError):
+        if home.environments_path.lstat().st_uid in (0, os.geteuid()):
+            for path in _children(home.environments_path):
+                kinds[path] = "agent environments" if path.name in _ENVIRONMENT_NAMES else _FOREIGN
     kinds |= _mcp_files(
         home, config or home.last_config() or home.config_path, delete_data=delete_data
     )
@@ -72,6 +79,7 @@ def containers(home: Home) -> list[Path]:
 
     servers = servers_folder()
     shared = [folder_of(home, "").parent, servers / "packages", servers / "data", servers]
+    shared.append(home.environments_path)
     return [*shared, home.databases_path, home.path] if _is_node(home) else shared
 
 

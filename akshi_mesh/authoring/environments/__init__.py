@@ -1,1 +1,6 @@
-"""The locks and virtual environments of tier 2 agents. Start reading at `lock.py`."""
+"""The code and libraries of Python agents in tier 2.
+
+The owner approves a source (`source.py`) and a lock (`lock.py`, written by `resolve.py`). Start
+reading at `store.py`, which copies that source for the jail, and has `install.py` build the lock's
+virtual environment.
+"""

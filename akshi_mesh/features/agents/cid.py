@@ -19,6 +19,10 @@ def file_cid(spec: AgentSpec) -> str:
     """
     if spec.command:
         return ProgramFolder(Path(spec.source)).cid(spec.command)
+    if spec.uses_runner:
+        from akshi_mesh.authoring.environments.source import SourceVersion
+
+        return SourceVersion.read(spec).cid
     if spec.source:
         return agent_source(spec).cid
     component = read_file(Path(spec.wasm_path), bytes_max=WASM_BYTES_MAX)

@@ -92,6 +92,8 @@ def module_problem(spec: AgentSpec, cid: str, *, approved: str | None) -> Module
     if approved is None or approved == cid or spec.ships_with_node:
         return None
     what = "its source" if spec.source else "its file"
+    if spec.uses_runner:  # revoking a grant must not add private data without the owner knowing
+        what = "its lock or its source (which includes any subfolder that is not granted to it)"
     return ModuleProblem(
         f"{what} has changed: {approved} was approved, but it is now {cid}",
         f"akshi-node agents reload {spec.name} --cid {cid}",

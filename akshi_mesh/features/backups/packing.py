@@ -8,7 +8,7 @@ import os
 import shutil
 import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path, PurePosixPath
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final
@@ -24,6 +24,7 @@ from akshi_mesh.features.backups.pieces import BackupEntry
 from akshi_mesh.features.backups.snapshot import HomeSnapshot
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
+from sandbox.errors import InvalidAgent
 from sync.storage.database import Database
 
 if TYPE_CHECKING:
@@ -195,7 +196,7 @@ def _add_databases(home: Home, snapshot: HomeSnapshot) -> None:
                 keep_reserve(snapshot.scratch, size_bytes, snapshot.reserve_bytes)
                 database.back_up(copy)
         for path in code:
-            snapshot.add(path, f"{home.code_path.name}/{path.name}")
+            snapshot.add(path, str(path.relative_to(home.path)))
     _add_agent_databases(home, snapshot)
     if copy.exists():
         _catch_up(home, copy)
@@ -235,9 +236,9 @@ def _code_of_tasks(home: Home, database: Database) -> list[Path]:
     They take 10 MB or more, so a backup only includes them when they may be needed.
     """
     unfinished = "SELECT 1 FROM tasks_received WHERE finished_ms IS NULL LIMIT 1"
-    if not home.code_path.is_dir() or not database.has_table("tasks_received"):
+    if not database.has_table("tasks_received") or database.row(unfinished) is None:
         return []
-    return [] if database.row(unfinished) is None else sorted(home.code_path.iterdir())
+    return sorted((*home.code_path.glob("*"), *home.sources_path.glob("*")))
 
 
 def _packages(home: Home, config: "Config") -> list[Path]:
@@ -315,8 +316,35 @@ def _code_files(spec: "AgentSpec", name: str) -> Iterator[tuple[str, Path]]:
     """Yield the stored name and path of an agent's code, and of the libraries beside a script."""
     from sandbox.runtimes.python.source import LIBRARIES
 
+    if spec.uses_runner:
+        with suppress(InvalidAgent, OSError):  # an agent that cannot start is saved whole
+            yield from _runner_files(spec, PurePosixPath(name))
+            return
     path = Path(spec.path)
     yield name, path
     libraries = path.parent / LIBRARIES
     if spec.source and path.is_file() and libraries.is_dir() and not libraries.is_symlink():
         yield str(PurePosixPath(name).with_name(LIBRARIES)), libraries
+
+
+def _runner_files(spec: "AgentSpec", name: PurePosixPath) -> list[tuple[str, Path]]:
+    """Return the stored name and path of a tier 2 agent's source, requirements and lock.
+
+    A restore can move the source. A granted folder that moved along would become part of it.
+    """
+    from akshi_mesh.authoring.environments.lock import lock_path
+    from akshi_mesh.authoring.environments.source import source_files
+
+    path = Path(spec.path)
+    lock = lock_path(path)
+    if path.is_dir():
+        files = source_files(spec) | {lock.name: lock}
+    else:
+        files = {name.name: path, lock.name.replace(path.stem, name.stem, 1): lock}
+        name = name.parent
+    files |= {file: lock.with_name(file) for file in ("requirements.txt", "pyproject.toml")}
+    return [
+        (str(name / relative), file)
+        for relative, file in files.items()
+        if not file.is_symlink() or file in (path, lock)
+    ]

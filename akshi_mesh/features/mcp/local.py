@@ -29,7 +29,8 @@ _CAUSES: Final = (
 
 def hidden_paths(home: Home) -> list[str]:
     """Return the node's paths that must be hidden from every local MCP server."""
-    return [str(path) for path in (home.path, home.socket_path.parent, shared_cache(os.environ))]
+    paths = home.path, home.socket_path.parent, home.environments_path, shared_cache(os.environ)
+    return [str(path) for path in paths]
 
 
 def trusted_paths(config: str) -> list[str]:

@@ -6,7 +6,7 @@ with the node. The guest receives the modules as data, so nothing here runs or p
 
 import hashlib
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -246,37 +246,49 @@ def _builtin(name: str) -> dict[str, Module]:
     return modules
 
 
-def _modules_in(folder: Path) -> dict[str, Module]:
-    """Return the modules and data files under `folder`, skipping dotfiles and symlinks.
+def loaded_files(
+    folder: Path, skips: Callable[[Path], bool] = lambda _: False
+) -> Iterator[tuple[Path, bool]]:
+    """Yield each module and data file under `folder`, and whether it is a module.
 
-    Data files inside a node's home are also skipped, because they are its keys and databases.
+    Dotfiles, symlinks and the directories that `skips` selects are skipped. So are data files
+    inside a node's home, because they are its keys and databases.
     """
-    modules: dict[str, Module] = {}
-    size = 0
     homes: list[Path] = []
     for directory, inside, files in walk_folder(folder):
         if (Path(directory) / HOME_MARK).exists():
             homes.append(Path(directory))
-        inside[:] = sorted(name for name in inside if _is_read(Path(directory, name)))
+        children = (Path(directory, name) for name in inside)
+        inside[:] = sorted(path.name for path in children if not skips(path) and _is_read(path))
         for file in sorted(files):
             path = Path(directory, file)
-            within = path.relative_to(folder)
+            packages = path.relative_to(folder).parent.parts
             if path.is_symlink() or file.startswith("."):
                 continue
-            if path.suffix == ".py" and all(part.isidentifier() for part in within.parent.parts):
-                name, module = _module(within, _text(path))
+            if path.suffix == ".py" and all(part.isidentifier() for part in packages):
+                yield path, True
             elif _is_data(path) and not any(path.is_relative_to(home) for home in homes):
-                name, module = _data(str(within), read_file(path, bytes_max=SOURCE_BYTES_MAX))
-            else:
-                continue
-            size += len(module[2])
-            if size > SOURCE_BYTES_MAX or len(modules) == FILES_MAX:
-                raise InvalidAgent(
-                    str(folder),
-                    why=f"the source is over {SOURCE_BYTES_MAX >> 20} MiB or {FILES_MAX} files",
-                )
-            if name:
-                modules[name] = module
+                yield path, False
+
+
+def _modules_in(folder: Path) -> dict[str, Module]:
+    """Read the modules and data files under `folder`."""
+    modules: dict[str, Module] = {}
+    size = 0
+    for path, is_module in loaded_files(folder):
+        within = path.relative_to(folder)
+        if is_module:
+            name, module = _module(within, _text(path))
+        else:
+            name, module = _data(str(within), read_file(path, bytes_max=SOURCE_BYTES_MAX))
+        size += len(module[2])
+        if size > SOURCE_BYTES_MAX or len(modules) == FILES_MAX:
+            raise InvalidAgent(
+                str(folder),
+                why=f"the source is over {SOURCE_BYTES_MAX >> 20} MiB or {FILES_MAX} files",
+            )
+        if name:
+            modules[name] = module
     for name in [name for name in modules if ":" not in name]:
         while name := name.rpartition(".")[0]:  # namespace packages have no __init__.py
             modules.setdefault(name, (True, f"{name.replace('.', '/')}/__init__.py", ""))

@@ -18,6 +18,7 @@ from akshi_mesh.assistant.documents.notes.undoing import (
     undo_exact,
 )
 from akshi_mesh.config.labels import folders_of
+from akshi_mesh.process.home import Home
 from sandbox.agent_spec import AgentSpec
 from sandbox.assistant.calls.notes import NoteChange, WriteRequest
 from sandbox.assistant.markdown.note_edits import Outline
@@ -77,6 +78,7 @@ class Planner:
     def file(self, root: str, path: str) -> FolderFile:
         """Return the file at `path` in `root`, with the home and the workspaces protected."""
         protected = [self.home, *(spec.workspace for spec in self.agents if spec.workspace)]
+        protected.append(str(Home(Path(self.home)).environments_path))
         return FolderFile(root, path, list(map(os.path.realpath, protected)))
 
     def plan_note(self, request: WriteRequest) -> tuple[NoteChange, Draft]:

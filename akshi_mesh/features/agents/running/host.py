@@ -33,6 +33,7 @@ from akshi_mesh.features.agents.running.journal_adapter import EntrySearch, Jour
 from akshi_mesh.features.agents.running.journal_tags import warn_of_journal_as_tag
 from akshi_mesh.features.agents.running.needs import AgentNeeds
 from akshi_mesh.features.agents.running.redaction import SecretRedactor
+from akshi_mesh.features.agents.running.runner_codes import RunnerCodes
 from akshi_mesh.features.agents.running.subtasks import TaskAdapter
 from akshi_mesh.features.agents.running.task_codes import TaskCodes
 from akshi_mesh.features.agents.service import AgentService, ApprovedComponents
@@ -303,7 +304,15 @@ class AgentHost:
         compiler = self._compiler = Compiler(
             self.zygote, directory=node.home.cache_path / "aot", key=cache_key, shared=shared
         )
+        self._runner_codes = RunnerCodes(
+            node.home,
+            node.agents,
+            needed=lambda: self._approved_cids(),
+            announce=lambda agent, problem: node.notify.announce_problem(agent, problem),
+        )
+        node.warnings.append(self._runner_codes.warnings)
         native = NativeRuntime(
+            code=self._runner_codes,
             microvms=MicrovmHost(shared, allow_emulation=node.config.sandbox.allow_emulation),
             lines=self._log,
             hidden=[str(node.home.path)],
@@ -321,9 +330,18 @@ class AgentHost:
         )
         self._trials = WasmRuntime(self.zygote, compiler)  # test runs do not store their code
         codes = TaskCodes(node.database, wasm, node.agents)
-        node.early_runs += native.run, codes.run
+        node.early_runs += native.run, codes.run, self._runner_codes.run
         node.programs = native
         return TieredRuntime(wasm, native), codes
+
+    def _approved_cids(self) -> set[str]:
+        """Return the approved CIDs of all agents, even stopped ones, and of their rollbacks."""
+        cids: set[str | None] = set()
+        for name, spec in self.node.agents.items():
+            cids |= {spec.wasm_cid, self._components.approved(name)}
+            if previous := self._records.previous(name):
+                cids.add(previous.cid)
+        return {cid for cid in cids if cid}
 
     def _service(self) -> AgentService:
         node = self.node

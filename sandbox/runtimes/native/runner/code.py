@@ -7,9 +7,11 @@ from typing import Protocol
 from sandbox.agent_spec import AgentSpec
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, weakref_slot=True)
 class RunnerCode:
     """One version of an agent. Both folders are outside the node's home, and never change.
+
+    They are not deleted while this object is referenced.
 
     Attributes:
         cid: The content ID of the source and the lock, which is what the owner approves.
