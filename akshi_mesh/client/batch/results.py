@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from akshi_mesh.client.batch.api import MapResult
+from akshi_mesh.client.batch.state import JsonText
 from akshi_mesh.client.errors import InvalidResult
 from akshi_mesh.client.requests import RequestSender
 from akshi_mesh.client.values import ResultReader
@@ -25,7 +26,7 @@ def failure(
 async def answer(
     requests: RequestSender, index: int, task: Mapping[str, Any], folder: Path
 ) -> MapResult:
-    """Download a completed task's answer, and save its files in `folder`."""
+    """Download a completed task's answer for the state file, and save its files in `folder`."""
     result: MapResult = {"index": index, "id": task["id"], "state": task["state"]}
     artifacts = (task["result"] or {}).get("artifacts", ())
     texts = []
@@ -36,7 +37,8 @@ async def answer(
         if kind == "text":
             texts.append(content.decode(errors="replace"))
         elif kind == "data":
-            values.append(strict_json.loads(content.decode(errors="replace")))
+            values.append(content.decode(errors="replace"))
+            strict_json.loads(values[-1])
         else:
             file = {"name": part.get("filename", ""), "media_type": part.get("mediaType", "")}
             if kind == "url":
@@ -48,7 +50,7 @@ async def answer(
                 file["path"] = str(path)
             result.setdefault("files", []).append(file)
     if values:
-        result["data"] = values if len(values) > 1 else values[0]
+        result["data"] = JsonText(f"[{','.join(values)}]" if len(values) > 1 else values[0])
     if texts or not (values or "files" in result):
         result["text"] = "\n".join(texts)
     return result

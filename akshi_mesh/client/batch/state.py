@@ -172,7 +172,7 @@ class BatchState:
             "UPDATE attempts SET status = ?, serial = ?, retries = ?, due_s = ?, mark = ?,"
             " task_id = ?, result = coalesce(?, result) WHERE number = ?",
             *(status, attempt.serial, attempt.retries, attempt.due_s, attempt.mark),
-            *(attempt.task_id, result and json.dumps(result), attempt.index),
+            *(attempt.task_id, result and _encoded(result), attempt.index),
         )
 
     def result(self, index: int, *, is_final: bool) -> MapResult | None:
@@ -202,3 +202,17 @@ class BatchState:
         self._run("DELETE FROM unexpired WHERE until_ms <= ?", now_s * 1_000)
         rows = self._run("SELECT sum(count), min(until_ms) / 1000 FROM unexpired GROUP BY peer")
         return max(rows, default=(0, 0))
+
+
+class JsonText(str):
+    """Validated JSON as the `data` of a result to save. Encoding many floats again is slow."""
+
+    __slots__ = ()
+
+
+def _encoded(result: MapResult) -> str:
+    members = (
+        f'"{key}": {value if isinstance(value, JsonText) else json.dumps(value)}'
+        for key, value in result.items()
+    )
+    return f"{{{', '.join(members)}}}"

@@ -1,6 +1,7 @@
 """A task's attachments, and the blobs that hold the large parts of a message."""
 
 import base64
+import copy
 import io
 import json
 from collections.abc import Iterator
@@ -89,7 +90,7 @@ def _loaded(parts: Parts) -> Parts:
 
 def _written(parts: Parts) -> str:
     """Serialize `parts` as JSON, moving the largest into blobs until the rest fits."""
-    parts = [dict(part) if isinstance(part, dict) else part for part in parts]
+    parts = list(map(copy.copy, parts))
     # Encoding is the main cost of a large result, so its data is encoded only once.
     data = {
         at: _encode_data(part)
@@ -120,7 +121,7 @@ def _written(parts: Parts) -> str:
 def _encode_data(part: Json) -> bytes:
     """Return the JSON of a part's data, which is replaced with plain values if necessary."""
     try:
-        return _compact(part["data"], allow_nan=False)
+        return getattr(part, "encoded", b"") or _compact(part["data"], allow_nan=False)
     except TypeError:
         part["data"] = _plain(part["data"])
         return _compact(part["data"])

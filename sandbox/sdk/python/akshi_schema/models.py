@@ -20,6 +20,14 @@ _INLINED_DEPTH_MAX = 5  # models that all refer to each other grow exponentially
 _adapter: Any = lru_cache(256)(TypeAdapter)
 
 
+class DataPart(Json):
+    """A part with plain data. Pydantic encodes floats over ten times as fast as `json` does."""
+
+    @property
+    def encoded(self) -> bytes:
+        return pydantic_core.to_json(self["data"])
+
+
 def read(kind: Any, value: Any) -> Any:
     """Return the JSON `value` as an instance of `kind`, or raise `Mismatch`."""
     if isinstance(value, Row):

@@ -107,4 +107,8 @@ class TypedSignature:
                 to_json(data)  # raises if `Any` let an unconvertible field of a subclass through
         except (Mismatch, TypeError) as error:
             raise GiveUp(f"the agent's result does not match its return type: {error}") from error
+        if self.has_models:
+            from akshi_schema.models import DataPart
+
+            return [DataPart(data=data)]
         return [{"data": data}]
