@@ -70,6 +70,7 @@ nav:
       - Agents:
           - Your first agent: docs/howto/first-agent.md
           - Python agents: docs/howto/python-agents.md
+          - Any Python library: docs/howto/libraries.md
           - Capabilities: docs/howto/capabilities.md
           - Long-running tasks: docs/howto/waiting.md
           - Schedules: docs/howto/schedule.md

@@ -92,7 +92,7 @@ class Project:
         return self.directory / f"{self.name}.wasm"
 
 
-def begin(name: str, language: str, directory: Path) -> Project:
+def begin(name: str, language: str, directory: Path, tier: int = 1) -> Project:
     """Create a new project in `directory`, which must be absent or empty.
 
     Raises:
@@ -105,11 +105,13 @@ def begin(name: str, language: str, directory: Path) -> Project:
             "not starting with . or -"
         )
     chosen = _language(language)
+    if tier == 2 and language != "python":
+        raise UsageError(f"--tier 2 needs --lang python; an agent in {language} runs in tier 1")
     is_empty = directory.is_dir() and not any(directory.iterdir())
     if directory.is_symlink() or (directory.exists() and not is_empty):
         raise UsageError(f"{directory} already exists and is not an empty directory")
     directory.mkdir(parents=True, exist_ok=True)
-    for path, content in sorted(_contents(name, chosen).items()):
+    for path, content in sorted(_contents(name, chosen, tier).items()):
         file = directory / path
         file.parent.mkdir(parents=True, exist_ok=True)
         with file.open("xb") as out:  # never overwrite a file
@@ -150,9 +152,11 @@ def _language(name: str) -> Language:
     return language
 
 
-def _contents(name: str, language: Language) -> dict[str, bytes]:
+def _contents(name: str, language: Language, tier: int) -> dict[str, bytes]:
     package = resources.files(sandbox)
     sdk = package / "sdk"
+    if tier == 2:
+        return _templates(sdk / "templates" / "python_tier_2", "", {})
     contents = {f"sdk/{file}": (sdk / file).read_bytes() for file in language.sdk}
     if language.name == "python":
         contents = {f"sdk/{file}": text.encode() for file, text in sdk_files().items()}

@@ -81,6 +81,18 @@ _REMOVED: Final = """aifc asynchat asyncore audioop cgi cgitb chunk crypt distut
 _STANDARD: Final = sys.stdlib_module_names - {*_REMOVED.split()} | {"annotationlib", "compression"}
 
 
+class ImportFailed(UsageError):
+    """An agent or its libraries could not be imported in the jail."""
+
+    needs_tier_2 = False
+
+
+class _LibraryRefused(ImportFailed):
+    """An installed library does not work in WebAssembly."""
+
+    needs_tier_2 = True
+
+
 class _WheelNotLocked(UsageError):
     """The project's lock file does not have the hash of a wheel that pip chose."""
 
@@ -114,12 +126,11 @@ def install_libraries(source: Path) -> None:
     imports = _imports(source)
     if not imports:
         return
-    mains = [source] if source != folder else [folder / name for name in MAIN_NAMES]
-    wanted = read_requirements(folder, next(filter(Path.is_file, mains), None))
+    wanted = requirements_of(source)
     lock = folder / LOCK
     if not wanted.wanted:
         if not (folder / LIBRARIES).exists():
-            names = ", ".join(sorted({name for _, name in imports}))
+            names = ", ".join(imported_modules(source))
             listed = folder / REQUIREMENTS
             output.note(f"{source.name} imports {names}: list any required libraries in {listed}")
         return
@@ -144,12 +155,22 @@ def install_libraries(source: Path) -> None:
     with replacing_folder(folder / LIBRARIES, prefix=".libraries") as new:
         unpack(locked, new)
         if refused := try_imports(new, [line for line, _ in imports]):
-            raise UsageError(f"the agent cannot use a library: {'; '.join(refused)}")
+            why = f"the agent cannot use a library: {'; '.join(refused)}"
+            is_unlisted = any(f"No module named '{name}'" in why for _, name in imports)
+            raise ImportFailed(why) if is_unlisted else _LibraryRefused(why)
     # In a cloned project, the lock file could be a symlink to one of the user's files. Replace it
     # instead of writing through it.
     with tempfile.TemporaryDirectory(dir=folder, prefix=".libraries") as work:
         Path(work, LOCK).write_text(locked)
         Path(work, LOCK).replace(lock)
+
+
+def requirements_of(source: Path) -> Requirements:
+    """Return the dependencies that the Python agent at `source` declares."""
+    if not source.is_dir():
+        return read_requirements(source.parent, source)
+    mains = (source / name for name in MAIN_NAMES)
+    return read_requirements(source, next(filter(Path.is_file, mains), None))
 
 
 def make_environment(folder: Path, requirements: Requirements) -> None:
@@ -231,7 +252,7 @@ def _warn_of_old_versions(requirements: Requirements, chosen: Sequence[Library])
         if Version(newest) > Version(library.version):
             output.note(
                 f"using the older {library}, because version {newest} needs native code; for "
-                "that version, run the agent as a native program (--tier 2)"
+                "that version, run the agent with --tier 2"
             )
 
 
@@ -397,6 +418,11 @@ def _download(pin: str, into: Path) -> None:
 # --- imports --------------------------------------------------------------------------------------
 
 
+def imported_modules(source: Path) -> list[str]:
+    """Return the top-level third-party modules that the agent at `source` imports."""
+    return sorted({name for _, name in _imports(source)})
+
+
 def _imports(source: Path) -> list[tuple[str, str]]:
     """Return the third-party imports in `source` as (statement, top-level module) pairs."""
     below = (Path(directory, name) for directory, _, names in walk_folder(source) for name in names)
@@ -455,7 +481,9 @@ def try_imports(libraries: Path, lines: Iterable[str]) -> list[str]:
             why = failure.why if isinstance(failure, InvalidAgent) else str(failure)
             if "unreachable" in why:  # the runtime traps like this when it runs out of memory
                 why = f"they need over {NEW_MEMORY_MB} MiB of memory"
-            raise UsageError(f"could not load the libraries into an agent: {why}") from failure
+            found = sorted(path.name.partition("-")[0] for path in libraries.glob("*.dist-info"))
+            why += f" ({', '.join(found)})"
+            raise _LibraryRefused(f"could not load the libraries into an agent: {why}") from failure
     return refused.splitlines()
 
 

@@ -8,7 +8,7 @@ progress, and scripts append their own [agents.limits] table, which TOML allows 
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from sandbox.agent_spec import AgentSpec
+from sandbox.agent_spec import NATIVE_WALL_CLOCK_S, AgentSpec
 
 if TYPE_CHECKING:
     from akshi_mesh.config.edit import ConfigEdit
@@ -19,18 +19,25 @@ NEW_MEMORY_MB: Final = 256
 # About 12 s of one core, which is within the default `wall_clock_s`.
 NEW_FUEL: Final = 50_000_000_000
 NEW_LIMITS: Final = {"memory_mb": NEW_MEMORY_MB, "fuel": NEW_FUEL}
+# In tier 2, memory counts once it is reserved, and pandas, polars and onnxruntime reserve several
+# times what they use.
+RUNNER_LIMITS: Final = {"memory_mb": 2_048}
 
 
-def write_new_limits(edit: "ConfigEdit", name: str) -> None:
+def write_new_limits(edit: "ConfigEdit", name: str, tier: int = 1) -> None:
     """Set the default memory and CPU (fuel) limits of a newly added Python agent in `edit`."""
-    edit.set((*edit.agent(name), "default_limits"), NEW_LIMITS, inline=True)
+    limits = RUNNER_LIMITS if tier == 2 else NEW_LIMITS
+    edit.set((*edit.agent(name), "default_limits"), limits, inline=True)
 
 
-def with_new_limits(spec: AgentSpec) -> AgentSpec:
-    """Return `spec` with the memory and CPU (fuel) limits that a newly added Python agent gets.
+def with_new_limits(spec: AgentSpec, tier: int = 1) -> AgentSpec:
+    """Return `spec` in `tier`, with the limits that a newly added Python agent gets there.
 
     An agent without a `source`, such as a compiled component, is returned unchanged.
     """
+    if tier == 2:
+        memory_mb = RUNNER_LIMITS["memory_mb"]
+        return replace(spec, tier=2, memory_mb=memory_mb, wall_clock_s=NATIVE_WALL_CLOCK_S)
     if not spec.source:
         return spec
     return replace(spec, memory_mb=NEW_MEMORY_MB, fuel=NEW_FUEL, renews_fuel=True)

@@ -3,6 +3,7 @@
 Detection only reads the project's files and never runs them.
 """
 
+import ast
 import os
 import re
 import shlex
@@ -128,6 +129,55 @@ def needs_process(source: Path) -> bool:
         return True
     is_program = _STANDALONE.search(text) or _first(main.parent, *_ENVIRONMENTS)
     return bool(is_program) and not _TIER_1_AGENT.search(text)
+
+
+def is_sdk_agent(source: Path) -> bool:
+    """Return whether `source` defines `answer` for the node to call, instead of being a program."""
+    main = _first(source, *MAIN_NAMES) if source.is_dir() else source
+    if main is None or main.suffix != ".py":
+        return False
+    text = read_text(main)
+    try:
+        module = ast.parse(text)
+    except (SyntaxError, ValueError, RecursionError, MemoryError):  # the test run reports it
+        return bool(_TIER_1_AGENT.search(text)) and not _STANDALONE.search(text)
+    others = [statement for statement in module.body if not _defines_answer(statement)]
+    if others == module.body:
+        return False
+    used = {name for statement in others for name in _names_in(statement)}
+    if used & {"serve", "stdin", "uvicorn"} or _A2A_SERVER.search(text):
+        return False
+    if "akshi" in used:  # a program has no SDK, so a call of `answer` is only a self-test
+        return True
+    starts_elsewhere = source.is_dir() and _python_start(source) not in ((), _run_file(main))
+    return not (starts_elsewhere or used & {"answer", "input", "__main__"})
+
+
+def _defines_answer(statement: ast.stmt) -> bool:
+    match statement:
+        case ast.FunctionDef(name="answer") | ast.AsyncFunctionDef(name="answer"):
+            return True
+        case ast.Assign(targets=[ast.Name("answer")]) | ast.AnnAssign(target=ast.Name("answer")):
+            return True
+        case ast.ImportFrom(names=names):
+            return any((alias.asname or alias.name) == "answer" for alias in names)
+    return False
+
+
+def _names_in(statement: ast.stmt) -> set[str]:
+    """Return the modules and global names that a top-level statement refers to."""
+    names = set()
+    local = set()
+    for node in ast.walk(statement):
+        match node:
+            case ast.Name(name, ast.Store()) | ast.arg(name):
+                local.add(name)
+            case ast.Name(name) | ast.alias(name) | ast.ImportFrom(str(name)):
+                names.add(name.partition(".")[0])
+            case ast.Attribute(attr="serve" | "stdin" as name) | ast.Constant("__main__" as name):
+                names.add(name)
+    is_scope = isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)
+    return names - local if is_scope else names
 
 
 def recognise(source: Path, command: str | None = None) -> NativeProject:

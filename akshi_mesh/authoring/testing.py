@@ -12,7 +12,7 @@ import threading
 import time
 import warnings
 from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
@@ -26,39 +26,34 @@ from akshi_mesh.authoring.start_check import own_runtime
 from akshi_mesh.cli import output
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.presentation.escape import escape_text
+from sandbox.agent_spec import AgentSpec
 from sandbox.agents.worker_session import limits_of
 from sandbox.errors import Fault, FaultCode, MalformedInput
 from sandbox.formats import guest_json, json_cbor
 from sandbox.formats.agent_schemas import ADD_TAG, union_warning
 from sandbox.hostcall import Answer, AttemptLimits, Call, Faulted, GuestReturned, Run
-from sandbox.runtimes.base import Image, StartFailed
+from sandbox.runtimes.base import Image, StartFailed, Worker
 from sandbox.runtimes.python.source import SDK, read_source
-from sandbox.runtimes.scan import Level, trial_needs_jail
 from sandbox.runtimes.wasm.schemas import query
 from sandbox.runtimes.wasm.zygote import Zygote
 
 
-def run_tests(
-    folder: Path, arguments: Sequence[str], *, plain: bool, minimum: Level = "jail"
-) -> None:
-    """Run pytest in `folder`. With `plain`, the agents under test run without a sandbox.
+def run_tests(folder: Path, arguments: Sequence[str], jail: "JailedAgents | None") -> None:
+    """Run pytest in `folder`. Without `jail`, the agents under test run in this process.
 
     Raises:
         UsageError: pytest is not installed.
         CommandFailed: a test failed, or no tests were found.
     """
-    sys.path.insert(0, str(SDK))
     try:
         pytest = import_module("pytest")
     except ImportError as missing:
         # -I ignores a local pip.py
         hint = f"{shlex.quote(sys.executable)} -I -m pip install pytest"
         raise UsageError("pytest is not installed", hint=hint) from missing
-    host: Any = import_module("akshi_testing")
-    host.install()
-    with ExitStack() as stack:
-        if not plain:
-            stack.enter_context(JailedAgents(host, needs_jail=trial_needs_jail(minimum)))
+    sys.path.insert(0, str(SDK))
+    mock_host().install()
+    with jail or nullcontext():
         exit_code = int(pytest.main([str(folder), "-p", "no:cacheprovider", *arguments]))
     if exit_code:
         raise CommandFailed("no test was found" if exit_code == 5 else "the tests failed")
@@ -86,6 +81,7 @@ class JailedAgents:
         self._needs_jail = needs_jail
         self._host = host  # the module `akshi_testing`
         self._images: dict[str, Image] = {}
+        self.failures: dict[str, str] = {}  # the last failure of each agent, by path
         self._ready = threading.Event()
         self._over = trio.Event()
         self._thread = threading.Thread(target=trio.run, args=(self._serve,), daemon=True)
@@ -107,31 +103,36 @@ class JailedAgents:
         try:
             zygote = Zygote(jail_required=self._needs_jail)
             async with own_runtime(zygote, show_progress) as self._runtime:
-                self._token = trio.lowlevel.current_trio_token()
-                self._ready.set()
-                await self._over.wait()
-                for image in self._images.values():
-                    image.close()
+                await self._serve_tests()
         finally:
             self._ready.set()
+
+    async def _serve_tests(self) -> None:
+        self._token = trio.lowlevel.current_trio_token()
+        self._ready.set()
+        await self._over.wait()
+        for image in self._images.values():
+            image.close()
 
     def run(self, path: str, task: str) -> str:
         """Run the agent at `path` and return its result. Raises `akshi_testing.Err` on failure."""
         assert self._token is not None, "the agent runtime did not start"
         return trio.from_thread.run(self._run, path, task, trio_token=self._token)
 
-    async def _run(self, path: str, task: str) -> str:
+    async def _start(self, path: str) -> tuple[AgentSpec, Worker]:
         spec = replace(with_new_limits(spec_of("tested", path, {})), renews_fuel=True)
         if path not in self._images:
             self._images[path] = await self._runtime.prepare(spec)
             if spec.is_python and b"typed" in read_source(Path(path)).order:
                 await self._warn_of_unions(self._images[path], limits_of(spec))
-        limits = limits_of(spec)
+        return spec, await self._runtime.start(self._images[path], limits_of(spec))
+
+    async def _run(self, path: str, task: str) -> str:
         ended: list[Answer] = []
-        worker = await self._runtime.start(self._images[path], limits)
+        spec, worker = await self._start(path)
         try:
             with trio.move_on_after(spec.wall_clock_s):
-                await worker.send(Run(limits, task))
+                await worker.send(Run(limits_of(spec), task))
                 while True:
                     match await worker.receive():
                         case Call() as call:
@@ -140,6 +141,7 @@ class JailedAgents:
                         case GuestReturned(ok=True, text=text):
                             return text
                         case GuestReturned(text=why) | Faulted(why=why):
+                            self.failures[path] = why
                             raise self._host.Err(escape_text(why, lines=True))
             raise self._host.Err(f"no result within {spec.wall_clock_s:g} s")
         finally:

@@ -21,8 +21,9 @@ from typing import Final
 
 import trio
 
+from akshi_mesh.authoring.libraries import ImportFailed
 from akshi_mesh.authoring.limits import NEW_MEMORY_MB
-from akshi_mesh.authoring.start_check import NO_MODULE, try_start_offline
+from akshi_mesh.authoring.start_check import try_start_offline
 from akshi_mesh.authoring.testing import show_progress
 from akshi_mesh.cli import output
 from akshi_mesh.errors import UsageError
@@ -34,6 +35,7 @@ from sandbox.formats.agent_schemas import ADD_TAG
 from sandbox.jail.launcher import EXIT_MEMORY
 from sandbox.kernel import libc
 from sandbox.pacing.rate import LoopShare
+from sandbox.runtimes.native.image import NativeImage
 from sandbox.runtimes.native.loopback import tasks
 from sandbox.runtimes.native.loopback.calls import refusal
 from sandbox.runtimes.native.loopback.network import JailSockets, ProgramNetwork
@@ -56,6 +58,9 @@ _NO_NETWORK: Final = re.compile(
     r"(?i)connection refused|econnrefused|connecterror|network is unreachable|name resolution"
 )
 _CODE_ERROR: Final = re.compile(r"(Syntax|Indentation|Name|Import|Reference)Error|can't open file")
+USE_RUNNER: Final = (
+    "define `answer` without calling it, and add its file with --tier 2 and without --command"
+)
 _SKIP_HINT: Final = "use --no-trial to add it anyway"
 
 
@@ -83,13 +88,7 @@ def try_agent(source: Path, minimum: Level = "jail") -> None:
         output.note(f"skipped the test run: {missing}")
         return
     if why:
-        remedy = "fix the error, or run it as a native agent with --tier 2"
-        if NO_MODULE in why:
-            remedy = (
-                "list the library in requirements.txt, or add the whole directory if the module "
-                "is your own"
-            )
-        raise UsageError(f"{source.name} cannot start: {why}; {remedy}; {_SKIP_HINT}")
+        raise ImportFailed(f"{source.name} cannot start: {why}", hint=f"fix it, or {_SKIP_HINT}")
 
 
 # --- tier 2 ---------------------------------------------------------------------------------------
@@ -104,6 +103,7 @@ class TriedProgram:
 
     port: int | None = None  # its A2A port, or 0 if it is not a server
     overlaps: bool | None = None  # whether it handles tasks concurrently
+    is_silent: bool = False  # it exited without reading its task or printing anything
 
 
 def try_program(
@@ -143,6 +143,7 @@ class ProgramTrial:
     _wants_task: bool = False
     _wants_many: bool = False
     _was_refused: bool = False
+    _is_silent: bool = False
     _code: int | None = None
     _has_ended: trio.Event = field(default_factory=trio.Event)
     _printed: dict[str, bytes] = field(default_factory=lambda: {"out": b"", "err": b""})
@@ -151,7 +152,9 @@ class ProgramTrial:
         """Discard an agent log line, because the test run reads the program's output directly."""
 
     async def run(self) -> TriedProgram:
-        image = await NativeRuntime(lines=self).prepare(self.spec)
+        return await self.run_image(await NativeRuntime(lines=self).prepare(self.spec))
+
+    async def run_image(self, image: NativeImage, channel: int = -1) -> TriedProgram:
         network = ProgramNetwork(image.authority, self._respond, LoopShare())
         ours, theirs = socket.socketpair()
         with ours, theirs:
@@ -161,6 +164,7 @@ class ProgramTrial:
                 memory_bytes=memory_bytes,
                 hidden=self.hidden,
                 directory=self.directory,
+                channel=channel,
             )
             try:
                 async with running(policy, "full") as program:
@@ -174,7 +178,7 @@ class ProgramTrial:
                 outcome = failure.why
         if isinstance(outcome, str):
             raise UsageError(f"{self.spec.name} cannot start: {outcome}; {_SKIP_HINT}")
-        return TriedProgram(outcome, None if outcome is None else self._wants_many)
+        return TriedProgram(outcome, None if outcome is None else self._wants_many, self._is_silent)
 
     async def _respond(self, request: WebRequest) -> WebResponse:
         if request.host == tasks.HOST and request.path in tasks.PATHS:
@@ -253,6 +257,8 @@ class ProgramTrial:
         if not self._code or not any(sign in words for sign in _MISSING):
             return ""
         remedy = "list that library in the project, or install it into .venv or node_modules"
+        if "No module named 'akshi'" in words:  # the package of that name is a stranger's
+            remedy = f"a program cannot import the SDK; {USE_RUNNER}"
         return f"it exited with code {self._code}{words}; {remedy}"
 
     def _ended(self, code: int) -> int | str | None:
@@ -276,6 +282,7 @@ class ProgramTrial:
         if code == 0 and self.is_server:
             return "it exited without starting its A2A server; set the start command with --command"
         if code == 0:
+            self._is_silent = not self._printed["out"]
             return 0
         remedy = "fix the error, or set the start command with --command"
         return f"it exited with code {code}{self._error_suffix()}; {remedy}"

@@ -301,6 +301,7 @@ class NativeStart:
     """The settings for starting an agent that runs as a native process.
 
     Attributes:
+        command: the program and its arguments, or empty for an agent that uses the Python SDK.
         a2a_port: the port of the agent's A2A server, or 0 if it is not a server.
         workspace: the absolute path of the git repository that a coding agent works on. If it is
             set, the node talks to the agent over the Agent Client Protocol (ACP).
@@ -335,7 +336,7 @@ class NativeStart:
             "read": self.read,
             "environment": self.environment,
         }
-        return {key: value for key, value in keys.items() if value or key in {"tier", "command"}}
+        return {key: value for key, value in keys.items() if value or key == "tier"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -592,13 +593,19 @@ async def reload(agents: "AgentService", agent: str, *, cid: str | None = None) 
 
 @operations.changes(timeout_s=RELOAD_S)
 async def develop(
-    agents: "AgentService", agent: str, source: str, *, allow: list[str] | None = None
+    agents: "AgentService",
+    agent: str,
+    source: str,
+    *,
+    allow: list[str] | None = None,
+    tier: int = 1,
 ) -> AgentInfo:
     """Run a Python file or directory as a temporary agent, until `forget` is called.
 
-    `allow` lists its capabilities, such as ``journal`` or ``http_fetch:example.org``.
+    `allow` lists its capabilities, such as ``journal`` or ``http_fetch:example.org``. With `tier`
+    2, it runs as a jailed process, with the libraries in its lock file.
     """
-    return await agents.develop(agent, source, allow=allow or [])
+    return await agents.develop(agent, source, allow=allow or [], tier=tier)
 
 
 @operations.changes(urgent=True)
@@ -875,6 +882,18 @@ async def add_file(
         defaults=defaults,
     )
     return await agents.local.run(create.from_file, path, name, terms, inherits=inherit, once=once)
+
+
+@operations.changes(offline=True, timeout_s=INSTALL_S)
+async def set_tier(agents: "StoppedAgents", agent: str, tier: int, cid: str) -> ApprovedAgent:
+    """Move a Python agent to tier 1 or 2, keeping its permissions and data.
+
+    This approves its code, whose CID in that tier must be `cid`.
+    """
+    from akshi_mesh.features.agents.changes import install
+
+    await agents.local.run(install.set_tier, agent, tier, cid)
+    return ApprovedAgent(agent, cid)
 
 
 @operations.reads(offline=True, timeout_s=INSTALL_S)

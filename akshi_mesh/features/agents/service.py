@@ -420,7 +420,9 @@ class AgentService(StoppedAgents):
         self._note(spec.name, "reloaded", detail=cid or "")
         return self.info(spec.name)
 
-    async def develop(self, name: str, source: str, *, allow: Sequence[str]) -> AgentInfo:
+    async def develop(
+        self, name: str, source: str, *, allow: Sequence[str], tier: int = 1
+    ) -> AgentInfo:
         """Approve and run `source` as a temporary agent that is not in runtime.toml.
 
         Raises:
@@ -433,7 +435,9 @@ class AgentService(StoppedAgents):
             raise BadRequest(
                 "expected the absolute path of a file or directory with the agent's code"
             )
-        spec = with_new_limits(spec_of(name, source, read_allowed(allow)))
+        if tier not in (1, 2):
+            raise BadRequest(f"tier: expected 1 or 2, not {tier}")
+        spec = with_new_limits(spec_of(name, source, read_allowed(allow)), tier)
         await self.approve_code(spec, await _hash_code(spec))
         self._developed.add(name)
         self.kept_log.warn_again(name)

@@ -82,13 +82,14 @@ def from_file(
     refuse_journal_of_others(node, name, allowed)
     native: dict[str, Any] = {}
     if terms.native is not None:
-        refuse_program_folder(node.home, source)
+        if terms.native.command:  # other agents only see a copy of their source
+            refuse_program_folder(node.home, source)
         native = terms.native.settings
     edit = node.edit()
     spec = with_agent(edit, name, source, allowed, **native)
-    if spec.source and not native:
-        write_new_limits(edit, name)
-        spec = with_new_limits(spec)
+    if spec.is_own_python:
+        write_new_limits(edit, name, spec.tier)
+        spec = with_new_limits(spec, spec.tier)
     if terms.budget is not None:
         edit.set((*edit.agent(name), "spend", "daily"), read_budget(terms.budget))
     if terms.defaults:

@@ -48,6 +48,7 @@ from akshi_mesh.features.agents.packages.store import PackageStore
 from akshi_mesh.features.agents.rights import entry, read_allowed, refuse_inheritance
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.process.config_change import commit, undo
+from akshi_mesh.process.home import Home
 from identity.errors import AkshiError
 from sandbox.agent_spec import FUEL_DEFAULT, PACKAGE_MEMORY_MB, AgentSpec
 from sandbox.errors import InvalidAgent, JailMissing
@@ -140,6 +141,23 @@ def run_new(
     return InstalledAgent(
         name, version="", old_version="", cid=cid, source=str(source), lacks=AgentWishes(), note=""
     )
+
+
+def with_tier(home: Home, edit: ConfigEdit, name: str, tier: int) -> AgentSpec:
+    """Move an agent to `tier` in `edit`, and return its new spec. Raises UsageError."""
+    spec = edit.check().agent(name)
+    if not spec.is_own_python or PackageStore(home, name).manifest(spec.path):
+        raise UsageError(f"{name} cannot change its tier: it was not added from Python SDK source")
+    edit.set((*edit.agent(name), "tier"), tier)
+    write_new_limits(edit, name, tier)
+    return edit.check().agent(name)
+
+
+def set_tier(node: EditedNode, name: str, tier: int, cid: str) -> None:
+    """Run an agent's code with content ID `cid` in `tier`. On failure, the agent stays as it is."""
+    edit = node.edit()
+    with_tier(node.home, edit, name, tier)
+    _switch(node, edit, name, cid, back=_current(node, node.spec(name)))
 
 
 def rollback(node: EditedNode, name: str) -> InstalledAgent:

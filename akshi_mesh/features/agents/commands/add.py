@@ -7,7 +7,7 @@ import shlex
 import shutil
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final, get_args, get_type_hints
@@ -21,11 +21,13 @@ from akshi_mesh.authoring.libraries import (
     install_libraries,
     make_environment,
 )
+from akshi_mesh.authoring.limits import with_new_limits
 from akshi_mesh.authoring.outline import parsable
 from akshi_mesh.authoring.project import NativeProject
 from akshi_mesh.authoring.requirements import read_text, script_requirements
+from akshi_mesh.authoring.runner import install_code, require_jail, try_import
 from akshi_mesh.authoring.specs import COMPILED, Allowed
-from akshi_mesh.authoring.trial import TriedProgram, try_agent, try_program
+from akshi_mesh.authoring.trial import USE_RUNNER, TriedProgram, try_agent, try_program
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.wasm_only import trial_minimum
@@ -33,6 +35,7 @@ from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.changes.grant_warnings import warnings_for
+from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.commands.allow import asked_budget, config_path, note_missing_model
 from akshi_mesh.features.agents.commands.env_files import environment_from
 from akshi_mesh.features.agents.grant_notes import note_blocked_endpoints, note_warnings
@@ -138,6 +141,39 @@ def write_agent(session: Session, source: Path, choices: Choices) -> InstalledAg
     return write_allowed(session, choices, source, allowed, cid=cid)
 
 
+def write_tier_2_agent(session: Session, source: Path, choices: Choices) -> InstalledAgent:
+    """Like `write_agent`, for an agent that uses the Python SDK in tier 2."""
+    require_jail(session)
+    allowed = read_allowed(choices.allow)
+    folder = source if source.is_dir() else source.parent
+    has_env = choices.env_files or (folder / ".env").is_file()
+    native = NativeStart(
+        (), 2, environment=environment_from(folder, choices.env_files) if has_env else {}
+    )
+    # Inference sets the model environment variables for the test run, which forwards no request.
+    tried: Allowed = {Capability.INFERENCE: (), **read_allowed(from_here(session, choices.allow))}
+    spec = with_agent(
+        ConfigEdit(config_path(session)), choices.name, source, tried, **native.settings
+    )
+    code = install_code(session, spec)
+    if choices.has_trial:
+        try_import(with_new_limits(spec, 2), code)
+    uses: dict[Capability, tuple[str, ...]] = {}
+    for file in sorted(code.source.rglob("*.py")):
+        with suppress(SyntaxError, ValueError, RecursionError, MemoryError):  # it cannot run either
+            for capability, hosts in uses_of([read_text(file)]).items():
+                uses[capability] = tuple(dict.fromkeys((*uses.get(capability, ()), *hosts)))
+    allowed = _asked(source, uses, allowed, choices.name)
+    # The source excludes granted folders, and the user may just have granted one.
+    granted = read_allowed(from_here(session, _texts(allowed))).get(Capability.FILESYSTEM, ())
+    cid = (
+        code.cid
+        if granted == spec.filesystem_allowed
+        else file_cid(replace(spec, filesystem_allowed=granted))
+    )
+    return write_allowed(session, choices, source, allowed, cid=cid, native=native)
+
+
 def asked_rights(session: Session, wanted: Uses, choices: Choices) -> tuple[list[str], str | None]:
     """Return the permissions and budget for a packaged agent, prompting if there is a terminal."""
     named = allowed = read_allowed(choices.allow)
@@ -171,6 +207,8 @@ def write_program(session: Session, project: NativeProject, choices: Choices) ->
         cid = ProgramFolder(folder).cid(project.command)
         native = NativeStart(tuple(project.command), tier, environment=environment)
         tried = _test_run(session, project, choices, native.settings)
+        if tried.is_silent:
+            _check_silent(project)
         port = _a2a_port(project, choices, tried.port)
         allowed = _asked(folder, project.uses(), allowed, choices.name)
         native = replace(native, a2a_port=port, hide_thoughts=bool(port))
@@ -180,6 +218,15 @@ def write_program(session: Session, project: NativeProject, choices: Choices) ->
     if (port or overlaps) and defaults_of(choices.defaults).overlaps:
         output.note(_OVERLAP)
     return done
+
+
+def _check_silent(project: NativeProject) -> None:
+    """Warn of a program that ignores its task, or refuse it if it only defines `answer`."""
+    why = "the program exits without reading its task, so every answer would be empty"
+    script = project.folder / project.command[-1]
+    if script.suffix == ".py" and script.is_file() and "def answer(" in read_text(script):
+        raise UsageError(f"{why}; {USE_RUNNER}")
+    output.note(why)
 
 
 def _confirm_tier(session: Session, project: NativeProject, tier: int | None) -> int:

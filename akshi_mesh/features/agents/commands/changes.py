@@ -15,6 +15,7 @@ from akshi_mesh.features.agents.commands.dev import (
     AllowOption,
     InheritOption,
     NameOption,
+    PythonTierOption,
 )
 from akshi_mesh.features.agents.commands.printing import state_text
 from sandbox.rules.defaults import Defaults
@@ -127,19 +128,20 @@ def reload(
         Option(metavar="CID", help="Approve the file only if it has this CID."),
     ] = None,
     approve: Annotated[bool, Option("--approve", help="Approve the current file.")] = False,
+    tier: PythonTierOption = None,
 ) -> None:
     """Load an agent's changed code. Running tasks finish on the old code.
 
+    With --approve, --tier moves a Python agent to that tier. It keeps its permissions and data.
+
     Example: akshi-node agents reload reader --approve
     """
+    if tier is not None and not approve:
+        raise UsageError("--tier changes the code that runs, so it needs --approve")
     if approve:
-        from akshi_mesh.authoring.libraries import install_libraries
-        from akshi_mesh.features.agents.cid import file_cid
+        from akshi_mesh.features.agents.commands.reloading import prepare_reload
 
-        spec = session.last_config().agent(agent)
-        if spec.is_python:
-            install_libraries(Path(spec.source))
-        cid = file_cid(spec)
+        cid = prepare_reload(session, agent, tier)
     elif cid:
         from identity.cid import respelled
 
@@ -206,8 +208,9 @@ def add(
     """Add an agent, and start it if the node is running.
 
     You are prompted for each capability that the agent uses and --cap does not grant. Without a
-    terminal, the answer is no. The project's dependencies are installed next to the agent. Tier 2
-    is suggested for a Python project, a Node project or a binary. An agent that cannot start is not
+    terminal, the answer is no. The project's dependencies are installed next to the agent. With
+    --tier 2, a Python agent can use any library. That tier is suggested for a Python project, a
+    Node project or a binary. An agent that cannot start is not
     added. `assistant` and `documents` (with --cap filesystem:DIR) are built in. `opencode`,
     `codex` and `qwen` are installed on demand and need --workspace, as does a .toml recipe file for
     another coding agent.
@@ -320,10 +323,16 @@ def _add_source(
 ) -> operations.InstalledAgent:
     """Add a built-in agent, a file or a project."""
     from akshi_mesh.assistant.setup.builtin import is_builtin, write_builtin
-    from akshi_mesh.authoring.project import needs_process, recognise
+    from akshi_mesh.authoring.project import is_sdk_agent, needs_process, recognise
     from akshi_mesh.config.load import placed
     from akshi_mesh.features.agents import recipes
-    from akshi_mesh.features.agents.commands.add import write_agent, write_program
+    from akshi_mesh.features.agents.commands.add import (
+        write_agent,
+        write_program,
+        write_tier_2_agent,
+    )
+    from akshi_mesh.features.agents.commands.library_advice import LibraryAdvice
+    from akshi_mesh.features.agents.commands.reloading import refuse_other_tier
 
     if command is None and is_builtin(file, choices):
         _refuse_copy_env(choices)
@@ -338,14 +347,23 @@ def _add_source(
     name = choices.name or source.stem
     tier = choices.tier
     is_native = command is not None or choices.a2a_port != 0
+    uses_runner = tier in (2, 3) and not is_native and is_sdk_agent(source)
+    if uses_runner and tier == 3:
+        raise UsageError(f"{source.name} uses the Python SDK, which only runs in tiers 1 and 2")
     is_native = is_native or (needs_process(source) if tier is None else tier != 1)
-    project = recognise(source, command) if is_native else None
+    project = recognise(source, command) if is_native and not uses_runner else None
+    for spec in () if project else session.last_config().agents:
+        if spec.source == str(source):
+            refuse_other_tier(spec, tier)
     directory = str(project.folder if project else source)
     session.call(operations.name_for, directory, name=name, inherit=choices.inherits, once=True)
     if project:
         return write_program(session, project, replace(choices, name=name))
-    _refuse_copy_env(choices)
-    return write_agent(session, source, replace(choices, name=name))
+    with LibraryAdvice(session, source, tier or 1).on_errors():
+        if uses_runner:
+            return write_tier_2_agent(session, source, replace(choices, name=name))
+        _refuse_copy_env(choices)
+        return write_agent(session, source, replace(choices, name=name))
 
 
 def pack(

@@ -8,6 +8,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import IO, Annotated, Any, Final
 
@@ -16,7 +17,8 @@ from click.core import ParameterSource
 
 from akshi_mesh.api.errors import ControlError, NotFound
 from akshi_mesh.authoring.compiling import noting_compilation
-from akshi_mesh.authoring.specs import spec_of
+from akshi_mesh.authoring.limits import with_new_limits
+from akshi_mesh.authoring.specs import COMPILED, spec_of
 from akshi_mesh.authoring.watch import TASK_POLL_S, FileWatch
 from akshi_mesh.cli import output
 from akshi_mesh.cli.answers import failure_of
@@ -75,6 +77,17 @@ InheritOption = Annotated[
     bool,
     Option("--inherit", help="Reuse the data and secrets of an earlier agent with this name."),
 ]
+PythonTierOption = Annotated[
+    int | None,
+    Option(min=1, max=2, help="Isolation: 1 WebAssembly, 2 a jailed process, for any library."),
+]
+PlainOption = Annotated[
+    bool,
+    Option(
+        "--plain",
+        help="Run the agent in this process, outside the jail, so that breakpoint() works.",
+    ),
+]
 
 
 def dev(
@@ -93,13 +106,8 @@ def dev(
     check: Annotated[
         bool, Option("--check", help="Like --once, but exit with the code that `task send` would.")
     ] = False,
-    plain: Annotated[
-        bool,
-        Option(
-            "--plain",
-            help="Run the agent in this process, outside the jail, so that breakpoint() works.",
-        ),
-    ] = False,
+    plain: PlainOption = False,
+    tier: PythonTierOption = None,
 ) -> None:
     """Run an agent each time its file is saved, and show what it does. Stop with Ctrl-C.
 
@@ -108,8 +116,6 @@ def dev(
 
     Example: akshi-node agents dev clerk.py "good morning" --cap journal
     """
-    from akshi_mesh.authoring.libraries import install_libraries
-
     source = Path(placed(str(source), base=Path.cwd()))
     if not source.exists():
         raise UsageError(f"{source}: no such file")
@@ -121,11 +127,13 @@ def dev(
         parts.append({"data": given_json("--data", data)})
     allowed = from_here(session, allow or ())
     read_allowed(allowed)
-    install_libraries(source)
+    tier = _install(session, source, name, tier, plain=plain)
     once = once or check
     try:
         with some_node(session) as node:
-            loop = DevLoop(session, node, source, parts, name=name, allow=allowed, inherit=inherit)
+            loop = DevLoop(
+                session, node, source, parts, name=name, allow=allowed, inherit=inherit, tier=tier
+            )
             try:
                 failure = loop.run_plain(once=once) if plain else loop.run(once=once)
             finally:
@@ -137,11 +145,41 @@ def dev(
             raise
 
 
+def _install(
+    session: Session, source: Path, name: str | None, tier: int | None, *, plain: bool
+) -> int:
+    """Return the agent's tier, after installing its libraries or checking that tier 2 works."""
+    from akshi_mesh.authoring.libraries import install_libraries
+    from akshi_mesh.authoring.runner import require_jail
+    from akshi_mesh.features.agents.commands.library_advice import LibraryAdvice
+    from akshi_mesh.features.agents.commands.reloading import refuse_other_tier
+
+    specs = (spec for spec in session.last_config().agents if spec.source == str(source))
+    spec = next((spec for spec in specs if name in (None, spec.name)), None)
+    if spec:
+        refuse_other_tier(spec, tier)
+        tier = spec.tier
+    if tier == 2:
+        refuse_plain(plain)
+        if source.suffix == COMPILED:
+            raise UsageError(f"{source.name} is WebAssembly, which runs in tier 1; omit --tier")
+        require_jail(session)
+        return 2
+    with LibraryAdvice(session, source, 1, spec.name if spec else "").on_errors():
+        install_libraries(source)
+    return 1
+
+
+def refuse_plain(plain: bool) -> None:
+    if plain:
+        raise UsageError("the libraries of tier 2 only run in the jail; omit --plain")
+
+
 def _refuse_native(session: Session, source: Path) -> None:
     """Raise UsageError if `source` is a native agent, with a hint on how to run it."""
     from akshi_mesh.authoring.project import needs_process
 
-    why = f"{source} is a native program, and `agents dev` only runs tier 1 agents"
+    why = f"{source} is a native program, and `agents dev` only runs agents that use an SDK"
     spec = next(
         (agent for agent in session.last_config().agents if agent.source == str(source)), None
     )
@@ -166,7 +204,11 @@ class DevLoop:
         name: str | None,
         allow: list[str],
         inherit: bool = False,
+        tier: int = 1,
     ) -> None:
+        from akshi_mesh.authoring.runner import requirement_files
+        from akshi_mesh.features.agents.commands.library_advice import LibraryAdvice
+
         config = session.last_config()
         configured = [spec.name for spec in config.agents if spec.source == str(source)]
         self._name = name or next(iter(configured), source.stem)
@@ -177,7 +219,12 @@ class DevLoop:
         self._parts = parts
         self._allow = allow
         settings = config_file(config, session.home)
-        self._watch = FileWatch([source, settings])
+        self._tier = tier
+        self._advice = LibraryAdvice(
+            session, source, tier, self._name if self._is_configured else ""
+        )
+        listed = requirement_files(source) if tier == 2 else []
+        self._watch = FileWatch([source, settings, *listed])
         self._line = 0  # number of the last log line printed
         if self._is_configured and allow:
             raise UsageError(
@@ -198,13 +245,12 @@ class DevLoop:
                 if is_known:
                     self._reload()
                 else:
-                    path = str(self._source)
-                    self._node.call(operations.develop, self._name, path, allow=self._allow)
+                    self._develop()
                     is_known = True
                 failure = self._run_task(began_s)
                 if once:
                     return failure
-            except (ControlError, InvalidAgent) as refusal:
+            except (ControlError, InvalidAgent, UsageError) as refusal:
                 if once:
                     raise
                 if self._watch.has_changed():  # the node may have read a half-saved file
@@ -225,10 +271,29 @@ class DevLoop:
             self._node, self._source, self._parts, name=self._name, allow=self._allow, once=once
         )
 
+    def _develop(self) -> None:
+        develop = partial(self._node.call, operations.develop, self._name, str(self._source))
+        if self._tier == 2:
+            self._install()
+            develop(allow=self._allow, tier=2)
+        else:  # nodes of earlier releases do not know `tier`
+            develop(allow=self._allow)
+
+    def _install(self) -> str:
+        """Lock and install the libraries of tier 2 if they have changed. Return the code's CID."""
+        from akshi_mesh.authoring.runner import install_code
+
+        if self._is_configured:
+            spec = self._session.last_config().agent(self._name)
+        else:
+            spec = spec_of(self._name, str(self._source), read_allowed(self._allow))
+        return install_code(self._session, with_new_limits(spec, 2)).cid
+
     def _reload(self) -> None:
         from akshi_mesh.features.agents.cid import file_cid
 
-        cid = file_cid(spec_of(self._name, str(self._source), {}))
+        spec = spec_of(self._name, str(self._source), {})
+        cid = self._install() if self._tier == 2 else file_cid(spec)
         with noting_compilation():
             self._node.call(operations.reload, self._name, cid=cid)
 
@@ -267,6 +332,7 @@ class DevLoop:
         self._print_end(task, took_ms)
         if task["state"] == TaskState.COMPLETED:
             return None
+        self._advice.note(task["why"])
         return failure_of({**task, "why": task["why"].rpartition("\n")[2]})  # without the traceback
 
     def _note_union(self) -> None:
@@ -304,7 +370,7 @@ class DevLoop:
             state = TaskState(task["state"]).word
             self._print_failure(f"{state} in {took_ms:.0f} ms", task["why"])
 
-    def _print_refusal(self, refusal: ControlError | InvalidAgent) -> None:
+    def _print_refusal(self, refusal: OperatorError | InvalidAgent) -> None:
         """Print why the node refused to run the current version of the file."""
         if self._session.as_json:
             output.print_json({"error": str(refusal), "hint": refusal.hint})

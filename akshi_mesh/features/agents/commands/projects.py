@@ -11,6 +11,7 @@ from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.wasm_only import trial_minimum
 from akshi_mesh.errors import CommandFailed, UsageError
+from akshi_mesh.features.agents.commands.dev import PythonTierOption, refuse_plain
 
 if TYPE_CHECKING:
     from akshi_mesh.authoring.inspect import Inspected, Verdict
@@ -31,6 +32,7 @@ def run_pytest(
         str | None,
         Option("--only", metavar="NAME", help="Run only tests whose name contains NAME."),
     ] = None,
+    tier: PythonTierOption = None,
 ) -> None:
     """Run the tests of a Python agent with pytest.
 
@@ -38,11 +40,22 @@ def run_pytest(
 
     Example: akshi-node agents test --only notes
     """
-    from akshi_mesh.authoring.testing import run_tests
+    from akshi_mesh.authoring.runner import RunnerAgents, require_jail
+    from akshi_mesh.authoring.testing import JailedAgents, mock_host, run_tests
+    from akshi_mesh.features.agents.commands.library_advice import LibraryAdvice
+    from sandbox.runtimes.scan import trial_needs_jail
 
-    run_tests(
-        folder.absolute(), ["-k", only] if only else [], plain=plain, minimum=trial_minimum(session)
-    )
+    jail = JailedAgents(mock_host(), needs_jail=trial_needs_jail(trial_minimum(session)))
+    if tier == 2:
+        refuse_plain(plain)
+        require_jail(session)
+        jail = RunnerAgents(mock_host(), session)
+    try:
+        run_tests(folder.absolute(), ["-k", only] if only else [], None if plain else jail)
+    except CommandFailed:
+        for path, failure in jail.failures.items():
+            LibraryAdvice(session, Path(path), tier or 1).note(failure)
+        raise
 
 
 def new(
@@ -54,24 +67,29 @@ def new(
         Path | None,
         Option("--dir", metavar="DIR", help="The project directory. Defaults to ./NAME."),
     ] = None,
+    tier: PythonTierOption = None,
 ) -> None:
     """Create a project for a new agent.
 
-    The project includes a test and a runtime.toml.
+    The project includes a test and a runtime.toml. With --tier 2, it is a Python agent with
+    pydantic and NumPy, which needs no build and no runtime.toml.
 
     Example: akshi-node agents new counter --lang python
     """
     from akshi_mesh.authoring.build import begin
 
-    project = begin(name, lang, into if into is not None else Path(name))
+    project = begin(name, lang, into if into is not None else Path(name), tier or 1)
     session.answer(
         {"name": name, "lang": lang, "directory": str(project.directory.absolute())},
         text=f"{project.directory}: agent {name} in {lang}; edit {project.language.main}",
     )
-    output.note(
-        f"to run its test: cd {shlex.quote(str(project.directory))} && {project.language.test}"
-    )
-    output.hint(f"akshi-node agents build {shlex.quote(str(project.directory))}")
+    folder = shlex.quote(str(project.directory))
+    if tier == 2:
+        output.note(f"to run its test: akshi-node agents test {folder} --tier 2")
+        output.hint(f"akshi-node agents add {folder} --name {name} --tier 2")
+    else:
+        output.note(f"to run its test: cd {folder} && {project.language.test}")
+        output.hint(f"akshi-node agents build {folder}")
 
 
 def build(
@@ -127,7 +145,8 @@ def inspect(
 ) -> None:
     """Show what a component needs, and whether a node would run it.
 
-    With -c, also show the permissions that the configuration grants it.
+    With -c, also show the permissions that the configuration grants it. For the source of a Python
+    agent in tier 2, show the files and libraries that its jail sees.
 
     Example: akshi-node agents inspect counter/counter.wasm -c counter/runtime.toml
     """
@@ -136,6 +155,8 @@ def inspect(
 
     if agent is not None and session.config_path is None:
         raise UsageError("--agent needs a configuration: add -c FILE")
+    if (file.suffix == ".py" or file.is_dir()) and _inspect_source(session, file, agent):
+        return
     made = look(file)
     config = session.config() if session.config_path else None
     verdict = judge(made, config, agent, quick=quick, minimum=trial_minimum(session))
@@ -145,6 +166,28 @@ def inspect(
         _print_inspection(made, verdict)
     if verdict.refusals:
         raise CommandFailed(f"{file}: no node would run this component")
+
+
+def _inspect_source(session: Session, file: Path, agent: str | None) -> bool:
+    """Print what the owner approves for a tier 2 Python agent. Return False for other sources."""
+    from akshi_mesh.authoring.environments.lock import lock_path
+    from akshi_mesh.authoring.environments.source import SourceVersion
+    from akshi_mesh.authoring.specs import spec_of
+
+    config = session.last_config()
+    specs = [config.agent(agent)] if agent else config.agents
+    own = [spec for spec in specs if spec.uses_runner and Path(spec.source) == file.resolve()]
+    if not (own or lock_path(file).exists()):
+        return False
+    version = SourceVersion.read(own[0] if own else spec_of("inspected", str(file), {}))
+    pins = [f"{library.name}=={library.version}" for library in version.lock.libraries]
+    lists = {"files": sorted(version.files), "libraries": pins}
+    if session.as_json:
+        output.print_json({"file": str(file), "tier": 2, "cid": version.cid, **lists})
+    else:
+        rows = [(label, " ".join(items) or "none") for label, items in lists.items()]
+        output.print_table([("tier", "2"), ("cid", version.cid), *rows])
+    return True
 
 
 def _print_inspection(made: "Inspected", verdict: "Verdict") -> None:

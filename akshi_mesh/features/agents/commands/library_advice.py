@@ -1,0 +1,124 @@
+"""Tell the user what to do when a Python agent cannot use a library.
+
+No command changes an agent's tier by itself, so the advice is a command for the user to run.
+"""
+
+import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+import click
+from click.core import ParameterSource
+
+from akshi_mesh.authoring.libraries import ImportFailed, imported_modules, requirements_of
+from akshi_mesh.authoring.project import is_sdk_agent
+from akshi_mesh.authoring.runner import require_jail
+from akshi_mesh.authoring.start_check import NO_MODULE
+from akshi_mesh.cli import output
+from akshi_mesh.cli.session import Session
+from akshi_mesh.errors import UsageError
+
+COST: Final = "a jailed process without WebAssembly, where one kernel bug is enough to escape"
+# Well-known modules that need tier 2, and their packages. Other package names are never guessed,
+# because a stranger may own the name of a module.
+_NATIVE: Final = {
+    **{name: name for name in ("numpy", "scipy", "pandas", "polars", "pyarrow", "matplotlib")},
+    **{name: name for name in ("pydantic", "lxml", "onnxruntime", "tokenizers", "openai")},
+    "PIL": "pillow",
+    "sklearn": "scikit-learn",
+}
+# How the agent's Python words the failures that only occur in WebAssembly.
+_TIER_1_LIMITS: Final = ("is native code", " in an agent: ", "--tier 2")
+
+
+class LibraryAdvice:
+    """Advice about the agent at `source` in `tier`. `configured` is its name, if it was added."""
+
+    def __init__(self, session: Session, source: Path, tier: int, configured: str = "") -> None:
+        self._session = session
+        self._source = source
+        self._tier = tier
+        self._configured = configured
+
+    @contextmanager
+    def on_errors(self) -> Iterator[None]:
+        """Add the advice to an `ImportFailed` from this block."""
+        try:
+            yield
+        except ImportFailed as failure:
+            why, hint = self._advice(str(failure), needs_tier_2=failure.needs_tier_2)
+            if not why:
+                raise
+            raise UsageError(f"{why}\n{failure}", hint=hint) from failure
+
+    def note(self, failure: str) -> None:
+        """Print the advice for the failure of a task, if a library is its cause."""
+        why, hint = self._advice(failure)
+        if why:
+            output.note(why)
+            output.hint(hint)
+
+    def _advice(self, failure: str, *, needs_tier_2: bool = False) -> tuple[str, str]:
+        """Return the cause of `failure` and a hint, or empty strings if it is not a library."""
+        imported = imported_modules(self._source)
+        missing = next((name for name in imported if f"{NO_MODULE} '{name}'" in failure), "")
+        sibling = self._source.parent / missing
+        if missing and sibling.with_suffix(".py").exists():
+            why = f"the agent gets only {self._source.name}, and not {missing} beside it"
+            return why, "put both into a directory whose main file is agent.py, and pass that"
+        steps = []
+        native = [_NATIVE[name] for name in imported if name in _NATIVE]
+        needs_tier_2 |= missing in _NATIVE or any(sign in failure for sign in _TIER_1_LIMITS)
+        if not (missing or needs_tier_2):
+            return "", ""
+        requirements = requirements_of(self._source)
+        listed = {library.name for library in requirements.wanted}
+        unlisted = [name for name in native if name not in listed]
+        if missing and missing not in {*_NATIVE, *listed}:
+            unlisted.append(f"the package that provides {missing}")
+        if missing and unlisted:
+            folder = self._source if self._source.is_dir() else self._source.parent
+            steps.append(f"add {' and '.join(unlisted)} to {folder / requirements.file}")
+        if self._tier == 2 or not needs_tier_2:
+            why = f"{missing} is not among the agent's libraries" if steps else ""
+            return why, ", then: ".join([*steps, typed_command()])
+        why = f"to use {' and '.join(native) or 'this library'}, the agent must run in tier 2"
+        try:
+            require_jail(self._session)
+        except UsageError as refusal:
+            return f"{why}, but {refusal}", refusal.hint
+        command = typed_command(tier=2)
+        if self._configured:
+            command = move_command(self._configured, 2)
+        elif click.get_current_context().command.name == "add" and not is_sdk_agent(self._source):
+            steps.append("add `import akshi` to the agent, so that it is not run as a script")
+        return f"{why}: {COST}", ", then: ".join([*steps, command])
+
+
+def move_command(agent: str, tier: int) -> str:
+    """Return the command that moves a configured agent to `tier`, with its grants and data."""
+    if tier == 2:
+        return f"akshi-node agents reload {agent} --approve --tier 2"
+    return f"akshi-node agents reload {agent} --approve --tier 1"
+
+
+def typed_command(**changes: object) -> str:
+    """Return the current command with changed options. `output.hint` adds --home and -c."""
+    context = click.get_current_context()
+    words = context.command_path.split()
+    for parameter in context.command.params:
+        name = parameter.name or ""
+        is_typed = context.get_parameter_source(name) is ParameterSource.COMMANDLINE
+        if name in ("home", "config") or not (is_typed or name in changes):
+            continue
+        given = changes.get(name, context.params[name])
+        for value in given if isinstance(given, list) else [given]:
+            if isinstance(parameter, click.Argument):
+                words.append(str(value))
+            elif isinstance(value, bool):
+                words.append((parameter.opts if value else parameter.secondary_opts)[-1])
+            else:
+                words += [parameter.opts[-1], str(value)]
+    return shlex.join(words)

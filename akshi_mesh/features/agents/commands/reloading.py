@@ -1,0 +1,56 @@
+"""Prepare for `agents reload --approve`: install an agent's libraries, and change its tier."""
+
+from pathlib import Path
+
+from akshi_mesh.authoring.compiling import noting_compilation
+from akshi_mesh.authoring.libraries import ImportFailed, imported_modules, install_libraries
+from akshi_mesh.authoring.runner import install_code, require_jail, try_import
+from akshi_mesh.authoring.trial import try_agent
+from akshi_mesh.cli import output
+from akshi_mesh.cli.session import Session
+from akshi_mesh.cli.wasm_only import trial_minimum
+from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.agents import operations
+from akshi_mesh.features.agents.changes.install import with_tier
+from akshi_mesh.features.agents.cid import file_cid
+from akshi_mesh.features.agents.commands.allow import config_path
+from akshi_mesh.features.agents.commands.library_advice import COST, LibraryAdvice, move_command
+from sandbox.agent_spec import AgentSpec
+
+
+def prepare_reload(session: Session, agent: str, tier: int | None) -> str:
+    """Install the libraries of an agent, move it to `tier` if given, and return its code's CID."""
+    spec = before = session.last_config().agent(agent)
+    if spec.is_own_python and (tier or spec.tier) == 2:
+        require_jail(session)
+    if tier is not None and tier != spec.tier:
+        spec = with_tier(session.home, ConfigEdit(config_path(session)), agent, tier)
+    source = Path(spec.source)
+    advice = LibraryAdvice(session, source, spec.tier, agent)
+    with advice.on_errors():
+        if spec.uses_runner:
+            try_import(spec, install_code(session, spec))
+        elif spec.is_python:
+            install_libraries(source)
+        if spec.is_python and spec.is_own_python and imported_modules(source):
+            try:
+                try_agent(source, trial_minimum(session))
+            except ImportFailed as failure:
+                if spec.tier != before.tier:
+                    raise
+                # Scripts rely on a reload in tier 1 to succeed, even if the import fails.
+                output.note(str(failure))
+                advice.note(str(failure))
+    cid = file_cid(spec)
+    if spec.tier != before.tier:
+        with noting_compilation():
+            session.call(operations.set_tier, agent, spec.tier, cid)
+    return cid
+
+
+def refuse_other_tier(spec: AgentSpec, tier: int | None) -> None:
+    """Raise UsageError if --tier differs from the tier of the configured Python agent `spec`."""
+    if spec.is_own_python and tier is not None and tier != spec.tier:
+        why = f"{spec.name} was added in tier {spec.tier}; you can move it with its grants and data"
+        raise UsageError(f"{why}; tier 2 is {COST}", hint=move_command(spec.name, tier))
