@@ -352,7 +352,7 @@ class AgentSpec:
         """Return whether only one task at a time uses the agent's database and journal."""
         # The built-in agents need no lock. The documents agent's queries are read-only, and each
         # change to the assistant's facts is a transaction of its own.
-        return not self.keeps_slots and not self.builtin
+        return self.uses_runner or not (self.keeps_slots or self.builtin)
 
     @property
     def release_defaults(self) -> ReleaseDefaults:

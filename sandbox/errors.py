@@ -33,6 +33,10 @@ from typing import Final
 
 from identity.errors import AkshiError
 
+NO_RUNNER_IN_MICROVM: Final = (
+    '[sandbox] has minimum = "microvm", and the Python SDK cannot run in one: use tier 1, or '
+    "tier 3 with a command"
+)
 MEMORY_REMEDY: Final = "close other programs, or add memory or swap"
 LACK_OF_MEMORY: Final = f"the machine is out of memory; {MEMORY_REMEDY}"
 INVALID_INPUT: Final = "invalid-input"  # the code of a task that failed by its sender's mistake

@@ -23,7 +23,7 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.feature import each
 from identity.trust import Capability
 from sandbox.capabilities import RISKS
-from sandbox.errors import MalformedInput
+from sandbox.errors import NO_RUNNER_IN_MICROVM, MalformedInput
 from sandbox.rules.approvals import RiskTable
 
 FILE_NAME = "runtime.toml"
@@ -78,7 +78,9 @@ def _check_minimum(root: Section, config: Config) -> None:
         return
     why = '[sandbox] has minimum = "microvm"'
     for table, agent in zip(root.tables("agents", limit=AGENTS_MAX), config.agents, strict=True):
-        if agent.tier == 2:
+        if agent.uses_runner:
+            table.wrong("tier", why=NO_RUNNER_IN_MICROVM)
+        elif agent.tier == 2:
             table.wrong("tier", why=f"{why}: write tier = 3")
         if any(server.argv for server in agent.mcp_servers):
             table.wrong("mcp_servers", why=f"{why}: run MCP servers elsewhere, and give their url")

@@ -20,9 +20,10 @@ import contextlib
 import math
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import partial
+from typing import cast
 
 import trio
 
@@ -32,7 +33,7 @@ from sandbox.agents.attempt import Attempt
 from sandbox.agents.pool import Lease, WorkerPool
 from sandbox.agents.replay import Replayed, rerun
 from sandbox.agents.trace import Trace
-from sandbox.agents.worker_lease import Slots, WorkerLease, slots_of
+from sandbox.agents.worker_lease import Slots, WorkerLease, rights_of, slots_of
 from sandbox.agents.worker_session import KillReason, WorkerBroken, WorkerSession
 from sandbox.agents.workspace import ConversationTurns, outcome_in_workspace
 from sandbox.audit import AuditEvent
@@ -63,7 +64,14 @@ from sandbox.ports import (
     TaskRun,
 )
 from sandbox.rules.permissions import client_in
-from sandbox.runtimes.base import CodePort, Image, Runtime, StartFailed
+from sandbox.runtimes.base import (
+    CodePort,
+    Image,
+    ProcessRequest,
+    ReservingWorker,
+    Runtime,
+    StartFailed,
+)
 
 # How long a guest may run after `is-cancelled` turns true, before it is killed. Work for a node
 # that is no longer trusted must stop within one second, so this has to be shorter.
@@ -127,6 +135,10 @@ class AgentStatus:
     memory_bytes: int  # of all workers, counting shared pages once per worker
     usage: Usage  # since the node started
     hint: str = ""
+    # These are only set for an agent that uses the runner; see `WarmProcesses`.
+    queue_reason: str = ""
+    import_failure: str = ""
+    schema_problem: str = ""
 
 
 class AgentAudit:
@@ -216,6 +228,7 @@ class Agent:
         self._unstored: set[bytes] = set()  # tasks inside a `storing` block
         self._admitted: dict[bytes, bool] = {}  # accepted task -> whether it was cancelled
         self._waits: dict[bytes, trio.CancelScope] = {}  # tasks waiting for a slot or workspace
+        self._reserving: dict[bytes, trio.CancelScope] = {}  # tasks waiting for a runner process
         self._delayed: dict[bytes, trio.CancelScope] = {}  # finished tasks that await their batch
         self._expected_s = AHEAD_S  # moving average of task run times
         self._changed = Signal()  # a waiting task should check again
@@ -397,7 +410,7 @@ class Agent:
         if session := self.sessions.get(task_id):
             session.attempt.cancel(grace_s=CANCEL_GRACE_S)
             self._worker_leases[task_id].cancel()
-        elif wait := self._waits.get(task_id):
+        elif wait := self._waits.get(task_id) or self._reserving.get(task_id):
             wait.cancel()
         self._changed.notify()
         return True
@@ -584,6 +597,10 @@ class Agent:
     def _end_sessions(self, ending: KillReason) -> None:
         for session in list(self.sessions.values()):
             session.end(ending)
+        for wait in self._reserving.values():
+            wait.cancel()
+        if self._pool.processes is not None:
+            self._pool.processes.retire()
         self._pool.kill_idle_workers()
         self._pool.end_pause()
         self._changed.notify()
@@ -599,6 +616,8 @@ class Agent:
             return Condition.STOPPED
         if self._pool.is_pausing:
             return Condition.BACKING_OFF
+        if self._pool.processes is not None:
+            return Condition.STARTING if self._pool.processes.starting else Condition.READY
         is_ready = self._pool.idle or self._pool.is_resting or self.sessions
         return Condition.READY if is_ready else Condition.STARTING
 
@@ -607,7 +626,7 @@ class Agent:
         condition = self.condition
         error = self._pool.error if condition != Condition.READY else ""
         image = self._pool.image
-        return AgentStatus(
+        status = AgentStatus(
             name=self.spec.name,
             condition=condition,
             why=self._stopped_why or self._held_why or error,
@@ -620,6 +639,16 @@ class Agent:
             memory_bytes=resident_bytes(self._pool.pids()),
             usage=self.usage,
             hint="" if self._stopped_why else self._held_hint,
+        )
+        if (processes := self._pool.processes) is None:
+            return status
+        return replace(
+            status,
+            why=status.why or processes.starting,
+            workers=len(processes.pids()),
+            queue_reason=processes.queue_reason,
+            import_failure=processes.import_failure,
+            schema_problem=processes.schema_problem,
         )
 
     # Running a task.
@@ -780,12 +809,35 @@ class Agent:
                 was_pinned = False
             except AgentUnavailable:
                 return None
+        if hasattr(lease.worker, "reserve") and not await self._reserve(task, lease):
+            return None
         # The task or the agent may have changed state while the worker was starting.
         is_stopped = self._is_paused and not (was_pinned and self._lacks_code)
         if self._admitted[task.id] or is_stopped or was_pinned != self._is_pinned(task):
             self._pool.give_back(lease, is_reusable=False)
             return None
         return lease
+
+    async def _reserve(self, task: TaskRun, lease: Lease) -> bool:
+        """Wait for one of the runner's processes. If that is interrupted, give back `lease`."""
+
+        def free_slot() -> None:
+            self._slots.give_back(task.id)
+            self._overlap(task.id)
+
+        whose = "" if self.spec.share_originators else lease.whose
+        depth = math.inf if self._turn.holds(task.id) else len(task.chain)
+        request = ProcessRequest(whose, rights_of(task), depth, free_slot)
+        is_reserved = False
+        try:
+            with trio.CancelScope() as self._reserving[task.id]:
+                if not self._admitted[task.id]:
+                    is_reserved = await cast(ReservingWorker, lease.worker).reserve(request)
+        finally:
+            is_reserved &= not self._reserving.pop(task.id).cancel_called
+            if not is_reserved:
+                self._pool.give_back(lease, is_reusable=False)
+        return is_reserved
 
     def _is_pinned(self, task: TaskRun) -> bool:
         return self._codes is not None and self._codes.is_pinned(task.id)

@@ -23,6 +23,7 @@ from sandbox.runtimes.base import (
     ProgramWorker,
     Runtime,
     StartFailed,
+    WarmProcesses,
     Worker,
 )
 
@@ -82,7 +83,13 @@ class WorkerPool:
         """The number of workers without a task."""
         return len(self._fresh) + len(self._warm)
 
+    @property
+    def processes(self) -> WarmProcesses | None:
+        return getattr(self.image, "processes", None)
+
     def pids(self) -> list[int]:
+        if self.processes is not None:
+            return sorted({*self.processes.pids(), *(worker.pid for worker in self._leased)})
         warm = (warm.worker for warm in self._warm)
         return sorted({worker.pid for worker in (*self._fresh, *warm, *self._leased)})
 
@@ -197,6 +204,9 @@ class WorkerPool:
         served = 0 if self.spec.is_native else lease.served + 1  # a native server keeps its state
         if not is_reusable or lease.image is not self.image or served >= WORKER_TASKS_MAX:
             _dismiss(lease.worker)
+            processes: WarmProcesses | None = getattr(lease.image, "processes", None)
+            if processes and lease.image is not self.image and not processes.queue_reason:
+                processes.retire()
             self._want_fresh.notify()
             return
         self._warm.append(replace(lease, served=served))
@@ -269,6 +279,8 @@ class WorkerPool:
                 self.stop(str(refused))
             else:
                 if image is self.image:
+                    if self.processes is not None:
+                        self.processes.warm_up()
                     return worker
                 _dismiss(worker)  # its image was replaced in the meantime
 

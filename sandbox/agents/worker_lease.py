@@ -45,6 +45,7 @@ from sandbox.capabilities.base import LONG_WAIT_MS, WaitTerms
 from sandbox.errors import ActFailed, PortRefused, WorkerLost
 from sandbox.hostcall import Frame
 from sandbox.pacing.signal import Signal
+from sandbox.ports import TaskRun
 from sandbox.runtimes.base import Assignment, Exit, ProgramWorker
 from sandbox.runtimes.wasm.forks import FORKS_MAX
 
@@ -77,6 +78,11 @@ def slots_of(spec: AgentSpec) -> int:
     if spec.keeps_slots or (has_data and spec.serializes_data_access) or not spec.is_python:
         return spec.workers
     return min(WORKERS_MAX, 2 * (os.cpu_count() or 1))
+
+
+def rights_of(task: TaskRun) -> object:
+    """Return a value that is equal for tasks with the same permissions."""
+    return task.sender, task.originator, task.chain, task.scope, task.principal
 
 
 class Slots:
@@ -180,7 +186,7 @@ class WorkerLease:
 
         return Assignment(
             "" if self._spec.share_originators else whose,
-            (task.sender, task.originator, task.chain, task.scope, task.principal),
+            rights_of(task),
             context.answers.earlier_calls,
             store_answers,
             self._free_slot,
@@ -207,7 +213,8 @@ class WorkerLease:
 
     @property
     def _is_native_alone(self) -> bool:
-        return self._spec.is_native and self.slots.holds(self._id)
+        # In the runner, every wait that lasts releases the slot.
+        return bool(self._spec.command) and self.slots.holds(self._id)
 
     def leave(self) -> None:
         """Return the worker process to the pool at the end of the task's attempt."""

@@ -169,6 +169,46 @@ class ProgramWorker(Protocol):
         """Tell the program that the task is cancelled."""
 
 
+@dataclass(frozen=True, slots=True)
+class ProcessRequest:
+    """A task's request for one of the runner's processes. See `Assignment` for the other fields."""
+
+    whose: str
+    rights: object
+    depth: float = 0  # of delegation; infinite if the agent's other tasks wait for this one
+    free_slot: Callable[[], None] = lambda: None
+
+
+class ReservingWorker(Protocol):
+    """An extra `Worker` method for agents that use the runner."""
+
+    async def reserve(self, request: ProcessRequest) -> bool:
+        """Wait for a process for the next task. Return False if the image is closed first."""
+
+
+class WarmProcesses(Protocol):
+    """The `processes` of an image that uses the runner. They outlive its workers."""
+
+    queue_reason: str  # why tasks are waiting in `reserve`
+    import_failure: str
+    schema_problem: str
+
+    @property
+    def starting(self) -> str:
+        """What the first process is doing, or "" once its import has finished or failed."""
+
+    def pids(self) -> list[int]: ...
+
+    def warm_up(self) -> None:
+        """Start the first process, and publish its schemas. The code must have been admitted."""
+
+    def retire(self) -> None:
+        """End each current process as soon as its tasks have finished."""
+
+    def close(self) -> None:
+        """Like `retire`, but also start no more."""
+
+
 class Runtime(Protocol):
     """An execution backend that prepares agents and starts their workers."""
 

@@ -585,10 +585,10 @@ class AgentService(StoppedAgents):
         if schemas := self.schemas(agent.name):
             info["input_schema"] = schemas["input_schema"]
             info["output_schema"] = schemas["output_schema"]
-        if failure := self.import_failure((agent.name, agent.cid)):
+        if failure := agent.import_failure or self.import_failure((agent.name, agent.cid)):
             info["import_failure"] = self.cleaned(failure)
             info["early_call"] = ""  # the failure is what interrupted the imports
-        if problem := self.schema_problem(agent.cid):
+        if problem := agent.schema_problem or self.schema_problem(agent.cid):
             info["schema_problem"] = self.cleaned(problem)
         return info
 

@@ -421,6 +421,9 @@ class Explainer:
         if agent.condition is Condition.STOPPED:
             why = f"agent {agent.name} is stopped: {agent.why}"
             return why, agent.hint or "akshi-node agents list"
+        if agent.queue_reason and view.id not in self.supervisor.agent(agent.name).sessions:
+            why = f"it is waiting for a process of agent {agent.name}"
+            return f"{why}: {agent.why or agent.queue_reason}", AGENTS
         if agent.condition is Condition.STARTING and not agent.cid:
             if self.supervisor.agent(agent.name).spec.is_native:
                 return f"agent {agent.name} is starting", ""

@@ -11,6 +11,7 @@ from identity.trust import Capability
 from sandbox.jail.listeners import NAME_SERVER
 from sandbox.jail.policy import JailPolicy
 from sandbox.rules.defaults import TODAY, ReleaseDefaults
+from sandbox.runtimes.base import WarmProcesses
 from sandbox.runtimes.native import in_jail, workspace_jail
 from sandbox.runtimes.native.folder import ProgramFolder
 from sandbox.runtimes.native.loopback.certificates import Authority
@@ -85,6 +86,7 @@ class NativeImage:
     disk_bytes: int = 0
     hide_thoughts: bool = False  # if true, an A2A server's reasoning is left out of its results
     code: "RunnerCode | None" = None  # set if the runner loads the agent
+    processes: WarmProcesses | None = None  # likewise
     defaults: ReleaseDefaults = TODAY  # for the runner's SDK
 
     @property
@@ -92,7 +94,9 @@ class NativeImage:
         return f"program {self.argv[0]} in {self.folder.path}, {self.cid}"
 
     def close(self) -> None:
-        """Do nothing, because a native agent runs from its owner's files, which must be kept."""
+        """End the runner's idle processes. The agent's files must be kept."""
+        if self.processes is not None:
+            self.processes.close()
 
     def policy(
         self,

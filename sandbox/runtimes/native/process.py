@@ -42,7 +42,6 @@ from sandbox.errors import (
     InvalidAgent,
     MalformedInput,
     ProgramNotStarted,
-    ProtocolBroken,
     first_of,
     place_of,
 )
@@ -133,6 +132,10 @@ class ProgramProcess:
         return bool(self._table.tasks)
 
     @property
+    def is_ending(self) -> bool:
+        return self.is_killed or self._has_exited or self._idle.cancel_called
+
+    @property
     def is_serial(self) -> bool:
         """Whether the program is a long-running server that handles only one task at a time.
 
@@ -146,8 +149,7 @@ class ProgramProcess:
         # Each prepared image has its own CA, so this also rejects tasks for a reloaded agent.
         if image.authority is not self.image.authority or task.assignment.whose != self.whose:
             return False
-        is_ending = self.is_killed or self._has_exited or self._idle.cancel_called
-        if is_ending or self._finder.is_worn or not self._table.stays.is_set():
+        if self.is_ending or self._finder.is_worn or not self._table.stays.is_set():
             return False
         if self._is_read_only and not is_fetch(task.facts["message"]):
             return False
@@ -245,8 +247,8 @@ class ProgramProcess:
 
         Those are the queued tasks that it never picked up. If it was killed, all its tasks end.
         """
-        first = next(iter(self._table.tasks.values()))
-        self._is_read_only = self.workspace is not None and is_fetch(first.facts["message"])
+        first = next(iter(self._table.tasks.values()), None)  # the runner starts without one
+        self._is_read_only = bool(self.workspace and first and is_fetch(first.facts["message"]))
         outcome = None
         try:
             outcome = await self._run(first)
@@ -272,7 +274,7 @@ class ProgramProcess:
         self._table.tasks.clear()
         return untaken
 
-    async def _run(self, first: ProgramTask) -> Faulted | GuestReturned | None:
+    async def _run(self, first: ProgramTask | None) -> Faulted | GuestReturned | None:
         """Run the jailed program, and return the outcome for the tasks that it left unfinished.
 
         Return None if the program was killed.
@@ -310,9 +312,8 @@ class ProgramProcess:
                             self._nursery.start_soon(self._network.run, sockets)
                             if image.a2a_port:
                                 self._nursery.start_soon(self._ask_all, sockets)
-                            text = text_of(first.facts["message"]["parts"])
+                            text = text_of(first.facts["message"]["parts"]) if first else ""
                             if image.code:
-                                text = ""  # the import must not see a task
                                 self._nursery.start_soon(self._serve_runner, channel)
                             code = await output.communicate(program, text)
                             self._has_exited = True
@@ -335,22 +336,7 @@ class ProgramProcess:
         return None if was_killed and isinstance(outcome, GuestReturned) else outcome
 
     async def _serve_runner(self, connected: socket.socket) -> None:
-        from sandbox.runtimes.native.runner.channel import RunnerChannel
-
-        channel = RunnerChannel(connected, self._table, self._finish, self._log)
-        self._table.stays.set()
-        try:
-            with self._share.charged():
-                hello = await channel.hello()
-                self.jailer.on_card(self.image.agent, Profile(schemas=hello.schemas))
-                self._table.overlaps = hello.is_async
-                await channel.serve()
-        except* trio.BrokenResourceError:
-            pass  # the exit code gives the reason
-        except* ProtocolBroken as broken:
-            for task in self._table.tasks.values():
-                task.end(Faulted(FaultKind.WORKER, str(first_of(broken))))
-            self.kill()
+        raise NotImplementedError  # see `RunnerProcess`
 
     async def _ask_all(self, sockets: JailSockets) -> None:
         """Forward each task to the program's A2A server."""

@@ -305,13 +305,13 @@ def _loader_problem(policy: JailPolicy) -> str | None:
     )
 
 
-def thread_counts(memory_bytes: int) -> dict[str, str]:
+def thread_counts(memory_bytes: int, workers: int = 1) -> dict[str, str]:
     """Return the environment variables that fit numerical libraries' thread pools into a jail.
 
     By default, they start a thread for each CPU, whose reserved buffers count toward RLIMIT_DATA.
     """
     cpus = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
-    threads = min(cpus, memory_bytes // _MEMORY_BYTES_PER_THREAD, _POOL_THREADS_MAX)
+    threads = min(cpus // workers, memory_bytes // _MEMORY_BYTES_PER_THREAD, _POOL_THREADS_MAX)
     return dict.fromkeys(_THREAD_VARIABLES, str(max(threads, 1)))
 
 

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Final, NoReturn
 import trio
 
 from sandbox.agent_spec import AgentSpec
-from sandbox.errors import InvalidAgent, JailMissing
+from sandbox.errors import NO_RUNNER_IN_MICROVM, InvalidAgent, JailMissing
 from sandbox.formats.a2a.profile import Profile
 from sandbox.hostcall import AttemptLimits
-from sandbox.kernel import libc
+from sandbox.kernel import libc, machine_memory
 from sandbox.runtimes.base import Image, StartFailed
 from sandbox.runtimes.native import workspace_jail
 from sandbox.runtimes.native.folder import ProgramFolder
@@ -22,11 +22,12 @@ from sandbox.runtimes.native.loopback.endpoints import Endpoints, FindTraits
 from sandbox.runtimes.native.microvm import Microvm, MicrovmHost
 from sandbox.runtimes.native.output import AgentLines
 from sandbox.runtimes.native.process import Jailer, ProgramProcess
-from sandbox.runtimes.native.program import COMMAND, NativeJail, probe, require
+from sandbox.runtimes.native.program import COMMAND, NativeJail, probe, require, thread_counts
 from sandbox.runtimes.native.worker import NativeWorker, ProcessTable
 
 if TYPE_CHECKING:
     from sandbox.runtimes.native.runner.code import RunnerCode, RunnerCodePort
+    from sandbox.runtimes.native.runner.pool import RunnerPool
 
 _READS_MAX: Final = 3  # an installer may still be linking to the files during the first read
 
@@ -47,10 +48,13 @@ class NativeRuntime:
     microvms: MicrovmHost | None = None  # for tier 3 agents
     on_card: Callable[[str, Profile], None] = lambda _agent, _card: None
     code: "RunnerCodePort | None" = None  # for agents that use the runner
+    requires_microvm: bool = False
+    warm_memory_mb: int | None = None  # for all their processes; by default, half of the machine's
 
     def __post_init__(self) -> None:
-        jailer = Jailer(tuple(self.command), tuple(self.hidden), self.lines, self.on_card)
-        self._processes = ProcessTable(jailer)
+        self._jailer = Jailer(tuple(self.command), tuple(self.hidden), self.lines, self.on_card)
+        self._processes = ProcessTable(self._jailer)
+        self.runners: RunnerPool | None = None  # until an agent uses the runner
         self._has_workspace_jail = False
         self._jail: NativeJail | None = None
         self._cids: dict[tuple[Path, tuple[str, ...]], tuple[bytes, str]] = {}
@@ -97,7 +101,13 @@ class NativeRuntime:
         )
 
     def image_of(self, agent: AgentSpec, code: "RunnerCode") -> NativeImage:
-        return NativeImage(
+        from sandbox.runtimes.native.runner.pool import RunnerGroup, RunnerPool
+
+        if self.runners is None:
+            budget_mb = self.warm_memory_mb or machine_memory.total_bytes() // 2 >> 20
+            self.runners = RunnerPool(self._processes, self._jailer, budget_mb << 20)
+        threads = thread_counts(agent.memory_mb << 20, agent.workers)
+        image = NativeImage(
             agent.name,
             code.cid,
             ProgramFolder(code.source),
@@ -107,10 +117,14 @@ class NativeRuntime:
             endpoints=Endpoints(agent, self.routes, self.traits),
             has_workers=agent.keeps_slots,
             capabilities=agent.used_capabilities,
-            environment=agent.environment,
+            environment=(*threads.items(), *agent.environment),
             code=code,
             defaults=agent.release_defaults,
         )
+        if self.code is None:  # the caller starts the jail itself
+            return image
+        group = RunnerGroup(self.runners, agent, image, partial(self.code.wait_installed, code))
+        return replace(image, processes=group)
 
     def _current_cid(self, agent: AgentSpec) -> str:
         """Return the content ID of an agent's files. This blocks, so call it in a thread.
@@ -135,6 +149,8 @@ class NativeRuntime:
         """Return a worker for `image`; its program starts with the first task."""
         assert isinstance(image, NativeImage)
         await trio.lowlevel.checkpoint()  # the caller tries again until it is cancelled
+        if image.code and self.requires_microvm:  # `agents dev` bypasses the configuration's check
+            raise InvalidAgent(image.agent, why=NO_RUNNER_IN_MICROVM)
         if self._jail is None or self._jail.level != "full":  # a failure may be transient
             self._jail = await trio.to_thread.run_sync(self.find_jail)
         if not self._jail.is_known:
@@ -151,8 +167,12 @@ class NativeRuntime:
                 why = f"the workspace jail is unavailable: {obstacle.why}; {obstacle.remedy}"
                 raise JailMissing(why=why)
             self._has_workspace_jail = True
-        if image.code and self.code:
-            await self.code.wait_installed(image.code)
+        if image.processes is not None:
+            from sandbox.runtimes.native.runner.pool import RunnerGroup
+            from sandbox.runtimes.native.runner.worker import RunnerWorker
+
+            assert isinstance(image.processes, RunnerGroup)
+            return RunnerWorker(image.processes)
         if image.tier == 3:
             image = replace(image, machine=await self._machine())
         return NativeWorker(image, limits.memory_bytes, self._processes)

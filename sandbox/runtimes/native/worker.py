@@ -55,7 +55,7 @@ class ProcessTable:
                 worker.memory_bytes,
                 self._jailer,
                 whose=task.assignment.whose,
-                on_room=self._offer_slots,
+                on_room=self.offer_slots,
                 workspace=task.assignment.workspace,
             )
             self.running.append(process)
@@ -96,9 +96,9 @@ class ProcessTable:
         for task in untaken:
             if worker := self._workers.get(task):
                 worker.keep(self.place(task, worker))
-        self._offer_slots()
+        self.offer_slots()
 
-    def _offer_slots(self) -> None:
+    def offer_slots(self) -> None:
         for worker in list(self.waiting):
             worker.offer_slot()
 
@@ -143,9 +143,12 @@ class NativeWorker:
         assert self._assignment is not None, "`assign` comes first"
         task_data = json.loads(frame.task)  # already validated; may exceed the guest nesting limit
         task = ProgramTask(task_data, self._assignment, partial(self.waits, is_long=False))
-        self.keep(self._processes.place(task, self))
+        self._place(task)
         self._task = task
         self._end_task_if_killed()  # another thread may have killed us since the check above
+
+    def _place(self, task: ProgramTask) -> None:
+        self.keep(self._processes.place(task, self))
 
     async def receive(self) -> Frame:
         """Return the next host call, or the outcome of the task."""

@@ -1,6 +1,7 @@
 """Commands that change an agent's code or permissions: `agents add`, `update`, `deploy`, etc."""
 
 import sys
+import time
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -17,7 +18,7 @@ from akshi_mesh.features.agents.commands.dev import (
     NameOption,
     PythonTierOption,
 )
-from akshi_mesh.features.agents.commands.printing import state_text
+from akshi_mesh.features.agents.commands.printing import ability_text, state_text
 from sandbox.rules.defaults import Defaults
 
 if TYPE_CHECKING:
@@ -118,6 +119,8 @@ LabelsOption = Annotated[
     ),
 ]
 
+IMPORT_REPORT_S = 10.0  # after this, `reload` reports that a tier 2 agent is still starting
+
 
 def reload(
     session: Session,
@@ -176,7 +179,14 @@ def _load(session: Session, agent: str, cid: str | None) -> None:
             approved, text=f"{agent}: {cid} is approved, and will run when the node next starts"
         )
     else:
-        session.answer(info, text=f"{agent} {state_text(info)}")
+        text = state_text(info)
+        if any(spec.name == agent and spec.uses_runner for spec in session.last_config().agents):
+            until_s = time.monotonic() + IMPORT_REPORT_S
+            while info["state"] == "starting" and time.monotonic() < until_s:
+                time.sleep(0.1)
+                info = session.call(operations.show, agent)
+            text = ability_text(info)
+        session.answer(info, text=f"{agent} {text}")
 
 
 def add(

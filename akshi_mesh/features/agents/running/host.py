@@ -313,6 +313,8 @@ class AgentHost:
         node.warnings.append(self._runner_codes.warnings)
         native = NativeRuntime(
             code=self._runner_codes,
+            requires_microvm=node.config.sandbox.minimum == "microvm",
+            warm_memory_mb=node.config.sandbox.warm_memory_mb,
             microvms=MicrovmHost(shared, allow_emulation=node.config.sandbox.allow_emulation),
             lines=self._log,
             hidden=[str(node.home.path)],
@@ -332,7 +334,24 @@ class AgentHost:
         codes = TaskCodes(node.database, wasm, node.agents)
         node.early_runs += native.run, codes.run, self._runner_codes.run
         node.programs = native
+        self._follow_erasures(native)
         return TieredRuntime(wasm, native), codes
+
+    def _follow_erasures(self, native: NativeRuntime) -> None:
+        """End the runner's processes whose globals or temporary files may have erased data."""
+
+        async def forget_task(_peer: bytes, task_id: bytes) -> None:
+            if native.runners:
+                native.runners.forget_task(task_id)
+                if (subtask := self.node.tasks.sent.get(task_id)) and subtask.origin_task:
+                    native.runners.forget_task(subtask.origin_task)
+
+        def forget_journal(journal: str) -> None:
+            if native.runners:
+                native.runners.forget_journal(journal)
+
+        self.node.task_erased.append(forget_task)
+        self.node.hooks.on_journal_removed.append(forget_journal)
 
     def _approved_cids(self) -> set[str]:
         """Return the approved CIDs of all agents, even stopped ones, and of their rollbacks."""
