@@ -283,6 +283,21 @@ def test_numpy_values_convert_in_host_calls(agents, np):
     assert akshi.database.query("SELECT * FROM t").rows == [[7, 0.5], [0, 1]]
 
 
+def test_execute_many_says_how_to_pass_a_frame(agents):
+    import pandas
+
+    agents.testing.host(database=True)
+    database = agents.akshi.database
+    database.execute("CREATE TABLE t (a)")
+    insert = "INSERT INTO t VALUES (?)"
+    frame = pandas.DataFrame({"a": [0.5]})
+    with pytest.raises(agents.akshi.Fault, match="itertuples"):
+        database.execute_many(insert, frame)
+    database.execute_many(insert, frame.itertuples(index=False))
+    database.execute_many(insert, frame.to_numpy("f4"))
+    assert database.query("SELECT * FROM t").rows == [[0.5]] * 2
+
+
 def test_nan_and_frames_are_refused_with_a_remedy(agents, np):
     import pandas
 

@@ -5,7 +5,7 @@ import itertools
 import json
 from collections.abc import Iterable, Iterator, Sequence
 
-from akshi_values import Rows, Value
+from akshi_values import Fault, Rows, Value
 from wit_world.imports import database as _database
 
 from akshi._host import _PIECE_BYTES, _async, _base64, _named, _plain, runtime
@@ -38,6 +38,8 @@ class database:
         This is much faster than a loop over `execute`. If you catch its `Fault`, some of the
         earlier rows may have been written.
         """
+        if type(rows).__name__ == "DataFrame":  # iterating would give its columns
+            raise Fault("invalid", "pass a DataFrame's itertuples(index=False) or iter_rows()")
         return sum(
             _rows(runtime.call(_database.execute, sql, part)).changes for part in _in_calls(rows)
         )
