@@ -42,8 +42,8 @@ PIPFILE: Final = "Pipfile"
 FILES: Final = (PYPROJECT, REQUIREMENTS, PIPFILE, locks.PYLOCK)
 FILES_MAX: Final = 64  # files included with `-r` and `-c`
 BY_HAND: Final = (
-    "use a release from the package index instead or, if you trust the project, install its "
-    "libraries yourself, into .venv for tier 2 or site-packages for tier 1"
+    "use a release from the package index instead or, if you trust the project, build the "
+    "library with `pip wheel`, list it by name, and set PIP_FIND_LINKS to the wheel's folder"
 )
 _ELSEWHERE: Final = frozenset({"git", "path", "url", "file", "workspace"})
 _NODE: Final = "akshi-node"  # projects list this for the SDK, which every agent already has

@@ -30,13 +30,18 @@ from akshi_mesh.authoring.environments.index import (
     index_environment,
     without_urls,
 )
-from akshi_mesh.authoring.environments.lock import LOCK_SUFFIX, InvalidLock, Lock, LockedLibrary
+from akshi_mesh.authoring.environments.lock import (
+    LOCK_SUFFIX,
+    PYTHON_VERSION,
+    InvalidLock,
+    Lock,
+    LockedLibrary,
+)
 from akshi_mesh.errors import CommandFailed, OperatorError, UsageError
 from akshi_mesh.process.installer import POLL_S, follow_installer, make_world_readable
-from identity.files import flush_path, replace_file
+from identity.files import flush_path, replacing
 
 STAMP: Final = "installed.lock"  # written last; contains the lock
-_PYTHON: Final = ".".join(map(str, sys.version_info[:3]))
 # pip treats a failing index like an empty one, and logs the difference only at debug level.
 _LOG_INDEX_FAILURES: Final = """\
 import logging
@@ -47,7 +52,7 @@ _INDEX_FAILURE: Final = re.compile(
     r"Could not fetch URL \S{1,2000} (?!404)|HTTP error (?!404)|Max retries exceeded"
     r"|error: (?:incomplete-download|connection-|ssl-|proxy-)|Read timed out|Connection broken"
 )
-_PIN: Final = re.compile(r"(?:the requirement|Collecting|\n   ) ([\w.-]{1,200})==")
+_MENTIONED: Final = re.compile(r"(?:the requirement|Collecting|\n   ) ([\w.-]{1,200})==")
 _AVAILABLE: Final = re.compile(r"\(from versions: (\d[^()]{0,20000})\)")
 
 
@@ -102,7 +107,9 @@ def install(
                 check_cancelled()
                 if not path.is_symlink():
                     flush_path(path)
-            replace_file(new / STAMP, str(lock).encode(), mode=0o644)
+            with replacing(new / STAMP) as stamp:
+                os.fchmod(stamp.fileno(), 0o644)
+                stamp.write(str(lock).encode())
             with suppress(FileNotFoundError):
                 folder.rename(work / "damaged")
             new.rename(folder)
@@ -115,10 +122,10 @@ def install(
 
 def libraries_here(lock: Lock) -> list[LockedLibrary]:
     """Return the libraries that this machine needs. Raises NoWheel or InvalidLock."""
-    if _PYTHON not in SpecifierSet(lock.python):
+    if PYTHON_VERSION not in SpecifierSet(lock.python):
         raise NoWheel(
-            f"the libraries are locked for Python {lock.python}, but the node runs on {_PYTHON}",
-            hint=f"allow {_PYTHON} in `requires-python` and delete the {LOCK_SUFFIX} file, or "
+            f"the libraries are locked for Python {lock.python}, but this is {PYTHON_VERSION}",
+            hint=f"allow it in `requires-python` and delete the {LOCK_SUFFIX} file, or "
             "install the node with a matching Python",
         )
     try:
@@ -160,7 +167,8 @@ def _create_empty(folder: Path) -> Path:
     for name in ("python", "python3"):
         (folder / "bin" / name).symlink_to(python)
     (folder / "pyvenv.cfg").write_text(
-        f"home = {python.parent}\ninclude-system-site-packages = false\nversion = {_PYTHON}\n"
+        f"home = {python.parent}\nversion = {PYTHON_VERSION}\n"
+        "include-system-site-packages = false\n"
     )
     return packages
 
@@ -204,7 +212,7 @@ def _unpack(
 
 def _explain(errors: str, libraries: list[LockedLibrary]) -> OperatorError:
     """Translate pip's output. The last library that it mentions is the one that failed."""
-    last = _PIN.findall(errors)[-1:]
+    last = _MENTIONED.findall(errors)[-1:]
     failed = [library for library in libraries if library.name in last] or libraries
     named = ", ".join(f"{library.name} {library.version}" for library in failed)
     if "DO NOT MATCH THE HASHES" in errors:
@@ -220,7 +228,7 @@ def _explain(errors: str, libraries: list[LockedLibrary]) -> OperatorError:
         hint += "; set PIP_FIND_LINKS to the wheel's folder"
         if available := _AVAILABLE.search(errors):
             hint = f"require {failed[0].name}=={available[1].split()[-1]}, which has a wheel"
-        machine = f"Python {_PYTHON} on {sysconfig.get_platform()}"
+        machine = f"Python {PYTHON_VERSION} on {sysconfig.get_platform()}"
         return NoWheel(f"the package index has no wheel of {named} for {machine}", hint=hint)
     why = without_urls(errors.rpartition("ERROR: ")[2])[-500:]
     return UsageError(f"could not install the libraries: {why}", hint="require another version")

@@ -1,15 +1,18 @@
 """Resolve a tier 2 agent's requirements into its lock. uv only reads the metadata of wheels."""
 
 import hashlib
+import json
 import re
 import sys
 import tempfile
+import tomllib
+from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from packaging.specifiers import SpecifierSet
-from packaging.version import Version
 from uv import find_uv_bin
 
 from akshi_mesh.authoring.environments.index import (
@@ -19,6 +22,7 @@ from akshi_mesh.authoring.environments.index import (
     without_urls,
 )
 from akshi_mesh.authoring.environments.lock import (
+    PYTHON_VERSION,
     UNRELATED_PACKAGE,
     Lock,
     LockedLibrary,
@@ -27,26 +31,32 @@ from akshi_mesh.authoring.environments.lock import (
     plain,
     read_lock,
 )
+from akshi_mesh.authoring.locks import PYLOCK, READERS, Pin
 from akshi_mesh.authoring.own_packages import OWN_NAMES
 from akshi_mesh.authoring.requirements import (
     BY_HAND,
+    PYPROJECT,
     Requirements,
     WantedLibrary,
     read_requirements,
     required_python,
     script_requirements,
 )
-from akshi_mesh.errors import OperatorError, UsageError
+from akshi_mesh.errors import UsageError
 from akshi_mesh.process.installer import follow_installer
 from identity.files import replace_file
 
-# "unsafe-best-match" is how pip, which installs the lock, chooses among several indexes.
+# Only the pylock format has the hash of every wheel if the index lists none, as a folder does.
 _COMPILE: Final = """pip compile wanted.txt --constraints limits.txt --excludes ours.txt
-    --output-file pins.txt --universal --generate-hashes --no-build --no-config --cache-dir cache
-    --no-python-downloads --system-certs --index-strategy unsafe-best-match --no-header
-    --annotation-style line --color never --quiet"""
+    --output-file pylock.toml --universal --generate-hashes --no-build --cache-dir cache --quiet
+    --no-python-downloads --system-certs --color never"""
+_LIKE_PIP: Final = "--index-strategy=unsafe-best-match"  # the best version among all indexes
+_PROOF_CHARS_MAX: Final = 600  # uv explains a conflict release by release
 _GROUP: Final = re.compile(r'"([\w.-]{1,200})" in (dependency_groups|extras)')
-_MISSING: Final = re.compile(r" ([\w.-]{1,200})(?:\[[\w,.-]{1,200}\])? was not found in the ")
+_MISSING: Final = re.compile(
+    r" ([\w.-]{1,200}) was not found|no versions of ([\w.-]{1,200})[ ,\[{]"
+)
+_DEPENDS: Final = re.compile(r" ([\w.-]{1,200})(?:[<=>\[]\S{1,200})? depends? on ([\w-]{1,200})")
 _UNBUILT: Final = re.compile(r"Wheels are required for `([\w.-]{1,200})`")
 _INDEX_FAILURES: Final = ("Failed to fetch", "error sending request", "Unauthorized", "Forbidden")
 
@@ -93,73 +103,89 @@ def _limits(needs: Requirements) -> list[WantedLibrary]:
     ]
 
 
-def _line(library: WantedLibrary, needs: Requirements, *conditions: str) -> str:
-    """Return uv's input for `library`, which applies only where the markers `conditions` hold."""
+def _line(library: WantedLibrary, needs: Requirements) -> str:
+    """Return uv's input for `library`. Raises ValueError."""
 
     def evaluate_group(test: re.Match[str]) -> str:  # uv accepts these only inside a pylock.toml
         is_enabled = test[2] == "dependency_groups" and test[1] in needs.lock.groups
         return 'python_version >= "3"' if is_enabled else 'python_version < "3"'
 
-    own = _GROUP.sub(evaluate_group, str(library.requirement.marker or ""))
-    marker = " and ".join(f"({plain(text)})" for text in (own, *conditions) if text)
+    marker = plain(_GROUP.sub(evaluate_group, str(library.requirement.marker or "")))
     return f"{library} ; {marker}\n" if marker else f"{library}\n"
 
 
+def _targets(python: SpecifierSet) -> Iterator[tuple[SpecifierSet, list[str]]]:
+    """Yield the Pythons and platform markers to lock for, from all of them down to this node's."""
+    linux = ["sys_platform == 'linux'"]
+    yield python & ">=3.11", []
+    for minor in range(11, sys.version_info.minor + 1):
+        yield python & f">=3.{minor}", linux
+    yield python & f"==3.{sys.version_info.minor}.*", linux
+    yield python & f"~={PYTHON_VERSION}", linux
+
+
 def _resolve(needs: Requirements, python: SpecifierSet, old: Lock) -> Lock:
-    """Lock for as many Pythons as the libraries support, and at least for this one on Linux."""
-    current = sys.version_info.minor
-    attempts = [(f">=3.{minor}", "") for minor in range(11, current + 1)]
-    attempts.append((f"==3.{current}.*", 'sys_platform == "linux"'))
+    if PYTHON_VERSION not in python:
+        raise NoWheel(
+            f"the project needs Python {python}, but the node runs on {PYTHON_VERSION}",
+            hint="change `requires-python`, or install the node with a matching Python",
+        )
     environment = index_environment()
     argv = [find_uv_bin(), *_COMPILE.split(), "--python", sys.executable, "--python-version=3.11"]
     if "PIP_NO_INDEX" in environment:
         argv.append("--no-index")
     if needs.allows_pre:
         argv.append("--prerelease=allow")
-    if ".".join(map(str, sys.version_info[:3])) not in python:
-        del attempts[1:]
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        (folder / "ours.txt").write_text("\n".join(OWN_NAMES))
-        (folder / "limits.txt").write_text("".join(_line(lib, needs) for lib in _limits(needs)))
-        (folder / "pins.txt").write_text(str(old))  # uv prefers the versions in its output file
-        for versions, platform in attempts:
-            supported = python & versions
-            bounds = [f'python_full_version {end.operator} "{end.version}"' for end in supported]
-            lines = (_line(library, needs, platform, *bounds) for library in needs.wanted)
-            (folder / "wanted.txt").write_text("".join(lines))
-            errors = follow_installer("uv", argv, folder=folder, environment=environment)
+        _write_inputs(folder, needs, old)
+        # `environments` works only in a pyproject.toml, which --no-config would disable. These
+        # variables hide the user's settings, and an own workspace hides those of parent folders.
+        environment |= {"XDG_CONFIG_HOME": name, "UV_NO_SYSTEM_CONFIG": "1"}
+        run = partial(follow_installer, "uv", folder=folder, environment=environment)
+        for supported, platform in _targets(python):
+            bounds = [f"python_full_version {end.operator} '{end.version}'" for end in supported]
+            marker = json.dumps(" and ".join(bounds + platform))
+            settings = f"[tool.uv]\nenvironments = [{marker}]\n[tool.uv.workspace]\n"
+            (folder / PYPROJECT).write_text(settings)
+            errors = run([*argv, _LIKE_PIP])
             if errors is None:
-                return Lock(_read_pins((folder / "pins.txt").read_text(), needs), str(supported))
-            refusal = _explain(without_urls(errors), needs)
-            if isinstance(refusal, IndexUnreachable):
-                break
-    raise refusal
+                pins = READERS[PYLOCK](tomllib.loads((folder / PYLOCK).read_text())).pins
+                return Lock(tuple(_locked(pin, needs) for pin in pins), str(supported))
+            _check_index(errors, needs)
+        _check_index(run(argv) or "", needs)  # with pip's strategy, uv hides a denied access
+    raise _explain(without_urls(errors or ""), needs)
 
 
-def _read_pins(output: str, needs: Requirements) -> tuple[LockedLibrary, ...]:
-    """Parse uv's output. Where the project lists a library's hashes, accept only those."""
-    libraries = []
-    declared = [library for library in (*needs.wanted, *_limits(needs)) if library.hashes]
-    for line in output.replace("\\\n", " ").replace("\n    #", " #").splitlines():
-        pin, _, origin = line.partition("#")
-        if pin.startswith(f"{UNRELATED_PACKAGE}=="):
-            parent = origin.removeprefix(" via ")
-            raise _unrelated_package(parent, f"use a version of {parent} that does not need it")
-        if not pin.strip():
-            continue
-        library = LockedLibrary.parse(pin)
-        if any(own.name == library.name and not own.version for own in needs.lock.pins):
-            why = f"{library.name} does not come from a package index"
-            raise UsageError(f"{needs.lock.file}: {why}", hint=BY_HAND)
-        for own in declared:
-            if own.name == library.name and Version(library.version) in own.requirement.specifier:
-                hashes = (item.partition(":") for item in own.hashes)
-                digests = tuple(digest.lower() for kind, _, digest in hashes if kind == "sha256")
-                library = replace(library, hashes=digests)
-                break
-        libraries.append(library)
-    return tuple(libraries)
+def _check_index(errors: str, needs: Requirements) -> None:
+    if any(sign in errors for sign in _INDEX_FAILURES):
+        raise IndexUnreachable(", ".join(library.name for library in needs.wanted), errors)
+
+
+def _write_inputs(folder: Path, needs: Requirements, old: Lock) -> None:
+    limits = "".join(_line(library, needs) for library in _limits(needs))
+    (folder / "limits.txt").write_text(f"{limits}{UNRELATED_PACKAGE}<0")
+    (folder / "wanted.txt").write_text("".join(_line(library, needs) for library in needs.wanted))
+    (folder / "ours.txt").write_text("\n".join(OWN_NAMES))
+    # uv prefers the versions that are already in its output file.
+    pins = ",".join(f'{{name="{lib.name}", version="{lib.version}"}}' for lib in old.libraries)
+    (folder / PYLOCK).write_text(f'lock-version = "1.0"\ncreated-by = "uv"\npackages = [{pins}]')
+
+
+def _locked(pin: Pin, needs: Requirements) -> LockedLibrary:
+    """Convert one of uv's pins. If the project lists the library's hashes, accept only those."""
+    if not pin.version or any(own.name == pin.name and not own.version for own in needs.lock.pins):
+        raise UsageError(f"{pin.name} does not come from a package index", hint=BY_HAND)
+    declared = [
+        digest.lower().removeprefix("sha256:")
+        for own in (*needs.wanted, *_limits(needs))
+        if own.name == pin.name and pin.version in own.requirement.specifier
+        for digest in own.hashes
+    ]
+    hashes = tuple(declared or pin.digests)
+    is_universal = not pin.marker or str(pin.marker) == 'python_full_version >= "3.11"'
+    marker = "" if is_universal else str(pin.marker)
+    return LockedLibrary(pin.name, str(pin.version), marker, hashes)
 
 
 def _unrelated_package(needed_by: str, remedy: str) -> UsageError:
@@ -167,24 +193,35 @@ def _unrelated_package(needed_by: str, remedy: str) -> UsageError:
     return UsageError(why, hint=f"{remedy}; every agent already has the SDK")
 
 
-def _explain(errors: str, needs: Requirements) -> OperatorError:
+def _explain(errors: str, needs: Requirements) -> UsageError:
     """Translate uv's error output."""
-    if any(sign in errors for sign in _INDEX_FAILURES):
-        return IndexUnreachable(", ".join(library.name for library in needs.wanted), errors)
+    dependencies = _DEPENDS.findall(errors)
+    for parent, name in dependencies:
+        if name == UNRELATED_PACKAGE:
+            return _unrelated_package(parent, f"use a library other than {parent}")
     if missing := _MISSING.search(errors):
         hint = f"check its spelling in {needs.file}, and the index in `pip config list`"
-        return UsageError(f"could not find {missing[1]} in the package index", hint=hint)
-    if unbuilt := _UNBUILT.search(errors):
-        return NoWheel(
-            f"{unbuilt[1]} has no wheel, and a build would run its code outside the jail",
-            hint=f"if you trust it, run `pip wheel --wheel-dir ~/wheels {unbuilt[1]}`, and set "
-            "PIP_FIND_LINKS=~/wheels",
+        return UsageError(
+            f"could not find {missing[1] or missing[2]} in the package index", hint=hint
         )
+    # If uv could read a library's dependencies, then only some of its releases lack a wheel.
+    for name in _UNBUILT.findall(errors):
+        if name not in dict(dependencies):
+            wanted = next((str(lib) for lib in needs.wanted if lib.name == name), name)
+            return NoWheel(
+                f"{wanted} has no wheel for Python {PYTHON_VERSION}, and a build would run its "
+                "code outside the jail",
+                hint="require another version or, if you trust it, run "
+                f"`pip wheel --wheel-dir ~/wheels '{wanted}'` and set PIP_FIND_LINKS=~/wheels",
+            )
     # uv's own advice is about options that our commands do not have.
     why = errors.partition(" hint: ")[0].partition(" URL dependencies must")[0]
-    why = why.removeprefix("error: ").replace(" cause:", ":")[:1000]
+    why = why.split(" cause: Because ")[-1].removeprefix("error: ").replace(" cause:", ":")
+    if len(why) > _PROOF_CHARS_MAX:
+        why = why.rpartition("And because ")[2][:_PROOF_CHARS_MAX]
+    why = why.replace("we can conclude that", "so").replace("And because", "Also,")
     hint = f"change or remove these requirements in {needs.file}"
     if needs.lock.file:
         hint += f", or update {needs.lock.file}"
-    kind = NoWheel if "requires Python" in why or "has no wheels" in why else UsageError
-    return kind(f"could not lock the libraries: {why}", hint=hint)
+    kind = NoWheel if " Python" in why or "has no wheels" in why else UsageError
+    return kind(f"could not lock the libraries for Python {PYTHON_VERSION}: {why}", hint=hint)
