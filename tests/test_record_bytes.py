@@ -65,7 +65,7 @@ BINDINGS = (
 SECRET = vault.SecretEntry("weather", BINDINGS, 7, "s" * 20, (vault.Retired("t" * 20, 9),))
 
 
-def boxed(lock: vault.Lock) -> bytes:
+def boxed(lock: vault.VaultLock) -> bytes:
     return vault.dump([SECRET], lock, bytes(32), draw=bytes)
 
 
@@ -84,8 +84,10 @@ RECORDS: dict[str, Callable[[], bytes | None]] = {
     "audit page": ReceiptPage((ROW,), ONE).to_cbor,
     "audit page with a receipt": ReceiptPage(receipt=b"").to_cbor,
     "audit page of a busy node": ReceiptPage(busy=True).to_cbor,
-    "secrets box": lambda: boxed(vault.Lock(vault.KeyKind.KEYRING)),
-    "secrets box with a passphrase": lambda: boxed(vault.Lock(vault.KeyKind.PASSPHRASE, bytes(16))),
+    "secrets box": lambda: boxed(vault.VaultLock(vault.KeyKind.KEYRING)),
+    "secrets box with a passphrase": lambda: boxed(
+        vault.VaultLock(vault.KeyKind.PASSPHRASE, bytes(16))
+    ),
     "hello": lambda: pack_hello(bytes(16)),
     "task": lambda: messages.TaskBody("reader", "m1", (f"{AGENT_DID}/writer",), "{}").encode(),
     "task with a scope": lambda: messages.TaskBody("reader", "m1", (), "{}", SCOPE).encode(),

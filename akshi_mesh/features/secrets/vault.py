@@ -77,7 +77,7 @@ class KeyKind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Lock(Record):
+class VaultLock(Record):
     """How to obtain the vault's key: its kind and, for a passphrase, the salt."""
 
     kind: Annotated[KeyKind, 1]
@@ -138,7 +138,7 @@ class _Box(Record):
     VALUES_MAX: ClassVar = NAMES_MAX * BINDINGS_MAX * 32
 
     version: Annotated[int, 1, Between(_VERSION, _VERSION)]
-    lock: Annotated[Lock, 2]
+    lock: Annotated[VaultLock, 2]
     key_check: Annotated[bytes, 3]
     entries: Annotated[tuple[_SealedEntry, ...], 4, Length(0, NAMES_MAX)]
 
@@ -150,14 +150,14 @@ class SecretStoreLocked(Denied):
     """
 
 
-def dump(entries: Iterable[SecretEntry], lock: Lock, key: bytes, *, draw: Draw) -> bytes:
+def dump(entries: Iterable[SecretEntry], lock: VaultLock, key: bytes, *, draw: Draw) -> bytes:
     """Encrypt `entries` with `key`, and return the contents of the file."""
     sealed = tuple(_seal_entry(entry, key, draw) for entry in entries)
     key_check = _seal(None, [_CHECK, lock.to_value()], key, draw)
     return _Box(_VERSION, lock, key_check, sealed).encode()
 
 
-def read_lock(data: bytes) -> Lock:
+def read_lock(data: bytes) -> VaultLock:
     """Parse the vault file contents `data`, and return how to obtain its encryption key.
 
     Raises:
@@ -205,7 +205,7 @@ def with_key_file(data: bytes, keys: "KeySource") -> tuple[bytes, bytes] | None:
         return None
     key = keys.find(lock)
     entries = load(data, key).values()
-    box = dump(entries, Lock(KeyKind.FILE), key, draw=secrets.token_bytes)
+    box = dump(entries, VaultLock(KeyKind.FILE), key, draw=secrets.token_bytes)
     return box, _text(key).encode() + b"\n"
 
 
@@ -303,7 +303,7 @@ class KeySource:
         """Return a copy that never asks for a passphrase, for a running node."""
         return replace(self, passphrase=None, new_passphrase=None)
 
-    def make(self, kind: KeyKind | None) -> tuple[Lock, bytes]:
+    def make(self, kind: KeyKind | None) -> tuple[VaultLock, bytes]:
         """Create the key for a new vault, using `kind` or else the first available source.
 
         Raises:
@@ -313,8 +313,8 @@ class KeySource:
             kind = self._first()
         if kind is KeyKind.PASSPHRASE:
             salt = secrets.token_bytes(SALT_BYTES)
-            return Lock(kind, salt), _stretched(self.new_passphrase, salt)
-        lock = Lock(kind)
+            return VaultLock(kind, salt), _stretched(self.new_passphrase, salt)
+        lock = VaultLock(kind)
         if kind is KeyKind.KEYRING:
             ring = self._ring()
             if ring.get_password(SERVICE, self._account) is None:
@@ -325,7 +325,7 @@ class KeySource:
                 write_private(self._key_file, key, replace=False)
         return lock, self.find(lock)
 
-    def find(self, lock: Lock) -> bytes:
+    def find(self, lock: VaultLock) -> bytes:
         """Return the key of an existing vault.
 
         Raises:
@@ -514,9 +514,9 @@ class Vault:
     def __init__(self, path: Path, keys: KeySource) -> None:
         self._path = path
         self._keys = keys
-        self._lock: Lock | None = None
+        self._lock: VaultLock | None = None
         self._key: bytes | None = None
-        self._made: dict[KeyKind | None, tuple[Lock, bytes]] = {}
+        self._made: dict[KeyKind | None, tuple[VaultLock, bytes]] = {}
         self._making = threading.Lock()
         self._entries: dict[str, SecretEntry] = {}
         self.locked = ""

@@ -12,10 +12,10 @@ from akshi_mesh.features.secrets.vault import (
     BINDINGS_MAX,
     NAMES_MAX,
     KeyKind,
-    Lock,
     Retired,
     SecretEntry,
     SecretStoreLocked,
+    VaultLock,
     dump,
     load,
     read_lock,
@@ -26,7 +26,7 @@ from sandbox.rules.secrets import SecretBinding
 from tests.raising import expect_format, raises_malformed
 
 KEY = bytes(range(32))
-FILE = Lock(KeyKind.FILE)
+FILE = VaultLock(KeyKind.FILE)
 ONE = SecretEntry(
     "one",
     (SecretBinding.parse("one", "https://one.example/v1", agent="reader"),),
@@ -143,7 +143,7 @@ def test_moved_or_modified_entry_fails_to_decrypt(edit: Any) -> None:
 
 
 def test_changed_salt_locks_store() -> None:
-    sealed = dump([ONE], Lock(KeyKind.PASSPHRASE, b"s" * 16), KEY, draw=secrets.token_bytes)
+    sealed = dump([ONE], VaultLock(KeyKind.PASSPHRASE, b"s" * 16), KEY, draw=secrets.token_bytes)
     fields: Any = cbor.loads(sealed)
     fields[2][2] = b"t" * 16
     with pytest.raises(SecretStoreLocked):

@@ -16,9 +16,9 @@ from akshi_mesh.features.secrets.vault import (
     CREDENTIAL,
     RETIRED_MS,
     KeyKind,
-    Lock,
     SecretStoreLocked,
     Vault,
+    VaultLock,
     system_keyring,
 )
 from akshi_mesh.process.home import SECRETS_KEY_FILE, Home
@@ -269,7 +269,7 @@ def test_failed_write_changes_nothing(tmp_path: Path, monkeypatch: pytest.Monkey
     assert vault.entry("token").value == Vault.open(keys_of(home)).entry("token").value == VALUE
 
 
-FILE = Lock(KeyKind.FILE)
+FILE = VaultLock(KeyKind.FILE)
 
 
 def ring(module: str, priority: float, **more: object) -> Any:
@@ -345,7 +345,7 @@ def test_locked_keyring_locks_store_without_echoing_values(
     locked = system_keyring()
     assert locked is not None
     with pytest.raises(SecretStoreLocked, match="access the keyring: KeyringError"):
-        keys_of(new_home(tmp_path), ring=locked).find(Lock(KeyKind.KEYRING))
+        keys_of(new_home(tmp_path), ring=locked).find(VaultLock(KeyKind.KEYRING))
     with pytest.raises(SecretStoreLocked) as refused:
         locked.set_password("a", "b", "planted")
     assert "planted" not in str(refused.value)
@@ -395,11 +395,13 @@ def test_a_credential_of_another_user_is_refused(tmp_path: Path) -> None:
     with pytest.raises(SecretStoreLocked, match="others"):
         keys_of(home, environ={"CREDENTIALS_DIRECTORY": str(directory)}).make(None)
     with pytest.raises(SecretStoreLocked, match="no credential"):
-        keys_of(home, environ={"CREDENTIALS_DIRECTORY": "relative"}).find(Lock(KeyKind.SYSTEMD))
+        keys_of(home, environ={"CREDENTIALS_DIRECTORY": "relative"}).find(
+            VaultLock(KeyKind.SYSTEMD)
+        )
 
 
 def test_the_keyring_hint_installs_the_library_into_the_nodes_python(tmp_path):
     with pytest.raises(SecretStoreLocked) as locked:
-        keys_of(new_home(tmp_path)).find(Lock(KeyKind.KEYRING))
+        keys_of(new_home(tmp_path)).find(VaultLock(KeyKind.KEYRING))
     assert sys.executable in locked.value.hint
     assert locked.value.hint.endswith(" -m pip install 'keyring>=25,<26'")
