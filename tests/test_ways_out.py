@@ -36,6 +36,7 @@ SIGNS = (
     r"subprocess\.(?:run|Popen|call|check_\w+)\(",
     r"os\.(?:exec|posix_spawn|system)",
     r"run_installer\(",
+    r"follow_installer[(,]",
     r"router\.send\b",
     r"node\.http\b",
 )
@@ -98,6 +99,7 @@ WAYS = {
     "downloads": (
         "~advisories/fetch.py akshi_mesh/authoring/confined_pip.py ~agents/packages/download.py"
         " ~advisories/engine_build.py ~inference/encoder_setup.py akshi_mesh/process/installer.py"
+        " akshi_mesh/authoring/environments/install.py akshi_mesh/authoring/environments/resolve.py"
     ),
     "programs in a jail": (
         "sandbox/jail/launcher.py sandbox/microvm/host.py sandbox/runtimes/native/program.py"

@@ -26,7 +26,7 @@ LOCK_BYTES_MAX: Final = 4 << 20  # NumPy's hashes take 6 KB for each version
 LIBRARIES_MAX: Final = 2_000  # the largest applications have about 700
 UNRELATED_PACKAGE: Final = "akshi"  # has the name of our SDK, but belongs to someone else
 PYTHON_VERSION: Final = ".".join(map(str, sys.version_info[:3]))
-_TITLE: Final = "# akshi-node lock, format 1. To upgrade the libraries, delete this file."
+_TITLE: Final = "# Tier 2 lock, format 1. To upgrade the libraries, delete this file."
 _HASH: Final = " --hash=sha256:"
 _SHA256: Final = re.compile(r"[0-9a-f]{64}")
 _PLAIN: Final = re.compile(r"""[\w .,*+<>=!~()'"-]{0,4000}""", re.ASCII)

@@ -6,6 +6,7 @@ import hashlib
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -22,6 +23,7 @@ from akshi_mesh.authoring.environments.install import install, is_installed
 from akshi_mesh.authoring.environments.lock import Lock, LockedLibrary, lock_path, read_lock
 from akshi_mesh.authoring.environments.resolve import update_lock
 from akshi_mesh.errors import CommandFailed, UsageError
+from sandbox.runtimes.native.loopback.certificates import Authority
 from tests.environments import agent_needing, publish, use_wheels
 
 pytestmark = pytest.mark.slow
@@ -151,7 +153,7 @@ def test_dependency_that_is_missing_only_elsewhere_narrows_the_lock(
         ("plian[fast]", UsageError, "find plian .*spelling"),
         ("unbuilt", NoWheel, "unbuilt has no wheel.*pip wheel"),
         ("future", NoWheel, r"future.* requires Python >=3\.40"),
-        ("picky\nplain<2", UsageError, "picky.* plain>=2 .*change or remove"),
+        ("picky\nplain<2", UsageError, "picky.* plain>=2.*change or remove"),
         ("plain @ file:///plain.zip", UsageError, "plain @.*PIP_FIND_LINKS"),
         ("linked", UsageError, "linked.*`plain`.* URL"),
         ("Akshi", UsageError, "remove akshi from requirements.txt"),
@@ -310,6 +312,35 @@ def test_failing_index_is_not_a_missing_wheel(index, wheels, tmp_path, folder, s
             step()
         assert not re.search(f"{PASSWORD}|127", str(refusal.value))
         assert ("credentials" in str(refusal.value)) == (status == 401)
+
+
+def test_pips_certificate_is_used(index, wheels, tmp_path, folder, monkeypatch):
+    authority = Authority("index")
+    (tmp_path / "ca.pem").write_text(authority.pem)
+    context = authority.context("127.0.0.1")
+    index.socket = context.wrap_socket(index.socket, server_side=True)
+    monkeypatch.setenv("PIP_INDEX_URL", f"https://me:{PASSWORD}@127.0.0.1:{index.server_port}/")
+    lock = lock_of(publish(wheels, "plain"))
+    agent = agent_needing(tmp_path, "plain")
+    for step in (partial(update_lock, agent), partial(install, lock, folder)):
+        with pytest.raises(IndexUnreachable, match="PIP_CERT"):
+            step()
+    monkeypatch.setenv("PIP_CERT", str(tmp_path / "ca.pem"))
+    install(update_lock(agent), folder)
+    assert is_installed(folder)
+
+
+def test_pips_proxy_is_used(index, wheels, tmp_path, folder, monkeypatch):
+    publish(wheels, "plain")
+    for name in ("no_proxy", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("PIP_PROXY", f"http://127.0.0.1:{index.server_port}")
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        port = closed.getsockname()[1]
+        monkeypatch.setenv("PIP_INDEX_URL", f"http://me:{PASSWORD}@127.0.0.1:{port}/")
+        install(update_lock(agent_needing(tmp_path, "plain")), folder)
+    assert is_installed(folder)
 
 
 def test_index_without_the_library_has_no_wheel(index, wheels, folder):
