@@ -1,6 +1,6 @@
 """Libraries for tier 2 agents, without a network.
 
-wheels = use_wheels(monkeypatch, tmp_path / "wheels")  # the only index, also for new processes
+wheels = use_wheels(monkeypatch, tmp_path / "wheels")  # the only index; children inherit it
 publish(wheels, "plain", code="two = 2")
 pip_variables(real_wheels())  # the same for a node, with NumPy and pydantic
 environment_with("numpy", "pydantic")  # installed once for all runs; do not modify it

@@ -85,7 +85,7 @@ def install(
     which is locked with `flock` while in use, and remains only after a kill.
 
     Raises:
-        NoWheel: A library does not support this Python or platform, or the index lacks it.
+        NoWheel: A library does not support this Python or platform, or is not in the index.
         IndexUnreachable: A later attempt may succeed.
         UsageError: A wheel is invalid or has the wrong hash.
         CommandFailed: The folder could not be written, or pip timed out.

@@ -140,7 +140,7 @@ def _resolve(needs: Requirements, python: SpecifierSet, old: Lock) -> Lock:
         folder = Path(name)
         _write_inputs(folder, needs, old)
         # `environments` works only in a pyproject.toml, which --no-config would disable. These
-        # variables hide the user's settings, and an own workspace hides those of parent folders.
+        # variables hide the user's settings, and the workspace table hides any parent project.
         environment |= {"XDG_CONFIG_HOME": name, "UV_NO_SYSTEM_CONFIG": "1"}
         run = partial(follow_installer, "uv", folder=folder, environment=environment)
         for supported, platform in _targets(python):
@@ -204,7 +204,7 @@ def _explain(errors: str, needs: Requirements) -> UsageError:
         return UsageError(
             f"could not find {missing[1] or missing[2]} in the package index", hint=hint
         )
-    # If uv could read a library's dependencies, then only some of its releases lack a wheel.
+    # If uv could read a library's dependencies, then some of its releases do have a wheel.
     for name in _UNBUILT.findall(errors):
         if name not in dict(dependencies):
             wanted = next((str(lib) for lib in needs.wanted if lib.name == name), name)
