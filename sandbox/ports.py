@@ -180,8 +180,16 @@ class CallMemory(Protocol):
 
     def recall(self, task_id: bytes, number: int) -> RememberedAnswer | None: ...
 
-    def remember(self, task_id: bytes, number: int, request_hash: bytes, answer: bytes) -> None:
+    def remember(
+        self, task_id: bytes, number: int, request_hash: bytes, answer: bytes, *, lasts: bool = True
+    ) -> None:
         """Store a call's result in the open transaction, at most once per call number."""
+
+    async def rewind(self, task_id: bytes) -> int:
+        """Forget the calls after the last one that `lasts`, with their staged journal entries.
+
+        Return the number of the last remaining call, or -1.
+        """
 
     def set_in_doubt(self, task_id: bytes, number: int, *, is_in_doubt: bool) -> None:
         """Record, in the open transaction, whether an irreversible call's outcome is unknown."""

@@ -14,12 +14,15 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final, Self
 
-from sandbox.agents import prompt_records
+import trio
+
+from sandbox.agents import lasting_calls, prompt_records
 from sandbox.agents.job_mark import ACTED, may_act
 from sandbox.errors import PortRefused, SandboxError
 from sandbox.gate import AGAIN, BEGUN, Kept, Request, read_kept, whole
 from sandbox.hostcall import STARTED_MAX, Answer
 from sandbox.ports import CallMemory, RememberedAnswer
+from sandbox.runtimes.base import UNMATCHED_HASH
 
 STORED_AT_ONCE: Final = 64  # results per batch, which takes 0.5 ms
 # The limit on file and row data stored when a task is parked: 8 MiB, plus base64 overhead.
@@ -70,7 +73,8 @@ class AnswerMemory:
         self._marked: set[int] = set()
         self._has_overlapped: dict[int, Callable[[], bool]] = {}  # for native agents' prompts
         self._ahead: dict[int, RememberedAnswer] = {}  # prefetched by `whole_from` for `recall`
-        self._unstored: list[tuple[int, bytes, bytes]] = []
+        self._unstored: list[tuple[int, bytes, bytes, bool]] = []  # arguments for `_write`
+        self._rewound: dict[int, bytes | None] | None = None  # the calls that `rewind` has left
         self._unstored_before: int | None = None  # buffer length when the transaction started
         self._written = 0  # buffered results written in the open transaction
         self._transaction: AbstractContextManager[None] | None = None
@@ -136,11 +140,24 @@ class AnswerMemory:
         after = None if following is None else self._store.recall(self._task_id, following)
         return stored is not None and prompt_records.is_lone_prompt(stored, after)
 
+    async def rewind(self) -> None:
+        """Forget the calls after the last lasting one, and record from now on which calls last."""
+        self._new_from = last = await self._store.rewind(self._task_id)
+        self._rewound = {}
+        for number in range(last + 1):
+            if (found := self._store.recall(self._task_id, number)) is not None:
+                is_matched = found.request_hash != UNMATCHED_HASH
+                self._rewound[number] = found.request_hash if is_matched else None
+            if number % STORED_AT_ONCE == 0:
+                await trio.lowlevel.checkpoint()
+
     def earlier_calls(self) -> dict[int, bytes | None]:
         """Return the request hashes of the host calls that earlier attempts stored, by call number.
 
         The hash is None if the call's stored result must not be reused.
         """
+        if self._rewound is not None:
+            return self._rewound
         calls: dict[int, bytes | None] = {}
         number = 0
         last = -1
@@ -161,7 +178,9 @@ class AnswerMemory:
         if answer == BEGUN and request.call.is_irreversible:
             self._store.set_in_doubt(self._task_id, request.number, is_in_doubt=True)
         answer = self._needed(answer)
-        self._unstored.append((request.number, request.hash, answer))
+        digest = request.hash if self._rewound is None else lasting_calls.stored_hash(request)
+        lasts = self._rewound is None or lasting_calls.is_lasting(request)
+        self._unstored.append((request.number, digest, answer, lasts))
         self.size_bytes += len(answer)
         if self._transaction is not None:
             self._write_unstored()
@@ -212,7 +231,7 @@ class AnswerMemory:
         try:
             self._write_unstored()
             for request, mark in marks:
-                self._write(request.number, request.hash, mark.encode())
+                self._write(request.number, request.hash, mark.encode(), lasts=True)
             yield
             self.commit()
         finally:
@@ -276,8 +295,8 @@ class AnswerMemory:
             self._write(*entry)
         self._written = len(self._unstored)
 
-    def _write(self, number: int, request_hash: bytes, answer: bytes) -> None:
+    def _write(self, number: int, request_hash: bytes, answer: bytes, lasts: bool) -> None:
         if number in self._marked:
             self._store.conclude(self._task_id, number, answer)
         else:
-            self._store.remember(self._task_id, number, request_hash, answer)
+            self._store.remember(self._task_id, number, request_hash, answer, lasts=lasts)

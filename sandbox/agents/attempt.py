@@ -24,6 +24,7 @@ from identity.trust import Capability
 from sandbox.agents.agent_context import AgentContext
 from sandbox.agents.answers import WaitMark
 from sandbox.agents.frames import take_batch
+from sandbox.agents.lasting_calls import MISMATCH
 from sandbox.agents.open_call import OpenHostCall
 from sandbox.agents.task_context import MS_PER_MIB, TaskContext
 from sandbox.agents.trace import CALLS_MAX, TRACE_BYTES_MAX, AnsweredCall, Trace
@@ -37,6 +38,7 @@ from sandbox.errors import (
     AuditUnavailable,
     Fault,
     FaultCode,
+    Nondeterministic,
     PortRefused,
     ProtocolBroken,
     first_of,
@@ -146,6 +148,11 @@ class Attempt:
         """Roll back this attempt's SQL statements, because the next attempt runs them again."""
         if self.has_staged_sql and self._ports.databases is not None:
             self._ports.databases.roll_back(self.task.id)
+
+    async def prepare(self) -> None:
+        """Forget the earlier calls that this attempt need not repeat. Raises PortRefused."""
+        if self.context.agent.uses_runner:
+            await self._answers.rewind()
 
     def accept(self, call: Call) -> None:
         """Register `call` in arrival order. Raises ProtocolBroken if it is out of sequence."""
@@ -558,6 +565,11 @@ class Attempt:
         await self._require_displayable(question, state.exit)
         if isinstance(step.request.call, AskModel):
             question = await self._with_whole_prompt(question, step.request.call)
+        if self.context.agent.uses_runner:
+            # The request belongs to this call's number, which no other call may get after a crash.
+            await self.context.store_earlier_answers()
+            with self.context.storing([call]):
+                pass
         answer = call.waited(self._ports.approvals.ask(question))
         keys = (question.subject.nonce,)
         waiting = WaitTerms("a person's approval", keys, is_long=True, is_for_person=True)
@@ -624,6 +636,8 @@ class Attempt:
             call.continue_from(found)
             self.has_asked |= self._ports.approvals is not None
             return None
+        if found and found.request_hash != call.request.hash and self.context.agent.uses_runner:
+            raise Nondeterministic(number, why=MISMATCH)
         call.is_replayed = found is not None and found.answer[:1] in b"of"
         if found is not None and found.answer == BEGUN:
             self._priced.add(number)  # an earlier attempt may have reserved something

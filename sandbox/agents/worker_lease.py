@@ -195,6 +195,7 @@ class WorkerLease:
             context.ports.blobs.bodies(task) if context.ports.blobs else None,
             task.allows_large_uploads,
             context.answers.is_lone_prompt,
+            delays_new_calls=self._spec.uses_runner,
         )
 
     def cancel(self) -> None:

@@ -18,6 +18,13 @@ from sandbox.errors import MEMORY_REMEDY, SandboxError
 from sandbox.hostcall import AttemptLimits, Frame
 from sandbox.rules.labels import CLEAN, Label
 
+# A native agent's calls to these functions may differ between attempts.
+UNMATCHED_FUNCTIONS = ("task.progress", "task.write", "task.step")
+# Stored in place of the hash of a call that a later attempt need not repeat.
+UNMATCHED_HASH = b"akshi: not matched".ljust(32)
+# The start of a retry marker's hash. To produce it, a guest would need a SHA-256 preimage.
+RETRY_MARK = b"akshi: unsafe to retry".ljust(24)
+
 
 class Image(Protocol):
     """An agent's code in ready-to-run form, from which any number of workers can be started."""
@@ -137,6 +144,7 @@ class Assignment:
         bodies: Stores the task's large HTTP bodies.
         allows_large_uploads: See `TaskRun`.
         is_lone_prompt: See `AnswerMemory.is_lone_prompt`.
+        delays_new_calls: See `TaskCalls`.
     """
 
     whose: str
@@ -149,6 +157,7 @@ class Assignment:
     bodies: BodyStore | None = None
     allows_large_uploads: bool = True
     is_lone_prompt: Callable[[int, int | None], bool] = lambda _number, _following: False
+    delays_new_calls: bool = False
 
 
 @runtime_checkable

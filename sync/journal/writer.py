@@ -197,6 +197,12 @@ class JournalWriter:
         self._staging_tasks().discard(task_id)
         self.store.pending.drop_staged(task_id)
 
+    def rewind_staged(self, task_id: bytes, number: int) -> None:
+        """Discard the entries that a task staged after its host call `number`."""
+        self._staged_bytes.forget(task_id)
+        self._staging = None
+        self.store.pending.drop_staged(task_id, after=number)
+
     def introduce(self, agent: bytes, *, node: bytes, attestation: bytes) -> None:
         """Store the signed statement that `node` runs the local agent `agent`.
 

@@ -371,6 +371,10 @@ def _clock_setbacks(_database: "Database") -> None:
     """Format 24: the schema creates `clock_setbacks`."""
 
 
+def _lasting_calls(_database: "Database") -> None:
+    """Format 25: the schema creates `task_lasting_calls`, and `task_calls` gets reserved hashes."""
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -417,6 +421,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _consumer_failures,
     _moved_dates,
     _clock_setbacks,
+    _lasting_calls,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

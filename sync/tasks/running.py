@@ -64,6 +64,12 @@ SCHEMA: Final = (
         PRIMARY KEY (task_id, number)
     ) STRICT, WITHOUT ROWID
     """,
+    """
+    CREATE TABLE IF NOT EXISTS task_lasting_calls (
+        task_id BLOB PRIMARY KEY,  -- without a row, all of the task's calls last
+        number INTEGER NOT NULL  -- of the last lasting call, or -1
+    ) STRICT, WITHOUT ROWID
+    """,
 )
 # Host calls per task, after which `TooManyCalls` fails it. The sandbox enforces the same limit.
 CALLS_MAX: Final = 100_000
@@ -240,6 +246,7 @@ class RunningTasks:
             self._to_free.add(task_id)
         if deleted:
             self._db.execute("DELETE FROM task_calls_in_doubt WHERE task_id = ?", (task_id,))
+        self._db.execute("DELETE FROM task_lasting_calls WHERE task_id = ?", (task_id,))
 
     def drop_recording(self, task_id: bytes, *, containing: bytes = b"") -> None:
         """Delete a task's recording, if it has the bytes `containing`."""
@@ -318,8 +325,10 @@ class RunningTasks:
         )
         return None if row is None else StoredCall(*row)
 
-    def remember(self, task_id: bytes, number: int, request_hash: bytes, answer: bytes) -> None:
-        """Record a host call's result for replay.
+    def remember(
+        self, task_id: bytes, number: int, request_hash: bytes, answer: bytes, *, lasts: bool = True
+    ) -> None:
+        """Record a host call's result for replay. If it `lasts`, so do all calls before it.
 
         Raises:
             TooManyCalls: The task exceeded its call or byte limit, and must fail.
@@ -336,9 +345,29 @@ class RunningTasks:
                     task_id, f"its recorded host call results exceed {TASK_BYTES_MAX} bytes"
                 )
         self._bytes[task_id] += len(answer)
+        if lasts:
+            sql = "UPDATE task_lasting_calls SET number = ?2 WHERE task_id = ?1 AND number < ?2"
+            self._db.execute(sql, (task_id, number))
+        else:
+            sql = "INSERT OR IGNORE INTO task_lasting_calls VALUES (?, ?)"
+            self._db.execute(sql, (task_id, self.last_call(task_id)))
         self._db.execute(
             "INSERT INTO task_calls VALUES (?, ?, ?, ?)", (task_id, number, request_hash, answer)
         )
+
+    def last_call(self, task_id: bytes) -> int:
+        """Return the number of the task's last recorded call, or -1."""
+        sql = "SELECT coalesce(max(number), -1) FROM task_calls WHERE task_id = ?"
+        return int(self._db.value(sql, (task_id,)))
+
+    def rewind(self, task_id: bytes) -> bool:
+        """Delete the newest batch of calls after the last lasting one. Return False if none."""
+        self._db.execute(
+            "DELETE FROM task_calls WHERE task_id = ?1"
+            " AND number > (SELECT max(number, ?2) FROM task_lasting_calls WHERE task_id = ?1)",
+            (task_id, self.last_call(task_id) - DELETED_AT_ONCE),
+        )
+        return bool(self._db.changes())
 
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
         """Store the result of the task's host call `number`, which was recorded before it finished.

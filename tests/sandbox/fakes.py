@@ -98,10 +98,16 @@ class FakeNode:
         self.recalls += 1
         return self.state.calls.get((task_id, number))
 
-    def remember(self, task_id: bytes, number: int, request_hash: bytes, answer: bytes) -> None:
+    def remember(
+        self, task_id: bytes, number: int, request_hash: bytes, answer: bytes, *, lasts: bool = True
+    ) -> None:
         assert self._depth, "remembered outside of a transaction"
         assert (task_id, number) not in self.state.calls, "remembered twice"
         self.state.calls[task_id, number] = RememberedAnswer(request_hash, answer)
+
+    async def rewind(self, task_id: bytes) -> int:
+        """Forget nothing. The tests of that rule use the real `CallLog`."""
+        return max((number for id, number in self.state.calls if id == task_id), default=-1)
 
     def set_in_doubt(self, task_id: bytes, number: int, *, is_in_doubt: bool) -> None:
         assert self._depth, "recorded outside of a transaction"

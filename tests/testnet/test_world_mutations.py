@@ -39,14 +39,14 @@ def no_dedupe(patch: pytest.MonkeyPatch) -> None:
 
 def calls_forgotten(patch: pytest.MonkeyPatch) -> None:
     """A second attempt repeats its calls instead of replaying them."""
-    patch.setattr(RunningTasks, "remember", lambda *_: None)
+    patch.setattr(RunningTasks, "remember", lambda *_, **__: None)
 
 
 def intents_forgotten(patch: pytest.MonkeyPatch) -> None:
     """The start of a side effect is not stored, so it is started again."""
     remember = RunningTasks.remember
 
-    def forgetful(self: Any, task: bytes, number: int, asked: bytes, answer: bytes) -> None:
+    def forgetful(self: Any, task: bytes, number: int, asked: bytes, answer: bytes, **_) -> None:
         if answer != BEGUN:
             remember(self, task, number, asked, answer)
 

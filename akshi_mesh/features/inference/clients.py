@@ -71,8 +71,13 @@ class _NoMemory:
     def recall(self, task_id: bytes, number: int) -> RememberedAnswer | None:  # noqa: ARG002
         return None  # nothing is ever replayed
 
-    def remember(self, task_id: bytes, number: int, request_hash: bytes, answer: bytes) -> None:
+    def remember(
+        self, task_id: bytes, number: int, request_hash: bytes, answer: bytes, *, lasts: bool = True
+    ) -> None:
         """Discard the result."""
+
+    async def rewind(self, task_id: bytes) -> int:  # noqa: ARG002
+        return -1
 
     def set_in_doubt(self, task_id: bytes, number: int, *, is_in_doubt: bool) -> None:
         """Record nothing."""

@@ -79,12 +79,12 @@ class PendingEntries:
         sql = "SELECT coalesce(sum(length(text)), 0) FROM journal_staged WHERE task = ?"
         return int(self._db.value(sql, (task_id,)))
 
-    def drop_staged(self, task_id: bytes) -> None:
+    def drop_staged(self, task_id: bytes, *, after: int = -1) -> None:
         """Delete a task's unpublished journal entries, unless `commit` was called for the task."""
         self._db.execute(
-            "DELETE FROM journal_staged WHERE task = ?1"
+            "DELETE FROM journal_staged WHERE task = ?1 AND number > ?2"
             " AND NOT EXISTS (SELECT 1 FROM journal_committed WHERE task = ?1)",
-            (task_id,),
+            (task_id, after),
         )
 
     def commit(self, task_id: bytes) -> list[bytes]:

@@ -51,6 +51,7 @@ WITHOUT_TEXT = """
     spend_reservations spend_switch sqlite_sequence stamps store_labels store_tables task_codes
     tasks_clock tasks_homes tasks_parked_keys tasks_peers tasks_posted tasks_restores tasks_running
     tasks_mark tasks_sponsored tasks_turn tasks_unsent task_calls_in_doubt unshown_confirmations
+    task_lasting_calls
 """
 MARKER = "zqx12345"
 

@@ -50,9 +50,21 @@ class CallLog:
         return RememberedAnswer(found.request_hash, found.answer) if found else None
 
     @refuse_without_storage()
-    def remember(self, task_id: bytes, number: int, request_hash: bytes, answer: bytes) -> None:
+    def remember(
+        self, task_id: bytes, number: int, request_hash: bytes, answer: bytes, *, lasts: bool = True
+    ) -> None:
         with _refuse_over_limit():
-            self.running.remember(task_id, number, request_hash, answer)
+            self.running.remember(task_id, number, request_hash, answer, lasts=lasts)
+
+    async def rewind(self, task_id: bytes) -> int:
+        with refuse_without_storage():
+            while self.running.last_call(task_id) >= 0:
+                with self.transaction():
+                    if not self.running.rewind(task_id):
+                        return self.running.last_call(task_id)
+                    self.mesh.journals.rewind_staged(task_id, self.running.last_call(task_id))
+                await trio.lowlevel.checkpoint()
+        return -1
 
     @refuse_without_storage()
     def set_in_doubt(self, task_id: bytes, number: int, *, is_in_doubt: bool) -> None:

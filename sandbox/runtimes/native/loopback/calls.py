@@ -24,10 +24,11 @@ from sandbox.formats import guest_json, json_cbor
 from sandbox.formats.original import Original
 from sandbox.formats.stored_body import INLINE_BYTES_MAX, READ_BYTES, StoredBody
 from sandbox.gate import read_request
-from sandbox.hostcall import STARTED_MAX, Answer, Argument, Call, Frame
+from sandbox.hostcall import STARTED_MAX, TEXT_BYTES_MAX, Answer, Argument, Call, Frame
 from sandbox.pacing.keep_alive import Write
 from sandbox.pacing.rate import settle
 from sandbox.pacing.signal import Signal
+from sandbox.runtimes.base import RETRY_MARK, UNMATCHED_FUNCTIONS, UNMATCHED_HASH
 from sandbox.runtimes.native.loopback.downloads import INDEX_HEADERS, BodyPipe
 from sandbox.runtimes.native.loopback.server import BODY_BYTES_MAX, WebRequest, WebResponse
 
@@ -38,9 +39,14 @@ _CUT_OFF: Final = Fault(FaultCode.UNKNOWN, "the request was cut off because its 
 _FETCH: Final = "http-fetch.fetch"
 _PROMPT: Final = "inference.prompt"
 _RANGES: Final = "accept-ranges"  # removed, as Range headers are not forwarded to package indexes
-_MARK: Final = "task.random"  # an agent's own requests never produce this call
-_SHOWN: Final = ("task.progress", "task.write", "task.step")  # these may differ between attempts
-_QUICK: Final = (*_SHOWN, "task.history", _MARK)
+_RANDOM: Final = "task.random"
+_QUICK: Final = (*UNMATCHED_FUNCTIONS, "task.history", _RANDOM)
+# Releases up to 0.9 stored the retry marker as `task.random(1)`, so that call needs another hash.
+_RANDOM_BYTE_HASH: Final = b"akshi: one random byte".ljust(32)
+_WITHDRAWAL: Final = ("task.ask", (json_cbor.dumps({"withdraw": True}),))
+# One thread can take another's stored result of these calls, so a retry may make more of them.
+_HARMLESS: Final = ("task.now", "task.wait", _RANDOM)
+REPLAY_IDLE_S: Final = 5.0  # allows for computing between two calls, and delays a real mismatch
 # Release 0.4 sent this response without recording it, so replay needs the same text.
 _OLD_UPLOAD_REFUSAL: Final = WebResponse(
     400, (("content-type", "text/plain"),), b"a request over %d bytes\n" % BODY_BYTES_MAX
@@ -136,6 +142,8 @@ class TaskCalls(HostCalls):
     task, unless it is a prompt that can be matched by position (`sandbox.agents.prompt_records`).
 
     Attributes:
+        delays_new_calls: whether a new call first waits for other threads to repeat the stored
+            calls. None of those can depend on it, or its result would have been stored too.
         waiting: the number of pending calls, excluding those that the node answers immediately.
         active_s: when such a call last started or ended, or else when the task started.
         has_diverged: whether a call did not match the earlier attempt.
@@ -147,6 +155,7 @@ class TaskCalls(HostCalls):
     _: KW_ONLY
     allows_large_uploads: bool = True
     is_lone_prompt: Callable[[int, int | None], bool] = lambda _number, _following: False
+    delays_new_calls: bool = False
 
     def __post_init__(self) -> None:
         self.waiting = 0
@@ -154,6 +163,7 @@ class TaskCalls(HostCalls):
         self.has_ended = self.has_diverged = False
         self._next = -1  # the next call number; -1 until the stored calls are loaded
         self._unrepeated: dict[bytes, list[int]] = {}  # the numbers of stored calls, by hash
+        self._replay_ended = trio.Event()
         self._open: dict[int, tuple[OpenCall, trio.Semaphore]] = {}
         self._quick, self._sql, self._question = (trio.Semaphore(1) for _ in range(3))
         self._others = trio.Semaphore(STARTED_MAX - 3)
@@ -168,7 +178,38 @@ class TaskCalls(HostCalls):
         streams: bool = False,
         original: Original | None = None,
     ) -> OpenCall:
-        slots = self._slots_of(function)
+        digest = _RANDOM_BYTE_HASH if (function, arguments) == (_RANDOM, (1,)) else None
+        if self.delays_new_calls and (function, arguments) == _WITHDRAWAL:
+            digest = UNMATCHED_HASH  # a replayed question ends before it can be withdrawn
+        call = Call(0, function, arguments, original=original, replaced_hash=digest)
+        if self.delays_new_calls and self._read_earlier() and call.size > TEXT_BYTES_MAX:
+            call = replace(call, replaced_hash=await trio.to_thread.run_sync(_hash_of, call))
+        return await self._start(call, streams=streams)
+
+    async def _start(self, call: Call, *, streams: bool = False) -> OpenCall:
+        function = call.function
+        slots = self._quick if call.replaced_hash == UNMATCHED_HASH else self._slots_of(function)
+        await self._acquire(slots)
+        if self.delays_new_calls and self._is_early(call):
+            self._release(slots)
+            await self._wait_for_replay()
+            await self._acquire(slots)
+        opened = OpenCall(self.bodies)
+        call = replace(call, on_text=opened.add_text if streams else None, is_started=True)
+        if streams and function == _FETCH:
+            opened.body = BodyPipe()
+            call = replace(call, on_text=None, sink=opened.body)
+        if slots is not self._quick:
+            self._note_overlap(opened)
+        if function == _PROMPT:
+            call = replace(call, has_overlapped=lambda: opened.has_overlapped)
+        is_chat = call.original is not None  # a request for embeddings has none
+        call = self._numbered(call, is_lone_prompt=is_chat and not opened.has_overlapped)
+        self._open[call.number] = (opened, slots)
+        self.frames.send_nowait(call)
+        return opened
+
+    async def _acquire(self, slots: trio.Semaphore) -> None:
         self._count(slots, 1)
         try:
             await slots.acquire()
@@ -178,20 +219,33 @@ class TaskCalls(HostCalls):
         if self.has_ended or self.has_diverged:
             slots.release()
             raise ActFailed(ENDED.code, ENDED.why)
-        opened = OpenCall(self.bodies)
-        call = Call(0, function, arguments, opened.add_text if streams else None, is_started=True)
-        if streams and function == _FETCH:
-            opened.body = BodyPipe()
-            call = replace(call, on_text=None, sink=opened.body)
-        if slots is not self._quick:
-            self._note_overlap(opened)
-        if function == _PROMPT:
-            call = replace(call, has_overlapped=lambda: opened.has_overlapped)
-        is_chat = original is not None  # a request for embeddings has none
-        call = self._numbered(call, is_lone_prompt=is_chat and not opened.has_overlapped)
-        self._open[call.number] = (opened, slots)
-        self.frames.send_nowait(replace(call, original=original))
-        return opened
+
+    def _release(self, slots: trio.Semaphore) -> None:
+        self._count(slots, -1)
+        slots.release()
+
+    def _must_match(self, call: Call) -> bool:
+        """Return whether `call` is only allowed as the repetition of a stored call."""
+        if not self._read_earlier() or call.function in UNMATCHED_FUNCTIONS:
+            return False
+        if self.delays_new_calls and call.function in _HARMLESS:
+            digest = _hash_of(call)
+            return digest in self._unrepeated or digest.startswith(RETRY_MARK)
+        return call.replaced_hash != UNMATCHED_HASH
+
+    def _is_early(self, call: Call) -> bool:
+        """Return whether `call` is new, although stored calls have yet to be repeated."""
+        if not self._must_match(call) or _hash_of(call) in self._unrepeated:
+            return False
+        return call.original is None or not self.is_lone_prompt(*self._next_unrepeated())
+
+    async def _wait_for_replay(self) -> None:
+        """Wait until all stored calls are repeated, or the task has stopped making calls."""
+        active_s = None
+        while not self._replay_ended.is_set() and (self._open or active_s != self.active_s):
+            active_s = self.active_s
+            with trio.move_on_after(REPLAY_IDLE_S):
+                await self._replay_ended.wait()
 
     def _note_overlap(self, opened: OpenCall) -> None:
         for other, slots in self._open.values():
@@ -204,20 +258,21 @@ class TaskCalls(HostCalls):
         A retried task must repeat every recorded call before it may make a new one. It never
         repeats the dummy call, so any new call fails the retry.
         """
-        # During a retry, use a different argument so that this cannot match the stored marker.
-        await self.call(_MARK, 2 if self._read_earlier() else 1)
+        self._read_earlier()
+        digest = RETRY_MARK + self._next.to_bytes(8, "big")  # differs from every stored marker
+        await (await self._start(Call(0, _RANDOM, (1,), replaced_hash=digest))).answer()
 
     def answered(self, frame: Answer) -> None:
         """Deliver a host call's result. It is ignored if the task has already ended."""
         if frame.number in self._open:
             opened, slots = self._open.pop(frame.number)
-            self._count(slots, -1)
-            slots.release()
+            self._release(slots)
             opened.end(frame.result)
 
     def end(self) -> None:
         """Fail the open calls and all later ones."""
         self.has_ended = True
+        self._replay_ended.set()
         for number in list(self._open):
             self.answered(Answer(number, _CUT_OFF))
 
@@ -248,25 +303,34 @@ class TaskCalls(HostCalls):
 
     def _numbered(self, call: Call, *, is_lone_prompt: bool) -> Call:
         """Return `call` with the number of the stored call that it repeats, or a new number."""
-        if not self._read_earlier() or call.function in _SHOWN:
+        if not self._must_match(call):
             self._next += 1
             return replace(call, number=self._next - 1)
-        digest = read_request(call, is_held=False).hash
+        digest = _hash_of(call)
         if digest in self._unrepeated:
             return replace(call, number=self._take_number(digest))
-        first, *later = heapq.nsmallest(2, chain.from_iterable(self._unrepeated.values()))
-        following = later[0] if later else None
+        first, following = self._next_unrepeated()
         if is_lone_prompt and self.is_lone_prompt(first, following):
             stored = next(key for key, numbers in self._unrepeated.items() if numbers[0] == first)
             return replace(call, number=self._take_number(stored), replaced_hash=stored)
         self.has_diverged = True  # reusing another call's number makes the gate fail the task
         return replace(call, number=first)
 
+    def _next_unrepeated(self) -> tuple[int, int | None]:
+        first, *later = heapq.nsmallest(2, chain.from_iterable(self._unrepeated.values()))
+        return first, later[0] if later else None
+
     def _take_number(self, digest: bytes) -> int:
         number = self._unrepeated[digest].pop(0)
         if not self._unrepeated[digest]:
             del self._unrepeated[digest]
+        if not self._unrepeated:
+            self._replay_ended.set()
         return number
+
+
+def _hash_of(call: Call) -> bytes:
+    return call.replaced_hash or read_request(call, is_held=False).hash
 
 
 async def web(request: WebRequest, calls: HostCalls, *, is_index: bool = False) -> WebResponse:

@@ -83,6 +83,7 @@ class ProgramTask:
             assignment.bodies,
             allows_large_uploads=assignment.allows_large_uploads,
             is_lone_prompt=assignment.is_lone_prompt,
+            delays_new_calls=assignment.delays_new_calls,
         )
         self.cancelled = trio.Event()
         self.is_taken = self.is_killed = self.is_marked = self.is_resting = self.blocks = False
