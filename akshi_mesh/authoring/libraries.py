@@ -82,7 +82,7 @@ _STANDARD: Final = sys.stdlib_module_names - {*_REMOVED.split()} | {"annotationl
 
 
 class ImportFailed(UsageError):
-    """An agent or its libraries could not be imported in the jail."""
+    """An agent could not be imported in its jail, or its libraries are not available there."""
 
     needs_tier_2 = False
 
@@ -129,8 +129,8 @@ def install_libraries(source: Path) -> None:
     wanted = requirements_of(source)
     lock = folder / LOCK
     if not wanted.wanted:
-        if not (folder / LIBRARIES).exists():
-            names = ", ".join(imported_modules(source))
+        names = ", ".join(imported_modules(source))
+        if names and not (folder / LIBRARIES).exists():
             listed = folder / REQUIREMENTS
             output.note(f"{source.name} imports {names}: list any required libraries in {listed}")
         return
@@ -139,8 +139,11 @@ def install_libraries(source: Path) -> None:
     if not locked.startswith(made_for):
         if locked and not locked.startswith(_LOCK_HEADER):
             raise UsageError(f"refusing to overwrite {lock}, which was not created by akshi-node")
-        with _checking_python(folder, RUNTIME):
-            libraries = resolve(wanted)
+        try:
+            with _checking_python(folder, RUNTIME):
+                libraries = resolve(wanted)
+        except UsageError as failure:
+            raise ImportFailed(str(failure), hint=failure.hint) from failure
         _warn_of_old_versions(wanted, libraries)
         if wanted.lock.file:
             output.note(f"using the versions pinned in {wanted.lock.file}")
@@ -420,7 +423,8 @@ def _download(pin: str, into: Path) -> None:
 
 def imported_modules(source: Path) -> list[str]:
     """Return the top-level third-party modules that the agent at `source` imports."""
-    return sorted({name for _, name in _imports(source)})
+    # Our own modules are left out, so that no hint sends the user to an index for them.
+    return sorted({name for _, name in _imports(source) if not name.startswith("akshi")})
 
 
 def _imports(source: Path) -> list[tuple[str, str]]:

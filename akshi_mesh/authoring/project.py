@@ -145,10 +145,18 @@ def is_sdk_agent(source: Path) -> bool:
     if others == module.body:
         return False
     used = {name for statement in others for name in _names_in(statement)}
-    if used & {"serve", "stdin", "uvicorn"} or _A2A_SERVER.search(text):
+    decorators = {
+        name
+        for statement in filter(_defines_answer, module.body)
+        for decorator in getattr(statement, "decorator_list", ())
+        for name in _names_in(decorator)
+    }
+    if (used | decorators) & {"serve", "stdin", "uvicorn"} or _A2A_SERVER.search(text):
         return False
     if "akshi" in used:  # a program has no SDK, so a call of `answer` is only a self-test
         return True
+    if isinstance(module.body[-1], ast.Expr) and decorators & _names_in(module.body[-1]):
+        return False  # a framework calls it, as in `@app.command()` and then `app()`
     starts_elsewhere = source.is_dir() and _python_start(source) not in ((), _run_file(main))
     return not (starts_elsewhere or used & {"answer", "input", "__main__"})
 
@@ -164,7 +172,7 @@ def _defines_answer(statement: ast.stmt) -> bool:
     return False
 
 
-def _names_in(statement: ast.stmt) -> set[str]:
+def _names_in(statement: ast.AST) -> set[str]:
     """Return the modules and global names that a top-level statement refers to."""
     names = set()
     local = set()

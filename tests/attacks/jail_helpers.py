@@ -1,7 +1,11 @@
 """Helpers for running programs in the jail, as root or as an ordinary user."""
 
 import os
+import sys
+import sysconfig
 from pathlib import Path
+
+import pytest
 
 from sandbox.runtimes.native.program import (
     LAUNCHER,
@@ -31,3 +35,18 @@ def nothing(found: dict[str, object]) -> bool:
     reached = {name: got for name, got in found.items() if str(got).startswith("got")}
     assert reached == {}
     return True
+
+
+def world_executable_python(at: Path) -> str:
+    """Return a Python with our packages that another user can run. Ours may be in root's home."""
+    if all(parent.stat().st_mode & 1 for parent in Path(sys.executable).resolve().parents):
+        return sys.executable
+    packages = Path(sysconfig.get_path("purelib"))
+    system = Path(SYSTEM_PYTHON).resolve().with_name(packages.parent.name)
+    if not system.exists():
+        pytest.skip(f"no {system}, and only root can run {sys.executable}")
+    (at / "bin").mkdir(parents=True)
+    (at / "bin" / "python").symlink_to(system)
+    (at / "lib").symlink_to(packages.parents[1])
+    (at / "pyvenv.cfg").write_text(f"home = {system.parent}\n")
+    return str(at / "bin" / "python")

@@ -8,7 +8,6 @@ import os
 import shutil
 import subprocess
 import sys
-import sysconfig
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,7 +16,7 @@ import pytest
 from akshi_mesh.features.workspace.store import Workspace
 from sandbox.runtimes.native import workspace_jail
 from testnet.processes import NodeProcess
-from tests.attacks.jail_helpers import IS_ROOT, ORDINARY, SYSTEM_PYTHON
+from tests.attacks.jail_helpers import IS_ROOT, ORDINARY, SYSTEM_PYTHON, world_executable_python
 from tests.attacks.workspace_attacker import ATTACKER
 from tests.coding import repository, state_of
 from tests.promises.world import (
@@ -74,21 +73,6 @@ class Server:
         places = (self.node.home / "workspaces" / "coder").iterdir()
         [place] = [path for path in places if Workspace(path).facts.conversation == conversation]
         return place
-
-
-def world_executable_python(at: Path) -> str:
-    """Return a Python with our packages that another user can run. Ours may be in root's home."""
-    if all(parent.stat().st_mode & 1 for parent in Path(sys.executable).resolve().parents):
-        return sys.executable
-    packages = Path(sysconfig.get_path("purelib"))
-    system = Path(SYSTEM_PYTHON).resolve().with_name(packages.parent.name)
-    if not system.exists():
-        pytest.skip(f"no {system}, and only root can run {sys.executable}")
-    (at / "bin").mkdir(parents=True)
-    (at / "bin" / "python").symlink_to(system)
-    (at / "lib").symlink_to(packages.parents[1])
-    (at / "pyvenv.cfg").write_text(f"home = {system.parent}\n")
-    return str(at / "bin" / "python")
 
 
 @pytest.fixture(scope="module", params=["as we are", *["as a user"] * IS_ROOT])

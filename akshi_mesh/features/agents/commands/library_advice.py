@@ -4,6 +4,7 @@ No command changes an agent's tier by itself, so the advice is a command for the
 """
 
 import shlex
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -29,8 +30,12 @@ _NATIVE: Final = {
     "PIL": "pillow",
     "sklearn": "scikit-learn",
 }
-# How the agent's Python words the failures that only occur in WebAssembly.
-_TIER_1_LIMITS: Final = ("is native code", " in an agent: ", "--tier 2")
+# How the agent's Python and pip word the failures that tier 2 avoids.
+_TIER_1_LIMITS: Final = (
+    *("is native code", " in an agent: ", "--tier 2"),
+    *(f"No matching distribution found for {package}" for package in _NATIVE.values()),
+    *(f"{NO_MODULE} '{module}'" for module in (*_NATIVE, *sys.stdlib_module_names)),
+)
 
 
 class LibraryAdvice:
@@ -70,7 +75,7 @@ class LibraryAdvice:
             return why, "put both into a directory whose main file is agent.py, and pass that"
         steps = []
         native = [_NATIVE[name] for name in imported if name in _NATIVE]
-        needs_tier_2 |= missing in _NATIVE or any(sign in failure for sign in _TIER_1_LIMITS)
+        needs_tier_2 |= any(sign in failure for sign in _TIER_1_LIMITS)
         if not (missing or needs_tier_2):
             return "", ""
         requirements = requirements_of(self._source)
@@ -84,7 +89,8 @@ class LibraryAdvice:
         if self._tier == 2 or not needs_tier_2:
             why = f"{missing} is not among the agent's libraries" if steps else ""
             return why, ", then: ".join([*steps, typed_command()])
-        why = f"to use {' and '.join(native) or 'this library'}, the agent must run in tier 2"
+        named = native or [name for name in imported if name in failure] or ["that module"]
+        why = f"to use {' and '.join(named)}, the agent must run in tier 2"
         try:
             require_jail(self._session)
         except UsageError as refusal:
