@@ -158,7 +158,8 @@ def install_libraries(source: Path) -> None:
     with replacing_folder(folder / LIBRARIES, prefix=".libraries") as new:
         unpack(locked, new)
         if refused := try_imports(new, [line for line, _ in imports]):
-            why = f"the agent cannot use a library: {'; '.join(refused)}"
+            reasons = (f"{line}it failed" if line.endswith(": ") else line for line in refused)
+            why = f"the agent cannot use a library: {'; '.join(reasons)}"
             is_unlisted = any(f"No module named '{name}'" in why for _, name in imports)
             raise ImportFailed(why) if is_unlisted else _LibraryRefused(why)
     # In a cloned project, the lock file could be a symlink to one of the user's files. Replace it

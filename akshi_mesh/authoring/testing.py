@@ -51,7 +51,6 @@ def run_tests(folder: Path, arguments: Sequence[str], jail: "JailedAgents | None
         # -I ignores a local pip.py
         hint = f"{shlex.quote(sys.executable)} -I -m pip install pytest"
         raise UsageError("pytest is not installed", hint=hint) from missing
-    sys.path.insert(0, str(SDK))
     mock_host().install()
     with jail or nullcontext():
         exit_code = int(pytest.main([str(folder), "-p", "no:cacheprovider", *arguments]))

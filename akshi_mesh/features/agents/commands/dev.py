@@ -7,7 +7,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import IO, Annotated, Any, Final
@@ -39,7 +39,7 @@ from akshi_mesh.features.agents.rights import (
 )
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.process.config_change import config_file
-from sandbox.errors import InvalidAgent
+from sandbox.errors import InvalidAgent, UnknownAgent
 from sandbox.formats.agent_schemas import ADD_TAG, union_warning
 from sync.tasks.states import TaskState
 
@@ -207,7 +207,6 @@ class DevLoop:
         tier: int = 1,
     ) -> None:
         from akshi_mesh.authoring.runner import requirement_files
-        from akshi_mesh.features.agents.commands.library_advice import LibraryAdvice
 
         config = session.last_config()
         configured = [spec.name for spec in config.agents if spec.source == str(source)]
@@ -220,9 +219,6 @@ class DevLoop:
         self._allow = allow
         settings = config_file(config, session.home)
         self._tier = tier
-        self._advice = LibraryAdvice(
-            session, source, tier, self._name if self._is_configured else ""
-        )
         listed = requirement_files(source) if tier == 2 else []
         self._watch = FileWatch([source, settings, *listed])
         self._line = 0  # number of the last log line printed
@@ -292,6 +288,9 @@ class DevLoop:
     def _reload(self) -> None:
         from akshi_mesh.features.agents.cid import file_cid
 
+        if self._is_configured:  # the user may have moved it to another tier meanwhile
+            with suppress(UsageError, UnknownAgent):  # the node reports these
+                self._tier = self._session.last_config().agent(self._name).tier
         spec = spec_of(self._name, str(self._source), {})
         cid = self._install() if self._tier == 2 else file_cid(spec)
         with noting_compilation():
@@ -332,8 +331,14 @@ class DevLoop:
         self._print_end(task, took_ms)
         if task["state"] == TaskState.COMPLETED:
             return None
-        self._advice.note(task["why"])
+        self._note_advice(task["why"])
         return failure_of({**task, "why": task["why"].rpartition("\n")[2]})  # without the traceback
+
+    def _note_advice(self, failure: str) -> None:
+        from akshi_mesh.features.agents.commands.library_advice import LibraryAdvice
+
+        configured = self._name if self._is_configured else ""
+        LibraryAdvice(self._session, self._source, self._tier, configured).note(failure)
 
     def _note_union(self) -> None:
         agent = self._node.call(operations.show, self._name)

@@ -6,7 +6,7 @@ No command changes an agent's tier by itself, so the advice is a command for the
 import shlex
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -60,10 +60,11 @@ class LibraryAdvice:
 
     def note(self, failure: str) -> None:
         """Print the advice for the failure of a task, if a library is its cause."""
-        why, hint = self._advice(failure)
-        if why:
-            output.note(why)
-            output.hint(hint)
+        with suppress(UsageError):  # invalid requirements must not change the exit code
+            why, hint = self._advice(failure)
+            if why:
+                output.note(why)
+                output.hint(hint)
 
     def _advice(self, failure: str, *, needs_tier_2: bool = False) -> tuple[str, str]:
         """Return the cause of `failure` and a hint, or empty strings if it is not a library."""

@@ -43,8 +43,10 @@ def run_pytest(
     from akshi_mesh.authoring.runner import RunnerAgents, require_jail
     from akshi_mesh.authoring.testing import JailedAgents, mock_host, run_tests
     from akshi_mesh.features.agents.commands.library_advice import LibraryAdvice
+    from sandbox.runtimes.python.source import SDK
     from sandbox.runtimes.scan import trial_needs_jail
 
+    sys.path.insert(0, str(SDK))  # ahead of any other copy
     jail = JailedAgents(mock_host(), needs_jail=trial_needs_jail(trial_minimum(session)))
     if tier == 2:
         refuse_plain(plain)

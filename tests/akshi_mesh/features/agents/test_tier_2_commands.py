@@ -27,8 +27,6 @@ SELF_TEST = "if __name__ == '__main__':\n    print(answer(None))\n"
 COUNTER = """\
 import sys, akshi
 def answer(task):
-    if task.text == "ask":
-        return task.ask("Sure?").text
     akshi.database.execute("CREATE TABLE IF NOT EXISTS seen (text)")
     akshi.database.execute("INSERT INTO seen VALUES (1)")
     return f"{sys.platform} {len(akshi.database.query('SELECT * FROM seen').rows)}"
@@ -226,3 +224,16 @@ def test_no_hint_suggests_a_package_for_our_own_modules(node):
     errors = node.type("agents", "add", "caller.py").err
     assert "No module named 'akshi_mesh'" in errors
     assert "requirements.txt" not in errors
+
+
+@pytest.mark.job("night")
+@pytest.mark.parametrize(("before", "after", "platform"), [("1", "2", "wasi"), ("2", "1", "linux")])
+def test_waiting_task_finishes_in_its_own_tier_after_a_restart(node, before, after, platform):
+    name = f"asker{before}"
+    text = "import sys\ndef answer(task):\n    task.ask('Sure?')\n    return sys.platform"
+    Path(f"{name}.py").write_text(text)
+    node.must("agents", "add", f"{name}.py", "--tier", before)
+    reply = hint_of(node.type("task", "send", f"self/{name}", "hello").err)
+    node.must("agents", "reload", name, "--approve", "--tier", after)
+    node.start()
+    assert node.must(*shlex.split(reply)[1:]).out.strip() == platform
