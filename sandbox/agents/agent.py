@@ -371,6 +371,9 @@ class Agent:
             if worker_lease.blocks_others
         ]
 
+    def holds_turn(self, task_id: bytes) -> bool:
+        return self._turn.holds(task_id)
+
     def blocks_others(self, task_id: bytes) -> bool:
         """Return whether the agent's other tasks may have to wait for `task_id` to finish."""
         worker_lease = self._worker_leases.get(task_id)

@@ -189,6 +189,9 @@ class Supervisor:
     def blocks_others(self, task_id: bytes) -> bool:
         return any(runner.blocks_others(task_id) for runner in self._runners.values())
 
+    def holds_turn(self, task_id: bytes) -> bool:
+        return any(runner.holds_turn(task_id) for runner in self._runners.values())
+
     def is_ready(self, agent: str) -> bool:
         """Return whether the agent is ready to run tasks.
 

@@ -106,7 +106,8 @@ class NativeRuntime:
         if self.runners is None:
             budget_mb = self.warm_memory_mb or machine_memory.total_bytes() // 2 >> 20
             self.runners = RunnerPool(self._processes, self._jailer, budget_mb << 20)
-        threads = thread_counts(agent.memory_mb << 20, agent.workers)
+        variables = thread_counts(agent.memory_mb << 20, agent.workers)
+        variables["PYTHONFAULTHANDLER"] = "1"  # logs where a library crashed
         image = NativeImage(
             agent.name,
             code.cid,
@@ -117,7 +118,7 @@ class NativeRuntime:
             endpoints=Endpoints(agent, self.routes, self.traits),
             has_workers=agent.keeps_slots,
             capabilities=agent.used_capabilities,
-            environment=(*threads.items(), *agent.environment),
+            environment=(*variables.items(), *agent.environment),
             code=code,
             defaults=agent.release_defaults,
         )

@@ -180,7 +180,8 @@ def _load(session: Session, agent: str, cid: str | None) -> None:
         )
     else:
         text = state_text(info)
-        if any(spec.name == agent and spec.uses_runner for spec in session.last_config().agents):
+        specs = session.last_config().agents if info.get("tier") == 2 else ()
+        if any(spec.name == agent and spec.uses_runner for spec in specs):
             until_s = time.monotonic() + IMPORT_REPORT_S
             while info["state"] == "starting" and time.monotonic() < until_s:
                 time.sleep(0.1)

@@ -21,11 +21,16 @@ class DeadlockCheck:
         slots: returns how many tasks an agent can run at once.
         blocks_others: returns whether a task keeps its agent's other tasks from running while it
             waits. Only such a task can be part of a deadlock.
+        holds_turn: returns whether a task has its agent's lock, which can block all of its slots.
     """
 
     def __init__(
-        self, slots: Callable[[str], int], blocks_others: Callable[[bytes], bool] = lambda _: True
+        self,
+        slots: Callable[[str], int],
+        blocks_others: Callable[[bytes], bool] = lambda _: True,
+        holds_turn: Callable[[bytes], bool] = lambda _: False,
     ) -> None:
+        self._holds_turn = holds_turn
         self._blocks_others = blocks_others
         self._slots = slots
         # Keyed by a unique token, because one task can have several waits in progress.
@@ -49,8 +54,8 @@ class DeadlockCheck:
         finishes, so it only deadlocks if all of these agents are blocked on `agent`. Beyond them,
         the check is conservative: one path back to `agent` counts, even if a wait has others.
         """
-        slots_taken = len(self._waiting_tasks(agent) | {task_id})
-        if not self._blocks_others(task_id) or slots_taken < self._slots(agent):
+        waiting = self._waiting_tasks(agent) | {task_id}
+        if not self._blocks_others(task_id) or not self._is_blocked(agent, waiting):
             return False
         return bool(targets) and all(self._reaches(target, agent) for target in targets)
 
@@ -62,12 +67,15 @@ class DeadlockCheck:
             name = to_visit.pop()
             if name == agent:
                 return True
-            if name not in seen and len(self._waiting_tasks(name)) >= self._slots(name):
+            if name not in seen and self._is_blocked(name, self._waiting_tasks(name)):
                 seen.add(name)
                 for wait in self._waiting.values():
                     if wait.agent == name:
                         to_visit += wait.targets
         return False
+
+    def _is_blocked(self, agent: str, waiting: set[bytes]) -> bool:
+        return len(waiting) >= self._slots(agent) or any(map(self._holds_turn, waiting))
 
     def _waiting_tasks(self, agent: str) -> set[bytes]:
         return {wait.task_id for wait in self._waiting.values() if wait.agent == agent}

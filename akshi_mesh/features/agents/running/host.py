@@ -238,7 +238,7 @@ class AgentHost:
                 node.tasks,
                 node.router,
                 now,
-                DeadlockCheck(workers_of, blocks_others),
+                DeadlockCheck(workers_of, blocks_others, lambda id: self.supervisor.holds_turn(id)),
                 scope_of=self.permissions.scope_of,
                 label_bits=lambda task_id: node.labels.bits_of(task_id),
                 is_detached=lambda subtask: node.task.is_detached(subtask),
@@ -335,7 +335,15 @@ class AgentHost:
         node.early_runs += native.run, codes.run, self._runner_codes.run
         node.programs = native
         self._follow_erasures(native)
+        node.warnings.append(lambda: self._failed_imports() if native.runners else ())
         return TieredRuntime(wasm, native), codes
+
+    def _failed_imports(self) -> list[str]:
+        return [
+            f"agent {agent.name}: its import fails: {self.node.cleaned(agent.import_failure)}"
+            for agent in self.supervisor.status()
+            if agent.import_failure
+        ]
 
     def _follow_erasures(self, native: NativeRuntime) -> None:
         """End the runner's processes whose globals or temporary files may have erased data."""

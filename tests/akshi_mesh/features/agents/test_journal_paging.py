@@ -237,3 +237,10 @@ def test_subtask_inherits_scope_of_device_that_started_conversation():
         expires_ms=1,
     )
     assert sent[0].scope == {str(Did(AUTHOR)), str(Did(laptop))}
+
+
+def test_waiting_task_with_the_lock_blocks_all_workers_of_its_agent() -> None:
+    waits = DeadlockCheck(lambda _: 4, holds_turn=lambda task_id: task_id != b"free")
+    with waits.waiting(b"first", "a", ["b"]):
+        assert waits.would_deadlock(b"second", "b", ["a"])
+        assert not waits.would_deadlock(b"free", "b", ["a"])
