@@ -27,7 +27,7 @@ from sandbox.runtimes.native.worker import NativeWorker, ProcessTable
 
 if TYPE_CHECKING:
     from sandbox.runtimes.native.runner.code import RunnerCode, RunnerCodePort
-    from sandbox.runtimes.native.runner.pool import RunnerPool
+    from sandbox.runtimes.native.warm.pool import RunnerPool
 
 _READS_MAX: Final = 3  # an installer may still be linking to the files during the first read
 
@@ -49,7 +49,7 @@ class NativeRuntime:
     on_card: Callable[[str, Profile], None] = lambda _agent, _card: None
     code: "RunnerCodePort | None" = None  # for agents that use the runner
     requires_microvm: bool = False
-    warm_memory_mb: int | None = None  # for all their processes; by default, half of the machine's
+    warm_memory_mb: int | None = None  # their memory budget; defaults to half of the machine's
 
     def __post_init__(self) -> None:
         self._jailer = Jailer(tuple(self.command), tuple(self.hidden), self.lines, self.on_card)
@@ -101,7 +101,7 @@ class NativeRuntime:
         )
 
     def image_of(self, agent: AgentSpec, code: "RunnerCode") -> NativeImage:
-        from sandbox.runtimes.native.runner.pool import RunnerGroup, RunnerPool
+        from sandbox.runtimes.native.warm.pool import RunnerGroup, RunnerPool
 
         if self.runners is None:
             budget_mb = self.warm_memory_mb or machine_memory.total_bytes() // 2 >> 20
@@ -169,8 +169,8 @@ class NativeRuntime:
                 raise JailMissing(why=why)
             self._has_workspace_jail = True
         if image.processes is not None:
-            from sandbox.runtimes.native.runner.pool import RunnerGroup
-            from sandbox.runtimes.native.runner.worker import RunnerWorker
+            from sandbox.runtimes.native.warm.pool import RunnerGroup
+            from sandbox.runtimes.native.warm.worker import RunnerWorker
 
             assert isinstance(image.processes, RunnerGroup)
             return RunnerWorker(image.processes)

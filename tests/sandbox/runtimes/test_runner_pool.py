@@ -11,11 +11,11 @@ import trio
 from sandbox.agents.agent import Condition
 from sandbox.ports import AttemptCancelled, AttemptCompleted
 from sandbox.runtimes.native.program import COMMAND
-from sandbox.runtimes.native.runner import pool, process, worker
+from sandbox.runtimes.native.warm import pool, process, worker
 from tests.sandbox.fakes import FRIEND, ME
+from tests.sandbox.runtimes.native_scripts import WEATHER
 from tests.sandbox.runtimes.native_world import Clerk, Weather, folder, needs_jail  # noqa: F401
 from tests.sandbox.runtimes.runner_world import CodeInPlace, sdk_agent
-from tests.sandbox.runtimes.test_native import WEATHER
 
 pytestmark = [needs_jail, pytest.mark.slow]
 

@@ -25,7 +25,7 @@ from sandbox.runtimes.base import ProcessRequest
 from sandbox.runtimes.native.image import NativeImage
 from sandbox.runtimes.native.process import Jailer
 from sandbox.runtimes.native.runner.channel import RunnerHello
-from sandbox.runtimes.native.runner.process import RunnerProcess
+from sandbox.runtimes.native.warm.process import RunnerProcess
 from sandbox.runtimes.native.worker import BUSY_PROCESSES_MAX, ProcessTable
 
 TICK_S: Final = 0.5  # between measurements of memory, and checks for long waits
@@ -35,7 +35,7 @@ _IMPORTING: Final = "importing its code"
 
 
 @dataclass(eq=False, slots=True)
-class Reservation:
+class ProcessReservation:
     """A task's place in the queue. If it is settled without a process, the code was replaced."""
 
     request: ProcessRequest
@@ -99,7 +99,7 @@ class RunnerGroup:
     wait_installed: Callable[[], Awaitable[None]]
 
     def __post_init__(self) -> None:
-        self.queue: list[Reservation] = []
+        self.queue: list[ProcessReservation] = []
         self.queue_reason = self.import_failure = self.schema_problem = ""
         self._importing: dict[RunnerProcess, trio.CancelScope] = {}  # each cancels an installation
         self._latest: RunnerProcess | None = None  # the last one to finish or fail its import
@@ -169,7 +169,7 @@ class RunnerGroup:
         else:
             self.pool.queued.pop(self, None)
 
-    def _settle(self, reservation: Reservation) -> bool:
+    def _settle(self, reservation: ProcessReservation) -> bool:
         request = reservation.request
         suitable = [process for process in self._alive() if process.suits(request)]
         if suitable and not self._is_at_workers(request):

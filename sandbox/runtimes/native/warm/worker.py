@@ -8,7 +8,7 @@ import trio
 from sandbox.hostcall import Answer, Call, Frame, GuestReturned, Run
 from sandbox.runtimes.base import ProcessRequest
 from sandbox.runtimes.native.loopback.tasks import ProgramTask
-from sandbox.runtimes.native.runner.pool import Reservation, RunnerGroup
+from sandbox.runtimes.native.warm.pool import ProcessReservation, RunnerGroup
 from sandbox.runtimes.native.worker import NativeWorker
 
 LONG_WAIT_S: Final = 1.0  # about the time that another process needs to import its libraries
@@ -20,12 +20,12 @@ class RunnerWorker(NativeWorker):
     def __init__(self, group: RunnerGroup) -> None:
         super().__init__(group.image, group.spec.memory_mb << 20, group.pool.table)
         self._group = group
-        self._reservation: Reservation | None = None
+        self._reservation: ProcessReservation | None = None
         self._open_calls = 0
         self._long_at_s = math.inf
 
     async def reserve(self, request: ProcessRequest) -> bool:
-        reservation = self._reservation = Reservation(request)
+        reservation = self._reservation = ProcessReservation(request)
         self._group.queue.append(reservation)
         self._group.dispatch()
         if not reservation.settled.is_set():

@@ -1,0 +1,1 @@
+"""Keep the runner's processes warm, and assign tasks to them. Start with `pool.py`."""
