@@ -375,6 +375,10 @@ def _lasting_calls(_database: "Database") -> None:
     """Format 25: the schema creates `task_lasting_calls`, and `task_calls` gets reserved hashes."""
 
 
+def _runner_codes(_database: "Database") -> None:
+    """Format 26: `agent_codes` and `task_codes` can name a version in the home's `kept-sources`."""
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -422,6 +426,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _moved_dates,
     _clock_setbacks,
     _lasting_calls,
+    _runner_codes,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

@@ -112,7 +112,7 @@ def source_files(spec: AgentSpec) -> dict[str, Path]:
         if path not in private and (is_module or not is_private):
             files[path.relative_to(source).as_posix()] = path
         if len(files) > FILES_MAX:
-            why = f"the source has over {FILES_MAX} files; move its data out of the directory"
+            why = f"the source exceeds {FILES_MAX} files; move its data out of the directory"
             raise InvalidAgent(spec.source, why=why)
     return files
 

@@ -122,7 +122,7 @@ class CodeStore:
         on_progress: Callable[[str], object] = lambda _: None,
         check_cancelled: Callable[[], object] = lambda: None,
     ) -> None:
-        """Build whatever `code` lacks. This also raises the errors of `install.install`."""
+        """Build the missing folders. This also raises the errors of `install.install`."""
         with self._locked():
             self.kept(code.cid)
             install(self._read(code.cid).lock, code.environment, on_progress, check_cancelled)

@@ -14,15 +14,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from akshi_mesh.assistant.documents.notes.planning import Planner
 from akshi_mesh.authoring.environments import source
 from akshi_mesh.authoring.environments import store as store_module
 from akshi_mesh.authoring.environments.lock import Lock, lock_path
 from akshi_mesh.authoring.environments.source import SourceVersion
 from akshi_mesh.authoring.environments.store import CodeStore
 from akshi_mesh.features.agents.cid import file_cid
+from akshi_mesh.features.mcp.local import hidden_paths
 from akshi_mesh.process.home import Home
 from sandbox.agent_spec import AgentSpec
-from sandbox.errors import InvalidAgent
+from sandbox.errors import InvalidAgent, MalformedInput
+from sandbox.jail.policy import CannotJail, JailPolicy, grants
 from sandbox.runtimes.python.source import HOME_MARK
 
 OWN = {"agent.py", "model/weights.bin"}
@@ -189,6 +192,14 @@ def test_moved_home_rebuilds_version_without_original(store, spec, home, project
     moved.install(code)
     assert moved.is_installed(code)
     assert names_in(code.source) == OWN
+
+
+def test_mcp_servers_and_notes_cannot_write_to_copy(store, spec, home):
+    folder = str(store.copy(spec).source)
+    with pytest.raises(CannotJail, match="private files"):
+        grants(JailPolicy(argv=("/bin/true",), write=(folder,), hidden=tuple(hidden_paths(home))))
+    with pytest.raises(MalformedInput, match="belongs to the node"):
+        Planner([], str(home.path)).file(folder, "note.md").clear()
 
 
 def test_store_does_not_create_home(spec, tmp_path):

@@ -48,9 +48,11 @@ def programs(home):
     )
     create(server_data_folder(home, "a", "time") / "memory.json")
     create(home.databases_path / "a.db")
+    create(home.sources_path / "version.json")
     others = (
         service.unit_path(home),
         shared_cache(os.environ) / "a",
+        home.environments_path / "libraries/key/pyvenv.cfg",
         folder_of(home, "a-b") / "node_modules/a",
         servers_folder() / "packages/time-abc/pyvenv.cfg",
     )

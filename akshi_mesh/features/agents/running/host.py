@@ -53,6 +53,7 @@ from sandbox.errors import JailMissing, SandboxError, UnknownAgent
 from sandbox.formats.a2a.profile import Profile
 from sandbox.pacing.spans import Tracer
 from sandbox.ports import ApprovalPort, PermissionsPort, Ports
+from sandbox.runtimes.base import Image
 from sandbox.runtimes.native.microvm import MicrovmHost
 from sandbox.runtimes.native.runtime import NativeRuntime
 from sandbox.runtimes.tiered import TieredRuntime
@@ -307,7 +308,7 @@ class AgentHost:
         self._runner_codes = RunnerCodes(
             node.home,
             node.agents,
-            needed=lambda: self._approved_cids(),
+            needed=lambda: self._approved_cids() | codes.runner_cids(),
             announce=lambda agent, problem: node.notify.announce_problem(agent, problem),
         )
         node.warnings.append(self._runner_codes.warnings)
@@ -331,7 +332,11 @@ class AgentHost:
             self.zygote, compiler, kept, on_features=on_features, schemas=self._schemas
         )
         self._trials = WasmRuntime(self.zygote, compiler)  # test runs do not store their code
-        codes = TaskCodes(node.database, wasm, node.agents)
+
+        async def runner_image(agent: AgentSpec, cid: str) -> Image:
+            return native.image_of(agent, await self._runner_codes.kept(agent, cid))
+
+        codes: TaskCodes = TaskCodes(node.database, wasm, node.agents, runner_image)
         node.early_runs += native.run, codes.run, self._runner_codes.run
         node.programs = native
         self._follow_erasures(native)

@@ -16,6 +16,7 @@ from akshi_mesh.errors import OperatorError
 from akshi_mesh.process.home import Home
 from identity.errors import AkshiError
 from sandbox.agent_spec import AgentSpec
+from sandbox.errors import InvalidAgent
 from sandbox.pacing.backoff import Backoff
 
 if TYPE_CHECKING:
@@ -77,6 +78,8 @@ class RunnerCodes:
 
     async def kept(self, agent: AgentSpec, cid: str) -> RunnerCode:
         """Return an earlier version of an agent. Raises InvalidAgent, OSError."""
+        if not agent.uses_runner:  # the owner no longer allows this code to run natively
+            raise InvalidAgent(agent.path, why="the task started in tier 2, which the agent left")
         self._users.setdefault(cid, set()).add(agent.name)
         return await trio.to_thread.run_sync(lambda: self._store.kept(cid))
 

@@ -7,7 +7,7 @@ Release 0.1.0 did not store code. Its tasks run the agent's approved files with 
 """
 
 import math
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 from typing import Final, NoReturn
 
 import structlog
@@ -19,6 +19,7 @@ from sandbox.errors import AuditUnavailable, InvalidAgent
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.signal import Signal
 from sandbox.runtimes.base import Image
+from sandbox.runtimes.native.image import NativeImage
 from sandbox.runtimes.wasm.compiler import WasmImage
 from sandbox.runtimes.wasm.runtime import PythonImage, WasmRuntime
 from sync.errors import DatabaseDamaged, StorageUnavailable, StoreError
@@ -29,6 +30,7 @@ log = structlog.get_logger()
 # The interval between sweeps for unused code. It doubles while no pinned task runs.
 PAUSE_S: Final = 1.0
 PAUSE_S_MAX: Final = 600.0
+_RUNNER: Final = "runner:"  # followed by a CID, this is the code ID of a tier 2 Python agent
 _BEGUN: Final = """
     SELECT id, EXISTS (SELECT 1 FROM task_calls WHERE task_id = id) AS has_called
     FROM tasks_received WHERE agent = ? AND finished_ms IS NULL
@@ -45,14 +47,23 @@ class TaskCodes:
 
     Start it with ``await nursery.start(codes.run)``.
 
-    `agents` is a live view of the names of the node's agents.
+    `agents` is a live view of the names of the node's agents. `runner_image` loads a stored
+    version of a tier 2 Python agent by its CID.
     """
 
-    def __init__(self, database: Database, runtime: WasmRuntime, agents: Collection[str]) -> None:
+    def __init__(
+        self,
+        database: Database,
+        runtime: WasmRuntime,
+        agents: Collection[str],
+        runner_image: Callable[[AgentSpec, str], Awaitable[Image]],
+    ) -> None:
         database.create(CODE_TABLES)
         self._database = database
         self._runtime = runtime
         self._agents = agents
+        self._runner_image = runner_image
+        self._shared: dict[tuple[str, str], tuple[AgentSpec, Image]] = {}  # by agent and code
         self._pinned: dict[bytes, str] = {}
         self._read_pinned()
         self._used = Signal()
@@ -64,6 +75,8 @@ class TaskCodes:
         they have already made a host call.
         """
         code = image.code_id if isinstance(image, WasmImage | PythonImage) else ""
+        if isinstance(image, NativeImage) and image.code:
+            code = _RUNNER + image.cid
         try:
             before = self._code_of(agent.name)
             if before == code or (before is None and image is None):
@@ -96,6 +109,8 @@ class TaskCodes:
         if code is None:
             return None
         try:
+            if code.startswith(_RUNNER):
+                return await self._shared_image(agent, code)
             return await self._runtime.kept(agent, code)
         except (InvalidAgent, OSError) as lost:
             log.warning("task.code_lost", id=task_id.hex(), agent=agent.name, why=str(lost))
@@ -103,6 +118,16 @@ class TaskCodes:
             return None
         finally:
             self._used.notify()
+
+    async def _shared_image(self, agent: AgentSpec, code: str) -> Image:
+        """Return one image for all tasks with this code, so that they can share its processes."""
+        image = await self._runner_image(agent, code.removeprefix(_RUNNER))
+        spec, shared = self._shared.setdefault((agent.name, code), (agent, image))
+        if spec == agent:
+            return shared
+        shared.close()
+        self._shared[agent.name, code] = agent, image
+        return image
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -115,12 +140,19 @@ class TaskCodes:
             await trio.sleep(PAUSE_S)
             used = self._used.watch()
             try:
-                await self._runtime.keep_only(self._needed)
+                await self._runtime.keep_only(self._wasm_codes)
             except (StorageUnavailable, OSError) as error:
                 log.warning("code.not_removed", why=str(error))
             with trio.move_on_after(backoff.pause_s(sweeps) if self._pinned else math.inf):
                 await used.wait()
             sweeps = 1 if used.is_set() else sweeps + 1
+
+    def runner_cids(self) -> set[str]:
+        """Return the versions of tier 2 Python agents that an agent or a task needs."""
+        return {code.removeprefix(_RUNNER) for code in self._needed() if code.startswith(_RUNNER)}
+
+    def _wasm_codes(self) -> set[str]:
+        return {code for code in self._needed() if not code.startswith(_RUNNER)}
 
     def _needed(self) -> set[str]:
         if self._pinned:
@@ -146,3 +178,6 @@ class TaskCodes:
 
     def _read_pinned(self) -> None:
         self._pinned = dict(self._database.rows("SELECT task_id, code FROM task_codes"))
+        for name, code in list(self._shared):
+            if code not in self._pinned.values():
+                self._shared.pop((name, code))[1].close()

@@ -248,6 +248,9 @@ class RunnerGroup:
             await trio.sleep(TICK_S)
             if process.hello:
                 await process.measure()
+                code = self.image.code
+                if code and not (code.source.exists() and code.environment.exists()):
+                    process.retire()  # its jail would show empty folders, even after a rebuild
             self.pool.dispatch()
             self.pool.trim()
 

@@ -10,7 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from akshi_mesh.authoring.environments.lock import Lock, lock_path
+from akshi_mesh.authoring.environments.store import CodeStore
+from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
+from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.labels.store import LabelStore
 from akshi_mesh.features.backups import backup_file, encryption, live_databases, pieces, snapshot
 from akshi_mesh.features.backups.health import manual_backup_path
@@ -21,6 +25,7 @@ from akshi_mesh.features.secrets.vault import KeyKind, Vault
 from akshi_mesh.process.home import Home
 from akshi_mesh.program.main import main
 from identity.keys import SigningKey
+from sandbox.agent_spec import AgentSpec
 from sandbox.rules.labels import CLEAN, Label
 from sandbox.rules.secrets import SecretBinding
 from sandbox.runtimes.wasm.kept import Code, CodePart, KeptCode
@@ -95,6 +100,7 @@ def test_backup_includes_advisories_and_code_of_unfinished_tasks(
 ) -> None:
     old, new = Home(tmp_path / "old"), Home(tmp_path / "new")
     code_id = KeptCode(old.code_path).keep(Code("cid", {"wasm": CodePart.of(b"earlier")}))
+    cid = CodeStore(old).copy(AgentSpec("a", "", source=str(old.path / "tasks.py"), tier=2)).cid
     old.advisories_path.write_text("a newer list")
     if not is_unfinished:
         database = Database.open(str(old.database_path), schemas=SCHEMA)
@@ -105,8 +111,29 @@ def test_backup_includes_advisories_and_code_of_unfinished_tasks(
     assert new.advisories_path.read_text() == "a newer list"
     if is_unfinished:
         assert KeptCode(new.code_path).read(code_id).parts["wasm"].read() == b"earlier"
+        assert (CodeStore(new).kept(cid).source / "tasks.py").read_text() == AGENT
     else:
         assert not new.code_path.exists()
+
+
+@pytest.mark.parametrize("name", ["project", "project/agent.py"])
+def test_restored_tier_2_agent_keeps_its_cid(tmp_path: Path, run: Run, name: str) -> None:
+    assert run("old", "init") == 0
+    granted = tmp_path / "project/patients"
+    granted.mkdir(parents=True)
+    (granted / "private.csv").write_text("private")
+    (tmp_path / "project/agent.py").write_text(AGENT)
+    lock_path(tmp_path / name).write_text(str(Lock(python=">=3.10")))
+    (tmp_path / "old/runtime.toml").write_text(
+        f'[[agents]]\nname = "a"\nsource = "{tmp_path / name}"\ntier = 2\n'
+        f'capabilities.filesystem = true\nfilesystem.allowed = ["{granted}"]\n'
+    )
+    assert run("old", "backup", str(tmp_path / "file")) == 0
+    assert run("new", "restore", str(tmp_path / "file")) == 0
+    old = ConfigEdit(tmp_path / "old/runtime.toml").check().agent("a")
+    new = ConfigEdit(tmp_path / "new/runtime.toml").check().agent("a")
+    assert new.source != old.source
+    assert file_cid(new) == file_cid(old)
 
 
 def test_pruning_kept_code_spares_user_folder_named_code(tmp_path: Path, run: Run) -> None:
