@@ -18,9 +18,10 @@ from akshi_mesh.authoring.specs import spec_of
 from akshi_mesh.authoring.testing import JailedAgents
 from akshi_mesh.authoring.trial import ProgramTrial
 from akshi_mesh.cli import output
-from akshi_mesh.cli.session import Session
+from akshi_mesh.config.model import Config
 from akshi_mesh.errors import UsageError
 from akshi_mesh.presentation.escape import escape_text
+from akshi_mesh.process.home import Home
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.worker_session import limits_of
@@ -36,9 +37,9 @@ from sandbox.runtimes.native.runner.code import RunnerCode
 from sandbox.runtimes.native.runtime import NativeRuntime
 
 
-def require_jail(session: Session) -> None:
+def require_jail(config: Config) -> None:
     """Raise UsageError, with the remedy that `doctor` gives, unless tier 2 can run here."""
-    if session.last_config().sandbox.minimum == "microvm":
+    if config.sandbox.minimum == "microvm":
         raise UsageError(
             'this node refuses tier 2, because [sandbox] has minimum = "microvm"',
             hint="serve the agent with akshi_agent.serve, and add it with --tier 3",
@@ -55,13 +56,13 @@ def requirement_files(source: Path) -> list[Path]:
     return [folder / name for name in (*FILES, *locks.READERS)]
 
 
-def install_code(session: Session, spec: AgentSpec) -> RunnerCode:
+def install_code(home: Home, spec: AgentSpec) -> RunnerCode:
     """Lock and install the agent's libraries if they have changed, and copy its source.
 
     Call `require_jail` first, so that nothing is downloaded in vain.
     """
     update_lock(Path(spec.source))
-    store = CodeStore(session.home)
+    store = CodeStore(home)
     code = store.copy(spec)
     store.install(code, output.note)
     return code
@@ -110,10 +111,10 @@ class _ImportTrial(ProgramTrial):
 class RunnerAgents(JailedAgents):
     """Makes `akshi_testing.ask` run agents in tier 2, with a new process for each task."""
 
-    def __init__(self, host: Any, session: Session) -> None:
+    def __init__(self, host: Any, home: Home) -> None:
         super().__init__(host)
-        self._session = session
-        self._native = NativeRuntime(lines=self, code=StoredCode(CodeStore(session.home)))
+        self._home = home
+        self._native = NativeRuntime(lines=self, code=StoredCode(CodeStore(home)))
 
     def log_guest_line(self, *, agent: str, task_id: bytes, level: str, text: str) -> None:
         del agent, task_id, level
@@ -128,7 +129,7 @@ class RunnerAgents(JailedAgents):
     async def _start(self, path: str) -> tuple[AgentSpec, Worker]:
         spec = with_new_limits(spec_of("tested", path, {Capability.INFERENCE: ()}), 2)
         if path not in self._images:
-            await trio.to_thread.run_sync(install_code, self._session, spec)
+            await trio.to_thread.run_sync(install_code, self._home, spec)
             self._images[path] = await self._native.prepare(spec)
         worker = await self._native.start(self._images[path], limits_of(spec))
         worker.assign(Assignment(secrets.token_hex(), None, dict, lambda: None, lambda: None))

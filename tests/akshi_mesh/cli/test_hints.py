@@ -319,7 +319,9 @@ ELSEWHERE = {  # other tests run these as printed
     "advisories refresh FILE": "tests/akshi_mesh/features/advisories/test_commands.py",
     "agents add X": "tests/akshi_mesh/features/agents/test_add.py",
     "agents add X --tier 2": "tests/stories/test_any_library.py",
-    "agents reload X --approve --tier 1": "tests/akshi_mesh/features/agents/test_tier_2_commands.py",
+    "agents reload X --approve --tier 1": (
+        "tests/akshi_mesh/features/agents/test_tier_2_commands.py"
+    ),
     "agents add X --name X --tier 2": "tests/stories/test_any_library.py",
     "agents reload X --approve --tier 2": "tests/stories/test_any_library.py",
     "agents test X --tier 2": "tests/stories/test_any_library.py",

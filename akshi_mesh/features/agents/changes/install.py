@@ -157,6 +157,11 @@ def set_tier(node: EditedNode, name: str, tier: int, cid: str) -> None:
     """Run an agent's code with content ID `cid` in `tier`. On failure, the agent stays as it is."""
     edit = node.edit()
     with_tier(node.home, edit, name, tier)
+    if tier == 1 and node.is_running:
+        info = node.call(operations.show, name)
+        if info["tasks_running"] or info["tasks_waiting"]:
+            why = f"{name} has unfinished tasks, which tier 1 cannot resume; wait, or cancel them"
+            raise UsageError(why, hint="akshi-node task list")
     _switch(node, edit, name, cid, back=_current(node, node.spec(name)))
 
 

@@ -143,7 +143,7 @@ def write_agent(session: Session, source: Path, choices: Choices) -> InstalledAg
 
 def write_tier_2_agent(session: Session, source: Path, choices: Choices) -> InstalledAgent:
     """Like `write_agent`, for an agent that uses the Python SDK in tier 2."""
-    require_jail(session)
+    require_jail(session.last_config())
     allowed = read_allowed(choices.allow)
     folder = source if source.is_dir() else source.parent
     has_env = choices.env_files or (folder / ".env").is_file()
@@ -155,7 +155,7 @@ def write_tier_2_agent(session: Session, source: Path, choices: Choices) -> Inst
     spec = with_agent(
         ConfigEdit(config_path(session)), choices.name, source, tried, **native.settings
     )
-    code = install_code(session, spec)
+    code = install_code(session.home, spec)
     if choices.has_trial:
         try_import(with_new_limits(spec, 2), code)
     uses: dict[Capability, tuple[str, ...]] = {}

@@ -8,7 +8,6 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from functools import partial
 from pathlib import Path
 from typing import IO, Annotated, Any, Final
 
@@ -163,7 +162,7 @@ def _install(
         refuse_plain(plain)
         if source.suffix == COMPILED:
             raise UsageError(f"{source.name} is WebAssembly, which runs in tier 1; omit --tier")
-        require_jail(session)
+        require_jail(session.last_config())
         return 2
     with LibraryAdvice(session, source, 1, spec.name if spec else "").on_errors():
         install_libraries(source)
@@ -268,12 +267,12 @@ class DevLoop:
         )
 
     def _develop(self) -> None:
-        develop = partial(self._node.call, operations.develop, self._name, str(self._source))
+        path = str(self._source)
         if self._tier == 2:
             self._install()
-            develop(allow=self._allow, tier=2)
+            self._node.call(operations.develop, self._name, path, allow=self._allow, tier=2)
         else:  # nodes of earlier releases do not know `tier`
-            develop(allow=self._allow)
+            self._node.call(operations.develop, self._name, path, allow=self._allow)
 
     def _install(self) -> str:
         """Lock and install the libraries of tier 2 if they have changed. Return the code's CID."""
@@ -283,7 +282,7 @@ class DevLoop:
             spec = self._session.last_config().agent(self._name)
         else:
             spec = spec_of(self._name, str(self._source), read_allowed(self._allow))
-        return install_code(self._session, with_new_limits(spec, 2)).cid
+        return install_code(self._session.home, with_new_limits(spec, 2)).cid
 
     def _reload(self) -> None:
         from akshi_mesh.features.agents.cid import file_cid

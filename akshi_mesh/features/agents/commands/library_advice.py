@@ -93,7 +93,7 @@ class LibraryAdvice:
         named = native or [name for name in imported if name in failure] or ["that module"]
         why = f"to use {' and '.join(named)}, the agent must run in tier 2"
         try:
-            require_jail(self._session)
+            require_jail(self._session.last_config())
         except UsageError as refusal:
             return f"{why}, but {refusal}", refusal.hint
         command = typed_command(tier=2)

@@ -50,8 +50,8 @@ def run_pytest(
     jail = JailedAgents(mock_host(), needs_jail=trial_needs_jail(trial_minimum(session)))
     if tier == 2:
         refuse_plain(plain)
-        require_jail(session)
-        jail = RunnerAgents(mock_host(), session)
+        require_jail(session.last_config())
+        jail = RunnerAgents(mock_host(), session.home)
     try:
         run_tests(folder.absolute(), ["-k", only] if only else [], None if plain else jail)
     except CommandFailed:

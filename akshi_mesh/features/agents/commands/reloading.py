@@ -23,14 +23,14 @@ def prepare_reload(session: Session, agent: str, tier: int | None) -> str:
     """Install the libraries of an agent, move it to `tier` if given, and return its code's CID."""
     spec = before = session.last_config().agent(agent)
     if spec.is_own_python and (tier or spec.tier) == 2:
-        require_jail(session)
+        require_jail(session.last_config())
     if tier is not None and tier != spec.tier:
         spec = with_tier(session.home, ConfigEdit(config_path(session)), agent, tier)
     source = Path(spec.source)
     advice = LibraryAdvice(session, source, spec.tier, agent)
     with advice.on_errors():
         if spec.uses_runner:
-            try_import(spec, install_code(session, spec))
+            try_import(spec, install_code(session.home, spec))
         elif spec.is_python:
             install_libraries(source)
         if spec.is_python and spec.is_own_python and imported_modules(source):

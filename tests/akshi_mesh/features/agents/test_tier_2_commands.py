@@ -234,6 +234,8 @@ def test_waiting_task_finishes_in_its_own_tier_after_a_restart(node, before, aft
     Path(f"{name}.py").write_text(text)
     node.must("agents", "add", f"{name}.py", "--tier", before)
     reply = hint_of(node.type("task", "send", f"self/{name}", "hello").err)
-    node.must("agents", "reload", name, "--approve", "--tier", after)
+    moved = node.type("agents", "reload", name, "--approve", "--tier", after)
+    assert ("has unfinished tasks" in moved.err) == (after == "1")
+    assert written(node, name)["tier"] == 2
     node.start()
     assert node.must(*shlex.split(reply)[1:]).out.strip() == platform
