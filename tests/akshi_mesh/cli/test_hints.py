@@ -426,6 +426,7 @@ ELSEWHERE = {  # other tests run these as printed
     "fleet revoke --joined-by LINE": "docs/howto/fleet.md",
     "trust add PEER --tag X": "tests/stories/test_pools.py",
     "trust show self": "tests/akshi_mesh/client/batch/test_on_a_node.py",
+    "agents logs X": "tests/akshi_mesh/features/agents/test_runner_processes.py",
     "agents list @X": "tests/stories/test_pools.py",
     "agents list PEER --json": "tests/promises/test_typed_agents.py",
     "agents list X --json": "tests/promises/test_typed_agents.py",

@@ -254,8 +254,6 @@ async def test_failure_has_a_remedy_and_the_next_task_gets_a_new_process(world, 
     await world.admit(max_restarts=0, memory_mb=128, wall_clock_s=2 if text == "spin" else 60)
     first = await world.ask(1)
     assert remedy in (await world.run(text, 2)).why
-    if text == "crash":
-        assert "in string_at" in str(world.node.said)
     assert await world.ask(3) != first
 
 

@@ -21,6 +21,8 @@ def answer(task):
     if task.text.startswith("self/"):
         akshi.task.wait(200)
         assert akshi.a2a.wait([akshi.a2a.send(task.text, "hi")], 100_000).completed
+    if task.text == "crash":
+        os.abort()
     if task.text == "ask":
         task.ask("Now?")
     return name
@@ -76,6 +78,11 @@ def test_subtasks_pass_the_tasks_that_wait_for_memory(node):
     crossing = [("self/clerk", "self/other"), ("self/other", "self/clerk")]
     sent = [send(node, *targets) for targets in crossing * 2]
     wait_until(lambda: {state(node, id_) for id_ in sent} == {"TASK_STATE_COMPLETED"}, "the tasks")
+
+
+def test_crash_points_to_the_log_which_has_the_line(node):
+    assert "agents logs clerk" in node.type("task", "send", "self/clerk", "crash").err
+    assert "in answer" in node.must("agents", "logs", "clerk").out
 
 
 def test_erasures_end_the_warm_process(node):
