@@ -8,7 +8,7 @@ import sys
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from contextvars import Context, ContextVar
+from contextvars import Context
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -20,8 +20,15 @@ from sandbox.runtimes.native.runner.frames import addressed
 
 _FETCH = "http-fetch.fetch"
 _WITHDRAWAL_S = 1.0  # between tries, because a withdrawal can overtake its question
-_abandoned: ContextVar[Future[Any] | None] = ContextVar("abandoned", default=None)
-_job = threading.local()  # has `turn` in a thread of `together`
+_THREADS_PER_TASK = STARTED_MAX + 8  # more would only wait for the node, and use up memory
+
+
+class _ThreadJob(threading.local):
+    abandoned: Future[Any] | None = None  # done once no coroutine waits for this thread
+    turn: "threading.Lock | None" = None  # in a thread of `together`
+
+
+_job = _ThreadJob()
 
 
 class Err(Exception):
@@ -37,6 +44,7 @@ class RunnerTask:
     asking: threading.Lock = field(default_factory=threading.Lock)
     started: dict[int, Future[Any]] = field(default_factory=dict)  # by `task.start`
     named: dict[int, Future[Any]] = field(default_factory=dict)  # by `task.next`
+    threads: dict[object, asyncio.Semaphore] = field(default_factory=dict)  # by event loop
     cancel: Callable[[], object] = lambda: None
 
 
@@ -59,7 +67,7 @@ class NodeLink:
 
 
 link = NodeLink()
-threads = ThreadPoolExecutor(akshi_agent._THREADS_MAX)
+_threads = ThreadPoolExecutor(akshi_agent._THREADS_MAX)
 
 
 def _invalid(why: str) -> Err:
@@ -96,7 +104,7 @@ def call(function: str, *arguments: Any) -> str:
     if function == "task.ask":
         return _ask(task, *arguments)
     pending = _start(task, function, *arguments)
-    turn = getattr(_job, "turn", None)
+    turn = _job.turn
     if turn is None or not _may_wait(function, arguments):
         return _result(pending)
     turn.release()
@@ -147,12 +155,12 @@ def _request(text: str) -> str:
 
 
 def _raise_if_abandoned() -> None:
-    if (abandoned := _abandoned.get()) and abandoned.done():
+    if (abandoned := _job.abandoned) and abandoned.done():
         raise asyncio.CancelledError
 
 
 def _result(pending: Future[Any]) -> str:
-    if abandoned := _abandoned.get():
+    if abandoned := _job.abandoned:
         wait((pending, abandoned), return_when=FIRST_COMPLETED)
         _raise_if_abandoned()
     if isinstance(result := pending.result(), str):
@@ -161,14 +169,14 @@ def _result(pending: Future[Any]) -> str:
 
 
 def _ask(task: RunnerTask, question: str) -> str:
-    if question.startswith("[") and _abandoned.get():  # only this form can be withdrawn
+    if question.startswith("[") and _job.abandoned:  # only this form can be withdrawn
         question = f'{{"parts":{question}}}'
     with task.asking:  # a withdrawal applies to whichever question is open
         pending = _start(task, "task.ask", question)
         try:
             return _result(pending)
         except asyncio.CancelledError:
-            _abandoned.set(None)
+            _job.abandoned = None
             while not pending.done():
                 _start(task, "task.ask", '{"withdraw": true}')
                 wait([pending], _WITHDRAWAL_S)
@@ -199,15 +207,34 @@ def _background(task: RunnerTask, function: str, first: Any, listed: str = "") -
     return str(number)
 
 
+class RunnerLoop(asyncio.SelectorEventLoop):
+    """An event loop in which cancelling `asyncio.to_thread` also ends the thread's host calls."""
+
+    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
+        if executor is None:
+            return _in_thread(lambda: func(*args), self)
+        return super().run_in_executor(executor, func, *args)
+
+
+def _in_thread(function: Callable[[], Any], loop: asyncio.AbstractEventLoop) -> asyncio.Future[Any]:
+    abandoned: Future[Any] = Future()
+
+    def run() -> Any:
+        _job.abandoned = abandoned
+        return function()
+
+    running = loop.run_in_executor(_threads, run)
+    running.add_done_callback(abandoned.set_result)
+    return running
+
+
 async def awaited(function: Callable[[], Any]) -> Any:
     """Run a blocking SDK function in a thread, which stops if the coroutine is cancelled."""
-    abandoned: Future[Any] = Future()
-    context = Context()
-    context.run(_abandoned.set, abandoned)
-    try:
-        return await asyncio.get_running_loop().run_in_executor(threads, context.run, function)
-    finally:
-        abandoned.set_result(None)
+    loop = asyncio.get_running_loop()
+    if (task := link.tasks.get(akshi_agent._current_task_id() or link.only_task_id)) is None:
+        return function()  # which fails with the reason
+    async with task.threads.setdefault(loop, asyncio.Semaphore(_THREADS_PER_TASK)):
+        return await _in_thread(function, loop)
 
 
 def bound(function: Callable[..., Any]) -> Callable[..., Any]:

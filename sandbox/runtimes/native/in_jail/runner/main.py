@@ -40,8 +40,7 @@ def main() -> NoReturn:
     link.socket = connected = socket.socket(fileno=int(sys.argv.pop()))
     connected.set_inheritable(False)
     _install_hooks()
-    loop = asyncio.new_event_loop()
-    loop.set_default_executor(calls.threads)
+    loop = calls.RunnerLoop()
     asyncio.set_event_loop(loop)  # clients that the import creates are bound to it
     is_async = False
     try:
