@@ -18,7 +18,7 @@ if os.getppid() != 1 or ctypes.CDLL(None).prctl(PR_GET_SECCOMP, 0, 0, 0, 0) != 2
 import akshi  # noqa: E402
 from _akshi.sandbox.hostcall import Answer, Call, Chunk, GuestReturned, encode  # noqa: E402
 from _akshi.sandbox.runtimes.native.in_jail.runner.calls import link  # noqa: E402
-from _akshi.sandbox.runtimes.native.runner.frames import NO_TASK, addressed  # noqa: E402
+from _akshi.sandbox.runtimes.native.in_jail.runner.frames import NO_TASK, addressed  # noqa: E402
 
 UNREAD = 1 << 31  # a call number for which nothing waits
 kept = []

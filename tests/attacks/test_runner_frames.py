@@ -20,8 +20,8 @@ from akshi_mesh.process.config_change import changing
 from sandbox.errors import ProtocolBroken
 from sandbox.formats.agent_schemas import SCHEMA_KEYS
 from sandbox.hostcall import Call
+from sandbox.runtimes.native.in_jail.runner.frames import NO_TASK, addressed
 from sandbox.runtimes.native.runner import channel
-from sandbox.runtimes.native.runner.frames import NO_TASK, addressed
 from tests.promises import world
 from tests.sandbox.runtimes.native_world import needs_jail
 

@@ -12,9 +12,9 @@ from sandbox import hostcall
 from sandbox.errors import ProtocolBroken
 from sandbox.hostcall import Answer, Call, Chunk, FrameKind
 from sandbox.runtimes.base import Assignment
+from sandbox.runtimes.native.in_jail.runner.frames import AddressedParser, addressed
 from sandbox.runtimes.native.loopback.tasks import ProgramTask, TaskTable
 from sandbox.runtimes.native.runner import channel
-from sandbox.runtimes.native.runner.frames import AddressedParser, addressed
 
 
 @pytest.mark.parametrize("seed", range(10))

@@ -6,4 +6,5 @@ The `akshi_` prefix keeps them from shadowing the agent's own modules.
 
     akshi_agent.py   the public SDK for native Python agents (`import akshi_agent`)
     acp/             the client that drives a coding agent, and its git code
+    runner/          runs Python SDK agents; it has its own rules for imports
 """

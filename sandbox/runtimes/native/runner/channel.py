@@ -24,10 +24,10 @@ from sandbox.hostcall import (
 from sandbox.pacing.rate import settle
 from sandbox.pacing.signal import Signal
 from sandbox.pacing.socket_stream import FastSocketStream
+from sandbox.runtimes.native.in_jail.runner.frames import CANCEL, AddressedParser, addressed
 from sandbox.runtimes.native.loopback.calls import ENDED
 from sandbox.runtimes.native.loopback.tasks import ProgramTask, TaskTable
 from sandbox.runtimes.native.output import ProgramLog
-from sandbox.runtimes.native.runner.frames import CANCEL, AddressedParser, addressed
 
 OPEN_CALLS_MAX: Final = 512  # one for each thread that the jail allows
 OPEN_BYTES_MAX: Final = 40 << 20  # of their arguments; more than the longest prompt

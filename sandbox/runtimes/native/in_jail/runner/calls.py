@@ -16,7 +16,7 @@ import akshi_agent
 
 from sandbox.errors import Fault, FaultCode
 from sandbox.hostcall import FUNCTIONS, STARTABLE, STARTED_MAX, Call, Frame, arguments_bytes_max
-from sandbox.runtimes.native.runner.frames import addressed
+from sandbox.runtimes.native.in_jail.runner.frames import addressed
 
 _FETCH = "http-fetch.fetch"
 _WITHDRAWAL_S = 1.0  # between tries, because a withdrawal can overtake its question

@@ -27,7 +27,7 @@ from akshi._host import SdkState, runtime
 from sandbox.hostcall import Answer, FrameKind, GuestReturned, Run
 from sandbox.runtimes.native.in_jail.runner import calls
 from sandbox.runtimes.native.in_jail.runner.calls import RunnerTask, link
-from sandbox.runtimes.native.runner.frames import NO_TASK, AddressedParser
+from sandbox.runtimes.native.in_jail.runner.frames import NO_TASK, AddressedParser
 
 _WHY_CHARS_MAX = 1_900  # of a traceback for the sender; the log has all of it
 _RESULT_CHARS_MAX = 256 << 10  # fits into a frame, and is far more than the node accepts
