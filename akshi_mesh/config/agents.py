@@ -76,6 +76,7 @@ AGENT_KEYS: Final[Mapping[str, tuple[str, ...]]] = {
     "peer_descriptions": ("peers", "pinned"),
     "filesystem_allowed": ("filesystem", "allowed"),
     "filesystem_writable": ("filesystem", "writable"),
+    "filesystem_mounted": ("filesystem", "mounted"),
     "journals_allowed": ("journals", "allowed"),
     "journals_writable": ("journals", "writable"),
 }
@@ -234,6 +235,7 @@ def _read_agent(
             "renews_clock": "wall_clock_s" not in section.table("limits"),
             "filesystem_allowed": _read_paths(section.table("filesystem"), "allowed"),
             "filesystem_writable": _read_paths(section.table("filesystem"), "writable"),
+            "filesystem_mounted": _read_paths(section.table("filesystem"), "mounted"),
             "endpoints": endpoints,
             "approval": _read_approval(section, granted | named, voters=voters),
             "spend": _read_spend(section, granted),

@@ -40,7 +40,7 @@ def _paths(values: Mapping[str, Any]) -> Iterator[tuple[KeyPath, str, bool]]:
     for key_path, text in _strings(values, ()):
         match key_path:
             case (
-                ("agents", _, "filesystem", "allowed" | "writable", _)
+                ("agents", _, "filesystem", "allowed" | "writable" | "mounted", _)
                 | ("agents", _, "read", _)
                 | ("agents", _, "mcp_servers", _, "read" | "write", _)
             ):
