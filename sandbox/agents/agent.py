@@ -681,7 +681,8 @@ class Agent:
                 self.sessions[task.id] = session
                 self._worker_leases[task.id] = worker_lease
                 with self._agent_context.host_context.deadlines.watch(session):
-                    await session.attempt.prepare()
+                    if not session.is_pinned_wasm:
+                        await session.attempt.prepare()
                     if self.spec.workspace:
                         outcome = await outcome_in_workspace(session, self._pool.limits, directory)
                     else:

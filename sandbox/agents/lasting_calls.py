@@ -37,5 +37,5 @@ def is_lasting(request: Request) -> bool:
 
 
 def stored_hash(request: Request) -> bytes:
-    """Return the hash by which a later attempt finds the call."""
+    """Return the hash that a later attempt uses to find the call."""
     return UNMATCHED_HASH if request.function.name in UNMATCHED_FUNCTIONS else request.hash

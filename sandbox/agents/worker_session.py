@@ -130,6 +130,7 @@ class WorkerSession(Generic[AnswererT]):
     worker: Worker
     attempt: AnswererT
     kill_reason: KillReason | None = None  # set if the node killed the worker
+    is_pinned_wasm: bool = False  # the task started before its agent moved to tier 2
     fuel_used: int = 0
     is_reusable: bool = False  # the worker finished the task normally and can be reused
     nursery: trio.Nursery | None = None  # runs started calls; opened at the first call
@@ -201,7 +202,7 @@ class WorkerSession(Generic[AnswererT]):
         if not isinstance(frame, Call):  # a task without calls needs no nursery
             return self._outcome_of(frame)
         outcome: Outcome | WorkerBroken | None = None
-        if context.spec.is_native:
+        if context.spec.is_native and not self.is_pinned_wasm:
             self._send_lock = trio.Lock()
         async with trio.open_nursery() as nursery:
             self.nursery = nursery

@@ -73,7 +73,7 @@ class RetriedTask:
             memory=CallLog(self.node.mesh, self.running),
             journals=JournalAdapter(self.node.mesh, None, {"writer": ALICE}, lambda: NOW),
         )
-        self.others._act = lambda: None  # the transactions are those of the real database
+        self.others._act = lambda: None  # the real database has the transactions
         return Attempt(host.agent_context(agent), task())
 
     async def attempt(self, *threads, agent=RUNNER, crash_s=600):
