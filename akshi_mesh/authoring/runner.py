@@ -38,7 +38,7 @@ from sandbox.runtimes.native.runtime import NativeRuntime
 
 
 def require_jail(config: Config) -> None:
-    """Raise UsageError, with the remedy that `doctor` gives, unless tier 2 can run here."""
+    """Raise UsageError, with the fix that `doctor` gives, unless tier 2 can run here."""
     if config.sandbox.minimum == "microvm":
         raise UsageError(
             'this node refuses tier 2, because [sandbox] has minimum = "microvm"',

@@ -1,6 +1,6 @@
 """Tell the user what to do when a Python agent cannot use a library.
 
-No command changes an agent's tier by itself, so the advice is a command for the user to run.
+No command changes an agent's tier automatically, so the advice is a command for the user to run.
 """
 
 import shlex
