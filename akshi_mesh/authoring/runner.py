@@ -61,7 +61,9 @@ def install_code(home: Home, spec: AgentSpec) -> RunnerCode:
 
     Call `require_jail` first, so that nothing is downloaded in vain.
     """
-    update_lock(Path(spec.source))
+    source = Path(spec.source)
+    if not source.resolve().is_relative_to(home.packages_path.resolve()):  # that lock is signed
+        update_lock(source)
     store = CodeStore(home)
     code = store.copy(spec)
     store.install(code, output.note)
@@ -70,13 +72,18 @@ def install_code(home: Home, spec: AgentSpec) -> RunnerCode:
 
 def try_import(spec: AgentSpec, code: RunnerCode) -> None:
     """Import an installed agent in its jail, without permissions. Raises UsageError."""
+    if why := trio.run(import_failure, spec, code):
+        raise ImportFailed(f"{Path(spec.source).name} cannot start:\n{why}")
+
+
+async def import_failure(spec: AgentSpec, code: RunnerCode) -> str:
+    """Return why an installed agent cannot be imported in its jail, or "" if it can."""
     ours, theirs = socket.socketpair()
     with ours, theirs:
         trial = _ImportTrial(spec, (), is_server=False, lacks_network=False, channel=ours)
         image = NativeRuntime(lines=trial).image_of(spec, code)
-        trio.run(trial.run_image, image, theirs.fileno())
-    if trial.failure:
-        raise ImportFailed(f"{Path(spec.source).name} cannot start:\n{trial.failure.strip()}")
+        await trial.run_image(image, theirs.fileno())
+    return trial.failure.strip()
 
 
 @dataclass(eq=False, kw_only=True)

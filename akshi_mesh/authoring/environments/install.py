@@ -37,6 +37,12 @@ from akshi_mesh.authoring.environments.lock import (
     Lock,
     LockedLibrary,
 )
+from akshi_mesh.authoring.environments.space import (
+    LIMIT_PIP,
+    LibrariesTooLarge,
+    LibraryQuota,
+    require_room,
+)
 from akshi_mesh.errors import CommandFailed, OperatorError, UsageError
 from akshi_mesh.process.installer import POLL_S, follow_installer, make_world_readable
 from identity.files import flush_path, replacing
@@ -77,6 +83,7 @@ def install(
     folder: Path,
     on_progress: Callable[[str], object] = lambda _: None,
     check_cancelled: Callable[[], object] = lambda: None,
+    quota: LibraryQuota | None = None,
 ) -> None:
     """Create the environment `folder` atomically and durably, unless it is installed already.
 
@@ -87,7 +94,7 @@ def install(
     Raises:
         NoWheel: A library does not support this Python or platform, or is not in the index.
         IndexUnreachable: A later attempt may succeed.
-        UsageError: A wheel is invalid or has the wrong hash.
+        UsageError: A wheel is invalid or has the wrong hash, or the libraries exceed `quota`.
         CommandFailed: The folder could not be written, or pip timed out.
     """
     if is_installed(folder):
@@ -101,7 +108,12 @@ def install(
             new = work / "environment"
             packages = _create_empty(new)
             if libraries:
-                _unpack(libraries, packages, work / "pip", on_progress, check_cancelled)
+                with _limited(folder.parent, quota) as bytes_max:
+                    _unpack(
+                        libraries, packages, work, on_progress, check_cancelled, bytes_max=bytes_max
+                    )
+            if quota:
+                quota.charge(new, folder.parent)
             make_world_readable(new)
             for path in new.rglob("*"):
                 check_cancelled()
@@ -158,6 +170,21 @@ def _workspace(partial: Path, check_cancelled: Callable[[], object]) -> Iterator
         time.sleep(POLL_S)
 
 
+@contextmanager
+def _limited(environments: Path, quota: LibraryQuota | None) -> Iterator[int]:
+    """Yield the bytes that pip may unpack, and report which limit it has exceeded."""
+    room_bytes = require_room(environments)
+    bytes_max = min(room_bytes, quota.left_bytes(environments)) if quota else room_bytes
+    try:
+        yield bytes_max
+    except OSError as failure:
+        if failure.errno != errno.EFBIG:
+            raise
+        if quota and bytes_max < room_bytes:
+            raise LibrariesTooLarge(quota.bytes_max) from failure
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)) from failure
+
+
 def _create_empty(folder: Path) -> Path:
     """Create a relocatable virtual environment (PEP 405), and return its site-packages."""
     python = base_interpreter()
@@ -176,9 +203,11 @@ def _create_empty(folder: Path) -> Path:
 def _unpack(
     libraries: list[LockedLibrary],
     packages: Path,
-    scratch: Path,
+    work: Path,
     on_progress: Callable[[str], object],
     check_cancelled: Callable[[], object],
+    *,
+    bytes_max: int,
 ) -> None:
     pending = list(libraries)  # pip fetches them in order
 
@@ -190,17 +219,23 @@ def _unpack(
         elif line.startswith("Installing collected"):
             on_progress("unpacking and compiling the libraries")
 
+    def check() -> None:
+        check_cancelled()
+        require_room(work)  # downloads, bytecode and other programs also fill the disk
+
+    scratch = work / "pip"
     scratch.mkdir()
     (scratch / "pins").write_text("\n".join(str(replace(lib, marker="")) for lib in libraries))
     options = ("--require-hashes", "--no-deps", "--compile", "--progress-bar=off", "-r", "pins")
-    argv = pip_command("install", into=packages, prelude=_LOG_INDEX_FAILURES)
+    prelude = _LOG_INDEX_FAILURES + LIMIT_PIP.format(bytes_max=bytes_max)
+    argv = pip_command("install", into=packages, prelude=prelude)
     errors = follow_installer(
         "pip",
         [*argv, *options, "--target", str(packages)],
         folder=scratch,
         environment=index_environment(),
         on_line=on_line,
-        check_cancelled=check_cancelled,
+        check_cancelled=check,
         timeout_s=PIP_S_MAX,
     )
     if errors is not None:

@@ -117,6 +117,11 @@ class Lock:
         return "".join(f"{line}\n" for line in (*header, *self.libraries))
 
     @property
+    def versions(self) -> list[str]:
+        """The name and the version of each library, on any platform."""
+        return sorted({f"{library.name} {library.version}" for library in self.libraries})
+
+    @property
     def digest(self) -> str:
         """The SHA-256 of the pins and the supported Pythons, in hexadecimal."""
         pins = "\n".join(map(str, (self.python, *self.libraries)))

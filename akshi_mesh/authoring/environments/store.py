@@ -30,6 +30,7 @@ from typing import Final
 import trio
 
 from akshi_mesh.authoring.environments.install import environment_key, install, is_installed
+from akshi_mesh.authoring.environments.lock import Lock
 from akshi_mesh.authoring.environments.source import (
     SourceVersion,
     granted_folders,
@@ -37,6 +38,7 @@ from akshi_mesh.authoring.environments.source import (
     open_regular,
     source_files,
 )
+from akshi_mesh.authoring.environments.space import LibraryQuota
 from akshi_mesh.process.home import Home
 from identity.files import flush_path, make_private_directory, replace_file, replacing
 from sandbox.agent_spec import AgentSpec
@@ -126,6 +128,21 @@ class CodeStore:
         with self._locked():
             self.kept(code.cid)
             install(self._read(code.cid).lock, code.environment, on_progress, check_cancelled)
+
+    def install_lock(
+        self,
+        lock: Lock,
+        on_progress: Callable[[str], object],
+        check_cancelled: Callable[[], object] = lambda: None,
+        quota: LibraryQuota | None = None,
+    ) -> None:
+        """Like `install`, for a package whose source is not stored yet."""
+        with self._locked():
+            environment = self._folder / "libraries" / environment_key(lock)
+            self._kept.mkdir(mode=0o700, exist_ok=True)
+            install(lock, environment, on_progress, check_cancelled, quota)
+            placeholder = SourceVersion("", {}, lock)  # keeps the environment for `UNUSED_S`
+            replace_file(self._manifest(placeholder.cid), placeholder.encode())
 
     def remove_unused(self, cids: Collection[str]) -> None:
         """Delete what neither `cids` nor any process needs, unless the store is being added to."""

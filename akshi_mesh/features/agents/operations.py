@@ -3,7 +3,7 @@
 import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import Operations
@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.agents.service import AgentService, StoppedAgents
 
 RELOAD_S = 180.0  # includes the time to compile a new component
+LIBRARIES_S = 3_900.0  # longer than pip may take
 INSTALL_S = 600.0  # a test run and a start, possibly queued behind another install
 # The `why` of an agent that its owner has stopped.
 HELD = "stopped by its owner"
@@ -28,6 +29,17 @@ class DoesNotStart(BadRequest):
 
     def __init__(self, agent: str, version: str, *, why: str) -> None:
         super().__init__(f"{agent} {version} cannot start: {why}")
+        self.why = why
+
+
+class LibrariesNotInstalled(BadRequest):
+    """A package's libraries could not be installed. `why` has no URL or path of this machine."""
+
+    def __init__(
+        self, kind: Literal["unsupported", "too-large", "retry", "invalid"], why: str, hint: str
+    ) -> None:
+        super().__init__(why, hint=hint)
+        self.kind = kind
         self.why = why
 
 
@@ -190,6 +202,8 @@ class PackagePreview:
         files: the changed files, prefixed with + if added and - if removed.
         libraries: the added (+) and removed (-) library versions.
         denied: requested permissions that the owner revoked, which a deployment cannot grant.
+        old_tier: the agent's current tier, or 0 if there is no such agent.
+        mounts: the agent's mounted folders, which the new code could read.
     """
 
     name: str
@@ -214,6 +228,9 @@ class PackagePreview:
     files: list[str]
     libraries: list[str]
     denied: AgentWishes
+    tier: int = 1
+    old_tier: int = 0
+    mounts: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -925,6 +942,19 @@ async def preview(
     return await agents.local.run(preview.preview, upload, agent, signer)
 
 
+@operations.changes(offline=True, timeout_s=LIBRARIES_S)
+async def install_libraries(
+    agents: "StoppedAgents", upload: str, *, deployer: str, bytes_max: int
+) -> None:
+    """Install a tier 2 package's libraries ahead of `add` or `update`, without running them.
+
+    `bytes_max` limits the total size of the libraries that were installed for `deployer`.
+    """
+    from akshi_mesh.features.agents.changes import libraries
+
+    await libraries.install_for(agents.local, upload, deployer, bytes_max)
+
+
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def add(
     agents: "StoppedAgents",
@@ -941,13 +971,15 @@ async def add(
     labels: bool = False,
     approval_s: int | None = None,
     defaults: Defaults | None = None,
+    tier: int | None = None,
 ) -> InstalledAgent:
     """Add a packaged agent to runtime.toml, and start it if the node is running.
 
     The agent is granted only `allow` and `budget`, plus its requested limits and schedule if
     `settings` is true. `inherit` reuses the data of an earlier agent with the same name. `deployer`
     is the node that sent the package; a deployed agent is only kept if it becomes ready. `labels`
-    adds [agents.labels], and `defaults` sets the configuration key of that name.
+    adds [agents.labels], and `defaults` sets the configuration key of that name. `tier` is the
+    owner's consent to the package's tier, if that is not the agent's current tier or, at first, 1.
     """
     from akshi_mesh.features.agents.changes import install
 
@@ -960,9 +992,10 @@ async def add(
         trial=trial,
         deployer=deployer,
         labels=labels,
+        tier=tier,
         approval_s=approval_s,
     )
-    return await agents.local.run(install.add, upload, name, terms, inherits=inherit)
+    return await install.apply(agents.local, install.add, upload, name, terms, inherits=inherit)
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
@@ -980,6 +1013,7 @@ async def update(
     replaces: str | None = None,
     deployer: str = "",
     labels: bool = False,
+    tier: int | None = None,
 ) -> InstalledAgent:
     """Update an agent from a package, keeping its data and all permissions except `deny`.
 
@@ -998,8 +1032,11 @@ async def update(
         trial=trial,
         deployer=deployer,
         labels=labels,
+        tier=tier,
     )
-    return await agents.local.run(install.update, upload, agent, terms, replaces=replaces)
+    return await install.apply(
+        agents.local, install.update, upload, agent, terms, replaces=replaces
+    )
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
@@ -1007,7 +1044,7 @@ async def rollback(agents: "StoppedAgents", agent: str) -> InstalledAgent:
     """Restore an agent's previous code, keeping permissions and data."""
     from akshi_mesh.features.agents.changes import install
 
-    return await agents.local.run(install.rollback, agent)
+    return await install.apply(agents.local, install.rollback, agent)
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)

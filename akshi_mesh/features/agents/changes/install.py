@@ -1,16 +1,16 @@
 """Install, update and roll back packaged agents. A failed change is undone."""
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Concatenate, Final, ParamSpec
 
 import trio
 
 from akshi_mesh.api.errors import Denied
-from akshi_mesh.authoring.limits import write_new_limits
+from akshi_mesh.authoring.limits import with_new_limits, write_new_limits
 from akshi_mesh.authoring.specs import COMPILED, spec_of
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import OperatorError, Refused, UsageError
@@ -52,9 +52,11 @@ from akshi_mesh.process.home import Home
 from identity.errors import AkshiError
 from sandbox.agent_spec import FUEL_DEFAULT, PACKAGE_MEMORY_MB, AgentSpec
 from sandbox.errors import InvalidAgent, JailMissing
+from sandbox.runtimes.native.runner.code import RunnerCode
 
 READY_S: Final = 120.0  # time for the first worker to start; the test run already compiled it
 _POLL_S: Final = 0.05
+P = ParamSpec("P")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,10 +73,50 @@ class Terms:
     approval_s: int | None = None
     deny: Sequence[str] = ()
     defaults: str | None = None
+    tier: int | None = None
+
+
+@dataclass(eq=False)
+class _Unprepared(Exception):
+    """A change has passed its checks, and now needs its tier 2 code to be installed."""
+
+    spec: AgentSpec
+    code: RunnerCode
+    trial: bool
+
+
+async def apply(
+    node: EditedNode,
+    change: Callable[Concatenate[EditedNode, str, P], InstalledAgent],
+    /,
+    *args: P.args,
+    **kwargs: P.kwargs,
+) -> InstalledAgent:
+    """Run `add`, `update` or `rollback`, whose second argument is the CID that is prepared.
+
+    Other edits proceed while tier 2 code is prepared, so the change then starts over.
+    """
+    prepared = ""
+    while True:
+        try:
+            return await node.run(change, prepared, *args, **kwargs)
+        except _Unprepared as needed:
+            from akshi_mesh.features.agents.changes.libraries import prepare
+
+            await prepare(node, needed.spec, needed.code, trial=needed.trial)
+            prepared = needed.code.cid
+
+
+def _require_prepared(node: EditedNode, prepared: str, spec: AgentSpec, *, trial: bool) -> None:
+    from akshi_mesh.authoring.environments.store import CodeStore
+
+    code = CodeStore(node.home).copy(spec)
+    if code.cid != prepared:
+        raise _Unprepared(spec, code, trial)
 
 
 def add(
-    node: EditedNode, upload: str, name: str | None, terms: Terms, *, inherits: bool
+    node: EditedNode, prepared: str, upload: str, name: str | None, terms: Terms, *, inherits: bool
 ) -> InstalledAgent:
     """Unpack a package, add its agent to runtime.toml and start it."""
     package = load(node, upload, terms.signer)
@@ -88,17 +130,23 @@ def add(
     edit.append(("agents",), entry(name, package.manifest.main or name, {}))
     if not terms.deployer and not package.manifest.main.endswith(COMPILED):
         write_new_limits(edit, name)
-    return _install(node, edit, name, package, terms, old=None)
+    return _install(node, edit, name, package, terms, old=None, prepared=prepared)
 
 
 def update(
-    node: EditedNode, upload: str, name: str | None, terms: Terms, *, replaces: str | None
+    node: EditedNode,
+    prepared: str,
+    upload: str,
+    name: str | None,
+    terms: Terms,
+    *,
+    replaces: str | None,
 ) -> InstalledAgent:
     """Replace an existing agent's code with the uploaded package."""
     package = load(node, upload, terms.signer)
     spec = node.spec(name or package.manifest.name)
     before = PackageStore(node.home, spec.name).manifest(spec.path)
-    if spec.builtin or spec.is_native or spec.url:
+    if spec.builtin or spec.command or spec.url:
         kind = "a built-in agent" if spec.builtin else "a native program or a remote server"
         raise UsageError(f"{spec.name} is {kind}, so a package cannot replace it")
     if replaces not in (None, spec.path):
@@ -115,7 +163,7 @@ def update(
         drop_rights(edit, spec.name, read_allowed(terms.allow).keys() - spec.capabilities)
     if terms.settings and before:
         _drop_settings(edit, spec.name, before)
-    return _install(node, edit, spec.name, package, terms, old=spec)
+    return _install(node, edit, spec.name, package, terms, old=spec, prepared=prepared)
 
 
 def refuse_taken(node: EditedNode, name: str) -> None:
@@ -157,15 +205,47 @@ def set_tier(node: EditedNode, name: str, tier: int, cid: str) -> None:
     """Run an agent's code with content ID `cid` in `tier`. On failure, the agent stays as it is."""
     edit = node.edit()
     with_tier(node.home, edit, name, tier)
-    if tier == 1 and node.is_running:
+    if tier == 1:
+        _refuse_unfinished(node, name)
+    _switch(node, edit, name, cid, back=_current(node, node.spec(name)))
+
+
+def _refuse_unfinished(node: EditedNode, name: str) -> None:
+    if node.is_running:
         info = node.call(operations.show, name)
         if info["tasks_running"] or info["tasks_waiting"]:
             why = f"{name} has unfinished tasks, which tier 1 cannot resume; wait, or cancel them"
             raise UsageError(why, hint="akshi-node task list")
-    _switch(node, edit, name, cid, back=_current(node, node.spec(name)))
 
 
-def rollback(node: EditedNode, name: str) -> InstalledAgent:
+def _write_tier(
+    node: EditedNode, edit: ConfigEdit, name: str, tier: int, *, has_new_limits: bool
+) -> None:
+    """Give an agent the tier of its next version, and the default limits of that tier."""
+    agent = edit.agent(name)
+    if tier == edit.get((*agent, "tier"), 1):
+        return
+    old = node.find(name)
+    before = PackageStore(node.home, name).manifest(old.path) if old else None
+    requested_mb = table_of(before.limits).get("memory_mb") if before else None
+    if edit.get((*agent, "limits", "memory_mb"), 0) in (PACKAGE_MEMORY_MB, requested_mb):
+        edit.remove((*agent, "limits", "memory_mb"))  # it was meant for the other tier
+    if tier == 1:
+        _refuse_unfinished(node, name)
+    edit.set((*agent, "tier"), tier)
+    edit.remove((*agent, "default_limits"))
+    if tier == 2 or has_new_limits:
+        write_new_limits(edit, name, tier)
+
+
+def _require_consent(tier: int, terms: Terms, old: AgentSpec | None) -> None:
+    accepted = terms.tier or (old.tier if old and not terms.deployer else 1)
+    if tier != accepted:
+        why = f"the package runs in tier {tier}, not in tier {accepted}"
+        raise UsageError(why, hint=f"to accept that, run the command with --tier {tier}")
+
+
+def rollback(node: EditedNode, prepared: str, name: str) -> InstalledAgent:
     """Restore the code that the agent had before its last update or rollback. Raises UsageError."""
     spec = node.spec(name)
     store = PackageStore(node.home, name)
@@ -174,9 +254,17 @@ def rollback(node: EditedNode, name: str) -> InstalledAgent:
     if previous is None:
         raise UsageError(f"{name} has no earlier version: it has not been updated on this node")
     current = _current(node, spec)
+    manifest = store.manifest(previous.path)
+    # The tiers have different CIDs for the same source, and only those of tier 2 are stored here.
+    is_kept = (node.home.sources_path / f"{previous.cid}.json").exists()
+    tier = manifest.tier if manifest else 2 if is_kept else 1
+    if not spec.command:
+        _write_tier(node, edit, name, tier, has_new_limits=not previous.path.endswith(COMPILED))
     _write_version(edit, name, previous, spec)
+    if tier == 2:
+        _require_prepared(node, prepared, edit.check().agent(name), trial=False)
     _switch(node, edit, name, previous.cid, back=current)
-    return _installed(node, name, previous.cid, spec, store.manifest(previous.path))
+    return _installed(node, name, previous.cid, spec, manifest)
 
 
 def _install(
@@ -186,6 +274,7 @@ def _install(
     package: AgentPackage,
     terms: Terms,
     *,
+    prepared: str,
     old: AgentSpec | None,
 ) -> InstalledAgent:
     manifest = package.manifest
@@ -196,6 +285,9 @@ def _install(
         raise UsageError(
             f"a permission of {name} was denied during the deployment; deploy the package again"
         )
+    _require_consent(manifest.tier, terms, old)
+    has_new_limits = not terms.deployer and not manifest.main.endswith(COMPILED)
+    _write_tier(node, edit, name, manifest.tier, has_new_limits=has_new_limits)
     add_rights(node, edit, name, terms.allow)
     set_approval_timeout(edit, name, terms.approval_s)
     if terms.labels:
@@ -212,14 +304,16 @@ def _install(
         if manifest.schedule:
             edit.remove((*agent, "schedule"))
             edit.set((*agent, "schedule"), table_of(manifest.schedule))
-    if terms.deployer and edit.get((*agent, "limits", "fuel")) is None:
+    if terms.deployer and manifest.tier == 1 and edit.get((*agent, "limits", "fuel")) is None:
         # Deploy limits only bound values that are written in the file.
         edit.set((*agent, "limits", "fuel"), FUEL_DEFAULT)
     current = _current(node, old) if old else None
     with _unpacked(node, store, package) as new:
         _write_version(edit, name, new, old)
         spec = edit.check().agent(name)
-        note = _test_run(node, spec) if terms.trial else ""
+        if spec.uses_runner:
+            _require_prepared(node, prepared, spec, trial=terms.trial)
+        note = _test_run(node, spec) if terms.trial and not spec.uses_runner else ""
         _switch(node, edit, name, new.cid, back=current, deployer=terms.deployer)
     return _installed(node, name, new.cid, old, manifest, note=note)
 
@@ -254,7 +348,7 @@ def _unpacked(
     try:
         source = str(store.unpack(package).resolve())
         try:
-            cid = file_cid(spec_of(store.path.name, source, {}))
+            cid = file_cid(with_new_limits(spec_of(store.path.name, source, {}), manifest.tier))
         except InvalidAgent as unfit:
             raise DoesNotStart(manifest.name, manifest.version, why=unfit.why) from unfit
         yield AgentVersion(source, cid, manifest.version, manifest.description)
@@ -423,6 +517,11 @@ def _installed(
             {} if has.schedule else wants.schedule,
             tuple(server for server in wants.servers if server not in has.servers),
         )
+    notes = [note] if note else []
+    if old and old.tier != spec.tier:
+        notes.append(f"{name} now runs in tier {spec.tier}")
+    if spec.filesystem_mounted:
+        notes.append(f"this code gets the mount of {', '.join(spec.filesystem_mounted)}")
     return InstalledAgent(
-        name, spec.version, old.version if old else "", cid, spec.path, lacks, note
+        name, spec.version, old.version if old else "", cid, spec.path, lacks, "; ".join(notes)
     )

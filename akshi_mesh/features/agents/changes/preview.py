@@ -2,6 +2,8 @@
 
 import math
 from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
 
 from akshi_mesh.authoring.specs import spec_of
 from akshi_mesh.errors import Refused, UsageError
@@ -50,7 +52,7 @@ def preview(node: EditedNode, upload: str, agent: str | None, signer: str | None
         signer_name=_signer_name(node, new),
         digest=package.digest,
         wishes=requested_permissions(new),
-        has_libraries=new.libraries,
+        has_libraries=package.libraries,
         source=spec.path if spec else "",
         is_installed=spec is not None and spec.path == str(store.source_of(package).resolve()),
         old_version=spec.version if spec else "",
@@ -63,8 +65,11 @@ def preview(node: EditedNode, upload: str, agent: str | None, signer: str | None
         missing=missing_rights(spec, new) if spec else sorted(new.wants),
         unused=sorted(rights_of(spec) - new.wants) if spec else [],
         files=_changed_files(old, new) if old else [],
-        libraries=_changed(old.libraries if old else (), new.libraries),
+        libraries=_changed(_current_libraries(spec, old), package.libraries),
         denied=denied_permissions(node, new, name),
+        tier=new.tier,
+        old_tier=spec.tier if spec else 0,
+        mounts=spec.filesystem_mounted if spec else (),
     )
 
 
@@ -119,6 +124,15 @@ def settings_of(node: EditedNode, spec: AgentSpec) -> AgentWishes:
 def missing_rights(spec: AgentSpec, manifest: Manifest) -> list[str]:
     """Return the permissions that a package requests and the agent does not have."""
     return sorted(manifest.wants - rights_of(spec) - set(map(str, spec.capabilities)))
+
+
+def _current_libraries(spec: AgentSpec | None, manifest: Manifest | None) -> list[str]:
+    if spec and spec.uses_runner:
+        from akshi_mesh.authoring.environments.lock import InvalidLock, read_lock
+
+        with suppress(InvalidLock):  # an update repairs that
+            return read_lock(Path(spec.source)).versions
+    return manifest.libraries if manifest else []
 
 
 def _wants(manifest: Manifest) -> list[str]:

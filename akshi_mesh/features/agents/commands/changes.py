@@ -294,9 +294,9 @@ def _add_other(
     if choices.signer is None and not packages.is_package(file):
         return _add_source(session, file, choices, command)
     _refuse_copy_env(choices)
-    if command is not None or choices.a2a_port or choices.tier not in (None, 1):
+    if command is not None or choices.a2a_port or choices.tier not in (None, 1, 2):
         raise UsageError(
-            "a package runs in tier 1 (WebAssembly); omit --tier, --command and --a2a-port"
+            "a package runs in tier 1 or 2, as it was packed; omit --tier, --command and --a2a-port"
         )
     with packages.uploaded(session, file) as upload:
         return packages.add(session, upload, choices, file=file)
@@ -394,7 +394,9 @@ def pack(
     ] = None,
     memory: Annotated[
         int | None,
-        Option(metavar="MIB", help="Request this much memory. A deployed agent otherwise gets 64."),
+        Option(
+            metavar="MIB", help="Request this much memory. The default is 64, or 2048 in tier 2."
+        ),
     ] = None,
 ) -> None:
     """Pack an agent into one signed file.
@@ -421,6 +423,9 @@ def update(
     signer: SignerOption = None,
     settings: SettingsOption = False,
     trial: TrialOption = True,
+    tier: Annotated[
+        int | None, Option(metavar="N", help="Accept a package of another tier.")
+    ] = None,
     dry_run: Annotated[bool, Option("--dry-run", help="Only show what would change.")] = False,
     yes: YesOption = False,
 ) -> None:
@@ -439,7 +444,9 @@ def update(
     if len(words) > 2:
         raise UsageError("expected one package, optionally preceded by the agent's name")
     agent = words[0] if len(words) == 2 else None
-    choices = Choices("", allow or (), has_trial=trial, signer=signer, takes_settings=settings)
+    choices = Choices(
+        "", allow or (), tier, has_trial=trial, signer=signer, takes_settings=settings
+    )
     with packages.uploaded(session, words[-1]) as upload:
         changes = session.call(operations.preview, upload, agent=agent, signer=signer)
         versions.show_changes(session, changes)

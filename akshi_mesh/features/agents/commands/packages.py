@@ -14,6 +14,8 @@ from typing import Final
 import click
 
 from akshi_mesh.authoring.compiling import noting_compilation
+from akshi_mesh.authoring.environments.store import CodeStore
+from akshi_mesh.authoring.runner import require_jail
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
@@ -21,16 +23,16 @@ from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.commands.add import Choices, asked_rights, note_unallowed
 from akshi_mesh.features.agents.commands.allow import config_path, note_missing_model
+from akshi_mesh.features.agents.commands.library_advice import COST
 from akshi_mesh.features.agents.operations import AgentWishes, InstalledAgent, PackagePreview
-from akshi_mesh.features.agents.packages.format import (
-    PACKAGE_BYTES_MAX,
-)
+from akshi_mesh.features.agents.packages.contents import given_memory_mb
+from akshi_mesh.features.agents.packages.format import PACKAGE_BYTES_MAX, read_package
 from akshi_mesh.features.agents.rights import read_allowed, summary_of
 from akshi_mesh.process.uploads import Uploads
 from identity.files import replace_file
 from identity.keys import SignedFormat
 from identity.trust import Capability
-from sandbox.agent_spec import FUEL_DEFAULT, PACKAGE_MEMORY_MB, AgentSpec
+from sandbox.agent_spec import FUEL_DEFAULT, AgentSpec
 from sandbox.runtimes.files import read_file
 
 SUFFIX: Final = ".akshi"
@@ -90,17 +92,18 @@ def pack(
 def _note_limits(spec: AgentSpec, wishes: AgentWishes) -> None:
     """Warn if a deployed agent would have lower limits than here, or needs a higher ceiling."""
     memory_mb = wishes.limits.get("memory_mb", 0)
-    if memory_mb > PACKAGE_MEMORY_MB:
+    given_mb = given_memory_mb(spec)
+    if memory_mb > given_mb:
         output.note(
             "each node must approve that much memory, or allow it with "
             f"`deploy allow --limit memory_mb={memory_mb}`"
         )
-    elif not memory_mb and spec.memory_mb > PACKAGE_MEMORY_MB:
+    elif not memory_mb and spec.memory_mb > given_mb:
         output.note(
-            f"{spec.name} has {spec.memory_mb} MiB of memory here, but only {PACKAGE_MEMORY_MB} "
+            f"{spec.name} has {spec.memory_mb} MiB of memory here, but only {given_mb} "
             f"MiB when deployed; if it needs more, pack it with --memory {spec.memory_mb}"
         )
-    if "fuel" not in wishes.limits and spec.fuel > FUEL_DEFAULT:
+    if not spec.uses_runner and "fuel" not in wishes.limits and spec.fuel > FUEL_DEFAULT:
         output.note(
             f"when deployed, a task gets {FUEL_DEFAULT / spec.fuel:.0%} of the CPU time that it "
             f"has here; if it needs more, set fuel = {spec.fuel} in [agents.limits] and pack again"
@@ -191,9 +194,28 @@ def describe(seen: PackagePreview) -> None:
     output.note(f"{seen.name} {seen.version} is signed by {seen.signer} ({who})")
     if seen.description:
         output.note(f"its description: {seen.description}")
-    if seen.has_libraries:
+    if seen.tier == 2:
+        output.note(f"it runs in tier 2, which is {COST}")
+        output.note(f"its libraries, from pip's index: {', '.join(seen.has_libraries) or 'none'}")
+    elif seen.has_libraries:
         output.note(f"it includes the libraries {', '.join(seen.has_libraries)}")
     output.note(f"it requests {', '.join(seen.wishes.in_words()) or 'no capability'}")
+
+
+def accept_tier(
+    session: Session, upload: str, seen: PackagePreview, tier: int | None, *, is_asked: bool = True
+) -> int:
+    """Return the tier that the owner accepts. If it is the package's, install its libraries."""
+    accepted = tier or seen.old_tier or 1
+    if tier is None and accepted != seen.tier and is_asked and sys.stdin.isatty():
+        click.confirm(f"Run {seen.name} in tier {seen.tier}?", abort=True, err=True)
+        accepted = seen.tier
+    if accepted == seen.tier == 2:
+        require_jail(session.last_config())
+        lock = read_package(Uploads(session.home).path(upload).read_bytes()).lock
+        assert lock is not None
+        CodeStore(session.home).install_lock(lock, output.note)
+    return accepted
 
 
 def add(session: Session, upload: str, choices: Choices, *, file: str) -> InstalledAgent:
@@ -205,7 +227,9 @@ def add(session: Session, upload: str, choices: Choices, *, file: str) -> Instal
     allow = list(choices.allow)
     budget = choices.budget
     takes_settings = choices.takes_settings
+    tier = choices.tier
     if not seen.source:  # do not prompt if the name is taken; the node will refuse
+        tier = accept_tier(session, upload, seen, tier)
         wanted = read_allowed(seen.wishes.rights)
         allow, budget = asked_rights(session, wanted, replace(choices, name=seen.name))
         settings = AgentWishes(limits=seen.wishes.limits, schedule=seen.wishes.schedule).in_words()
@@ -225,6 +249,7 @@ def add(session: Session, upload: str, choices: Choices, *, file: str) -> Instal
             labels=choices.has_labels,
             approval_s=choices.approval_s,
             defaults=choices.defaults,
+            tier=tier,
         )
     given = read_allowed(allow)
     path = config_path(session)

@@ -10,7 +10,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.commands.add import Choices
-from akshi_mesh.features.agents.commands.packages import describe, note_missing
+from akshi_mesh.features.agents.commands.packages import accept_tier, describe, note_missing
 from akshi_mesh.features.agents.operations import PackagePreview
 from akshi_mesh.features.agents.rights import from_here
 from sandbox.errors import UnknownAgent
@@ -24,6 +24,10 @@ def show_changes(session: Session, changes: PackagePreview) -> None:
     signer_change = f"{changes.old_signer or 'none'} -> {changes.signer}"
     rows = {
         "version": [f"{changes.old_version or 'none'} -> {changes.version}"],
+        "tier": [f"{changes.old_tier} -> {changes.tier}"]
+        if changes.old_tier != changes.tier
+        else [],
+        "gets the mounts": list(changes.mounts),
         "new requests": changes.wants_more or ["nothing"],
         "not granted": changes.missing,
         "not requested": changes.unused,
@@ -43,6 +47,9 @@ def update(
     # The node refuses any other signer, so do not prompt.
     if is_signer_accepted and is_asked and sys.stdin.isatty():
         click.confirm(f"Update {changes.name}?", abort=True, err=True)
+    tier = choices.tier
+    if is_signer_accepted:
+        tier = accept_tier(session, upload, changes, tier, is_asked=is_asked)
     with noting_compilation():
         done = session.call(
             operations.update,
@@ -53,6 +60,7 @@ def update(
             settings=choices.takes_settings,
             trial=choices.has_trial,
             replaces=changes.source,
+            tier=tier,
         )
     session.answer(changes, text=f"{done.name} has version {done.version}")
     note_missing(done)

@@ -17,13 +17,16 @@ from pathlib import Path
 from typing import Any, Final
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.authoring.limits import NEW_LIMITS
+from akshi_mesh.authoring.limits import NEW_LIMITS, RUNNER_LIMITS
 from akshi_mesh.features.agents.packages.format import (
+    CONTENT_BYTES_MAX,
     DESCRIPTION_CHARS_MAX,
     Manifest,
     WantedLimits,
     WantedSchedule,
     listed,
+    packed_lock,
+    refuse_compiled,
 )
 from identity.trust import Capability
 from sandbox.agent_spec import MEMORY_MB_MAX, PACKAGE_MEMORY_MB, VERSION_PATTERN, AgentSpec
@@ -77,10 +80,12 @@ def contents_of(spec: AgentSpec, include: Sequence[str]) -> Contents:
             f"{spec.name} is built into every node and needs no package: akshi-node agents "
             f"add {spec.builtin}"
         )
-    if spec.is_native or spec.url:
-        kind = "a native program" if spec.is_native else "a remote server"
+    if spec.command or spec.url:
+        kind = "a native program" if spec.command else "a remote server"
         raise BadRequest(f"{spec.name} is {kind}; only Python agents and components can be packed")
-    if spec.source:
+    if spec.uses_runner:
+        found = _tier_2(spec, include)
+    elif spec.source:
         found = _python(Path(spec.source), include)
     else:
         main = f"{spec.name}.wasm"
@@ -116,6 +121,32 @@ def _python(source: Path, include: Sequence[str]) -> Contents:
             data = b"" if path.endswith(NATIVE) else read_file(library, bytes_max=WASM_BYTES_MAX)
             files[f"{LIBRARIES}/{path}"] = data
     return Contents("" if source == folder else source.name, files, tuple(sorted(left_out)))
+
+
+def _tier_2(spec: AgentSpec, include: Sequence[str]) -> Contents:
+    """Collect the lock, and the modules and matches of `include` that the agent's jail sees."""
+    from akshi_mesh.authoring.environments.lock import lock_path, read_lock
+    from akshi_mesh.authoring.environments.source import source_files
+    from akshi_mesh.authoring.runner import requirement_files
+
+    source = Path(spec.source)
+    paths = source_files(spec)
+    for file in requirement_files(source):  # they can have an index's URL and credentials
+        paths.pop(file.name, None)
+    packed = {name for name in paths for pattern in ("*.py", *include) if _matches(name, pattern)}
+    if sum(paths[name].stat().st_size for name in packed) > CONTENT_BYTES_MAX:
+        why = f"the files exceed a package's {CONTENT_BYTES_MAX >> 20} MiB"
+        raise BadRequest(why, hint="leave out the largest, and mount its folder on each node")
+    files = {name: read_file(paths[name], bytes_max=CONTENT_BYTES_MAX) for name in packed}
+    refuse_compiled(files)
+    files[lock_path(source).name] = packed_lock(read_lock(source))
+    left_out = tuple(sorted(paths.keys() - packed))
+    return Contents("" if source.is_dir() else source.name, files, left_out)
+
+
+def given_memory_mb(spec: AgentSpec) -> int:
+    """Return the memory that a deployed agent gets if its package requests none."""
+    return RUNNER_LIMITS["memory_mb"] if spec.uses_runner else PACKAGE_MEMORY_MB
 
 
 def _is_in(folder: Path, path: str) -> bool:
@@ -154,7 +185,7 @@ def manifest_of(
     files = listed(contents.files)
     limits = {key: math.ceil(value) for key, value in written.get("limits", {}).items()}
     limits.pop("database_mb", None)  # disk usage is up to each node's owner
-    if limits.get("memory_mb", 0) >= PACKAGE_MEMORY_MB:  # a packaged agent gets that much anyway
+    if limits.get("memory_mb", 0) >= given_memory_mb(spec):
         del limits["memory_mb"]
     if memory_mb is not None:
         if not 1 <= memory_mb <= MEMORY_MB_MAX:
@@ -170,6 +201,7 @@ def manifest_of(
         limits=WantedLimits(**limits) if limits else None,
         schedule=WantedSchedule(**schedule) if schedule and "on_journal" not in schedule else None,
         servers=frozenset(server.name for server in spec.mcp_servers),
+        native_tier=2 if spec.uses_runner else None,
     )
 
 
@@ -185,9 +217,10 @@ def not_packed(spec: AgentSpec, written: Mapping[str, Any], *, has_memory: bool)
         found.append("the time zone and notifications of its schedule")
     if "database_mb" in written.get("limits", {}):
         found.append("the size of its database")
-    if not has_memory and written.get("limits", {}).get("memory_mb", 0) > PACKAGE_MEMORY_MB:
+    if not has_memory and written.get("limits", {}).get("memory_mb", 0) > given_memory_mb(spec):
         found.append(f"memory_mb = {spec.memory_mb}")
-    if written.get("default_limits", NEW_LIMITS) != NEW_LIMITS:  # `agents add` writes those again
+    new_limits = RUNNER_LIMITS if spec.uses_runner else NEW_LIMITS
+    if written.get("default_limits", new_limits) != new_limits:  # `agents add` writes those again
         found.append("its default_limits")
     if spec.spend and len(written.get("spend", {})) > 1:
         found.append("everything in [agents.spend] except the daily budget")
@@ -220,7 +253,7 @@ def _project_version(spec: AgentSpec) -> str:
 
 def _docstring(contents: Contents) -> str:
     """Return the first paragraph of the main file's docstring."""
-    main = contents.main or next(name for name in MAIN_NAMES if name in contents.files)
+    main = contents.main or next((name for name in MAIN_NAMES if name in contents.files), "")
     with suppress(SyntaxError, ValueError, RecursionError, MemoryError, tokenize.TokenError):
         if main.endswith(".py"):
             # Parse only the first statement, because the rest may need a newer Python.

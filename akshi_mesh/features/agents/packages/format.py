@@ -8,9 +8,9 @@ import hashlib
 import re
 import unicodedata
 from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import PurePosixPath
-from typing import Annotated, Any, ClassVar, Final
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final
 
 from identity.cbor import OPTIONAL, Between, Length, Record, Utf8Length
 from identity.errors import BadSignature, Malformed
@@ -34,11 +34,15 @@ from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.rules.names import NAME_PATTERN
 from sandbox.runtimes.files import WASM_BYTES_MAX
-from sandbox.runtimes.python.source import FILES_MAX
+from sandbox.runtimes.python.source import FILES_MAX, LIBRARIES, MAIN_NAMES, NATIVE
+
+if TYPE_CHECKING:
+    from akshi_mesh.authoring.environments.lock import Lock
 
 FORMAT: Final = "package"
 MAGIC: Final = SignedFormat.PACKAGE.value + b"1\n"
 MAGIC_2: Final = SignedFormat.PACKAGE.value + b"2\n"  # only with more than PACKAGE_MEMORY_MB
+MAGIC_3: Final = SignedFormat.PACKAGE.value + b"3\n"  # only for tier 2
 CONTENT_BYTES_MAX: Final = WASM_BYTES_MAX  # also the size limit for source plus libraries
 MANIFEST_BYTES_MAX: Final = 1 << 20
 HEAD_BYTES_MAX: Final = len(MAGIC) + 4 + MANIFEST_BYTES_MAX + SIGNATURE_BYTES
@@ -49,6 +53,7 @@ FOLDERS_MAX: Final = FILES_MAX  # each directory uses a disk block, however shor
 # A path component cannot be empty or start with a dot, so no path can escape the package directory.
 _PART: Final = re.compile(r"[^./\\][^/\\]*")
 _PART_BYTES_MAX: Final = 255  # NAME_MAX on Linux
+_COMPILED: Final = (*NATIVE, ".pyc", ".pyo", ".whl", ".egg")
 _LIBRARY: Final = re.compile(r"site-packages/([^/]+)-([^/-]+)\.dist-info/METADATA")  # in LIBRARIES
 
 
@@ -104,6 +109,7 @@ class Manifest(Record):
         wants: requested capabilities, in the format of `agents allow`.
         daily: the requested daily budget, or empty.
         servers: the names of the MCP servers that the agent calls, without their commands.
+        native_tier: 2 for an agent that runs on ordinary Python, with the libraries of its lock.
     """
 
     BYTES_MAX: ClassVar = MANIFEST_BYTES_MAX
@@ -121,6 +127,19 @@ class Manifest(Record):
     limits: Annotated[WantedLimits | None, 9] = None
     schedule: Annotated[WantedSchedule | None, 10] = None
     servers: Annotated[frozenset[str], 11, Length(0, SERVERS_MAX), OPTIONAL] = frozenset()
+    native_tier: Annotated[int | None, 12, Between(2, 2)] = None
+
+    @property
+    def tier(self) -> int:
+        return self.native_tier or 1
+
+    @property
+    def lock_name(self) -> str:
+        """The path of the lock beside the main Python file, or "" in tier 1."""
+        paths = {file.path for file in self.files}
+        main = self.main or next((name for name in MAIN_NAMES if name in paths), "")
+        has_lock = self.native_tier and main.endswith(".py")
+        return f"{main.removesuffix('.py')}.tier2.lock" if has_lock else ""
 
     @property
     def did(self) -> str:
@@ -129,11 +148,13 @@ class Manifest(Record):
     @property
     def magic(self) -> bytes:
         """The first line of the oldest format that can hold this manifest."""
+        if self.native_tier:
+            return MAGIC_3
         return MAGIC_2 if table_of(self.limits).get("memory_mb", 0) > PACKAGE_MEMORY_MB else MAGIC
 
     @property
     def libraries(self) -> list[str]:
-        """The name and the version of each library."""
+        """The name and the version of each bundled library."""
         found = (_LIBRARY.fullmatch(file.path) for file in self.files)
         return [f"{match[1]} {match[2]}" for match in found if match]
 
@@ -153,6 +174,8 @@ class Manifest(Record):
             raise Malformed(
                 FORMAT, "the main file must be a .py or .wasm file at the package's top level"
             )
+        if self.native_tier and self.lock_name not in paths:
+            raise Malformed(FORMAT, "a tier 2 package needs a main Python file and its lock")
         try:
             for wanted in self.wants:
                 _check_wanted(wanted)
@@ -168,12 +191,18 @@ class Manifest(Record):
 class AgentPackage:
     """An agent package whose signature and file hashes have been verified.
 
-    `head` is the signed header, which contains the manifest.
+    `head` is the signed header, which contains the manifest. `lock` is None in tier 1.
     """
 
     manifest: Manifest
     head: bytes
     files: Mapping[str, bytes]
+    lock: "Lock | None" = None
+
+    @property
+    def libraries(self) -> list[str]:
+        """The name and the version of each bundled or locked library."""
+        return self.lock.versions if self.lock else self.manifest.libraries
 
     @property
     def digest(self) -> str:
@@ -219,7 +248,35 @@ def read_package(data: bytes) -> AgentPackage:
         end += file.size_bytes
         if hashlib.sha256(files[file.path]).digest() != file.digest:
             raise Malformed(FORMAT, f"{file.path} was changed after it was signed")
-    return AgentPackage(manifest, head, files)
+    lock = _check_tier_2(files, manifest.lock_name) if manifest.native_tier else None
+    return AgentPackage(manifest, head, files, lock)
+
+
+def refuse_compiled(files: Mapping[str, bytes]) -> None:
+    """Raise Malformed for bytecode, native code or bundled libraries, which no one can review."""
+    for path, data in files.items():
+        is_bundled = {LIBRARIES, "__pycache__"} & set(path.casefold().split("/"))
+        if is_bundled or path.casefold().endswith(_COMPILED) or data.startswith(b"\x7fELF"):
+            why = f"{path} is compiled code or a library; in tier 2, list it as a requirement"
+            raise Malformed(FORMAT, why)
+
+
+def packed_lock(lock: "Lock") -> bytes:
+    """Return the only form that `lock` may have in a package."""
+    return str(replace(lock, made_for="")).encode()
+
+
+def _check_tier_2(files: Mapping[str, bytes], lock_name: str) -> "Lock":
+    from akshi_mesh.authoring.environments.lock import InvalidLock, Lock
+
+    refuse_compiled(files)
+    try:
+        lock = Lock.parse(files[lock_name].decode(errors="replace"))
+    except InvalidLock as wrong:
+        raise Malformed(FORMAT, str(wrong)) from wrong
+    if packed_lock(lock) != files[lock_name]:
+        raise Malformed(FORMAT, "the lock is not in canonical form")
+    return lock
 
 
 def read_head(data: bytes) -> tuple[Manifest, int]:
@@ -230,7 +287,7 @@ def read_head(data: bytes) -> tuple[Manifest, int]:
     """
     if not data.startswith(SignedFormat.PACKAGE.value):
         raise Malformed(FORMAT, "the file does not start with a package header")
-    if not data.startswith((MAGIC, MAGIC_2)):
+    if not data.startswith((MAGIC, MAGIC_2, MAGIC_3)):
         raise Malformed(FORMAT, "the package was written by a later release; upgrade this node")
     start = len(MAGIC) + 4
     end = start + int.from_bytes(data[len(MAGIC) : start], "big")
@@ -238,7 +295,9 @@ def read_head(data: bytes) -> tuple[Manifest, int]:
         raise Malformed(FORMAT, "the package's manifest is truncated or too long")
     manifest = Manifest.decode(data[start:end])
     if not data.startswith(manifest.magic):
-        raise Malformed(FORMAT, "the package's format does not match the memory that it requests")
+        raise Malformed(
+            FORMAT, "the package's format does not match the memory or tier it requests"
+        )
     try:
         verify(manifest.signer, data[:end], data[end : end + SIGNATURE_BYTES])
     except BadSignature as wrong:

@@ -1,5 +1,8 @@
 """Packages for deployment tests, and a reader for the states that a command prints."""
 
+import hashlib
+
+from akshi_mesh.authoring.environments.lock import Lock, LockedLibrary
 from akshi_mesh.features.agents.packages.format import Manifest, listed, write_package
 from identity.keys import SigningKey
 
@@ -18,6 +21,26 @@ def package(folder, name, version, *wants, source=WORKS, daily="", padding=b"", 
     )
     path = folder / f"{name}-{version}.akshi"
     path.write_bytes(write_package(manifest, files, AUTHOR))
+    return str(path)
+
+
+def lock_of(*wheels):
+    hashes = {wheel: (hashlib.sha256(wheel.read_bytes()).hexdigest(),) for wheel in wheels}
+    return Lock(
+        tuple(LockedLibrary(*file.name.split("-")[:2], "", hashes[file]) for file in wheels)
+    )
+
+
+def tier_2_package(folder, name, version, *wants, source=WORKS, wheels=(), files=None, **wishes):
+    """Return the path of a package whose lock lists the files `wheels`."""
+    files = {
+        "agent.py": source.replace("VERSION", version).encode(),
+        "agent.tier2.lock": str(lock_of(*wheels)).encode(),
+        **(files or {}),
+    }
+    about = (AUTHOR.public_key, name, version, "", "", frozenset(wants), "", listed(files))
+    path = folder / f"{name}-{version}.akshi"
+    path.write_bytes(write_package(Manifest(*about, native_tier=2, **wishes), files, AUTHOR))
     return str(path)
 
 
