@@ -58,6 +58,7 @@ class Feature(Enum):
     READINESS = ("readiness", "recognize that a pool member is failing or not ready")
     DEPLOY_ERRORS = ("deploy-errors", "show the errors of a deployed agent")
     PACKAGE_MEMORY = ("package-memory", "install a package that requests more than 64 MiB")
+    NATIVE_PACKAGES = ("native-packages", "install a package that runs in tier 2")
     STEPS = ("steps", "store a coding agent's steps")
     CONFIRMATIONS = ("confirmations", "show the changes that an assistant has made")
     DEVICES = ("devices", "continue the conversation of another device")

@@ -379,6 +379,10 @@ def _runner_codes(_database: "Database") -> None:
     """Format 26: `agent_codes` and `task_codes` can name a version in the home's `kept-sources`."""
 
 
+def _native_deployments(_database: "Database") -> None:
+    """Format 27: the records of the `deploy_` tables get fields for tier 2 and mounts."""
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -427,6 +431,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _clock_setbacks,
     _lasting_calls,
     _runner_codes,
+    _native_deployments,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

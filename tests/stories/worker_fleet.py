@@ -18,7 +18,7 @@ RIGHTS = "--deploy clerk --allow a2a:clerk --limit wall_clock_s=600 --limit memo
 
 
 class WorkerFleet:
-    def __init__(self, folder, fleet, stack, caps):
+    def __init__(self, folder, fleet, stack, caps, tier):
         self.folder = folder
         self.hq = world.Node(fleet.registrar)
         self.workers = []
@@ -26,7 +26,7 @@ class WorkerFleet:
         self._stack = stack
         self._numbers = count(1)
         self._caps = caps
-        invite = f"fleet invite --tag gpu --uses 99 --cap http_fetch {RIGHTS}"
+        invite = f"fleet invite --tag gpu --uses 99 --cap http_fetch {RIGHTS} --tier {tier}"
         self._line = self.hq.must(*invite.split()).out
 
     def call(self, *arguments, **options):
@@ -56,11 +56,11 @@ class WorkerFleet:
 
     def deploy(self, version, source, *wants, to="@gpu", **wishes):
         file = package(self.folder, "clerk", version, *wants, source=source, **wishes)
-        world.wait_until(self._lists_all_workers, "complete member list")
+        world.wait_until(self.lists_all_workers, "complete member list")
         self.hq.must("agents", "deploy", file, "--to", to)
         return self.versions()
 
-    def _lists_all_workers(self):
+    def lists_all_workers(self):
         """The registrar caches its member list for two seconds, so a new worker can be missing."""
         try:
             listed = self.call(tasks.recipients, "@gpu/clerk")["targets"].values()
@@ -80,10 +80,10 @@ class WorkerFleet:
 
 
 @contextmanager
-def worker_fleet(size, *caps):
+def worker_fleet(size, *caps, tier=1):
     """Run `size` workers, which let a deployed agent have `caps`."""
     with world.directory() as folder, running_fleet(folder, {}) as running, ExitStack() as stack:
-        fleet = WorkerFleet(folder, running, stack, caps)
+        fleet = WorkerFleet(folder, running, stack, caps, tier)
         for _ in range(size):
             fleet.add_worker()
         yield fleet

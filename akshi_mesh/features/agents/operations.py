@@ -32,6 +32,10 @@ class DoesNotStart(BadRequest):
         self.why = why
 
 
+class MountAdded(BadRequest):
+    """An update was not applied, because the agent got a mounted folder after the preview."""
+
+
 class LibrariesNotInstalled(BadRequest):
     """A package's libraries could not be installed. `why` has no URL or path of this machine."""
 
@@ -1014,12 +1018,14 @@ async def update(
     deployer: str = "",
     labels: bool = False,
     tier: int | None = None,
+    mounts: Sequence[str] = (),
 ) -> InstalledAgent:
     """Update an agent from a package, keeping its data and all permissions except `deny`.
 
     If the signer has changed, it must be passed as `signer`. An empty `budget` removes the budget.
     Pass a preview's `source` as `replaces` to refuse the update if the agent's code has changed
-    since. See `add` for the other arguments.
+    since. With `deployer`, `mounts` must list the agent's mounted folders, which the new code gets.
+    See `add` for the other arguments.
     """
     from akshi_mesh.features.agents.changes import install
 
@@ -1027,6 +1033,7 @@ async def update(
         signer=signer,
         allow=allow,
         deny=deny,
+        mounts=mounts,
         budget=budget,
         settings=settings,
         trial=trial,

@@ -5,9 +5,10 @@ from dataclasses import dataclass
 from typing import Annotated, Final
 
 from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.authoring.limits import RUNNER_LIMITS
 from identity.cbor import OPTIONAL, Length, Record
 from identity.trust import Capability, matches
-from sandbox.agent_spec import ALLOWED_MAX, FUEL_DEFAULT, PACKAGE_MEMORY_MB
+from sandbox.agent_spec import ALLOWED_MAX, FUEL_DEFAULT, NATIVE_WALL_CLOCK_S, PACKAGE_MEMORY_MB
 from sandbox.capabilities.a2a import AgentPattern
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import EndpointRule
@@ -21,6 +22,7 @@ LIMITS_FREE: Final = {
     "workers": 1,
     "queue": 256,
 }
+NATIVE_LIMITS_FREE: Final = LIMITS_FREE | RUNNER_LIMITS | {"wall_clock_s": int(NATIVE_WALL_CLOCK_S)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +39,9 @@ class DeployCeiling(Record):
         daily: the combined daily budget of all agents deployed under this permission.
         limits: resource limits, such as ``wall_clock_s=300``.
         may_read_errors: whether the deploying node may read the errors of those agents.
+        native_agents: the names that may run in tier 2. They are listed separately, so that
+            allowing one agent does not widen an earlier pattern in `agents`.
+        mount_agents: the names whose new code may keep the folders that the owner mounted.
     """
 
     key: Annotated[bytes, 1]
@@ -47,6 +52,8 @@ class DeployCeiling(Record):
     limits: Annotated[frozenset[str], 6] = frozenset()
     may_schedule: Annotated[bool, 7] = False
     may_read_errors: Annotated[bool, 8, OPTIONAL] = False
+    native_agents: Annotated[frozenset[str], 9, OPTIONAL] = frozenset()
+    mount_agents: Annotated[frozenset[str], 10, OPTIONAL] = frozenset()
 
     @property
     def holder(self) -> bytes:
@@ -55,6 +62,12 @@ class DeployCeiling(Record):
 
     def names(self, agent: str) -> bool:
         return any(matches(pattern, agent) for pattern in self.agents)
+
+    def admits_native(self, agent: str) -> bool:
+        return any(matches(pattern, agent) for pattern in self.native_agents)
+
+    def admits_mounts(self, agent: str) -> bool:
+        return any(matches(pattern, agent) for pattern in self.mount_agents)
 
     def covers(self, right: str) -> bool:
         """Return whether a deployed agent may have `right`, a `CAPABILITY[:TARGET]` string."""
@@ -67,8 +80,12 @@ class DeployCeiling(Record):
         covers = _covers_endpoint if name == Capability.HTTP_FETCH else _covers_agents
         return any(covers(allowed, target) for allowed in ours)
 
-    def limit(self, key: str) -> int:
-        return max(LIMITS_FREE[key], dict(map(read_limit, self.limits)).get(key, 0))
+    def limit(self, key: str, tier: int) -> int:
+        return max(free_limit(key, tier), dict(map(read_limit, self.limits)).get(key, 0))
+
+
+def free_limit(key: str, tier: int) -> int:
+    return (NATIVE_LIMITS_FREE if tier == 2 else LIMITS_FREE)[key]
 
 
 def _covers_endpoint(ceiling: str, wanted: str) -> bool:

@@ -94,6 +94,7 @@ class ErrorExchange:
 
 async def errors_of(node: NodeContext, agent: str) -> list[AgentError]:
     """Return an agent's failed tasks, logged errors and missing dependencies."""
+    has_mounts = bool(node.agents[agent].filesystem_mounted)  # then any text can quote the data
     failed = await node.call(
         tasks.list_, state=TaskState.FAILED.value, agent=agent, is_brief=True, limit=ERRORS_MAX
     )
@@ -102,7 +103,7 @@ async def errors_of(node: NodeContext, agent: str) -> list[AgentError]:
         for task in failed
         if task["direction"] != "sent" and task["agent"] == agent
     ]
-    lines = await node.call(agents.logs, agent, limit=LINES_READ)
+    lines = [] if has_mounts else await node.call(agents.logs, agent, limit=LINES_READ)
     found += [
         (line.at_ms, line.task, line.kind, line.text) for line in lines if line.kind in _KINDS
     ]
@@ -111,6 +112,8 @@ async def errors_of(node: NodeContext, agent: str) -> list[AgentError]:
     found.sort()
     if info["why"]:
         found.append((now_ms, "", info["state"], info["why"]))
+    if has_mounts:
+        found = [(at_ms, task, kind, "an error") for at_ms, task, kind, _ in found]
     found += [(now_ms, "", missing["state"], missing["why"]) for missing in lacks_of(info)]
     errors = []
     for at_ms, task, kind, text in found[-ERRORS_MAX:]:

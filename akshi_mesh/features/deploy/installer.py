@@ -17,7 +17,12 @@ from akshi_mesh.api.readiness import FAILING, UNABLE, readiness
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.errors import OperatorError, Refused, Unreachable
 from akshi_mesh.features.agents import operations as agents
-from akshi_mesh.features.agents.operations import DoesNotStart, PackagePreview
+from akshi_mesh.features.agents.operations import (
+    DoesNotStart,
+    LibrariesNotInstalled,
+    MountAdded,
+    PackagePreview,
+)
 from akshi_mesh.features.deploy.config import DeployConfig
 from akshi_mesh.features.deploy.messages import (
     DeployReport,
@@ -52,6 +57,9 @@ from sync.errors import StoreError
 
 QUESTIONS_BURST: Final = 12  # approval requests per sender
 QUESTIONS_PER_S: Final = 1 / 300
+LIBRARY_BYTES_MAX: Final = 16 << 30  # per sender; fits two versions of PyTorch with CUDA
+RETRY_S: Final = 2.0  # doubles while the package index is unreachable
+RETRY_S_MAX: Final = 300.0
 NOT_YOURS: Final = "the node's owner changed or removed the agent"
 ONLY_THERE: Final = (
     "the node could not apply the deployment; its owner can see why with `deploy received`"
@@ -73,6 +81,7 @@ class _Plan:
     summary: str
     text: str
     act: Callable[[], Awaitable[None]]
+    is_native: bool = False
 
 
 @dataclass(eq=False, repr=False)
@@ -100,16 +109,17 @@ class OrderInstaller:
         try:
             if row.order.kind == OrderKind.INSTALL:
                 await self._fetch(row)
-            while (plan := await self._try(row, interruption)) is not None:
-                await self._ask(row, plan)
+            await self._apply(row, interruption)
             return
+        except MountAdded:
+            return  # the order is unfinished, so the receiver starts it again
         except (StoreError, AuditUnavailable):
             raise
         except DoesNotStart as failure:
             state = OrderState.FAILED
-            why = failure.why
+            why = "an error" if self._has_mounts(row.order.agent) else failure.why
             cause = str(failure)
-        except _Declined as refusal:
+        except (_Declined, LibrariesNotInstalled) as refusal:
             state = OrderState.REFUSED
             why = str(refusal)
             cause = str(refusal)
@@ -143,7 +153,9 @@ class OrderInstaller:
     def _report(self, row: HeldOrder, state: str) -> DeployReport:
         agent = row.order.agent
         trusted = self.node.trust.lookup(row.peer)
-        report = DeployReport(agent, row.order.serial, row.state, row.why)
+        # An installation that has to be retried must not hold up the sender's rollout.
+        told = OrderState.BUSY if row.is_retrying else row.state
+        report = DeployReport(agent, row.order.serial, told, row.why)
         if not self._is_theirs(row):
             is_gone = row.state == OrderState.RUNNING
             return replace(report, state=OrderState.REFUSED, why=NOT_YOURS) if is_gone else report
@@ -154,7 +166,7 @@ class OrderInstaller:
         runs = row.state == OrderState.RUNNING
         return replace(
             report,
-            state=OrderState.STOPPED if runs and state == "stopped" else row.state,
+            state=OrderState.STOPPED if runs and state == "stopped" else told,
             why=state if runs and state in (*UNABLE, FAILING) else row.why,
             version=spec.version,
             is_closed=not is_open,
@@ -170,8 +182,24 @@ class OrderInstaller:
         except Refused as refusal:
             raise _Declined(str(refusal)) from refusal
 
-    async def _try(self, row: HeldOrder, interruption: Interruption) -> _Plan | None:
-        """Apply a deployment request and return None, or return its plan if it needs approval."""
+    async def _apply(self, row: HeldOrder, interruption: Interruption) -> None:
+        """Get approval and libraries as needed, and review the order again after each wait."""
+        has_libraries = False
+        pause_s = RETRY_S
+        while plan := await self._try(row, interruption, has_libraries=has_libraries):
+            if not self._is_allowed(row, plan):
+                await self._ask(row, plan)
+                has_libraries = False  # unused libraries are deleted after a day
+            elif await self._install_libraries(row):
+                has_libraries = True
+            else:
+                await trio.sleep(pause_s)
+                pause_s = min(2 * pause_s, RETRY_S_MAX)
+
+    async def _try(
+        self, row: HeldOrder, interruption: Interruption, *, has_libraries: bool
+    ) -> _Plan | None:
+        """Apply an order and return None, or return its plan if it needs approval or libraries."""
         async with self._install_lock, self._upload(row) as upload:
             if row.order.kind == OrderKind.INSTALL:
                 plan = await self._plan_install(row, upload)
@@ -180,15 +208,38 @@ class OrderInstaller:
             await trio.lowlevel.checkpoint_if_cancelled()
             if not self.rights.may_ask(row.peer):
                 raise _Declined(NOT_FOR_YOU)
-            is_approved = self.orders.rows[row.place].approved == digest_of(plan.text.encode())
-            if plan.found.needs_approval and not is_approved:
+            if not self._is_allowed(row, plan):
                 return plan
-            await interruption.forbid()
             self.approvals.withdraw(
                 question_id(row.peer, row.order), "approval is no longer needed"
             )
+            if plan.is_native and not has_libraries:
+                return plan
+            await interruption.forbid()
             await plan.act()
             return None
+
+    def _is_allowed(self, row: HeldOrder, plan: _Plan) -> bool:
+        is_approved = self.orders.rows[row.place].approved == digest_of(plan.text.encode())
+        return is_approved or not plan.found.needs_approval
+
+    async def _install_libraries(self, row: HeldOrder) -> bool:
+        """Install a package's libraries without holding a lock. Return False to retry later."""
+        if not self.orders.rows[row.place].is_retrying:
+            self._set(row, OrderState.INSTALLING, cause="its libraries")
+        sender = str(Did(row.peer))
+        try:
+            async with self._upload(row) as upload:
+                await self.node.call(
+                    agents.install_libraries, upload, deployer=sender, bytes_max=LIBRARY_BYTES_MAX
+                )
+        except LibrariesNotInstalled as failure:
+            if failure.kind != "retry":
+                raise
+            why = f"{failure.why}; the node keeps trying"
+            self._set(row, OrderState.INSTALLING, why=why, cause=why)
+            return False
+        return True
 
     async def _ask(self, row: HeldOrder, plan: _Plan) -> None:
         """Ask the owner to approve a deployment, and store the approval. Raises _Declined."""
@@ -248,6 +299,7 @@ class OrderInstaller:
             f"the deployment of version {seen.version} by {sender}",
             request_text(seen, found, sender=sender),
             partial(self._install, row, upload, seen, found),
+            is_native=seen.tier == 2,
         )
 
     async def _plan_removal(self, row: HeldOrder) -> _Plan:
@@ -297,6 +349,7 @@ class OrderInstaller:
                 *(name for spec in node.config.agents for name in spec.journals_allowed),
             ],
             callers=await self._callers(agent),
+            has_mounts=self._has_mounts(agent),
             is_held=any(
                 (info["name"], info["why"]) == (agent, agents.HELD)
                 for info in node.agent_host.infos()
@@ -324,12 +377,13 @@ class OrderInstaller:
         self.orders.save(replace(counted, holder=ceiling.holder) if ceiling else counted)
         how = "within the sender's right" if ceiling else "approved by the owner"
         self._set(row, OrderState.INSTALLING, cause=f"{seen.version}, {how}")
-        terms: dict[str, Any] = {"signer": seen.signer, "allow": found.given}
+        terms: dict[str, Any] = {"signer": seen.signer, "allow": found.given, "tier": seen.tier}
         terms |= {"budget": found.budget, "settings": found.has_settings}
         terms["deployer"] = str(Did(row.peer))
         terms["labels"] = self.node.config.section(DeployConfig).require_labels
         try:
             if seen.source:
+                terms["mounts"] = seen.mounts
                 done = await self.node.call(
                     agents.update, upload, deny=found.taken, replaces=seen.source, **terms
                 )
@@ -383,6 +437,9 @@ class OrderInstaller:
     def _is_theirs(self, row: HeldOrder) -> bool:
         spec = self.node.agents.get(row.order.agent)
         return spec is not None and spec.path == self.node.home.package_source(row.source)
+
+    def _has_mounts(self, agent: str) -> bool:
+        return agent in self.node.agents and bool(self.node.agents[agent].filesystem_mounted)
 
     def _path(self, row: HeldOrder) -> Path:
         return self.orders.path(row.place, row.order.digest)

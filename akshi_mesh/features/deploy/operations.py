@@ -83,7 +83,10 @@ class ReceivedOrder:
 
 @dataclass(frozen=True, slots=True)
 class DeployRight:
-    """Permission for `who` to deploy `agents` here without approval, within the listed limits."""
+    """Permission for `who` to deploy `agents` here without approval, within the listed limits.
+
+    Only `native_agents` may run in tier 2, and only updates of `mount_agents` keep mounted folders.
+    """
 
     who: str
     agents: tuple[str, ...]
@@ -92,12 +95,16 @@ class DeployRight:
     limits: tuple[str, ...]
     schedule: bool
     errors: bool = False
+    native_agents: tuple[str, ...] = ()
+    mount_agents: tuple[str, ...] = ()
 
     def in_words(self) -> list[str]:
         """Return a human-readable string for each capability and limit."""
         daily = [f"{self.daily} a day in total"] if self.daily else []
         schedule = ["a schedule"] if self.schedule else []
-        return [*self.caps, *daily, *self.limits, *schedule]
+        native = [f"native code (tier 2) for {name}" for name in self.native_agents]
+        mounts = [f"the mounted folders of {name}" for name in self.mount_agents]
+        return [*self.caps, *daily, *self.limits, *schedule, *native, *mounts]
 
 
 class CeilingWords(NamedTuple):
@@ -209,6 +216,10 @@ async def allow(
     ] = (),
     schedule: Annotated[bool, "Let the agents run on a schedule."] = False,
     errors: Annotated[bool, "Let the deployer read its agents' errors with `agents logs`."] = False,
+    tier: Annotated[
+        int, Option(min=1, max=2, help="2 lets these agents run native code, with less isolation.")
+    ] = 1,
+    mount: Annotated[bool, "Let unreviewed updates read these agents' mounted folders."] = False,
 ) -> DeployRight:
     """Let a peer or a tag deploy agents here, up to a ceiling.
 
@@ -219,7 +230,11 @@ async def allow(
     Example: akshi-node deploy allow ann --agent clerk --cap journal --budget 2.00USD
     """
     given = deploy.rights.allow(
-        who, tag, CeilingWords(agents, caps, budget, limits, schedule, errors)
+        who,
+        tag,
+        CeilingWords(agents, caps, budget, limits, schedule, errors),
+        tier=tier,
+        mount=mount,
     )
     deploy.rights_changed()
     return given

@@ -63,6 +63,11 @@ class HeldOrder(Record):
     def is_at_work(self) -> bool:
         return not self.state.is_final and self.state != OrderState.BUSY
 
+    @property
+    def is_retrying(self) -> bool:
+        """Whether the last attempt to install the package's libraries failed."""
+        return self.state == OrderState.INSTALLING and bool(self.why)
+
     def counted(self, now_ms: int) -> Money | None:
         """Return how much of its sender's daily budget limit this deployed agent uses.
 

@@ -11,12 +11,12 @@ approvals of deployments that are pending during an upgrade.
 
 import shlex
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.agents.operations import AgentWishes, PackagePreview
-from akshi_mesh.features.deploy.ceiling import LIMITS_FREE, DeployCeiling
+from akshi_mesh.features.deploy.ceiling import DeployCeiling, free_limit
 from identity.trust import Capability
 from sandbox.formats.hints import run_on
 from sandbox.rules.budget import Money
@@ -27,6 +27,8 @@ _OF_THE_HOST: Final = frozenset({Capability.FILESYSTEM, Capability.MCP})
 _DATA: Final = frozenset({"database", "journal"})
 NO_RIGHT: Final = "the sender has no right to deploy an agent with this name"
 STOPPED: Final = "you have stopped this agent"
+NATIVE: Final = "native code (tier 2)"
+MOUNTED: Final = "the agent has a mounted folder"
 NAMED_MAX: Final = 8  # callers listed in an approval request
 
 
@@ -41,6 +43,7 @@ class ReviewContext:
         journals: the names of the owner's journals.
         callers: the permissions and settings that refer to a removed agent with this name.
         is_held: True if the owner has stopped the agent.
+        has_mounts: True if the running agent has a mounted folder.
     """
 
     sender: str
@@ -49,6 +52,7 @@ class ReviewContext:
     journals: Sequence[str] = ()
     callers: Sequence[str] = ()
     is_held: bool = False
+    has_mounts: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,7 +109,11 @@ def review(seen: PackagePreview, around: ReviewContext) -> Review:
         wants.schedule or ({} if has.schedule == old.schedule else has.schedule),
     )
     found = [
-        (list(_beyond(ceiling, after, others)), list(_beyond(ceiling, wants, others)), ceiling)
+        (
+            [*_beyond(ceiling, seen, after, others), *_beyond_mounts(ceiling, seen)],
+            list(_beyond(ceiling, seen, wants, others)),
+            ceiling,
+        )
         for ceiling, others in around.ceilings
         if ceiling.names(seen.name)
     ]
@@ -128,12 +136,30 @@ def review_removal(agent: str, around: ReviewContext) -> Review:
     """Decide whether a peer's request to remove `agent` needs the owner's approval, and why."""
     is_permitted = any(ceiling.names(agent) for ceiling, _ in around.ceilings)
     beyond = [] if is_permitted else [NO_RIGHT]
-    return Review(beyond=beyond, told=beyond, private=[STOPPED] if around.is_held else [])
+    private = [STOPPED] if around.is_held else []
+    # Otherwise, removing and redeploying would give new code what the old code stored from a mount.
+    if around.has_mounts and not any(right.admits_mounts(agent) for right, _ in around.ceilings):
+        private.append(MOUNTED)
+    return Review(beyond=beyond, told=beyond, private=private)
 
 
-def _beyond(ceiling: DeployCeiling, after: AgentWishes, others: Sequence[Money]) -> Iterator[str]:
+def _beyond_mounts(ceiling: DeployCeiling, seen: PackagePreview) -> list[str]:
+    return [MOUNTED] if seen.mounts and not ceiling.admits_mounts(seen.name) else []
+
+
+def _beyond(
+    ceiling: DeployCeiling, seen: PackagePreview, after: AgentWishes, others: Sequence[Money]
+) -> Iterator[str]:
+    if ceiling.admits_mounts(seen.name):
+        ceiling = replace(ceiling, caps=ceiling.caps | {Capability.FILESYSTEM})
     over = [right for right in after.rights if not ceiling.covers(right)]
-    over += [f"{key}={limit}" for key, limit in after.limits.items() if limit > ceiling.limit(key)]
+    over += [
+        f"{key}={limit}"
+        for key, limit in after.limits.items()
+        if limit > ceiling.limit(key, seen.tier)
+    ]
+    if seen.tier == 2 and not ceiling.admits_native(seen.name):
+        over.append(NATIVE)
     if after.schedule and not ceiling.may_schedule:
         over.append("a schedule")
     yield from (f"{item} is beyond the ceiling" for item in over)
@@ -198,6 +224,8 @@ def request_text(seen: PackagePreview, found: Review, *, sender: str) -> str:
         "sent by": [sender],
         "signed by": [f"{seen.signer} ({signer})"],
         "signed before by": [] if seen.old_signer in ("", seen.signer) else [seen.old_signer],
+        "runs as": [f"{NATIVE}; one kernel bug is enough to escape"] if seen.tier == 2 else [],
+        "the new code gets your mounted folder": list(seen.mounts),
         "gets": gains or ["no further right"],
         "loses": [*found.taken, "its budget"] if found.budget == "" else list(found.taken),
         "keeps": kept,
@@ -205,9 +233,7 @@ def request_text(seen: PackagePreview, found: Review, *, sender: str) -> str:
         "you are asked since": [*found.beyond, *found.private],
         "says of itself": [seen.description] if seen.description else [],
         "package": [seen.digest],
-        "to allow such packages": [allow_line(sender, seen.name, found.after)]
-        if found.beyond
-        else [],
+        "to allow such packages": [allow_line(sender, seen, found.after)] if found.beyond else [],
     }
     return "\n".join(f"{what}: {item}" for what, items in rows.items() for item in items)
 
@@ -217,14 +243,18 @@ def purge_line(agent: str) -> str:
     return f"akshi-node agents remove {agent} --purge"
 
 
-def allow_line(sender: str, agent: str, after: AgentWishes) -> str:
+def allow_line(sender: str, seen: PackagePreview, after: AgentWishes) -> str:
     """Return the narrowest `deploy allow` command that covers the requested permissions."""
-    argv = ["akshi-node", "deploy", "allow", sender, "--agent", agent]
+    argv = ["akshi-node", "deploy", "allow", sender, "--agent", seen.name]
+    if seen.tier == 2:
+        argv += ["--tier", "2"]
+    if seen.mounts:
+        argv.append("--mount")
     argv += [word for right in after.rights for word in ("--cap", right)]
     if after.daily:
         argv += ["--budget", after.daily]
     for key, number in after.limits.items():
-        if number > LIMITS_FREE[key]:
+        if number > free_limit(key, seen.tier):
             argv += ["--limit", f"{key}={number}"]
     if after.schedule:
         argv.append("--schedule")

@@ -64,13 +64,23 @@ class DeployRights:
     def check(self, words: CeilingWords) -> None:
         _raised(DeployCeiling(b"", ""), words)
 
-    def allow(self, who: str, tag: str | None, words: CeilingWords) -> DeployRight:
+    def allow(
+        self, who: str, tag: str | None, words: CeilingWords, *, tier: int = 1, mount: bool = False
+    ) -> DeployRight:
         """Grant or extend a deploy permission. Raises BadRequest, NotFound, MalformedInput."""
         right = self._find(who, tag)
         is_known = self.trust.has_entry(right.key) or self.trust.members.get(right.key)
         if not right.tag and not is_known:
             raise NotFound(f"{who[:80]} is not trusted here", hint="akshi-node trust list")
         right = _raised(right, words)
+        if (tier == 2 or mount) and not words.agents:
+            raise BadRequest("specify the agents that --tier 2 or --mount applies to: --agent NAME")
+        if tier == 2:
+            right = replace(right, native_agents=right.native_agents.union(words.agents))
+        if mount:
+            if not all(map(right.admits_native, words.agents)):
+                raise BadRequest("only agents in tier 2 have mounted folders; add --tier 2")
+            right = replace(right, mount_agents=right.mount_agents.union(words.agents))
         shown = self._shown(right)
         with self.database.transaction(fsync=True):
             detail = f"{', '.join(shown.agents)}: {', '.join(shown.in_words()) or 'no capability'}"
@@ -143,6 +153,8 @@ class DeployRights:
             tuple(sorted(right.limits)),
             right.may_schedule,
             right.may_read_errors,
+            tuple(sorted(right.native_agents)),
+            tuple(sorted(right.mount_agents)),
         )
 
     def _note(self, right: DeployCeiling, code: str, detail: str) -> None:

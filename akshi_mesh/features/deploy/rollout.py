@@ -22,7 +22,7 @@ from akshi_mesh.features.deploy.messages import (
     OrderKind,
     OrderState,
 )
-from identity.cbor import Record
+from identity.cbor import OPTIONAL, Record
 
 FIRST_NODES_MAX: Final = 5
 HISTORY_MAX: Final = 4  # releases per target, which allows three rollbacks
@@ -51,6 +51,7 @@ class AgentRelease(Record):
     size: Annotated[int, 6] = 0
     failed_on: Annotated[bytes, 7] = b""
     why: Annotated[str, 8] = ""
+    is_native: Annotated[bool, 9, OPTIONAL] = False  # the package runs in tier 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,6 +147,10 @@ class Rollout:
             ):
                 return release
         return None
+
+    def wants_native(self, peer: bytes) -> bool:
+        release = self.wanted(self.targets[peer]) if peer in self.targets else None
+        return release is not None and release.is_native
 
     def due(self, target: RolloutTarget) -> int:
         """Return the number of the agent release that the node `target` should be told to run.

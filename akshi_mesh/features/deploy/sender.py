@@ -33,6 +33,7 @@ from sync.storage.database import Database
 AGAIN_S: Final = 10.0  # resend interval for an order in progress, in case a report was lost
 WAITING_S: Final = 600.0  # resend interval for an order that awaits approval
 SLOW_S: Final = 300.0  # after this, a canary no longer blocks the other nodes
+INSTALLING_S: Final = 7_200.0  # extra time for a canary that is installing its libraries
 HELLO_S: Final = 5.0  # time for a new link's hello to show whether the peer supports deployments
 POLL_S: Final = 0.25
 PAUSE_S: Final = 0.05  # reports within this interval are handled together
@@ -51,6 +52,7 @@ class DeploySender:
         is_there: returns whether a node is connected and supports deployments.
         need: asks for a connection to a node to be opened.
         is_gone: returns whether a node was revoked or is no longer trusted.
+        lacks_native: returns whether a node is too old for packages of tier 2.
         dialled: the nodes with unfinished deployments, whose connections should stay open.
     """
 
@@ -64,6 +66,7 @@ class DeploySender:
     need: Callable[[bytes], None]
     now_ms: Callable[[], int]
     is_gone: Callable[[bytes], bool] = lambda _peer: False
+    lacks_native: Callable[[bytes], bool] = lambda _peer: False
 
     def __post_init__(self) -> None:
         self._releases = RecordTable(self.database, RELEASES, AgentRelease)
@@ -109,6 +112,8 @@ class DeploySender:
         file: Path,
         names: dict[bytes, str],
         tags: Sequence[str] = (),
+        *,
+        is_native: bool = False,
     ) -> None:
         """Deploy the package `file` to the nodes in `names`, a {key: name} dict. Raises OSError.
 
@@ -118,7 +123,13 @@ class DeploySender:
             digest, size = await trio.to_thread.run_sync(self._keep, file)
             rollout = self._rollout_or_new(agent)
             new = AgentRelease(
-                agent, rollout.next_number(), ReleaseState.TRYING, version, digest, size
+                agent,
+                rollout.next_number(),
+                ReleaseState.TRYING,
+                version,
+                digest,
+                size,
+                is_native=is_native,
             )
             changed = rollout.deploy(new, names, now_ms=self.now_ms())
             changed += rollout.deploy_to_tags(new, tags)
@@ -206,7 +217,11 @@ class DeploySender:
         is_usable = bool(report and report.state == OrderState.RUNNING and not report.is_closed)
         # The caller may have heard "no such agent" just before a report of the last AGAIN_S.
         is_recent = trio.current_time() < self._repeat_at.get((agent, peer), -math.inf)
-        return (is_usable and is_recent) or rollout.is_pending(peer, tags)
+        is_pending = rollout.is_pending(peer, tags) and not self._is_too_old(rollout, peer)
+        return (is_usable and is_recent) or is_pending
+
+    def _is_too_old(self, rollout: Rollout, peer: bytes) -> bool:
+        return rollout.wants_native(peer) and self.lacks_native(peer)
 
     def _rollout_or_new(self, agent: str) -> Rollout:
         return self.rollouts.get(agent) or Rollout(agent, is_gone=self.is_gone)
@@ -322,9 +337,15 @@ class DeploySender:
 
     def _advance(self, rollout: Rollout, now_s: float) -> None:
         def is_slow(peer: bytes) -> bool:
-            return self._slow_at.setdefault((rollout.agent, peer), now_s + SLOW_S) <= now_s
+            slow_at_s = self._slow_at.setdefault((rollout.agent, peer), now_s + SLOW_S)
+            if rollout.wants_native(peer) and rollout.targets[peer].state == OrderState.INSTALLING:
+                slow_at_s += INSTALLING_S
+            return slow_at_s <= now_s
 
-        while changed := rollout.step(is_there=self.is_there, is_slow=is_slow):
+        def is_there(peer: bytes) -> bool:
+            return self.is_there(peer) and not self._is_too_old(rollout, peer)
+
+        while changed := rollout.step(is_there=is_there, is_slow=is_slow):
             notes = []
             for record in changed:
                 if isinstance(record, AgentRelease):

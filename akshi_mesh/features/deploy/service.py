@@ -79,13 +79,16 @@ class DeployService(StoppedDeploy):
             raise BadRequest("specify the target nodes: --to NODE, or --to @TAG")
         names = await self._find(to)
         await self._dial(names)
-        if seen.wishes.limits.get("memory_mb", 0) > PACKAGE_MEMORY_MB:
+        is_native = seen.tier == 2
+        if not is_native and seen.wishes.limits.get("memory_mb", 0) > PACKAGE_MEMORY_MB:
             # An offline node may have been upgraded. If not, it refuses the package's format.
             for peer in filter(self.sender.is_linked, names):
                 self.node.mesh.support.require(peer, Feature.PACKAGE_MEMORY, name=names[peer])
         try:
             file = Uploads(self.node.home).path(upload)
-            await self.sender.deploy(seen.name, seen.version, file, names, _tags_in(to))
+            await self.sender.deploy(
+                seen.name, seen.version, file, names, _tags_in(to), is_native=is_native
+            )
         except OSError as failure:
             why = f"could not store the package: {failure.strerror}"
             raise BadRequest(why, hint="akshi-node doctor") from failure
@@ -258,9 +261,8 @@ def build(node: NodeContext) -> DeployService:
             case _:
                 assert_never(message)
 
-    def too_old(peer: bytes, name: str) -> PeerTooOld | None:
-        is_old = support.lacks(peer, Feature.DEPLOY)
-        return support.too_old(peer, Feature.DEPLOY, name=name) if is_old else None
+    def too_old(peer: bytes, name: str, feature: Feature) -> PeerTooOld | None:
+        return support.too_old(peer, feature, name=name) if support.lacks(peer, feature) else None
 
     support = node.mesh.support
     is_linked = node.router.is_linked.__contains__
@@ -277,6 +279,7 @@ def build(node: NodeContext) -> DeployService:
         need=node.links.need,
         now_ms=node.trust.now_ms,
         is_gone=lambda peer: not node.trust.may_dial(peer),
+        lacks_native=lambda peer: support.lacks(peer, Feature.NATIVE_PACKAGES),
     )
     node.deploy = sender
     node.router.on_message[DEPLOY] = take

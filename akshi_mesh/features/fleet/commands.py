@@ -53,6 +53,7 @@ def register(app: CommandGroup) -> None:
             "Options": "--tag --uses --expires",
             "Permissions to propose to each member": (
                 "--allow --asker --deploy --deployer --cap --budget --limit --schedule --errors"
+                " --tier"
             ),
         },
     )

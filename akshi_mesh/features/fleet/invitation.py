@@ -78,6 +78,7 @@ class Proposal(Record):
     limits: Annotated[Words, 7, OPTIONAL] = frozenset()
     may_schedule: Annotated[bool, 8, OPTIONAL] = False
     may_read_errors: Annotated[bool, 9, OPTIONAL] = False
+    may_run_native: Annotated[bool, 10, OPTIONAL] = False
 
     def check(self) -> None:
         if (bool(self.askers), bool(self.deployers)) != (bool(self.rights), bool(self.agents)):

@@ -235,6 +235,7 @@ async def invite(
     ] = (),
     schedule: Annotated[bool, "Deployed agents may run on a schedule."] = False,
     errors: Annotated[bool, "Deployers may read their agents' errors."] = False,
+    tier: Annotated[int, Option(min=1, max=2, help="2 lets deployed agents run native code.")] = 1,
 ) -> NewLine:
     """Print an invitation to join the fleet with these tags.
 
@@ -256,6 +257,7 @@ async def invite(
         limits=frozenset(limits),
         may_schedule=schedule,
         may_read_errors=errors,
+        may_run_native=tier == 2,
     )
     return await fleet.invite(
         tags=tags, uses=uses, until_ms=until_ms, addresses=addresses, typed=proposal, site=site

@@ -43,6 +43,8 @@ async def checked(host: FleetHost, typed: Proposal) -> Proposal | None:
         typed.deployers or typed.limits or typed.may_schedule or typed.may_read_errors
     ):
         raise BadRequest("--deployer, --limit, --schedule and --errors need --deploy AGENT")
+    if typed.may_run_native and not typed.agents:
+        raise BadRequest("--tier 2 needs --deploy AGENT")
     own = frozenset({REGISTRAR_TAG})
     proposal = replace(
         typed,
@@ -89,8 +91,9 @@ async def accept(host: FleetHost, line: FleetInvitation) -> bool:
             caps=sorted(proposal.caps),
             spend=_spend(proposal),
         )
+    tier = 2 if proposal.may_run_native else 1
     for tag in sorted(proposal.deployers):
-        await host.call(deploy.allow, fleet, tag=tag, **_ceiling(proposal))
+        await host.call(deploy.allow, fleet, tag=tag, tier=tier, **_ceiling(proposal))
     with host.database.transaction(fsync=True):
         host.database.execute("INSERT OR IGNORE INTO fleet_accepted VALUES (?)", (line.id,))
     return True
@@ -115,6 +118,8 @@ def describe_permissions(proposal: Proposal | None) -> tuple[str, ...]:
         most = [*_ceiling(proposal)["caps"], *daily, *sorted(proposal.limits)]
         if proposal.may_schedule:
             most.append("a schedule")
+        if proposal.may_run_native:
+            most.append("native code (tier 2)")
         errors = "; and may read the errors of these agents" if proposal.may_read_errors else ""
         found.append(
             f"{_who(proposal.deployers)} may deploy {', '.join(sorted(proposal.agents))}, with at"

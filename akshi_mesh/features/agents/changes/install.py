@@ -37,6 +37,7 @@ from akshi_mesh.features.agents.operations import (
     AgentWishes,
     DoesNotStart,
     InstalledAgent,
+    MountAdded,
 )
 from akshi_mesh.features.agents.packages.format import AgentPackage, Manifest, table_of
 from akshi_mesh.features.agents.packages.records import (
@@ -74,6 +75,7 @@ class Terms:
     deny: Sequence[str] = ()
     defaults: str | None = None
     tier: int | None = None
+    mounts: Sequence[str] = ()
 
 
 @dataclass(eq=False)
@@ -151,6 +153,8 @@ def update(
         raise UsageError(f"{spec.name} is {kind}, so a package cannot replace it")
     if replaces not in (None, spec.path):
         raise UsageError(f"{spec.name} has changed since the preview; review the package again")
+    if terms.deployer and not {*spec.filesystem_mounted} <= {*terms.mounts}:
+        raise MountAdded(f"{spec.name} has a new mounted folder; review the package again")
     if terms.signer is None and (before is None or before.signer != package.manifest.signer):
         raise Refused(
             f"the installed agent {spec.name} did not come from this signer, whose code would "

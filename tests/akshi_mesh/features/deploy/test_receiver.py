@@ -10,6 +10,7 @@ import pytest
 import trio
 import trio.testing
 
+from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.errors import Refused, Unreachable
 from akshi_mesh.features.deploy import orders as orders_module
 from akshi_mesh.features.deploy.installer import QUESTIONS_BURST, OrderInstaller
@@ -25,7 +26,7 @@ from akshi_mesh.features.deploy.orders import HeldOrders
 from akshi_mesh.features.deploy.question import question_about
 from akshi_mesh.features.deploy.receiver import NOT_FOR_YOU, DeployReceiver, Interruption
 from akshi_mesh.features.deploy.rights import DeployRights
-from akshi_mesh.features.deploy.sender import DeploySender
+from akshi_mesh.features.deploy.sender import INSTALLING_S, SLOW_S, DeploySender
 from akshi_mesh.features.deploy.transfer import PackageFetcher, PackageServer
 from akshi_mesh.process.home import Home
 from identity.keys import Did
@@ -232,22 +233,26 @@ async def test_deploy_approval_requests_are_limited_in_rate_and_size(tmp_path, m
         question_about(ann, ORDER, agent_did="", summary="", text="x" * 20_000)
 
 
-async def test_package_is_served_only_to_node_with_open_order(tmp_path, nursery):
-    def served(peer):
-        sender.server.take(peer, PackagePiece("clerk", OF_DATA.digest, 199_999))
-        return sent.pop().data
-
-    bob, sent, (first, second, other) = Bob(tmp_path), [], (fresh_key().public_key for _ in "abc")
-    sender = DeploySender(
+def sender_of(bob, sent):
+    return DeploySender(
         bob.database,
         Mock(),
-        tmp_path / "packages/sent",
+        bob.home / "packages/sent",
         send=lambda _, message: not sent.append(message),
         is_linked=bool,
         is_there=bool,
         need=Mock(),
         now_ms=lambda: NOW_MS,
     )
+
+
+async def test_package_is_served_only_to_node_with_open_order(tmp_path, nursery):
+    def served(peer):
+        sender.server.take(peer, PackagePiece("clerk", OF_DATA.digest, 199_999))
+        return sent.pop().data
+
+    bob, sent, (first, second, other) = Bob(tmp_path), [], (fresh_key().public_key for _ in "abc")
+    sender = sender_of(bob, sent)
     (tmp_path / "file").write_bytes(DATA)
     await sender.deploy("clerk", "1", tmp_path / "file", {first: "a", second: "b"})
     await nursery.start(sender.run)
@@ -256,3 +261,35 @@ async def test_package_is_served_only_to_node_with_open_order(tmp_path, nursery)
     assert [served(peer) for peer in (first, second, other)] == [DATA[-1:], b"", b""]
     sender.take(first, DeployReport("clerk", order.serial, OrderState.FAILED))
     assert served(first) == b""
+
+
+@pytest.mark.parametrize("state", [OrderState.FETCHING, OrderState.INSTALLING])
+async def test_canary_gets_more_time_while_it_installs_libraries(tmp_path, mock_clock, state):
+    def canaries_after(seconds):
+        mock_clock.jump(seconds)
+        sender._step()
+        return sum(target.serial > 0 for target in sender.rollout("clerk").targets.values())
+
+    sent = []
+    sender = sender_of(Bob(tmp_path), sent)
+    first, second = (fresh_key().public_key for _ in "ab")
+    (tmp_path / "file").write_bytes(DATA)
+    await sender.deploy("clerk", "1", tmp_path / "file", {first: "a", second: "b"}, is_native=True)
+    assert canaries_after(0) == 1
+    sender.take(first, DeployReport("clerk", sent[0].serial, state))
+    assert canaries_after(2 * SLOW_S) == (1 if state == OrderState.INSTALLING else 2)
+    assert canaries_after(INSTALLING_S) == 2
+
+
+def test_tier_2_and_mount_apply_only_to_the_names_in_their_command(tmp_path):
+    bob = Bob(tmp_path)
+    bob.allow("@ops")
+    with pytest.raises(BadRequest, match="--agent NAME"):
+        bob.rights.allow("@ops", None, CeilingWords([]), tier=2)
+    with pytest.raises(BadRequest, match="--tier 2"):
+        bob.rights.allow("@ops", None, CeilingWords(["stats"]), mount=True)
+    bob.rights.allow("@ops", None, CeilingWords(["s*"]), tier=2)
+    bob.rights.allow("@ops", None, CeilingWords(["stats"]), mount=True)
+    bob.rights.allow("@ops", None, CeilingWords(["clerk"]))
+    (right,) = bob.rights.listed()
+    assert (right.native_agents, right.mount_agents) == (("s*",), ("stats",))

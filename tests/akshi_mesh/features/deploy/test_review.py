@@ -20,6 +20,7 @@ NOTHING = AgentWishes()
 
 def seen(wishes=NOTHING, **facts):
     new = {"name": "clerk", "source": "", "deployer": "", "left": [], "denied": NOTHING}
+    new |= {"tier": 1, "mounts": ()}
     return SimpleNamespace(
         **new | {"has": NOTHING, "old_wishes": NOTHING, "wishes": wishes} | facts
     )
@@ -124,3 +125,30 @@ def test_update_keeps_a_named_journal_only_if_the_ceiling_names_it():
     named = replace(AROUND, ceilings=[(replace(CEILING, caps=frozenset({"journal:readings"})), [])])
     assert not review(granted, named).needs_approval
     assert review(seen(AgentWishes(("journal",))), named).needs_approval
+
+
+def under(**names):
+    return replace(AROUND, ceilings=[(replace(CEILING, **names), [])])
+
+
+def test_native_code_needs_a_rule_for_its_name():
+    assert review(seen(tier=2), AROUND).told == ["native code (tier 2) is beyond the ceiling"]
+    around = under(native_agents={"clerk"})
+    assert not review(seen(tier=2), around).needs_approval
+    assert review(seen(tier=2, name="clerk2"), around).needs_approval
+
+
+@pytest.mark.parametrize(("key", "most"), [("memory_mb", 2_048), ("wall_clock_s", 300)])
+def test_native_rule_covers_the_default_limits_of_tier_2_only(key, most):
+    around = under(native_agents={"clerk"})
+    assert not review(seen(AgentWishes(limits={key: most}), tier=2), around).beyond
+    assert review(seen(AgentWishes(limits={key: most + 1}), tier=2), around).beyond
+    assert review(seen(AgentWishes(limits={key: most})), around).beyond
+
+
+@pytest.mark.parametrize("name", ["clerk", "clerk2"])
+def test_update_or_removal_with_a_mount_needs_a_rule_for_its_name(name):
+    around = replace(under(native_agents={"*"}, mount_agents={"clerk"}), has_mounts=True)
+    found = review(seen(name=name, tier=2, mounts=["/data"]), around)
+    assert (found.needs_approval, found.told) == (name != "clerk", [])
+    assert review_removal(name, around).needs_approval == (name != "clerk")

@@ -125,3 +125,11 @@ def test_repeated_join_disables_listening_only_on_new_unconfigured_node(
         home.last_config_path.write_text(str(home.config_path))
     hq("join", line, "--accept", "--start", home="m")
     assert started == [listen]
+
+
+@pytest.mark.parametrize(("tier", "native"), [("1", []), ("2", ["clerk*"])])
+def test_invitation_can_propose_native_code_but_no_mounts(hq, tier, native):
+    line = hq("fleet", "invite", *RIGHTS, "--tier", tier).strip()
+    assert ("native code" in hq("join", line, "--accept", home="m")) == bool(native)
+    _, (deploys,) = given(hq)
+    assert (deploys["native_agents"], deploys["mount_agents"]) == (native, [])
