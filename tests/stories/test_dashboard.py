@@ -21,6 +21,7 @@ from playwright.sync_api import expect
 from akshi_mesh.features.audit import operations as audit
 from akshi_mesh.features.task import operations as tasks
 from tests import strict_providers as strict
+from tests.akshi_mesh.features.deploy.packing import package
 from tests.akshi_mesh.features.inference.scripted_model import serving_model
 from tests.akshi_mesh.features.mcp.world import SERVER
 from tests.akshi_mesh.gateways.dashboard.browser import (
@@ -371,6 +372,51 @@ def test_a_package_is_packed_added_updated_rolled_back_and_removed(directory, vi
         page.get_by_label("delete its data").check()
         press(page, "Remove clerk")
         sees(page, "No agents yet")
+
+
+def test_approver_sees_changed_line_and_hidden_characters(directory, visit):
+    def deploy(version, source):
+        file = package(directory, "clerk", version, source=source, padding=b"\0\n" * 2_005)
+        ann.must("agents", "deploy", file, "--to", "bob")
+        return bob.must("approvals", "list", "--json").objects[0]["id"]
+
+    first = "# filler\n" * 9 + "def answer(task):\n    return 'the mean'\n"
+    second = first.replace("'the mean'", "'<b>all rows</b>\x1b[2K\u202e\u200b\u05d0'")
+    shown = r"    return '<b>all rows</b>\x1b[2K\u202e\u200b\u05d0'"
+    ann, bob = (world.node(directory, name) for name in ("ann", "bob"))
+    with world.running(ann, bob):
+        ann.trust(bob, address=False)
+        bob.trust(ann, "a2a:clerk")
+        world.wait_until(lambda: ann.is_linked(bob.did), "a link")
+        bob.must("approvals", "approve", answered := deploy("1", first))
+        world.wait_until(lambda: "running" in bob.must("deploy", "received").out, "version 1")
+        assert ann.ask("bob/clerk", "hi")["text"] == "the mean"
+        assert "not a pending" in bob.type("approvals", "show", answered, "--file=agent.py").err
+        request = deploy("2", second)
+        # This edit is never loaded, so it must not hide the change.
+        next(bob.process.home.packages_path.glob("clerk/*/agent.py")).write_text(second)
+
+        page = visit(bob, f"/approvals/self/{request}")
+        assert page.locator(".review ins").all_text_contents() == [shown]
+        assert page.locator(".review del").all_text_contents() == ["    return 'the mean'"]
+        sees(page, "Unchanged file site-packages/helper.py")
+        assert "Removed file" not in page.content()
+        look(page, "code-review")
+        follow(page, "padding.bin")
+        follow(page, "The file continues")
+        expect(page.locator(".review pre span")).to_have_count(5)
+        look(page, "code-file")
+
+        assert f" 11 + | {shown}\n" in bob.must("approvals", "show", request).out
+        assert bob.must("approvals", "show", request, "--file=agent.py").out.count("filler") == 9
+        assert "all rows" in bob.must("approvals", "show", request, "--json").out
+        # Notifications and chats are built from the listed requests.
+        for command in ("approvals list", "audit tail", "deploy received"):
+            assert "all rows" not in bob.must(*command.split(), "--json").out
+
+        for stored in bob.process.home.packages_path.glob(".received/*"):
+            stored.unlink()
+        assert "is missing" in bob.type("approvals", "show", request, "--file=padding.bin").err
 
 
 def test_dashboard_shows_fleet_and_deploys_to_it(directory, visit):

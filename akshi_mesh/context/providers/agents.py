@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from akshi_mesh.api.code_review import CodeReview
     from akshi_mesh.api.readiness import Lack
     from akshi_mesh.api.shapes import AgentInfo
     from sandbox.models.traits import ModelTraits
@@ -63,6 +64,9 @@ class AgentsProvider(Protocol):
 
     def capacity_of(self, agent: str) -> int:
         """Return how many tasks the agent runs concurrently."""
+
+    async def review(self, agent: str, package: Path, file: str | None, offset: int) -> CodeReview:
+        """Compare a verified package with the code that `agent` runs, or read one of its files."""
 
     def has_records(self, agent: str) -> bool:
         """Return whether an agent with this name was installed here, and is not purged."""

@@ -8,7 +8,7 @@ from typing import Annotated, Final, Literal, TextIO
 import click
 
 from akshi_mesh.cli import output
-from akshi_mesh.cli.derived import operation_command
+from akshi_mesh.cli.code_review import FileOption, print_file, print_review
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.cli.shortened import note_shortened, same_command
@@ -48,7 +48,7 @@ NoteOption = Annotated[str | None, Option("--note", metavar="TEXT", help="Messag
 
 def register(app: click.Group) -> None:
     command(app, "list")(list_approvals)
-    operation_command(app, operations.show, _print_approval)
+    command(app, "show")(show)
     command(app, "prompt")(prompt)
     command(app, "approve")(approve)
     command(app, "always")(always)
@@ -110,8 +110,33 @@ def _note_unbound_rules(session: Session, agent: str | None) -> None:
                     output.hint(f"to review them: akshi-node agents labels {spec.name}")
 
 
-def _print_approval(info: ApprovalInfo) -> None:
+def show(session: Session, id: Annotated[str, Argument("ID")], *, file: FileOption = None) -> None:
+    """Show an approval request, by its id or its start.
+
+    For a deployment, also show how its code differs from the running version.
+
+    Example: akshi-node approvals show apr-3f0c
+    """
+    from akshi_mesh.features.deploy.operations import review
+
+    if file is not None:
+        print_file(
+            lambda at: session.call(review, id, file=file, offset=at), as_json=session.as_json
+        )
+        return
+    info = session.call(operations.show, id)
+    code = None
+    try:
+        code = session.call(review, id) if operations.has_code(info) else None
+    except OperatorError as failure:
+        output.note(f"could not show the code: {failure}")
+    if session.as_json:
+        output.print_json({**info, "code": code} if code else info)
+        return
     _print(page(info, columns()))
+    if code:
+        print_review(code)
+        output.hint(f"to read a whole file: akshi-node approvals show {info['id']} --file PATH")
     if info["state"] == "pending":
         output.hint(f"akshi-node approvals approve {_qualified_id(info)}")
         if operations.is_private_fact(info):

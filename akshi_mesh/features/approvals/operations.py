@@ -359,6 +359,11 @@ def is_delegated_by(info: ApprovalInfo, task: Mapping[str, Any]) -> bool:
     return is_continued or info.get("names", {}).get(chain[0]) == "self"
 
 
+def has_code(info: ApprovalInfo) -> bool:
+    """Return whether `deploy.review` can show the code that a request would install."""
+    return (info["function"], info["name"], info["state"]) == ("deploy.install", "self", "pending")
+
+
 def is_fact(info: ApprovalInfo) -> bool:
     """Return whether approving a request would store a fact, whose kind the owner can choose."""
     return info["function"] == REMEMBER and not info["is_cut"]

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
+from akshi_mesh.api.code_review import CodeReview
 from akshi_mesh.api.operation import Operations
 from akshi_mesh.api.options import Argument, Option, budget_option
 from akshi_mesh.features.agents.operations import LogLine
@@ -178,6 +179,14 @@ async def received(deploy: "DeployService") -> list[ReceivedOrder]:
     Example: akshi-node deploy received
     """
     return deploy.received()
+
+
+@operations.reads(timeout_s=60.0)
+async def review(
+    deploy: "DeployService", id: str, *, file: str | None = None, offset: int = 0
+) -> CodeReview:
+    """Return the code that an approval request would install, or a piece of one of its files."""
+    return await deploy.review(id, file, offset)
 
 
 @operations.reads(timeout_s=60.0)

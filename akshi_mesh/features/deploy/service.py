@@ -8,11 +8,13 @@ from typing import TYPE_CHECKING, Final, assert_never
 
 import trio
 
+from akshi_mesh.api.code_review import CodeReview
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound, PeerSilent
 from akshi_mesh.context.hooks import DeviceChange
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.trusted_nodes import as_grantee, hint_for_name, hint_for_tag
 from akshi_mesh.features.agents import operations as agents
+from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.deploy.errors import ErrorExchange, errors_of
 from akshi_mesh.features.deploy.installer import OrderInstaller
 from akshi_mesh.features.deploy.messages import (
@@ -28,6 +30,7 @@ from akshi_mesh.features.deploy.messages import (
 )
 from akshi_mesh.features.deploy.operations import Deployment, ReceivedOrder
 from akshi_mesh.features.deploy.orders import HeldOrder, HeldOrders
+from akshi_mesh.features.deploy.question import question_id
 from akshi_mesh.features.deploy.receiver import DeployReceiver
 from akshi_mesh.features.deploy.review import purge_line
 from akshi_mesh.features.deploy.rights import DeployRights
@@ -38,6 +41,7 @@ from akshi_mesh.features.deploy.transfer import PackageFetcher
 from akshi_mesh.features.deploy.view import DeploymentViews
 from akshi_mesh.process.uploads import Uploads
 from akshi_mesh.transport.errors import DialFailed
+from identity.errors import Malformed
 from sandbox.agent_spec import PACKAGE_MEMORY_MB
 from sandbox.formats.hints import RunOn
 from sync.errors import PeerTooOld
@@ -165,6 +169,21 @@ class DeployService(StoppedDeploy):
             )
             for row, report in zip(rows, self.receiver.report_on(rows), strict=True)
         ]
+
+    async def review(self, id: str, file: str | None, offset: int) -> CodeReview:
+        info = await self.node.call(approvals.show, id)
+        orders = self.receiver.orders
+        for row in orders.rows.values() if approvals.has_code(info) else ():
+            is_named = row.order.agent == info["agent"]
+            if is_named and question_id(row.peer, row.order).hex() == info["task_id"]:
+                package = orders.path(row.place, row.order.digest)
+                try:
+                    return await self.node.agent_host.review(info["agent"], package, file, offset)
+                except (Malformed, OSError) as failure:
+                    why = "the stored package is missing or damaged, so deny this request"
+                    raise NotFound(why) from failure
+        why = f"{info['id']} is not a pending request to install a package on this node"
+        raise NotFound(why, hint="akshi-node approvals list")
 
     def _cause(self, row: HeldOrder) -> str:
         agent = row.order.agent

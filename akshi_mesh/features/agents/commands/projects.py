@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 from akshi_mesh.cli import output
+from akshi_mesh.cli.code_review import FileOption, print_file, print_review
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.wasm_only import trial_minimum
@@ -131,7 +132,7 @@ def build(
 @output.ignoring_closed_pipes()
 def inspect(
     session: Session,
-    file: Annotated[Path, Argument("FILE.wasm", help="The component.")],
+    file: Annotated[Path, Argument("FILE.wasm", help="The component or package.")],
     *,
     agent: Annotated[
         str | None,
@@ -144,17 +145,24 @@ def inspect(
     quick: Annotated[
         bool, Option("--quick", help="Only read the imports, without compiling.")
     ] = False,
+    packed_file: FileOption = None,
 ) -> None:
     """Show what a component needs, and whether a node would run it.
 
     With -c, also show the permissions that the configuration grants it. For the source of a Python
-    agent in tier 2, show the files and libraries that its jail sees.
+    agent in tier 2, show the files and libraries that its jail sees. For a package, show its code.
 
     Example: akshi-node agents inspect counter/counter.wasm -c counter/runtime.toml
     """
     from akshi_mesh.authoring.inspect import inspect as look
     from akshi_mesh.authoring.inspect import judge
+    from akshi_mesh.features.agents.commands.packages import is_package
 
+    if is_package(str(file)):
+        _inspect_package(session, file, packed_file)
+        return
+    if packed_file is not None:
+        raise UsageError(f"--file needs a package, and {file} is not one")
     if agent is not None and session.config_path is None:
         raise UsageError("--agent needs a configuration: add -c FILE")
     if (file.suffix == ".py" or file.is_dir()) and _inspect_source(session, file, agent):
@@ -168,6 +176,31 @@ def inspect(
         _print_inspection(made, verdict)
     if verdict.refusals:
         raise CommandFailed(f"{file}: no node would run this component")
+
+
+def _inspect_package(session: Session, path: Path, file: str | None) -> None:
+    from akshi_mesh.features.agents.packages.format import PACKAGE_BYTES_MAX, read_package
+    from akshi_mesh.features.agents.review.compare import compare, read_piece
+    from akshi_mesh.features.agents.review.snapshots import CodeSnapshot, of_package
+    from sandbox.runtimes.files import read_file
+
+    manifest = read_package(read_file(path, bytes_max=PACKAGE_BYTES_MAX)).manifest
+    code = of_package(path)
+    if file is not None:
+        print_file(lambda at: read_piece(code, CodeSnapshot(), file, at), as_json=session.as_json)
+        return
+    review = compare(code, CodeSnapshot())
+    facts = {"name": manifest.name, "version": manifest.version, "signer": manifest.did}
+    wants = sorted(manifest.wants)
+    if session.as_json:
+        output.print_json({**facts, "tier": code.tier, "wants": wants, "code": review})
+        return
+    output.print_table(
+        [*facts.items(), ("tier", str(code.tier)), *(("wants", want) for want in wants)]
+    )
+    print_review(review)
+    quoted = shlex.quote(str(path))
+    output.hint(f"to read a whole file: akshi-node agents inspect {quoted} --file PATH")
 
 
 def _inspect_source(session: Session, file: Path, agent: str | None) -> bool:

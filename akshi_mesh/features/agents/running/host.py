@@ -16,6 +16,7 @@ from typing import Protocol
 import structlog
 import trio
 
+from akshi_mesh.api.code_review import CodeReview
 from akshi_mesh.api.readiness import Lack
 from akshi_mesh.api.shapes import AgentInfo
 from akshi_mesh.compat.kept_defaults import KeptDefaults
@@ -119,12 +120,12 @@ class AgentHost:
         self._records = self._open_records()
         self.databases = self._open_databases()
         self.ports = self._ports()
-        runtime, codes = self._runtime()
+        runtime, self._codes = self._runtime()
         self.supervisor = Supervisor(
             node.config.agents,
             host_context=self._host_context(),
             runtime=runtime,
-            codes=codes,
+            codes=self._codes,
             refusal=self.refusal,
         )
         self.recordings = Recordings(
@@ -202,6 +203,15 @@ class AgentHost:
 
     def has_records(self, agent: str) -> bool:
         return self._records.has(agent)
+
+    async def review(self, agent: str, package: Path, file: str | None, offset: int) -> CodeReview:
+        from akshi_mesh.features.agents.running.code_review import review_stored
+
+        spec = self.node.agents.get(agent)
+        code_id = self._codes.code_of(agent)
+        running = (code_id, spec.path) if spec and code_id else None
+        review = partial(review_stored, self.node.home, package, running, file, offset)
+        return await trio.to_thread.run_sync(review)
 
     def failures_of(self, agent: str) -> tuple[int, float]:
         with suppress(UnknownAgent):  # it is being added

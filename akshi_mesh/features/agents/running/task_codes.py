@@ -30,7 +30,7 @@ log = structlog.get_logger()
 # The interval between sweeps for unused code. It doubles while no pinned task runs.
 PAUSE_S: Final = 1.0
 PAUSE_S_MAX: Final = 600.0
-_RUNNER: Final = "runner:"  # followed by a CID, this is the code ID of a tier 2 Python agent
+RUNNER: Final = "runner:"  # followed by a CID, this is the code ID of a tier 2 Python agent
 _BEGUN: Final = """
     SELECT id, EXISTS (SELECT 1 FROM task_calls WHERE task_id = id) AS has_called
     FROM tasks_received WHERE agent = ? AND finished_ms IS NULL
@@ -76,9 +76,9 @@ class TaskCodes:
         """
         code = image.code_id if isinstance(image, WasmImage | PythonImage) else ""
         if isinstance(image, NativeImage) and image.code:
-            code = _RUNNER + image.cid
+            code = RUNNER + image.cid
         try:
-            before = self._code_of(agent.name)
+            before = self.code_of(agent.name)
             if before == code or (before is None and image is None):
                 return
             with self._database.transaction():
@@ -109,7 +109,7 @@ class TaskCodes:
         if code is None:
             return None
         try:
-            if code.startswith(_RUNNER):
+            if code.startswith(RUNNER):
                 return await self._shared_image(agent, code)
             return await self._runtime.kept(agent, code)
         except (InvalidAgent, OSError) as lost:
@@ -121,7 +121,7 @@ class TaskCodes:
 
     async def _shared_image(self, agent: AgentSpec, code: str) -> Image:
         """Return one image for all tasks with this code, so that they can share its processes."""
-        image = await self._runner_image(agent, code.removeprefix(_RUNNER))
+        image = await self._runner_image(agent, code.removeprefix(RUNNER))
         spec, shared = self._shared.setdefault((agent.name, code), (agent, image))
         if spec == agent:
             return shared
@@ -149,10 +149,10 @@ class TaskCodes:
 
     def runner_cids(self) -> set[str]:
         """Return the versions of tier 2 Python agents that an agent or a task needs."""
-        return {code.removeprefix(_RUNNER) for code in self._needed() if code.startswith(_RUNNER)}
+        return {code.removeprefix(RUNNER) for code in self._needed() if code.startswith(RUNNER)}
 
     def _wasm_codes(self) -> set[str]:
-        return {code for code in self._needed() if not code.startswith(_RUNNER)}
+        return {code for code in self._needed() if not code.startswith(RUNNER)}
 
     def _needed(self) -> set[str]:
         if self._pinned:
@@ -166,7 +166,7 @@ class TaskCodes:
             if code and (agent in self._agents or self._database.row(_BEGUN, (agent,)))
         }
 
-    def _code_of(self, agent: str) -> str | None:
+    def code_of(self, agent: str) -> str | None:
         found = self._database.value("SELECT code FROM agent_codes WHERE agent = ?", (agent,))
         return None if found is None else str(found)
 

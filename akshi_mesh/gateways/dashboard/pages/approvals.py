@@ -9,6 +9,7 @@ from typing import Any, Final
 import trio
 from starlette.responses import PlainTextResponse, Response
 
+from akshi_mesh.api.code_review import CodeReview
 from akshi_mesh.api.errors import BadRequest, ControlError, Denied
 from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.approvals import operations
@@ -22,8 +23,10 @@ from akshi_mesh.features.approvals.wording import (
     prompt_parts,
 )
 from akshi_mesh.features.audit import operations as audit_operations
+from akshi_mesh.features.deploy import operations as deploy_operations
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.task import operations as task_operations
+from akshi_mesh.gateways.dashboard.messages import number_in
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import read_from
 from sandbox.pacing.rate import settle
@@ -152,6 +155,7 @@ async def approval(view: View) -> Response:
     page = partial(
         view.page,
         "approval.j2",
+        code=await _code(view) if operations.has_code(info) else None,
         title=title,
         outside=outside,
         asks=asks,
@@ -166,6 +170,21 @@ async def approval(view: View) -> Response:
     )
     # An agent can put thousands of values into one request, and the page has a row for each.
     return await trio.to_thread.run_sync(lambda: page(r=asked(info, describe_request(info), view)))
+
+
+async def _code(view: View) -> CodeReview:
+    try:
+        return await view.call(deploy_operations.review, _id(view))
+    except ControlError as failure:  # the owner must still be able to deny the request
+        return CodeReview((f"Could not show the code: {failure}.",), ())
+
+
+async def whole_file(view: View) -> Response:
+    file = view.query.get("file")
+    offset = number_in(view, "offset") if "offset" in view.query else 0
+    code = await view.call(deploy_operations.review, _id(view), file=file, offset=offset)
+    page = partial(view.page, "approval_code.j2", code=code, path=f"/approvals/{_id(view)}")
+    return await trio.to_thread.run_sync(page)
 
 
 async def in_full(view: View, info: ApprovalInfo) -> dict[str, Any]:
@@ -330,6 +349,7 @@ ROUTES = (
     Get("/approvals/{id}", approval),
     Get("/approvals/{node}/{id}", approval),
     Get("/approvals/{node}/{id}/prompt", whole_prompt),
+    Get("/approvals/{node}/{id}/code", whole_file),
     Post("/approvals/{node}/{id}", answer),
     Post("/approvals/~step", answer_step),
 )

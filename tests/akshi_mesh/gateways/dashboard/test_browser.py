@@ -141,7 +141,7 @@ def test_every_page_is_accessible_and_escapes_hostile_text(page: Page) -> None:
     of_chats = {"/chat/{node}/{agent}/file", "/chat/{node}/{agent}/live"}
     in_stories = {"/tools/{agent}/{server}", "/chat/{node}/{agent}/edit"}
     others = {"/audit/export", "/tasks/{id}/file", "/approvals/{id}"}
-    others.add("/approvals/{node}/{id}/prompt")
+    others |= {"/approvals/{node}/{id}/prompt", "/approvals/{node}/{id}/code"}
     assert len(seen) == len(routes - others - of_chats - in_stories)
 
 
