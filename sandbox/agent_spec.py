@@ -489,6 +489,11 @@ class AgentSpec:
                     f"`akshi-node agents deny {self.name} filesystem:{path} --write`"
                 )
                 raise self._malformed("filesystem.writable", why)
+        for path in self.filesystem_mounted:
+            from sandbox.rules.data_folders import why_not_mountable
+
+            if why := why_not_mountable(self, path):
+                raise self._malformed("filesystem.mounted", why)
 
     def _check_journals(self) -> None:
         if len(self.journals_allowed) > ALLOWED_MAX:

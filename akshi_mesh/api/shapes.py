@@ -117,6 +117,7 @@ class AgentInfo(TypedDict):
         mcp_servers: The names of the agent's MCP servers.
         folders: The directories that the agent may read.
         writable: The directories in which the owner's tasks may write notes.
+        mounted: The directories that its jail mounts.
         writable_journals: The named journals that the agent may append to.
         timezone: The agent's time zone setting: an IANA name, "local", or empty.
         tier: The isolation tier.
@@ -161,6 +162,7 @@ class AgentInfo(TypedDict):
     mcp_servers: NotRequired[list[str]]
     folders: NotRequired[list[str]]
     writable: NotRequired[list[str]]
+    mounted: NotRequired[list[str]]
     writable_journals: NotRequired[list[str]]
     input_schema: NotRequired[dict[str, Any]]
     output_schema: NotRequired[dict[str, Any]]

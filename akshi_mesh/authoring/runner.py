@@ -2,7 +2,8 @@
 
 import secrets
 import socket
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ from akshi_mesh.authoring.environments.store import CodeStore, StoredCode
 from akshi_mesh.authoring.libraries import ImportFailed
 from akshi_mesh.authoring.limits import with_new_limits
 from akshi_mesh.authoring.requirements import FILES
-from akshi_mesh.authoring.specs import spec_of
+from akshi_mesh.authoring.specs import spec_of, with_mounts
 from akshi_mesh.authoring.testing import JailedAgents
 from akshi_mesh.authoring.trial import ProgramTrial
 from akshi_mesh.cli import output
@@ -27,6 +28,7 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.agents.worker_session import limits_of
 from sandbox.errors import ProtocolBroken
 from sandbox.jail.launcher import EXIT_MEMORY
+from sandbox.rules.data_folders import advice
 from sandbox.runtimes.base import Assignment, Worker
 from sandbox.runtimes.native.loopback.network import JailSockets
 from sandbox.runtimes.native.loopback.tasks import TaskTable
@@ -109,7 +111,7 @@ class _ImportTrial(ProgramTrial):
         log = ProgramLog(self, self.spec.name)
         try:
             hello = await RunnerChannel(self.channel, table, lambda *_: None, log).hello()
-            self.failure = hello.error
+            self.failure = hello.error + advice(self.spec, hello.error, is_import=True)
         except (ProtocolBroken, trio.BrokenResourceError) as broken:
             self.failure = str(broken) or "it closed its connection to the node"
         waiting.cancel()
@@ -118,8 +120,10 @@ class _ImportTrial(ProgramTrial):
 class RunnerAgents(JailedAgents):
     """Makes `akshi_testing.ask` run agents in tier 2, with a new process for each task."""
 
-    def __init__(self, host: Any, home: Home) -> None:
+    def __init__(self, host: Any, home: Home, mounts: Sequence[str] = ()) -> None:
         super().__init__(host)
+        spec = with_new_limits(spec_of("tested", "agent.py", {Capability.INFERENCE: ()}), 2)
+        self._spec = with_mounts(spec, mounts, home.path)
         self._home = home
         self._native = NativeRuntime(lines=self, code=StoredCode(CodeStore(home)))
 
@@ -134,7 +138,7 @@ class RunnerAgents(JailedAgents):
             nursery.cancel_scope.cancel()
 
     async def _start(self, path: str) -> tuple[AgentSpec, Worker]:
-        spec = with_new_limits(spec_of("tested", path, {Capability.INFERENCE: ()}), 2)
+        spec = replace(self._spec, source=path)
         if path not in self._images:
             await trio.to_thread.run_sync(install_code, self._home, spec)
             self._images[path] = await self._native.prepare(spec)

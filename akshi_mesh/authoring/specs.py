@@ -1,16 +1,20 @@
 """Convert between an agent's permissions and its `AgentSpec`."""
 
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Final
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.config.agents import why_reserved
+from akshi_mesh.errors import UsageError
 from identity.trust import Capability
 from sandbox.agent_spec import PYTHON_MEMORY_MB, AgentSpec
-from sandbox.capabilities import DECLARATIONS
-from sandbox.rules.approvals import RULE_DEFAULT, ApprovalRule
+from sandbox.capabilities import DECLARATIONS, RISKS
+from sandbox.errors import InvalidAgent, MalformedInput
+from sandbox.rules.approvals import RULE_DEFAULT, ApprovalRule, RiskTable
 from sandbox.rules.endpoint import EndpointRule
+from sandbox.rules.labels import LabelRules
 
 COMPILED: Final = ".wasm"
 # Capabilities and their allowlist entries. Among named journals, "" is the agent's own.
@@ -49,6 +53,31 @@ def spec_of(name: str, source: str, allowed: Allowed) -> AgentSpec:
         endpoints=tuple(map(EndpointRule.parse, allowed.get(Capability.HTTP_FETCH, ()))),
         memory_mb=PYTHON_MEMORY_MB,  # the output of many compilers also needs this much
     )
+
+
+def with_mounts(
+    spec: AgentSpec, folders: Sequence[str], home: Path, risks: RiskTable = RISKS
+) -> AgentSpec:
+    """Return `spec` with `folders` granted and mounted. Scans them, and raises UsageError."""
+    if not folders:
+        return spec
+    from sandbox.rules.data_folders import why_refused
+    from sandbox.runtimes.native.runner.data_scan import scan
+
+    try:
+        spec = replace(
+            spec,
+            capabilities=spec.capabilities | {Capability.FILESYSTEM},
+            filesystem_allowed=tuple(dict.fromkeys((*spec.filesystem_allowed, *folders))),
+            filesystem_mounted=tuple(folders),
+            labels=spec.labels or LabelRules(),
+        )
+        scan(folders, [str(home)])
+    except (InvalidAgent, MalformedInput) as refused:
+        raise UsageError(refused.why) from refused
+    if why := why_refused(spec, folders, (), risks):
+        raise UsageError(why)
+    return spec
 
 
 @dataclass(frozen=True, slots=True)

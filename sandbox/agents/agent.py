@@ -43,6 +43,7 @@ from sandbox.errors import (
     AgentBusy,
     AgentUnavailable,
     AuditUnavailable,
+    FaultCode,
     InvalidAgent,
     JailMissing,
     ModuleRefused,
@@ -327,7 +328,8 @@ class Agent:
         if isinstance(outcome, AttemptFailed):
             self.usage.failed += 1
             is_current = began_s >= self.usage.changed_s
-            if is_current and outcome.code not in ("agent-stopped", INVALID_INPUT):
+            is_refused = outcome.code == FaultCode.NOT_ALLOWED and self.spec.uses_runner
+            if is_current and not (is_refused or outcome.code in ("agent-stopped", INVALID_INPUT)):
                 self.usage.failed_in_row += 1
                 self.usage.failed_s = trio.current_time()
         elif not isinstance(outcome, AttemptParked):
@@ -657,6 +659,8 @@ class Agent:
     # Running a task.
 
     async def _attempts(self, task: TaskRun, *, is_begun: bool) -> Outcome:
+        if refused := self._mount_refusal(task):
+            return refused
         directory = await self._take_workspace(task)
         left = ATTEMPTS_MAX
         whose = directory or _worker_owner(task)
@@ -683,10 +687,7 @@ class Agent:
                 with self._agent_context.host_context.deadlines.watch(session):
                     if not session.is_pinned_wasm:
                         await session.attempt.prepare()
-                    if self.spec.workspace:
-                        outcome = await outcome_in_workspace(session, self._pool.limits, directory)
-                    else:
-                        outcome = await session.outcome(self._pool.limits)
+                    outcome = await self._outcome(session, lease, directory)
             except PortRefused as refused:  # a write failed; the caller retries
                 return AttemptFailed(refused.fault.code.value, refused.fault.why)
             finally:
@@ -714,6 +715,27 @@ class Agent:
             elif not outcome.may_retry:
                 return AttemptFailed("worker-fault", outcome.why)
         return AttemptFailed("worker-fault", "the worker process crashed too many times")
+
+    def _mount_refusal(self, task: TaskRun) -> AttemptFailed | None:
+        """Refuse a task that lacks a mounted folder, before it can start or reserve a process."""
+        if not self.spec.filesystem_mounted:
+            return None
+        from sandbox.agents.mount_guard import MountGuard
+
+        return MountGuard(self._agent_context, task, self.spec.filesystem_mounted).refusal()
+
+    async def _outcome(
+        self, session: WorkerSession[Attempt], lease: Lease, directory: str
+    ) -> Outcome | WorkerBroken:
+        # The process may be older than the configuration, so its own mounts count.
+        if processes := getattr(lease.image, "processes", None):
+            from sandbox.agents.mount_guard import MountGuard
+
+            guard = MountGuard(self._agent_context, session.attempt.task, processes.mounts)
+            return await guard.outcome(session, self._pool.limits)
+        if self.spec.workspace:
+            return await outcome_in_workspace(session, self._pool.limits, directory)
+        return await session.outcome(self._pool.limits)
 
     async def _take_workspace(self, task: TaskRun) -> str:
         """Lock the git workspace of the task's conversation, waiting for earlier tasks to finish.

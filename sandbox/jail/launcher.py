@@ -311,6 +311,7 @@ def _exec_program(
             # Python also lists the directory of a module.
             folders = {os.path.dirname(path) for path in namespaces.own_files(policy)}
             rules += [(path, landlock.READ) for path in folders]
+            rules += [(target, landlock.READ) for _, target in policy.mounts]
             if policy.accelerator:  # QEMU opens each directory on the way to a file
                 rules.append(("/", landlock.READ))
         has_workspace = bool(policy.workspace)

@@ -36,6 +36,7 @@ _MNT_DETACH = 2
 _ATTR_RDONLY = 1
 _ATTR_NOSUID = 2
 _ATTR_NODEV = 4
+_ATTR_NOEXEC = 8
 _AT_FDCWD = -100 & 0xFFFF_FFFF_FFFF_FFFF
 _AT_RECURSIVE = 0x8000
 
@@ -230,6 +231,8 @@ def _make_root(
             workroot.add_proc(of, _STAGE)
         with _step("devpts"):
             workroot.add_terminals(of, _STAGE)
+    for source, target in policy.mounts:
+        _mount_data(of, source, target)
     old = f"{_STAGE}/.old"
     os.mkdir(old)
     libc.syscall(calls.number_of("pivot_root", of), _STAGE.encode(), old.encode())
@@ -241,6 +244,9 @@ def _make_root(
     for grant in granted:
         for link in grant.links:
             _link(link, grant.path)
+    for path in policy.blanks:  # likewise, as a symlink may have replaced the file since the scan
+        os.close(os.open("/.blank", os.O_CREAT | os.O_CLOEXEC, 0o444))
+        libc.syscall(mount, b"/.blank", os.fsencode(path), None, _MS_BIND, None)
     read_only = _MS_REMOUNT | _MS_BIND | _MS_RDONLY | fresh
     libc.syscall(mount, None, b"/", None, read_only, None)
 
@@ -312,6 +318,17 @@ def _mount_grant(of: Table, grant: PathGrant, *, as_owner: int | None) -> None:
     packed = struct.pack("=4Q", attributes, _ATTR_NODEV if is_copy else 0, 0, 0)
     set_attributes = calls.number_of("mount_setattr", of)
     libc.syscall(set_attributes, _AT_FDCWD, where, _AT_RECURSIVE, packed, len(packed))
+
+
+def _mount_data(of: Table, source: str, target: str) -> None:
+    """Bind-mount a data folder read-only, and without its submounts."""
+    where = os.fsencode(_STAGE + target)
+    if os.path.lexists(where):
+        raise OSError(f"the jail needs {target} for the agent's code; rename the folder")
+    os.mkdir(where)
+    libc.syscall(calls.number_of("mount", of), os.fsencode(source), where, None, _MS_BIND, None)
+    packed = struct.pack("=4Q", _ATTR_RDONLY | _ATTR_NOSUID | _ATTR_NODEV | _ATTR_NOEXEC, 0, 0, 0)
+    libc.syscall(calls.number_of("mount_setattr", of), _AT_FDCWD, where, 0, packed, len(packed))
 
 
 def _copy_device(path: str, copy: str) -> bool:

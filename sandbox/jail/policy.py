@@ -54,6 +54,8 @@ class JailPolicy(NamedTuple):
         files_max: The workspace's file count limit.
         reserve_bytes: The program is killed if free space on the workspace's disk falls below this.
         has_group: Whether a cgroup accounts for its memory. Only the launcher sets this.
+        mounts: (host folder, top-level path in the jail) pairs of an agent's read-only data.
+        blanks: Files in `mounts` that appear empty, by their paths in the jail.
     """
 
     argv: tuple[str, ...]
@@ -84,6 +86,8 @@ class JailPolicy(NamedTuple):
     sees_routes: bool = False
     has_group: bool = False
     is_read_only: bool = False
+    mounts: tuple[tuple[str, str], ...] = ()
+    blanks: tuple[str, ...] = ()
 
     def to_json(self) -> bytes:
         return json.dumps(self._asdict()).encode()
@@ -92,9 +96,9 @@ class JailPolicy(NamedTuple):
     def from_json(cls, data: bytes) -> Self:
         """Parse a policy without validating it, since it only ever comes from the node."""
         values = json.loads(data)
-        for key in _LISTS:
+        for key in (*_LISTS, "blanks"):
             values[key] = tuple(values[key])
-        for key in ("env", "files"):
+        for key in ("env", "files", "mounts"):
             values[key] = tuple((name, value) for name, value in values[key])
         return cls(**values)
 

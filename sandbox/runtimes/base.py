@@ -201,6 +201,7 @@ class WarmProcesses(Protocol):
     queue_reason: str  # why tasks are waiting in `reserve`
     import_failure: str
     schema_problem: str
+    mounts: tuple[str, ...]  # the data folders of every process that runs tasks
 
     @property
     def starting(self) -> str:

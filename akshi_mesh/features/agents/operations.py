@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import Operations
 from akshi_mesh.api.shapes import AgentInfo, Done
+from akshi_mesh.errors import UsageError
 from identity.keys import Did
 from sandbox.rules.defaults import Defaults
 
@@ -620,13 +621,15 @@ async def develop(
     *,
     allow: list[str] | None = None,
     tier: int = 1,
+    mount: Sequence[str] = (),
 ) -> AgentInfo:
     """Run a Python file or directory as a temporary agent, until `forget` is called.
 
     `allow` lists its capabilities, such as ``journal`` or ``http_fetch:example.org``. With `tier`
-    2, it runs as a jailed process, with the libraries in its lock file.
+    2, it runs as a jailed process, with the libraries in its lock file, and the directories in
+    `mount`.
     """
-    return await agents.develop(agent, source, allow=allow or [], tier=tier)
+    return await agents.develop(agent, source, allow=allow or [], tier=tier, mount=mount)
 
 
 @operations.changes(urgent=True)
@@ -1062,6 +1065,7 @@ async def allow(
     *,
     budget: str | None = None,
     write: bool = False,
+    mount: bool = False,
 ) -> RightsGiven:
     """Grant an agent more capabilities or a budget.
 
@@ -1069,11 +1073,12 @@ async def allow(
 
     Examples of `rights` are ``journal``, ``http_fetch:HOST`` and ``filesystem:/DIRECTORY``. With
     `write`, the owner's tasks may also write notes in those directories, and labels are turned on.
-    For ``journal:NAME``, `write` lets the agent append, and leaves labels as they are.
+    For ``journal:NAME``, `write` lets the agent append, and leaves labels as they are. With
+    `mount`, the libraries of a tier 2 agent can open the directories, and labels are turned on.
     """
     from akshi_mesh.features.agents.changes.rights import allow
 
-    return await agents.local.run(allow, agent, rights, budget, write=write)
+    return await agents.local.run(allow, agent, rights, budget, write=write, mount=mount)
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S, urgent=True)
@@ -1085,16 +1090,22 @@ async def deny(
     budget: bool = False,
     cwd: str = "",
     write: bool = False,
+    mount: bool = False,
 ) -> RightsTaken:
     """Revoke an agent's capabilities or budget immediately.
 
     The change also applies to running tasks.
 
     A relative directory is resolved against both `cwd` and the directory of runtime.toml. With
-    `write`, the directories or journals in `rights` only become read-only.
+    `write`, the directories or journals in `rights` only become read-only. With `mount`, the
+    directories are only unmounted.
     """
-    from akshi_mesh.features.agents.changes.rights import deny, deny_writing
+    from akshi_mesh.features.agents.changes.rights import deny, deny_writing, unmount
 
+    if mount and (write or budget):
+        raise UsageError("--mount applies only to filesystem:DIR; deny the rest separately")
+    if mount:
+        return await agents.local.run(unmount, agent, rights, cwd=cwd)
     if write:
         return await agents.local.run(deny_writing, agent, rights, budget=budget, cwd=cwd)
     return await agents.local.run(deny, agent, rights, budget=budget, cwd=cwd)

@@ -18,7 +18,7 @@ from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.readiness import Lack
 from akshi_mesh.api.shapes import AgentInfo, Done
 from akshi_mesh.authoring.limits import with_new_limits
-from akshi_mesh.authoring.specs import allowance, spec_of
+from akshi_mesh.authoring.specs import allowance, spec_of, with_mounts
 from akshi_mesh.compat.kept_defaults import KeptDefaults, old_settings
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.history import erase_history
@@ -421,7 +421,13 @@ class AgentService(StoppedAgents):
         return self.info(spec.name)
 
     async def develop(
-        self, name: str, source: str, *, allow: Sequence[str], tier: int = 1
+        self,
+        name: str,
+        source: str,
+        *,
+        allow: Sequence[str],
+        tier: int = 1,
+        mount: Sequence[str] = (),
     ) -> AgentInfo:
         """Approve and run `source` as a temporary agent that is not in runtime.toml.
 
@@ -438,6 +444,8 @@ class AgentService(StoppedAgents):
         if tier not in (1, 2):
             raise BadRequest(f"tier: expected 1 or 2, not {tier}")
         spec = with_new_limits(spec_of(name, source, read_allowed(allow)), tier)
+        if mount:
+            spec = await self.local.run(lambda node: with_mounts(spec, mount, node.home.path))
         await self.approve_code(spec, await _hash_code(spec))
         self._developed.add(name)
         self.kept_log.warn_again(name)
@@ -582,6 +590,8 @@ class AgentService(StoppedAgents):
             "reading": self.cleaned(self.reading(agent.name)),
             "tier": spec.tier,
         }
+        if spec.filesystem_mounted:
+            info["mounted"] = list(spec.filesystem_mounted)
         if schemas := self.schemas(agent.name):
             info["input_schema"] = schemas["input_schema"]
             info["output_schema"] = schemas["output_schema"]

@@ -22,7 +22,7 @@ _OWN_PROGRAMS: Final = (".venv/bin", "venv/bin", "node_modules/.bin")
 _PROGRAMS: Final = ("/usr/local/bin", "/usr/bin", "/bin")
 CREDENTIALS_MAX: Final = 1_000  # each is a mount in the jail
 # Files that often hold credentials, at any depth.
-_CREDENTIALS: Final = re.compile(
+CREDENTIALS: Final = re.compile(
     r"/(\.env[^/]*|[^/]*\.env|\.netrc|\.npmrc|\.pypirc|\.git-credentials|\.git/config"
     r"|\.aws/credentials|\.ssh/[^/]*|secrets\.toml)\Z"
 )
@@ -71,7 +71,7 @@ class ProgramFolder:
         Raises the same errors as `cid`, and `InvalidAgent` if there are too many.
         """
         root = self.path.resolve()
-        named = (root / name for name, _ in self._files() if _CREDENTIALS.search(f"/{name}"))
+        named = (root / name for name, _ in self._files() if CREDENTIALS.search(f"/{name}"))
         real = {path.resolve() for path in named if os.path.isfile(path)}  # noqa: PTH113 - never raises
         if len(real) > CREDENTIALS_MAX:
             why = (

@@ -22,6 +22,7 @@ from sandbox.runtimes.native.tool_settings import tool_settings
 
 if TYPE_CHECKING:
     from sandbox.runtimes.native.runner.code import RunnerCode
+    from sandbox.runtimes.native.runner.data_scan import DataFolder
 
 THREADS_MAX: Final = 512  # threads and processes, for a program that runs tasks concurrently
 DESCRIPTORS_MAX: Final = 1_024  # an A2A server needs two for each task
@@ -88,6 +89,7 @@ class NativeImage:
     code: "RunnerCode | None" = None  # set if the runner loads the agent
     processes: WarmProcesses | None = None  # likewise
     defaults: ReleaseDefaults = TODAY  # for the runner's SDK
+    data: "tuple[DataFolder, ...]" = ()  # only set in the copy for one of the runner's processes
 
     @property
     def contents(self) -> str:
@@ -162,6 +164,8 @@ class NativeImage:
             run=(*program.run, str(code.environment)),
             files=(*program.files, *runner_files(_OURS, self.defaults).items()),
             channels=(channel,),
+            mounts=tuple((folder.source, folder.target) for folder in self.data),
+            blanks=tuple(path for folder in self.data for path in folder.blanks),
         )
 
     def _for_tools(self, program: JailPolicy) -> JailPolicy:

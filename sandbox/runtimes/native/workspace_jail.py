@@ -111,18 +111,18 @@ def read_only(policy: JailPolicy) -> JailPolicy:
     return policy._replace(is_read_only=True, disk_bytes=SCRATCH_BYTES, file_bytes=SCRATCH_BYTES)
 
 
-def why_not_readable(path: str, hidden: Sequence[str]) -> str:
+def why_not_readable(path: str, hidden: Sequence[str], wanted: str = "the tool's directory") -> str:
     """Return why `path` must not be exposed to an agent, or "". Blocks while scanning it."""
     real = Path(os.path.realpath(path))
     if not Path(path).is_absolute() or not os.path.exists(path):  # noqa: PTH110 - never raises
         return "there is nothing at this path; use the absolute path of a file or directory"
     if any(_overlap(real, Path(os.path.realpath(secret))) for secret in hidden):
-        return "this would expose the node's private files; list only the tool's directory"
+        return f"this would expose the node's private files; list only {wanted}"
     home = Path(os.path.realpath(os.path.expanduser("~")))  # noqa: PTH111 - never raises
     if home.is_relative_to(real):
-        return "this would expose the whole home directory; list only the tool's directory"
+        return f"this would expose the whole home directory; list only {wanted}"
     if real == Path(WORK_DIRECTORIES["tmp"]) or any(_overlap(real, Path(p)) for p in _OF_THE_JAIL):
-        return "this path is reserved by the jail; list only the tool's directory"
+        return f"this path is reserved by the jail; list only {wanted}"
     if any(_KEYS.search(str(ancestor)) for ancestor in (real, *real.parents)):
         return "this path stores credentials, which agents must not read"
     return _why_unsafe(real, refuses_keys=True)

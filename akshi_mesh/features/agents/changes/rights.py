@@ -6,7 +6,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Final
 
-from akshi_mesh.authoring.specs import split_journals
+from akshi_mesh.authoring.specs import split_journals, with_mounts
 from akshi_mesh.config.agents import EndpointTable
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.load import DiskFiles
@@ -36,7 +36,13 @@ DAILY_KEYS: Final = ("daily", "daily_budget_usd", "budget_cap")  # aliases of on
 
 
 def allow(
-    node: EditedNode, name: str, texts: Sequence[str], budget: str | None, *, write: bool = False
+    node: EditedNode,
+    name: str,
+    texts: Sequence[str],
+    budget: str | None,
+    *,
+    write: bool = False,
+    mount: bool = False,
 ) -> RightsGiven:
     """Grant permissions in runtime.toml, and reload the node if it is running.
 
@@ -56,6 +62,8 @@ def allow(
             _add_journals(edit, name, "writable", journals)
         elif write:
             make_writable(node, edit, name, _folders_in(checked_rights(node, texts)))
+        if mount:
+            _mount(node, edit, name, _folders_to_mount(checked_rights(node, texts)))
         daily = None if budget is None else set_budget(edit, name, budget)
     node.reload()
     granted = [*texts, BUDGET] if daily else texts
@@ -138,10 +146,49 @@ def make_writable(node: EditedNode, edit: ConfigEdit, name: str, folders: Sequen
             edit.append((*edit.agent(name), "filesystem", "writable"), folder)
 
 
-def _keep_writable(edit: ConfigEdit, agent: KeyPath, kept: Collection[str]) -> None:
-    """Make each of an agent's folders read-only, unless it is in `kept`."""
+def _folders_to_mount(texts: Sequence[str]) -> Sequence[str]:
+    folders = read_allowed(texts).get(Capability.FILESYSTEM)
+    if not folders:
+        raise UsageError("--mount needs a folder: specify filesystem:DIR")
+    return folders
+
+
+def _mount(node: EditedNode, edit: ConfigEdit, name: str, folders: Sequence[str]) -> None:
+    add_labels(edit, name)
+    config = edit.check()
+    spec = config.agent(name)
+    with_mounts(spec, folders, node.home.path, config.risks)
+    for folder in dict.fromkeys(folders):
+        if folder not in spec.filesystem_mounted:
+            edit.append((*edit.agent(name), "filesystem", "mounted"), folder)
+
+
+def unmount(node: EditedNode, name: str, texts: Sequence[str], *, cwd: str) -> RightsTaken:
+    """Unmount the folders in `texts`, which the SDK can still read. Raises UsageError."""
+    if read_allowed(texts).keys() - {Capability.FILESYSTEM}:
+        raise UsageError("--mount applies only to filesystem:DIR; deny the rest separately")
+    with changing(node.path()) as edit:
+        agent = edit.agent(name)
+        # The file is not validated first, because the mount may be what makes it invalid.
+        written = edit.get((*agent, "filesystem", "mounted"), [])
+        mounted = set(map(DiskFiles(edit.path.parent).place, written))
+        folders = set(map(DiskFiles(Path(cwd or edit.path.parent)).place, _folders_to_mount(texts)))
+        if unknown := folders - mounted:
+            raise UsageError(f"{min(unknown)} is not mounted for {name}")
+        _keep_folders(edit, agent, "mounted", mounted - folders)
+    node.reload()
+    return RightsTaken(name, tuple(texts), False, str(edit.path))
+
+
+def _keep_allowed_folders(edit: ConfigEdit, agent: KeyPath) -> None:
+    for key in ("writable", "mounted"):
+        _keep_folders(edit, agent, key, edit.get((*agent, "filesystem", "allowed"), []))
+
+
+def _keep_folders(edit: ConfigEdit, agent: KeyPath, key: str, kept: Collection[str]) -> None:
+    """Remove each folder from the list `key` in [agents.filesystem], unless it is in `kept`."""
     files = DiskFiles(edit.path.parent)
-    key_path = (*agent, "filesystem", "writable")
+    key_path = (*agent, "filesystem", key)
     for number, folder in reversed(list(enumerate(edit.get(key_path, [])))):
         if files.place(folder) not in map(files.place, kept):
             edit.remove((*key_path, number))
@@ -163,7 +210,7 @@ def deny_writing(
             folders = set(map(DiskFiles(Path(cwd or edit.path.parent)).place, _folders_in(texts)))
             if unknown := folders - writable:
                 raise UsageError(f"{min(unknown)} is not writable for {name}")
-            _keep_writable(edit, edit.agent(name), writable - folders)
+            _keep_folders(edit, edit.agent(name), "writable", writable - folders)
     node.reload()
     return RightsTaken(name, tuple(texts), budget, str(edit.path))
 
@@ -222,7 +269,7 @@ def drop_rights(edit: ConfigEdit, name: str, texts: Collection[str]) -> None:
                 edit.remove((*section, "allowed", number))
         if not targets or not edit.get((*section, "allowed")):
             _remove_capability(edit, agent, capability)
-    _keep_writable(edit, agent, edit.get((*agent, "filesystem", "allowed"), []))
+    _keep_allowed_folders(edit, agent)
 
 
 def deny(
@@ -249,7 +296,7 @@ def deny(
                 _remove_target(edit, key_path, capability, target, cwd=base)
             if is_whole or not edit.get(key_path):
                 _remove_capability(edit, agent, capability)
-        _keep_writable(edit, agent, edit.get((*agent, "filesystem", "allowed"), []))
+        _keep_allowed_folders(edit, agent)
         if budget:
             edit.remove((*agent, "spend"))
         spec = edit.check().agent(name)

@@ -18,15 +18,24 @@ from akshi_mesh.features.agents import grant_notes, operations
 from akshi_mesh.features.agents.rights import from_here, read_allowed, read_budget
 from akshi_mesh.process.config_change import config_file
 from identity.trust import Capability
+from sandbox.agent_spec import mount_name
 from sandbox.rules.budget import Money
 
 
 def allow_more(
-    session: Session, name: str, texts: Sequence[str], budget: str | None, *, write: bool = False
+    session: Session,
+    name: str,
+    texts: Sequence[str],
+    budget: str | None,
+    *,
+    write: bool = False,
+    mount: bool = False,
 ) -> None:
     session.require_home()
     placed = from_here(session, texts)
-    given = session.call(operations.allow, name, placed, budget=budget, write=write)
+    given = session.call(
+        operations.allow, name, placed, budget=budget, write=write, **_mount_flag(mount)
+    )
     rights = [f"use {text}" for text in texts]
     folders = read_allowed(placed).get(Capability.FILESYSTEM, ())
     if write:
@@ -39,19 +48,40 @@ def allow_more(
     grant_notes.note_grant(session, given)
     if write and folders:
         grant_notes.note_writable(given)
+    for folder in map(mount_name, folders if mount else ()):
+        output.note(
+            f"/{folder} is mounted read-only, without secret masking or per-file audit; labels are "
+            f"on, and each sender needs --cap {shlex.quote(f'filesystem:{folder}')}"
+        )
     if Capability.INFERENCE in texts:
         note_missing_model(session, ConfigEdit(Path(given.file)), name)
     if given.daily:
         offer_to_devices(session, name)
 
 
+def _mount_flag(mount: bool) -> dict[str, bool]:
+    return {"mount": True} if mount else {}  # nodes of earlier releases do not know it
+
+
 def deny(
-    session: Session, name: str, texts: Sequence[str], *, budget: bool, write: bool = False
+    session: Session,
+    name: str,
+    texts: Sequence[str],
+    *,
+    budget: bool,
+    write: bool = False,
+    mount: bool = False,
 ) -> None:
     taken = session.call(
-        operations.deny, name, tuple(texts), budget=budget, cwd=str(Path.cwd()), write=write
+        operations.deny,
+        name,
+        tuple(texts),
+        budget=budget,
+        cwd=str(Path.cwd()),
+        write=write,
+        **_mount_flag(mount),
     )
-    verb = "write to" if write else "use"
+    verb = "write to" if write else "mount" if mount else "use"
     rights = [*(f"{verb} {text}" for text in texts), *(["spend money"] if budget else [])]
     session.answer(taken, text=f"{name} may not {', '.join(rights)}")
     if Capability.JOURNAL in texts:

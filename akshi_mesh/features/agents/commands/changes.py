@@ -552,6 +552,10 @@ def allow_more(
             "filesystem:DIR, which turns labels on."
         ),
     ] = False,
+    mount: Annotated[
+        bool,
+        Option(help="Let tier 2 libraries open each filesystem:DIR, which turns labels on."),
+    ] = False,
 ) -> None:
     """Grant an agent more capabilities or a budget.
 
@@ -561,7 +565,7 @@ def allow_more(
     """
     from akshi_mesh.features.agents.commands import allow
 
-    allow.allow_more(session, agent, capabilities or (), budget, write=write)
+    allow.allow_more(session, agent, capabilities or (), budget, write=write, mount=mount)
 
 
 def deny(
@@ -577,6 +581,7 @@ def deny(
     write: Annotated[
         bool, Option(help="Only make each filesystem:DIR or journal:NAME read-only.")
     ] = False,
+    mount: Annotated[bool, Option(help="Only unmount each filesystem:DIR.")] = False,
 ) -> None:
     """Revoke an agent's capabilities or budget immediately.
 
@@ -586,4 +591,4 @@ def deny(
     """
     from akshi_mesh.features.agents.commands import allow
 
-    allow.deny(session, agent, capabilities or (), budget=budget, write=write)
+    allow.deny(session, agent, capabilities or (), budget=budget, write=write, mount=mount)

@@ -31,6 +31,7 @@ from akshi_mesh.errors import OperatorError, Unreachable, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.operations import LogLine
 from akshi_mesh.features.agents.rights import (
+    absolute_folder,
     from_here,
     read_allowed,
     refuse_inheritance,
@@ -80,6 +81,10 @@ PythonTierOption = Annotated[
     int | None,
     Option(min=1, max=2, help="Isolation: 1 WebAssembly, 2 a jailed process, for any library."),
 ]
+MountOption = Annotated[
+    list[str] | None,
+    Option(metavar="DIR", help="In tier 2, mount this sample data as /NAME. Repeatable."),
+]
 PlainOption = Annotated[
     bool,
     Option(
@@ -107,6 +112,7 @@ def dev(
     ] = False,
     plain: PlainOption = False,
     tier: PythonTierOption = None,
+    mount: MountOption = None,
 ) -> None:
     """Run an agent each time its file is saved, and show what it does. Stop with Ctrl-C.
 
@@ -127,12 +133,15 @@ def dev(
     allowed = from_here(session, allow or ())
     read_allowed(allowed)
     tier = _install(session, source, name, tier, plain=plain)
+    mounts = sample_folders(session, mount, tier)
+    allowed += [f"filesystem:{folder}" for folder in mounts]
     once = once or check
     try:
         with some_node(session) as node:
             loop = DevLoop(
                 session, node, source, parts, name=name, allow=allowed, inherit=inherit, tier=tier
             )
+            loop.mounts = mounts
             try:
                 failure = loop.run_plain(once=once) if plain else loop.run(once=once)
             finally:
@@ -167,6 +176,12 @@ def _install(
     with LibraryAdvice(session, source, 1, spec.name if spec else "").on_errors():
         install_libraries(source)
     return 1
+
+
+def sample_folders(session: Session, mount: list[str] | None, tier: int | None) -> list[str]:
+    if mount and tier != 2:
+        raise UsageError("only tier 2 has mounts; add --tier 2, or omit --mount")
+    return [absolute_folder(session, folder) for folder in mount or ()]
 
 
 def refuse_plain(plain: bool) -> None:
@@ -216,6 +231,7 @@ class DevLoop:
         self._source = source
         self._parts = parts
         self._allow = allow
+        self.mounts: list[str] = []  # among the folders in `allow`
         settings = config_file(config, session.home)
         self._tier = tier
         listed = requirement_files(source) if tier == 2 else []
@@ -223,7 +239,7 @@ class DevLoop:
         self._line = 0  # number of the last log line printed
         if self._is_configured and allow:
             raise UsageError(
-                f"--cap cannot be used because {self._name} is in {settings}; set its "
+                f"--mount and --cap cannot be used because {self._name} is in {settings}; set its "
                 "permissions there"
             )
         if not self._is_configured:
@@ -270,7 +286,9 @@ class DevLoop:
         path = str(self._source)
         if self._tier == 2:
             self._install()
-            self._node.call(operations.develop, self._name, path, allow=self._allow, tier=2)
+            self._node.call(
+                operations.develop, self._name, path, allow=self._allow, tier=2, mount=self.mounts
+            )
         else:  # nodes of earlier releases do not know `tier`
             self._node.call(operations.develop, self._name, path, allow=self._allow)
 

@@ -35,6 +35,7 @@ def print_usage(agent: AgentInfo) -> None:
             *(("reads", cap) for cap in agent["capabilities"] if cap.startswith("journal:")),
             *(("writable", f"journal:{name}") for name in agent.get("writable_journals", ())),
             *(("writable", folder) for folder in agent.get("writable", ())),
+            *(("mounted", folder) for folder in agent.get("mounted", ())),
             ("tasks", f"{agent['tasks_completed']} completed, {agent['tasks_failed']} failed"),
             (
                 "now",

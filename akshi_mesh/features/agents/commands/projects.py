@@ -12,7 +12,12 @@ from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.wasm_only import trial_minimum
 from akshi_mesh.errors import CommandFailed, UsageError
-from akshi_mesh.features.agents.commands.dev import PythonTierOption, refuse_plain
+from akshi_mesh.features.agents.commands.dev import (
+    MountOption,
+    PythonTierOption,
+    refuse_plain,
+    sample_folders,
+)
 
 if TYPE_CHECKING:
     from akshi_mesh.authoring.inspect import Inspected, Verdict
@@ -34,6 +39,7 @@ def run_pytest(
         Option("--only", metavar="NAME", help="Run only tests whose name contains NAME."),
     ] = None,
     tier: PythonTierOption = None,
+    mount: MountOption = None,
 ) -> None:
     """Run the tests of a Python agent with pytest.
 
@@ -47,12 +53,13 @@ def run_pytest(
     from sandbox.runtimes.python.source import SDK
     from sandbox.runtimes.scan import trial_needs_jail
 
+    mounts = sample_folders(session, mount, tier)
     sys.path.insert(0, str(SDK))  # ahead of any other copy
     jail = JailedAgents(mock_host(), needs_jail=trial_needs_jail(trial_minimum(session)))
     if tier == 2:
         refuse_plain(plain)
         require_jail(session.last_config())
-        jail = RunnerAgents(mock_host(), session.home)
+        jail = RunnerAgents(mock_host(), session.home, mounts)
     try:
         run_tests(folder.absolute(), ["-k", only] if only else [], None if plain else jail)
     except CommandFailed:

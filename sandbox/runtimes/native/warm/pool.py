@@ -8,11 +8,14 @@ If a new process does not fit, idle ones are ended, and then the task queues.
 Waiting tasks keep their processes, so the budget could deadlock them with their subtasks. A task
 may therefore exceed it if it is nested more deeply than every running task of its agent. The
 deepest task can always run, and each agent can always run one.
+
+Schemas and import errors are public. If an agent has mounts, they therefore come from a first
+process without any, which runs no task.
 """
 
 import math
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import trio
@@ -21,6 +24,7 @@ from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import SandboxError
 from sandbox.formats.a2a.profile import Profile
+from sandbox.rules.data_folders import advice
 from sandbox.runtimes.base import ProcessRequest
 from sandbox.runtimes.native.image import NativeImage
 from sandbox.runtimes.native.process import Jailer
@@ -105,7 +109,8 @@ class RunnerGroup:
         self._latest: RunnerProcess | None = None  # the last one to finish or fail its import
         self._size_bytes = 0  # of a process after its import
         self._retry_at_s = -math.inf
-        self._is_admitted = self._is_closed = False
+        self._is_admitted = self._is_closed = self._has_imported = False
+        self.mounts = tuple(dict.fromkeys(self.spec.filesystem_mounted))
 
     @property
     def starting(self) -> str:
@@ -218,6 +223,7 @@ class RunnerGroup:
         )
         process.import_s = max(process.import_s, self.spec.wall_clock_s)
         process.size_bytes = self._size_bytes
+        process.mounts = self.mounts if self._has_imported else ()
         pool.groups[process] = self
         pool.trim()
         installation = self._importing[process] = trio.CancelScope()
@@ -259,11 +265,20 @@ class RunnerGroup:
             self._latest = process
             self._size_bytes = process.size_bytes
             self._retry_at_s = trio.current_time() + RETRY_S if hello.error else -math.inf
-            self.import_failure = hello.error.rpartition("\n")[2]
-            self.schema_problem = hello.schema_problem
-            if self._is_admitted:
-                self.pool.jailer.on_card(self.spec.name, Profile(schemas=hello.schemas))
+            if not process.mounts:
+                error = hello.error + advice(self.spec, hello.error, is_import=True)
+                process.hello = replace(hello, error=error)
+                self._publish(process.hello)
+            if process.mounts != self.mounts:
+                process.retire()
         self.pool.dispatch()
+
+    def _publish(self, hello: RunnerHello) -> None:
+        self._has_imported = not hello.error
+        self.import_failure = hello.error.rpartition("\n")[2]
+        self.schema_problem = hello.schema_problem
+        if self._is_admitted:
+            self.pool.jailer.on_card(self.spec.name, Profile(schemas=hello.schemas))
 
 
 def _size(processes: list[RunnerProcess]) -> int:

@@ -2,12 +2,13 @@
 
 import signal
 import socket
-from contextlib import closing
+from contextlib import closing, suppress
+from dataclasses import replace
 from typing import Final
 
 import trio
 
-from sandbox.errors import ProtocolBroken, first_of
+from sandbox.errors import InvalidAgent, ProtocolBroken, first_of
 from sandbox.hostcall import Faulted, FaultKind, GuestReturned
 from sandbox.jail.launcher import EXIT_MEMORY, SIGNALLED
 from sandbox.jail.memory import TreeMemory
@@ -16,9 +17,12 @@ from sandbox.runtimes.native.loopback.tasks import ProgramTask
 from sandbox.runtimes.native.output import ProgramOutput
 from sandbox.runtimes.native.process import ProgramProcess
 from sandbox.runtimes.native.runner.channel import RunnerChannel, RunnerHello
+from sandbox.runtimes.native.runner.data_scan import DataFolder, scan
 
 IMPORT_S: Final = 120.0  # or `wall_clock_s` if that is longer; large libraries take seconds
 SERVED_MAX: Final = 10_000  # remembered task IDs; after that, a process may have any task's data
+RESCAN_S: Final = 1.0  # the shortest pause between two scans of mounted folders
+RESCAN_SHARE: Final = 0.01  # of the time, which lengthens that pause for large folders
 _MORE_MEMORY: Final = "raise memory_mb in [agents.limits]"
 
 
@@ -28,6 +32,7 @@ class RunnerProcess(ProgramProcess):
     def __post_init__(self) -> None:
         super().__post_init__()
         self.import_s = IMPORT_S
+        self.mounts: tuple[str, ...] = ()
         self.hello: RunnerHello | None = None  # None during the import
         self.request: ProcessRequest | None = None  # of its latest task
         self.is_reserved = False  # for a task that has not been added yet
@@ -82,6 +87,8 @@ class RunnerProcess(ProgramProcess):
         try:
             with self._share.charged():
                 await self._import(channel)
+                if self.mounts and self._nursery:
+                    self._nursery.start_soon(self._retire_if_data_changes)
                 await channel.serve()
         except* trio.BrokenResourceError:
             pass  # the exit code gives the reason
@@ -91,6 +98,20 @@ class RunnerProcess(ProgramProcess):
             for task in self._table.tasks.values():
                 task.end(Faulted(FaultKind.WORKER, why))
             self.kill()
+
+    async def _scan(self) -> tuple[DataFolder, ...]:
+        hidden = self.jailer.hidden
+        return await trio.to_thread.run_sync(scan, self.mounts, hidden, abandon_on_cancel=True)
+
+    async def _retire_if_data_changes(self) -> None:
+        """Retire once a folder is replaced, or gains something that the jail must not see."""
+        with suppress(InvalidAgent):
+            while True:
+                began_s = trio.current_time()
+                if await self._scan() != self.image.data:
+                    break
+                await trio.sleep(max(RESCAN_S, (trio.current_time() - began_s) / RESCAN_SHARE))
+        self.retire()
 
     async def _import(self, channel: RunnerChannel) -> None:
         remedy = "move slow work into answer(), or raise wall_clock_s in [agents.limits] above that"
@@ -106,6 +127,12 @@ class RunnerProcess(ProgramProcess):
         self.on_room()
 
     async def _run(self, first: ProgramTask | None) -> Faulted | GuestReturned | None:
+        if self.mounts:
+            try:
+                self.image = replace(self.image, data=await self._scan())
+            except InvalidAgent as unsafe:
+                self.hello = RunnerHello(error=unsafe.why)
+                return None
         outcome = await super()._run(first)
         if self.hello is None:
             match outcome:

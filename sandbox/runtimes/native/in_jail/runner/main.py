@@ -186,7 +186,8 @@ def _explained(bug: BaseException) -> str:
     if len(text) > _WHY_CHARS_MAX:
         trace.stack[:] = [frame for frame in trace.stack if frame.filename.startswith(_SOURCE)]
         text = _cleaned("".join(trace.format(chain=False)))
-    return text if len(text) <= _WHY_CHARS_MAX else "…" + text[1 - _WHY_CHARS_MAX :]
+    half = _WHY_CHARS_MAX // 2  # the class precedes a long message, and follows a long stack
+    return text if len(text) <= _WHY_CHARS_MAX else f"{text[:half]}…{text[1 - half :]}"
 
 
 def _cleaned(text: str) -> str:

@@ -1,0 +1,123 @@
+"""Apply `sandbox.rules.data_folders` to a task of an agent that uses the runner."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Final
+
+import trio
+
+from sandbox.agents.agent_context import AgentContext
+from sandbox.agents.attempt import Attempt
+from sandbox.agents.task_context import TaskContext
+from sandbox.agents.worker_session import KillReason, WorkerBroken, WorkerSession
+from sandbox.agents.workspace import POLL_S
+from sandbox.audit import RECORDS_PER_S, AuditEvent, AuditRecord
+from sandbox.errors import AuditUnavailable, Fault, FaultCode
+from sandbox.hostcall import AttemptLimits
+from sandbox.pacing import alarm
+from sandbox.ports import AttemptFailed, Outcome, TaskRun
+from sandbox.rules import data_folders
+
+FUNCTION: Final = "filesystem.mount"  # in the audit log
+
+
+@dataclass(eq=False, repr=False)
+class MountGuard:
+    """Guards one task in a process that has `mounts`."""
+
+    agent_context: AgentContext
+    task: TaskRun
+    mounts: Sequence[str]
+    _refused: AttemptFailed | None = None
+
+    def refusal(self) -> AttemptFailed | None:
+        """Return the task's failure if it lacks a folder now, or did at an earlier check."""
+        if self._refused is None:
+            node = self.agent_context.host_context
+            port = node.ports.permissions
+            parties = () if port is None else port.permissions(self.task)
+            spec = self.agent_context.spec
+            if why := data_folders.why_refused(spec, self.mounts, parties, node.risks):
+                self._refused = AttemptFailed(FaultCode.NOT_ALLOWED.value, why)
+                with suppress(AuditUnavailable):  # the task is refused anyway
+                    self._record(AuditEvent.REFUSED, self._refused.code, why)
+        return self._refused
+
+    async def outcome(
+        self, session: WorkerSession[Attempt], limits: AttemptLimits
+    ) -> Outcome | WorkerBroken:
+        context = session.attempt.context
+        if not self.mounts:
+            return self._explained(await session.outcome(limits), context)
+        if refused := await self._admit(context):
+            return refused
+
+        def end_if_refused() -> Fault | None:
+            if (refused := self.refusal()) is None:
+                return None
+            session.end(KillReason.AGENT_STOPPED)
+            return Fault(FaultCode.NOT_ALLOWED, refused.why)
+
+        async def watch() -> None:
+            while not end_if_refused():
+                with trio.move_on_after(POLL_S):
+                    await alarm.wait()
+
+        # Progress and questions reach the sender too, so calls cannot wait for the next poll.
+        session.attempt.check_mounts = end_if_refused
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch)
+            outcome = await session.outcome(limits)
+            nursery.cancel_scope.cancel()
+        return self.refusal() or self._explained(outcome, context)
+
+    async def _admit(self, context: TaskContext) -> AttemptFailed | None:
+        paths = " ".join(map(data_folders.jail_path, self.mounts))
+        try:
+            while not self.refusal():
+                if self._record(AuditEvent.ALLOWED, "", paths):
+                    break
+                await trio.sleep(1 / RECORDS_PER_S)  # the audit log's rate limit
+        except AuditUnavailable as unavailable:
+            return AttemptFailed(FaultCode.UNAVAILABLE.value, str(unavailable))
+        if self._refused is None:
+            rules = self.agent_context.spec.labels
+            assert rules is not None, "a mount needs labels"
+            assert context.tracker is not None, "the agent has labels"
+            context.tracker.grow(data_folders.label_of(self.mounts, rules), "its mounted folders")
+        return self._refused
+
+    def _explained(
+        self, outcome: Outcome | WorkerBroken, context: TaskContext
+    ) -> Outcome | WorkerBroken:
+        """Return `outcome` as its sender may see it, and log what only the owner may see."""
+        match outcome:
+            case AttemptFailed(code, why):
+                whole = why + data_folders.advice(context.agent, why)
+                if self._is_from_local_owner():
+                    return replace(outcome, why=whole)
+            # This text can become the agent's status, which every sender sees.
+            case WorkerBroken(why, is_violation=False, was_killed=False):
+                code = "worker-fault"
+                whole = why
+            case _:
+                return outcome
+        shown = data_folders.public_failure(self.task.agent, code, why) if self.mounts else why
+        if shown != whole:
+            context.log("error", f"withheld from the sender: {whole}")
+        return replace(outcome, why=shown)
+
+    def _is_from_local_owner(self) -> bool:
+        node = self.agent_context.host_context
+        port = node.ports.permissions
+        is_local = self.task.sender == self.task.originator == node.me
+        return is_local and port is not None and port.is_owner(self.task)
+
+    def _record(self, event: AuditEvent, code: str, detail: str) -> bool:
+        task = self.task
+        now_ms = self.agent_context.host_context.wall_ms()
+        record = AuditRecord(
+            now_ms, event, task.agent, task.originator, task.id, -1, FUNCTION, code, detail, b""
+        )
+        return self.agent_context.audit_writer.record(record, now_s=trio.current_time())
