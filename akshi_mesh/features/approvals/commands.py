@@ -7,6 +7,7 @@ from typing import Annotated, Final, Literal, TextIO
 
 import click
 
+from akshi_mesh.api.code_review import CodeReview
 from akshi_mesh.cli import output
 from akshi_mesh.cli.code_review import FileOption, print_file, print_review
 from akshi_mesh.cli.parameters import Argument, Option
@@ -132,7 +133,11 @@ def show(session: Session, id: Annotated[str, Argument("ID")], *, file: FileOpti
         output.note(f"could not show the code: {failure}")
     if session.as_json:
         output.print_json({**info, "code": code} if code else info)
-        return
+    else:
+        _print_approval(info, code)
+
+
+def _print_approval(info: ApprovalInfo, code: CodeReview | None = None) -> None:
     _print(page(info, columns()))
     if code:
         print_review(code)
