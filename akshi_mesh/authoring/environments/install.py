@@ -112,8 +112,8 @@ def install(
                     _unpack(
                         libraries, packages, work, on_progress, check_cancelled, bytes_max=bytes_max
                     )
-            if quota:
-                quota.charge(new, folder.parent)
+                if quota:
+                    quota.charge(new, folder.parent)
             make_world_readable(new)
             for path in new.rglob("*"):
                 check_cancelled()
@@ -265,5 +265,7 @@ def _explain(errors: str, libraries: list[LockedLibrary]) -> OperatorError:
             hint = f"require {failed[0].name}=={available[1].split()[-1]}, which has a wheel"
         machine = f"Python {PYTHON_VERSION} on {sysconfig.get_platform()}"
         return NoWheel(f"the package index has no wheel of {named} for {machine}", hint=hint)
+    if "Traceback (most recent call last)" in errors:  # such as for a wheel with a wrong CRC
+        errors = errors.strip().rpartition("\n")[2]
     why = without_urls(errors.rpartition("ERROR: ")[2])[-500:]
     return UsageError(f"could not install the libraries: {why}", hint="require another version")

@@ -15,10 +15,12 @@ _CHARGE: Final = "charged-to"  # a file in an environment, with its sender and i
 _BLOCK_BYTES: Final = 4_096  # even an empty file or directory has a cost
 # Runs before pip, which opens every wheel before it unpacks the first. A wheel cannot understate
 # its size, because `zipfile` cuts each member at the declared size, and then finds a wrong CRC.
+# The resource limits bound each download, and the metadata that pip decompresses in memory.
 LIMIT_PIP: Final = """\
 import errno, os, resource, zipfile
-if not 0 <= resource.getrlimit(resource.RLIMIT_FSIZE)[0] <= {bytes_max}:
-    resource.setrlimit(resource.RLIMIT_FSIZE, ({bytes_max}, {bytes_max}))  # for downloads
+for kind, limit in ((resource.RLIMIT_FSIZE, {bytes_max}), (resource.RLIMIT_DATA, 2 << 30)):
+    if os.uname().sysname == "Linux" and not 0 <= resource.getrlimit(kind)[0] <= limit:
+        resource.setrlimit(kind, (limit, limit))
 def counting(wheel, *args, original=zipfile.ZipFile.__init__, sizes=dict(), **kwargs):
     original(wheel, *args, **kwargs)
     sizes[os.path.basename(wheel.filename)] = sum(max(m.file_size, 4096) for m in wheel.filelist)

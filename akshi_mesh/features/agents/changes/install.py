@@ -263,7 +263,9 @@ def rollback(node: EditedNode, prepared: str, name: str) -> InstalledAgent:
     is_kept = (node.home.sources_path / f"{previous.cid}.json").exists()
     tier = manifest.tier if manifest else 2 if is_kept else 1
     if not spec.command:
-        _write_tier(node, edit, name, tier, has_new_limits=not previous.path.endswith(COMPILED))
+        deployer, _ = node.on_loop(node.records.deployer, name)
+        has_new_limits = not deployer and not previous.path.endswith(COMPILED)
+        _write_tier(node, edit, name, tier, has_new_limits=has_new_limits)
     _write_version(edit, name, previous, spec)
     if tier == 2:
         _require_prepared(node, prepared, edit.check().agent(name), trial=False)

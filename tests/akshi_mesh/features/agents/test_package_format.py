@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from akshi_mesh.authoring.environments.lock import Lock, LockedLibrary
 from akshi_mesh.features.agents.packages.format import (
     CONTENT_BYTES_MAX,
     MAGIC,
@@ -135,3 +136,59 @@ def test_fuzzed_signed_package_is_rejected_or_unpacks_inside_folder(tmp_path):
             store.prune([])
             assert [path.name for path in tmp_path.rglob("*")] == ["home", "packages"]
     assert taken > 20
+
+
+LOCK = str(Lock((LockedLibrary("helper", "1.0", "os_name == 'posix'", ("ab" * 32,)),)))
+
+
+def tier_2(lock=LOCK, files=None, **fields):
+    files = FILES | {"echo.tier2.lock": lock.encode()} | (files or {})
+    manifest = replace(MANIFEST, files=listed(files), **{"native_tier": 2} | fields)
+    return write_package(manifest, files, KEY)
+
+
+def test_tier_2_needs_format_3():
+    assert tier_2().startswith(b"akshi.package/3")
+    package = read_package(tier_2())
+    assert (package.manifest.tier, package.libraries) == (2, ["helper 1.0"])
+    with pytest.raises(Malformed, match="format does not match"):
+        read_package(signed(package.manifest.encode(), b"".join(package.files.values())))
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        *({"files": {name: b""}} for name in ("a.pyc", "b/a.SO", "a.whl", "site-packages/a.py")),
+        {"files": {"liba.so.1": b"\x7fELF"}},
+        {"files": {"other.py": b""}, "main": "other.py"},
+        {"files": {"echo.wasm": b""}, "main": "echo.wasm"},
+        {"main": ""},
+        {"native_tier": 3},
+        {"lock": LOCK + "--index-url https://example.org\n"},
+        {"lock": LOCK.replace("==1.0", " @ https://example.org/a.whl")},
+        {"lock": LOCK.replace("'posix'", "'posix' --no-binary helper")},
+        {"lock": LOCK.replace("helper", "akshi")},
+        {"lock": LOCK.replace("requirements: ", "requirements: text")},
+        {"lock": LOCK.partition(" ;")[0] + "\n"},
+    ],
+)
+def test_tier_2_package_has_only_source_and_pins(change):
+    with pytest.raises(Malformed):
+        read_package(tier_2(**change))
+
+
+def test_any_signed_lock_is_refused_or_has_only_pins():
+    chance = random.Random(3)
+    pieces = [*"\n\r\0\\ #;'1a\u2028", " -e .", "\n-r a", "@", "file:///a", "${A}", " --pre"]
+    accepted = 0
+    for _ in range(1_500):
+        at = chance.randrange(len(LOCK))
+        text = LOCK[:at] + chance.choice(pieces) + LOCK[at + chance.randrange(2) :]
+        try:
+            lock = read_package(tier_2(text)).lock
+        except Malformed:
+            continue
+        accepted += 1
+        assert str(lock) == text
+        assert not re.search(r"[/@$]|\s-(?!-hash=sha256:)", text)
+    assert accepted

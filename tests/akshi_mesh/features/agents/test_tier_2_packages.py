@@ -1,11 +1,24 @@
 """An agent with libraries is packed, added, updated and rolled back."""
 
+import gc
+import os
+import shutil
+import signal
+import socket
 import tomllib
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
+from akshi_mesh.api.errors import ControlError
+from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.packages.format import read_package
-from tests.akshi_mesh.features.deploy.packing import WORKS
+from akshi_mesh.process.uploads import Uploads
+from akshi_mesh.program.main import main
+from identity.keys import Did
+from tests.akshi_mesh.features.agents.terminal import terminal
+from tests.akshi_mesh.features.deploy.packing import AUTHOR, BROKEN, WORKS, package, tier_2_package
 from tests.environments import agent_needing, publish, use_wheels
 from tests.promises import world
 
@@ -64,3 +77,121 @@ def test_packed_agent_runs_elsewhere_only_with_consent(bob, wheels):
     assert section(bob, "model")["default_limits"] == section(ann, "model")["default_limits"]
     bob.must("agents", "reload", "model", "--approve")  # must not resolve the lock again
     assert answer(bob, "model") == "native17"
+
+
+def native(wheels, name, version, *wants, **options):
+    """Return a tier 2 package that needs version `version` of a library."""
+    wheel = publish(wheels, "helper", version, code=HELPER)
+    return tier_2_package(wheels.parent, name, version, *wants, wheels=[wheel], **options)
+
+
+def upload(node, file):
+    return Uploads(node.process.home).put(Path(file).read_bytes())
+
+
+def test_failed_update_leaves_the_old_version_running(bob, wheels, monkeypatch):
+    first = native(wheels, "steady", "2")
+    with terminal("y"):
+        assert main(["agents", "add", first, "--home", str(bob.home)]) == 0
+    before = section(bob, "steady")
+
+    broken = tier_2_package(wheels.parent, "steady", "3", source=BROKEN)
+    assert "nothing_like_it" in bob.type("agents", "update", broken).err
+    with pytest.raises(ControlError, match="runs in tier 2"):  # each deployment needs consent
+        bob.process.client.call(operations.update, upload(bob, broken), deployer=bob.did)
+
+    swapped = native(wheels, "steady", "4")
+    publish(wheels, "helper", "4", code="WORD = 'swapped'")
+    assert "hash that is not in the lock" in bob.type("agents", "update", swapped).err
+
+    usage = shutil.disk_usage(wheels)
+    readings = iter([usage] * 2)  # the disk fills up once pip is running
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: next(readings, usage._replace(free=1)))
+    assert "No space left" in bob.type("agents", "update", native(wheels, "steady", "5")).err
+
+    assert section(bob, "steady") == before
+    assert answer(bob, "steady") == "native 2"
+
+
+def test_pth_file_runs_only_in_the_jail(bob, wheels, tmp_path):
+    mark = tmp_path / "ran"
+    code = f"import os, sys; sys.hooked = 'hooked'; os.makedirs({str(mark)!r})"
+    wheel = publish(wheels, "hook", files={"hook.pth": code})
+    source = "import sys\ndef answer(task): return sys.hooked"
+    file = tier_2_package(tmp_path, "hooked", "1", source=source, wheels=[wheel])
+    bob.must("agents", "add", file, "--tier", "2")
+    assert answer(bob, "hooked") == "hooked"
+    assert not mark.exists()
+
+
+def test_rollback_restores_the_tier_of_local_source(bob, tmp_path):
+    bob.must("agents", "add", str(agent_needing(tmp_path)), "--name", "own", "--tier", "2")
+    signer = str(Did(AUTHOR.public_key))
+    update = ("agents", "update", package(tmp_path, "own", "1"), "--signer", signer, "--no-trial")
+    assert "--tier 1" in bob.type(*update).err
+    bob.must(*update, "--tier", "1")
+    assert section(bob, "own")["default_limits"]["memory_mb"] == 256
+    assert "now runs in tier 2" in bob.must("agents", "rollback", "own").err
+    assert section(bob, "own")["default_limits"] == {"memory_mb": 2_048}
+    assert answer(bob, "own") == "hi"
+
+
+def test_update_and_rollback_name_the_mount_that_the_trial_lacks(wheels):
+    node = world.node(wheels.parent, "clinic")
+    data = wheels.parent / "patients"
+    data.mkdir()
+    (data / "a.csv").touch()
+    source = "import os\nassert not os.path.exists('/patients/a.csv')\ndef answer(task): VERSION"
+    first, second = (tier_2_package(wheels.parent, "stats", n, source=source) for n in "12")
+    node.must("agents", "add", first, "--tier", "2", "--no-trial")
+    node.must("agents", "allow", "stats", f"filesystem:{data}", "--mount")
+    assert str(data) in node.must("agents", "update", second, "--dry-run").out
+    assert f"gets the mount of {data}" in node.must("agents", "update", second).err
+    assert f"gets the mount of {data}" in node.must("agents", "rollback", "stats").err
+
+
+@pytest.mark.slow("night")
+def test_installation_delays_no_denial_and_survives_a_kill(wheels, monkeypatch):
+    node = world.node(wheels.parent, "killed", process=world.NodeProcess)
+    node.must("agents", "add", native(wheels, "busy", "6"), "--tier", "2", "--cap", "journal")
+    second = native(wheels, "busy", "7")
+    with ThreadPoolExecutor() as pool, socket.create_server(("127.0.0.1", 0)) as silent:
+        silent.settimeout(120)
+        monkeypatch.setenv("PIP_FIND_LINKS", f"http://127.0.0.1:{silent.getsockname()[1]}/")
+        monkeypatch.setenv("PIP_TIMEOUT", "600")
+        monkeypatch.setenv("PIP_RETRIES", "0")
+        with world.running(node):
+            monkeypatch.undo()
+            update = pool.submit(node.process.client.call, operations.update, upload(node, second))
+            with silent.accept()[0]:
+                node.must("agents", "deny", "busy", "journal")
+                assert answer(node, "busy") == "native 6"
+                assert not update.done()
+                os.kill(node.pid, signal.SIGKILL)
+                assert update.exception()
+            node.start()
+            assert answer(node, "busy") == "native 6"
+            node.must("agents", "update", second)
+            assert answer(node, "busy") == "native 7"
+
+
+@pytest.mark.slow("night")
+def test_rollback_needs_no_index_after_the_cleanup(wheels):
+    node = world.node(wheels.parent, "offline")
+    node.must("agents", "add", native(wheels, "same", "8"), "--tier", "2")
+    node.must("agents", "update", native(wheels, "same", "9"))
+    node.must("agents", "update", native(wheels, "same", "10"))
+    node.must("agents", "add", native(wheels, "moved", "11"), "--tier", "2")
+    node.must("agents", "update", package(wheels.parent, "moved", "12"), "--tier", "1")
+    for wheel in wheels.iterdir():
+        wheel.unlink()
+    for file in node.process.home.sources_path.iterdir():
+        os.utime(file, (0, 0))
+    gc.collect()  # the commands ran in this process, and must not keep their versions in use
+    libraries = node.process.home.environments_path / "libraries"
+    assert len([*libraries.iterdir()]) == 4
+    with world.running(node):
+        world.wait_until(lambda: len([*libraries.iterdir()]) == 3, "version 8 is deleted")
+        for name, text in [("same", "native 9"), ("moved", "native 11"), ("moved", "version 12")]:
+            node.must("agents", "rollback", name)
+            assert answer(node, name) == text
