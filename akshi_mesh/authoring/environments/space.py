@@ -1,4 +1,4 @@
-"""Keep an installation within its sender's quota, and out of the disk's reserve."""
+"""Keep an installation within its sender's quota, and out of the reserved disk space."""
 
 import errno
 import os
@@ -61,7 +61,7 @@ class LibraryQuota:
 
 
 def require_room(folder: Path) -> int:
-    """Return the free bytes beyond the disk's reserve. Raises OSError if there are none."""
+    """Return the free bytes beyond the reserved disk space. Raises OSError if there are none."""
     usage = shutil.disk_usage(folder)
     if not usage.total:  # some FUSE file systems report no sizes
         return sys.maxsize

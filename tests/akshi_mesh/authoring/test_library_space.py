@@ -1,4 +1,4 @@
-"""An installation stays within its sender's quota and the disk's reserve."""
+"""An installation stays within its sender's quota and the reserved disk space."""
 
 import shutil
 from zipfile import ZIP_DEFLATED, ZipFile

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Concatenate, Final, ParamSpec
 
@@ -259,9 +259,7 @@ def rollback(node: EditedNode, prepared: str, name: str) -> InstalledAgent:
         raise UsageError(f"{name} has no earlier version: it has not been updated on this node")
     current = _current(node, spec)
     manifest = store.manifest(previous.path)
-    # The tiers have different CIDs for the same source, and only those of tier 2 are stored here.
-    is_kept = (node.home.sources_path / f"{previous.cid}.json").exists()
-    tier = manifest.tier if manifest else 2 if is_kept else 1
+    tier = manifest.tier if manifest else _tier_of_source(spec, previous)
     if not spec.command:
         deployer, _ = node.on_loop(node.records.deployer, name)
         has_new_limits = not deployer and not previous.path.endswith(COMPILED)
@@ -271,6 +269,18 @@ def rollback(node: EditedNode, prepared: str, name: str) -> InstalledAgent:
         _require_prepared(node, prepared, edit.check().agent(name), trial=False)
     _switch(node, edit, name, previous.cid, back=current)
     return _installed(node, name, previous.cid, spec, manifest)
+
+
+def _tier_of_source(spec: AgentSpec, version: AgentVersion) -> int:
+    """Return the tier of a version that was not packaged. The tiers' CIDs always differ."""
+    with suppress(AkshiError, OSError):  # the switch reports files that are missing or changed
+        native = with_new_limits(spec_of(spec.name, version.path, {}), 2)
+        native = replace(
+            native, filesystem_allowed=spec.filesystem_allowed, mcp_servers=spec.mcp_servers
+        )
+        if file_cid(native) == version.cid:
+            return 2
+    return 1
 
 
 def _install(

@@ -105,7 +105,7 @@ def test_failed_update_leaves_the_old_version_running(bob, wheels, monkeypatch):
     assert "hash that is not in the lock" in bob.type("agents", "update", swapped).err
 
     usage = shutil.disk_usage(wheels)
-    readings = iter([usage] * 2)  # the disk fills up once pip is running
+    readings = iter([usage] * 2)  # space runs out once pip is running
     monkeypatch.setattr(shutil, "disk_usage", lambda _: next(readings, usage._replace(free=1)))
     assert "No space left" in bob.type("agents", "update", native(wheels, "steady", "5")).err
 
@@ -195,3 +195,23 @@ def test_rollback_needs_no_index_after_the_cleanup(wheels):
         for name, text in [("same", "native 9"), ("moved", "native 11"), ("moved", "version 12")]:
             node.must("agents", "rollback", name)
             assert answer(node, name) == text
+
+
+@pytest.mark.slow("night")
+def test_restore_keeps_the_agent_and_its_rollback(wheels, tmp_path, monkeypatch):
+    node = world.node(wheels.parent, "lost")
+    node.must("agents", "add", native(wheels, "saved", "13"), "--tier", "2")
+    node.must("agents", "update", native(wheels, "saved", "14"))
+    file = str(tmp_path / "backup")
+    passphrase = tmp_path / "passphrase"
+    passphrase.write_text("correct horse")
+    passphrase.chmod(0o600)
+    monkeypatch.setenv("AKSHI_PASSPHRASE_FILE", str(passphrase))
+    node.must("backup", file)
+    shutil.rmtree(node.process.home.environments_path)
+    shutil.rmtree(node.home)
+    node.must("restore", file)
+    with world.running(node):
+        assert answer(node, "saved") == "native 14"
+        node.must("agents", "rollback", "saved")
+        assert answer(node, "saved") == "native 13"
