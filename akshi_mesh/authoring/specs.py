@@ -13,6 +13,7 @@ from sandbox.agent_spec import PYTHON_MEMORY_MB, AgentSpec
 from sandbox.capabilities import DECLARATIONS, RISKS
 from sandbox.errors import InvalidAgent, MalformedInput
 from sandbox.rules.approvals import RULE_DEFAULT, ApprovalRule, RiskTable
+from sandbox.rules.data_folders import why_refused
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.rules.labels import LabelRules
 
@@ -61,7 +62,6 @@ def with_mounts(
     """Return `spec` with `folders` granted and mounted. Scans them, and raises UsageError."""
     if not folders:
         return spec
-    from sandbox.rules.data_folders import why_refused
     from sandbox.runtimes.native.runner.data_scan import scan
 
     try:

@@ -659,14 +659,14 @@ class Agent:
     # Running a task.
 
     async def _attempts(self, task: TaskRun, *, is_begun: bool) -> Outcome:
-        if refused := self._mount_refusal(task):
-            return refused
         directory = await self._take_workspace(task)
         left = ATTEMPTS_MAX
         whose = directory or _worker_owner(task)
         while left:
             if not (await self._take_slot(task.id) and await self._may_run(task)):
                 return AttemptCancelled()
+            if failure := self._mount_refusal(task):
+                return failure
             try:
                 lease = await self._lease(task, whose)
             # The task's pinned code failed to start.
@@ -718,11 +718,11 @@ class Agent:
 
     def _mount_refusal(self, task: TaskRun) -> AttemptFailed | None:
         """Refuse a task that lacks a mounted folder, before it can start or reserve a process."""
-        if not self.spec.filesystem_mounted:
+        if not (mounts := self.spec.filesystem_mounted):
             return None
         from sandbox.agents.mount_guard import MountGuard
 
-        return MountGuard(self._agent_context, task, self.spec.filesystem_mounted).refusal()
+        return MountGuard(self._agent_context, task, mounts, self._is_pinned(task)).refusal()
 
     async def _outcome(
         self, session: WorkerSession[Attempt], lease: Lease, directory: str

@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Final
 
 import trio
 
@@ -19,8 +18,6 @@ from sandbox.pacing import alarm
 from sandbox.ports import AttemptFailed, Outcome, TaskRun
 from sandbox.rules import data_folders
 
-FUNCTION: Final = "filesystem.mount"  # in the audit log
-
 
 @dataclass(eq=False, repr=False)
 class MountGuard:
@@ -29,6 +26,7 @@ class MountGuard:
     agent_context: AgentContext
     task: TaskRun
     mounts: Sequence[str]
+    has_earlier_code: bool = False
     _refused: AttemptFailed | None = None
 
     def refusal(self) -> AttemptFailed | None:
@@ -38,7 +36,10 @@ class MountGuard:
             port = node.ports.permissions
             parties = () if port is None else port.permissions(self.task)
             spec = self.agent_context.spec
-            if why := data_folders.why_refused(spec, self.mounts, parties, node.risks):
+            why = data_folders.why_refused(
+                spec, self.mounts, parties, node.risks, has_earlier_code=self.has_earlier_code
+            )
+            if why:
                 self._refused = AttemptFailed(FaultCode.NOT_ALLOWED.value, why)
                 with suppress(AuditUnavailable):  # the task is refused anyway
                     self._record(AuditEvent.REFUSED, self._refused.code, why)
@@ -116,8 +117,9 @@ class MountGuard:
 
     def _record(self, event: AuditEvent, code: str, detail: str) -> bool:
         task = self.task
+        function = data_folders.MOUNT_FUNCTION
         now_ms = self.agent_context.host_context.wall_ms()
         record = AuditRecord(
-            now_ms, event, task.agent, task.originator, task.id, -1, FUNCTION, code, detail, b""
+            now_ms, event, task.agent, task.originator, task.id, -1, function, code, detail, b""
         )
         return self.agent_context.audit_writer.record(record, now_s=trio.current_time())

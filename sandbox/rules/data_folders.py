@@ -20,6 +20,12 @@ from sandbox.rules.permissions import Permissions, Use, refusal
 if TYPE_CHECKING:
     from sandbox.agent_spec import AgentSpec
 
+MOUNT_FUNCTION: Final = "filesystem.mount"  # in the audit log
+# Files that often hold credentials, at any depth.
+CREDENTIALS: Final = re.compile(
+    r"/(\.env[^/]*|[^/]*\.env|\.netrc|\.npmrc|\.pypirc|\.git-credentials|\.git/config"
+    r"|\.aws/credentials|\.ssh/[^/]*|secrets\.toml)\Z"
+)
 _RESERVED: Final = frozenset(
     ("", "bin", "dev", "etc", "lib", "lib32", "lib64", "proc", "sbin", "sys", "tmp", "usr")
 )
@@ -54,19 +60,27 @@ def why_not_mountable(agent: "AgentSpec", folder: str) -> str:
     if name in _RESERVED or name.startswith("."):
         return f"the jail reserves the name /{name}; rename the folder"
     if agent.labels is None:
-        return f"needs [agents.labels]; keep that, or run `{_command('deny', agent, folder)}`"
+        command = f"akshi-node agents deny {agent.name} {_grant(folder)} --mount"
+        return f"needs [agents.labels]; keep that, or run `{command}`"
     if agent.approval.get(Capability.FILESYSTEM, RULE_DEFAULT).asks("low"):
         return f"{_CANNOT_ASK}; remove filesystem from [agents.approval], or do not mount"
     return ""
 
 
 def why_refused(
-    agent: "AgentSpec", mounts: Sequence[str], parties: Sequence[Permissions], risks: RiskTable
+    agent: "AgentSpec",
+    mounts: Sequence[str],
+    parties: Sequence[Permissions],
+    risks: RiskTable,
+    *,
+    has_earlier_code: bool = False,
 ) -> str:
     """Return why a task for `parties` may not be in a process that has `mounts`, or "".
 
     `agent` is the current configuration, which may be newer than the process.
     """
+    if has_earlier_code:  # the owner may have granted the mount after replacing that code
+        return f"the task began on earlier code of {agent.name}, which gets no mount; send it again"
     for folder in mounts:
         path = jail_path(folder)
         if folder not in agent.filesystem_mounted:
@@ -80,6 +94,11 @@ def why_refused(
     if any(rule.asks(risks.judge(read).tier) for read in _READS):
         return f"{_CANNOT_ASK}; remove filesystem from [risk], or do not mount"
     return ""
+
+
+def is_blanked(agent: "AgentSpec", folder: str, path: str) -> bool:
+    """Return whether the mount of `folder` hides the file `path`, so the SDK must refuse it."""
+    return folder in agent.filesystem_mounted and CREDENTIALS.search(f"/{path}") is not None
 
 
 def label_of(mounts: Sequence[str], rules: LabelRules) -> Label:
@@ -98,7 +117,8 @@ def error_class(text: str) -> str:
     follows_frame = False
     for number, line in enumerate(text.split("\n")):
         if line.startswith("  "):
-            follows_frame |= line.startswith('  File "')
+            # What follows the runner's ellipsis can be the end of a long message.
+            follows_frame = (follows_frame or line.startswith('  File "')) and "…" not in line
             continue
         name = line.partition(":")[0]
         is_exception = follows_frame or (number == 0 and name.endswith("Error"))
@@ -136,12 +156,13 @@ def advice(agent: "AgentSpec", why: str, *, is_import: bool = False) -> str:
     if is_import:
         return f"; the import must work without mounts, so open {path} in answer()"
     if folder not in agent.filesystem_mounted:
-        return f"; to let libraries open {path}, run `{_command('allow', agent, folder)}`"
+        command = f"akshi-node agents allow {agent.name} {_grant(folder)} --mount"
+        return f"; to let libraries open {path}, run `{command}`"
     if is_missing:
-        return f"; the agent sees {folder} as {path}, without what its symlinks lead to outside"
+        return f"; the agent sees {folder} as {path}, and cannot follow symlinks out of it"
     unreadable = (
         "; the jail's user must be able to read it, and is `nobody` if the node runs as root: keep "
-        f"the parent folder private, and run `chmod -R o+rX {shlex.quote(folder)}`"
+        f"the parent folder private, and run `chmod -R a+rX {shlex.quote(folder)}`"
     )
     in_wal_mode = (
         "; the mount is read-only, so a database in WAL mode needs `PRAGMA journal_mode=DELETE` "
@@ -150,5 +171,5 @@ def advice(agent: "AgentSpec", why: str, *, is_import: bool = False) -> str:
     return in_wal_mode + unreadable if is_database else unreadable
 
 
-def _command(verb: str, agent: "AgentSpec", folder: str) -> str:
-    return f"akshi-node agents {verb} {agent.name} {shlex.quote(f'filesystem:{folder}')} --mount"
+def _grant(folder: str) -> str:
+    return shlex.quote(f"filesystem:{folder}")

@@ -9,11 +9,13 @@ from sandbox.assistant.calls.routes import GUARDED_FUNCTIONS
 from sandbox.capabilities import DECLARATIONS, FUNCTIONS
 from sandbox.capabilities.base import Effect
 from sandbox.capabilities.mcp import ALL_SERVERS, ShowTools
+from sandbox.rules.data_folders import MOUNT_FUNCTION
 
 CAPABILITY_NAMES: Final[dict[str, str]] = {
     name: declared.title for name, declared in DECLARATIONS.items()
 }
-_SHOWN: Final = FUNCTIONS | GUARDED_FUNCTIONS
+# A task with mounts counts as reading those folders.
+_SHOWN: Final = FUNCTIONS | GUARDED_FUNCTIONS | {MOUNT_FUNCTION: FUNCTIONS["filesystem.read-file"]}
 DOES: Final = {name: call.past_tense for name, call in _SHOWN.items() if call.past_tense}
 Mark = Literal["call", "effect", "no", "asked"]
 # A call's outcome comes from its latest audit record. Events not listed here are ignored.

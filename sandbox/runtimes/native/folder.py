@@ -6,7 +6,6 @@ executed. It does not cover anything outside the directory, such as the system P
 
 import hashlib
 import os
-import re
 import stat
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -15,17 +14,13 @@ from typing import Final
 
 from identity.cid import wasm_cid
 from sandbox.errors import InvalidAgent
+from sandbox.rules.data_folders import CREDENTIALS
 
 FILES_MAX: Final = 200_000  # a large virtual environment has 50,000
 # The search path for bare program names: first in the agent's directory, then on the system.
 _OWN_PROGRAMS: Final = (".venv/bin", "venv/bin", "node_modules/.bin")
 _PROGRAMS: Final = ("/usr/local/bin", "/usr/bin", "/bin")
 CREDENTIALS_MAX: Final = 1_000  # each is a mount in the jail
-# Files that often hold credentials, at any depth.
-CREDENTIALS: Final = re.compile(
-    r"/(\.env[^/]*|[^/]*\.env|\.netrc|\.npmrc|\.pypirc|\.git-credentials|\.git/config"
-    r"|\.aws/credentials|\.ssh/[^/]*|secrets\.toml)\Z"
-)
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,8 +9,8 @@ from pathlib import Path
 
 from sandbox.errors import InvalidAgent
 from sandbox.jail.policy import SYSTEM
-from sandbox.rules.data_folders import jail_path
-from sandbox.runtimes.native.folder import CREDENTIALS, CREDENTIALS_MAX
+from sandbox.rules.data_folders import CREDENTIALS, jail_path
+from sandbox.runtimes.native.folder import CREDENTIALS_MAX
 from sandbox.runtimes.native.workspace_jail import why_not_readable
 
 _FileId = tuple[int, int]  # device and inode
