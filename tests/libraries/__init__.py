@@ -1,0 +1,1 @@
+"""Real libraries in tier 2, for an ordinary user: `make test-native-libraries`."""
