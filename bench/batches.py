@@ -91,13 +91,19 @@ def _with_ask(folder: Path, agent: str) -> Iterator[ClientCommand]:
 
 
 @contextmanager
-def _with_celery(folder: Path, agent: str) -> Iterator[ClientCommand]:
+def with_celery(folder: Path, agent: str) -> Iterator[ClientCommand]:
+    threads = ["--pool", "threads", "--concurrency", str(WAITING_AT_ONCE // len(WORKERS))]
+    with running_celery(folder, "celery", threads if agent == "prompter" else []) as client:
+        yield lambda inputs: [*client, agent, inputs]
+
+
+@contextmanager
+def running_celery(folder: Path, contestant: str, options: Sequence[str]) -> Iterator[list[str]]:
+    """Start Redis and two workers with `options`, and yield the command of their client."""
     socket = folder / "redis.sock"
-    python = ["env", f"BENCH_REDIS_URL=redis+socket://{socket}", contest.environment("celery")]
-    module = "bench.peers.with_celery"
-    worker = [*python, "-m", "celery", "--app", module, "worker"]
-    if agent == "prompter":
-        worker += ["--pool", "threads", "--concurrency", str(WAITING_AT_ONCE // len(WORKERS))]
+    python = ["env", f"BENCH_REDIS_URL=redis+socket://{socket}", contest.environment(contestant)]
+    module = f"bench.peers.with_{contestant}"
+    worker = [*python, "-m", "celery", "--app", module, "worker", *options]
     with ExitStack() as running:
 
         def start(name: str, *command: str | Path) -> None:
@@ -116,7 +122,7 @@ def _with_celery(folder: Path, agent: str) -> Iterator[ClientCommand]:
         for name in WORKERS:
             start(name, *worker, "--hostname", name)
         wait_for(are_ready, "Celery's workers")
-        yield lambda inputs: [*python, "-m", module, agent, inputs]
+        yield [*python, "-m", module]
 
 
 def _redis() -> str | Path:
@@ -136,12 +142,18 @@ def measure(contestant: Contestant, agent: str, count: int) -> BatchCost:
         (folder / "warm-up.txt").write_text("wait 0\n" * WARM_UP_TASKS)
         (folder / "inputs.txt").write_text(f"{WAIT if agent == 'prompter' else TEXT}\n" * count)
         with contestant(folder, agent) as client:
-            _run(client(folder / "warm-up.txt"))
-            before_s = _descendants_cpu_s()
-            began_s = time.perf_counter()
-            peak_mb = _run(client(folder / "inputs.txt"))
-            elapsed_s = time.perf_counter() - began_s
-            return BatchCost(elapsed_s, 1e3 * (_descendants_cpu_s() - before_s) / count, peak_mb)
+            return cost_of(client, folder / "warm-up.txt", folder / "inputs.txt")
+
+
+def cost_of(client: ClientCommand, warm_up: Path, inputs: Path) -> BatchCost:
+    """Run `client` on both files, and return the cost of the second."""
+    count = len(inputs.read_text().splitlines())
+    _run(client(warm_up))
+    before_s = _descendants_cpu_s()
+    began_s = time.perf_counter()
+    peak_mb = _run(client(inputs))
+    elapsed_s = time.perf_counter() - began_s
+    return BatchCost(elapsed_s, 1e3 * (_descendants_cpu_s() - before_s) / count, peak_mb)
 
 
 def _descendants_cpu_s() -> float:
@@ -168,9 +180,9 @@ def promises(scale: float, rounds: int) -> tuple[Promise, ...]:
     small = partial(measure, _with_map, "plain", count)
     large = partial(measure, _with_map, "plain", 10 * count)
     with_ask = partial(measure, _with_ask, "plain", count)
-    with_celery = partial(measure, _with_celery, "plain", count)
+    celery_small = partial(measure, with_celery, "plain", count)
     waiting = partial(measure, _with_map, "prompter", count)
-    celery_waiting = partial(measure, _with_celery, "prompter", count)
+    celery_waiting = partial(measure, with_celery, "prompter", count)
 
     @cache
     def pairs(
@@ -189,7 +201,7 @@ def promises(scale: float, rounds: int) -> tuple[Promise, ...]:
     return (
         Promise("map_cpu_vs_ask", "ms", 0.9, 0.5, partial(median, "cpu_ms", small, with_ask)),
         Promise(
-            "map_cpu_vs_celery", "ms", NO_GOAL, 2.5, partial(median, "cpu_ms", small, with_celery)
+            "map_cpu_vs_celery", "ms", NO_GOAL, 2.5, partial(median, "cpu_ms", small, celery_small)
         ),
         Promise(
             "map_waiting_vs_celery",

@@ -21,11 +21,20 @@ from bench.peers.orders import IN_FLIGHT, TEXT
 
 ROOT = Path(__file__).parents[2]
 ENVIRONMENTS = ROOT / ".venv-peers"
+CELERY = "celery[redis]==5.7.0"
+EMBEDDING_LIBRARIES = (
+    "numpy==2.4.6",
+    "onnxruntime==1.32.0",
+    "pydantic==2.14.4",
+    "tokenizers==1.0.1",
+)
 REQUIREMENTS = {
     "a2a": ("a2a-sdk[http-server]==1.4.1", "uvicorn==0.54.0"),
     "agentdojo": ("agentdojo==0.1.35",),
-    "celery": ("celery[redis]==5.7.0",),
+    "celery": (CELERY,),
+    "celery_embeddings": (CELERY, *EMBEDDING_LIBRARIES),
     "dbos": ("dbos==3.9.0", "httpx", "starlette", "uvicorn==0.54.0"),
+    "parquet": ("pyarrow==27.0.0",),
     "uagents": ("uagents==0.26.1",),
 }
 CALLS = 320
