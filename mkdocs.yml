@@ -82,6 +82,7 @@ nav:
           - Brokers: docs/howto/brokers.md
           - Fleets and pools: docs/howto/fleet.md
           - Deployments: docs/howto/deploy.md
+          - Send code to the data: docs/howto/code-to-data.md
   - Use the assistant:
       - Tutorial: docs/tutorial/first-mesh.md
       - Assistant and chat: docs/howto/assistant.md
