@@ -14,8 +14,6 @@ from pathlib import Path
 import pytest
 
 from akshi_mesh.client import NotCompleted, connect
-from akshi_mesh.features.agents import operations as agents
-from akshi_mesh.features.approvals import operations as approvals
 from testnet.processes import NodeProcess
 from tests.attacks.jail_helpers import IS_ROOT, ORDINARY, world_executable_python
 from tests.promises import world
@@ -72,6 +70,7 @@ share_originators = true
 capabilities = {{ http_fetch = true }}
 endpoints.allowed = ["private http://127.0.0.1:{port}"]
 approval.http_fetch = false
+labels.trusted = ["peer:peer"]
 [[agents]]
 name = "typed"
 source = "../typed.py"
@@ -83,6 +82,16 @@ tier = 2
 capabilities.a2a = true
 peers.allowed = ["self/stats"]
 """
+
+
+class OtherUsersNode(world.Node):
+    def type(self, *arguments):
+        command = [*self.process.command, *arguments, "--home", self.home]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        return world.Typed(done.returncode, done.stdout, done.stderr)
+
+    def ask(self, target, text):
+        return self.type("task", "send", target, text, "--timeout", "5m", "--json").objects[0]
 
 
 @dataclass
@@ -103,7 +112,13 @@ class Clinic:
         return task["text"] or task["why"]
 
     def log(self, agent="stats"):
-        return "\n".join(line.text for line in self.node.process.client.call(agents.logs, agent))
+        return self.node.must("agents", "logs", agent, "--json").out
+
+    def info(self, agent):
+        return self.node.must("agents", "show", agent, "--json").objects[0]
+
+    def approvals(self):
+        return self.node.must("approvals", "list", "--json").objects
 
     def begin(self, name, then):
         """Start the peer's task, which evaluates `then` once the file `name` exists."""
@@ -132,7 +147,7 @@ def running(request):
         (at / "patients/link").symlink_to(at / "outside")
         config = CONFIG.format(port=site.getsockname()[1])
         if request.param:
-            node = world.node(at, "clinic", config, process=NodeProcess)
+            node = OtherUsersNode(world.node(at, "clinic", config, process=NodeProcess).process)
             who = f"--reuid={ORDINARY} --regid={ORDINARY} --clear-groups --pdeathsig=TERM".split()
             as_user = ("/usr/bin/setpriv", *who, "/usr/bin/env", "-i", f"HOME={at}")
             python = world_executable_python(at / "python")
@@ -143,9 +158,8 @@ def running(request):
             node = world.node(at, "clinic", config)
         peer = world.node(at, "peer")
         with world.running(node, peer):
-            node.trust(peer, "a2a:*", caps=("a2a", CAP))
+            node.trust(peer, "a2a:*", caps=("a2a", "http_fetch", CAP))
             peer.trust(node)
-            node.wait_agents_ready()
             yield Clinic(node, peer, at / "patients", site)
 
 
@@ -225,10 +239,10 @@ def test_mount_keeps_labels_on_and_ends_with_its_grant(clinic):
     assert "--mount" in clinic.node.type("agents", "labels", "stats", "--off").err
     grant = f"filesystem:{clinic.data}"
     clinic.node.must("agents", "allow", "stats", f"{grant}-other")
-    assert "mounted" in clinic.node.process.client.call(agents.show, "stats")
+    assert "mounted" in clinic.info("stats")
     clinic.node.must("agents", "deny", "stats", grant)
     clinic.node.must("agents", "allow", "stats", grant)
-    assert "mounted" not in clinic.node.process.client.call(agents.show, "stats")
+    assert "mounted" not in clinic.info("stats")
 
 
 @pytest.mark.parametrize(
@@ -239,16 +253,14 @@ def test_mount_keeps_labels_on_and_ends_with_its_grant(clinic):
     ],
 )
 def test_posting_the_data_needs_approval(clinic, post):
-    client = clinic.node.process.client
     url = f"'http://127.0.0.1:{clinic.site.getsockname()[1]}/'"
-    task = client.send("self/stats", post.replace("URL", url))
-    wait_until(
-        lambda: client.call(approvals.list_, state="pending") or task.info()["final"], "request"
-    )
+    task = clinic.peer.process.client.send("clinic/stats", post.replace("URL", url))
+    wait_until(lambda: clinic.approvals() or task.info()["final"], "request")
     assert not task.info()["final"], task.info()["why"]
-    (request,) = client.call(approvals.list_, state="pending")
+    (request,) = clinic.approvals()
     assert "files:/patients" in str(request)
-    clinic.node.must("approvals", "deny", request["id"])
+    task.cancel()  # a denial would delay the request of the next test
+    wait_until(lambda: not clinic.approvals(), "withdrawal")
     failure_of(task)
     clinic.site.setblocking(False)
     with pytest.raises(BlockingIOError):
@@ -318,7 +330,7 @@ def test_typed_agent_publishes_no_data_but_explains_invalid_input(clinic):
     assert "return type" in failure_of(client.send("clinic/typed", {"age": 1}))
     assert "Alice" in clinic.log("typed")
     assert "age: " in failure_of(client.send("clinic/typed", {"age": "old"}))
-    schema = clinic.node.process.client.call(agents.show, "typed")["input_schema"]
+    schema = clinic.info("typed")["input_schema"]
     assert "without data" in str(schema)
 
 
@@ -334,6 +346,7 @@ def test_remedies_for_wal_mode_and_file_modes_work(clinic):
     assert clinic.own(query) == "(7,)"
 
 
+@pytest.mark.job("night")
 def test_dev_and_test_mount_sample_data():
     with world.directory() as at:
         node = world.node(at, "author")
