@@ -30,7 +30,7 @@ class MountGuard:
     _refused: AttemptFailed | None = None
 
     def refusal(self) -> AttemptFailed | None:
-        """Return the task's failure if it lacks a folder now, or did at an earlier check."""
+        """Return the task's failure if this check or an earlier one refuses it."""
         if self._refused is None:
             node = self.agent_context.host_context
             port = node.ports.permissions

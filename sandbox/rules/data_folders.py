@@ -31,7 +31,7 @@ _RESERVED: Final = frozenset(
 )
 _READS: Final = ("filesystem.read-file", "filesystem.list-files")
 _CANNOT_ASK: Final = "reads need approval, which a mount cannot ask for"
-# The texts of the first two are the node's own. An agent writes the third for its sender.
+# The node writes the messages of the first two. An agent writes the third for its sender.
 _PUBLIC_CODES: Final = frozenset({"timeout", "agent-stopped", "invalid-input"})
 _PUBLIC_PREFIXES: Final = (
     "the agent's result does not match its return type",
@@ -143,7 +143,7 @@ def advice(agent: "AgentSpec", why: str, *, is_import: bool = False) -> str:
 
     It can have the host's paths, unless `is_import`.
     """
-    if why.startswith("could not mount") or why.endswith(" in answer()"):  # has its remedy
+    if why.startswith("could not mount") or why.endswith(" in answer()"):  # already has a hint
         return ""
     is_missing = any(words in why for words in _NOT_FOUND)
     named = [folder for folder in agent.filesystem_allowed if jail_path(folder) in why]

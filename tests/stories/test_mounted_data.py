@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from akshi_mesh.api.listeners import strangers
 from akshi_mesh.client import NotCompleted, connect
 from testnet.processes import NodeProcess
 from tests.attacks.jail_helpers import IS_ROOT, ORDINARY, world_executable_python
@@ -195,7 +196,9 @@ def test_scope_without_the_folder_gets_nothing(clinic):
 
 
 @pytest.mark.parametrize(("cap", "why"), [("journal", "may not read"), (CAP, "ValueError; ")])
-def test_token_needs_the_folder_and_learns_only_the_class(clinic, cap, why):
+def test_token_needs_the_folder_and_learns_only_the_class(clinic, cap, why, monkeypatch):
+    for user in strangers({clinic.node.home.stat().st_uid}):
+        monkeypatch.setenv("AKSHI_NODE_USER", user)
     add = ("client", "add", cap[:4], "--allow", "a2a:stats", "--cap", cap, "--json")
     (added,) = clinic.node.must(*add).objects
     with connect(added["mcp_url"].removesuffix("/mcp"), token=added["token"]) as client:

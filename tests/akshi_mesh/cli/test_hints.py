@@ -368,6 +368,8 @@ ELSEWHERE = {  # other tests run these as printed
     "restore --from X": "tests/akshi_mesh/features/backups/test_copies.py",
     "restore X --data-only": "tests/akshi_mesh/features/backups/test_copies.py",
     "agents add assistant": "tests/akshi_mesh/features/backups/device_pair.py",
+    "agents allow X X --mount": "tests/stories/test_mounted_data.py",
+    "agents deny X X --mount": "tests/stories/test_mounted_data.py",
     "agents allow X X --write": "tests/akshi_mesh/features/backups/device_pair.py",
     "agents add assistant --name X": "tests/akshi_mesh/assistant/setup/test_documents_dialog.py",
     "schedule remove NAME": "tests/akshi_mesh/features/schedule/test_real_node.py",

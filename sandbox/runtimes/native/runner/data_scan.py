@@ -36,7 +36,7 @@ def scan(folders: Sequence[str], hidden: Sequence[str]) -> tuple[DataFolder, ...
             why = _why_unsafe(real, target, hidden)
             blanks = {} if why else _blanks(real, target, hidden)
             if len(blanks) > CREDENTIALS_MAX:
-                why = f"it has over {CREDENTIALS_MAX:,} files such as .env; move them elsewhere"
+                why = f"it has more than {CREDENTIALS_MAX:,} files such as .env; move them out"
             found.append(DataFolder(str(real), target, _id(real.stat()), blanks))
         except OSError as failure:
             why = str(failure)
@@ -52,7 +52,7 @@ def _why_unsafe(real: Path, target: str, hidden: Sequence[str]) -> str:
         return "every jail can read this system directory; move the data elsewhere"
     if why := why_not_readable(str(real), hidden, wanted="the data's directory"):
         return why
-    # The agent's code lies beside the node's home, and keeps its path in the jail.
+    # The agent's code is next to the node's home, and keeps its path in the jail.
     if any(Path(path).is_relative_to(target) for path in (sys.base_prefix, *hidden)):
         return f"the jail needs {target} for the agent's code; rename the folder"
     for line in Path("/proc/self/mountinfo").read_bytes().split(b"\n")[:-1]:
