@@ -23,6 +23,7 @@ from akshi_mesh.features.deploy.transfer import Send
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.process.containment import contained
 from sandbox.pacing.background import Background
+from sandbox.rules.data_folders import error_class
 from sync.tasks.states import TaskState
 
 ANSWER_S: Final = 5.0
@@ -113,7 +114,7 @@ async def errors_of(node: NodeContext, agent: str) -> list[AgentError]:
     if info["why"]:
         found.append((now_ms, "", info["state"], info["why"]))
     if has_mounts:
-        found = [(at_ms, task, kind, "an error") for at_ms, task, kind, _ in found]
+        found = [(at_ms, task, kind, error_class(text)) for at_ms, task, kind, text in found]
     found += [(now_ms, "", missing["state"], missing["why"]) for missing in lacks_of(info)]
     errors = []
     for at_ms, task, kind, text in found[-ERRORS_MAX:]:

@@ -52,6 +52,7 @@ from sandbox.pacing.rate import TokenBucket
 from sandbox.ports import ApprovalPort
 from sandbox.rules.approvals import ApprovalDenied, Approved, TimedOut, TooMany, digest_of
 from sandbox.rules.budget import Money
+from sandbox.rules.data_folders import error_class
 from sandbox.rules.endpoint import EndpointRule
 from sync.errors import StoreError
 
@@ -117,7 +118,7 @@ class OrderInstaller:
             raise
         except DoesNotStart as failure:
             state = OrderState.FAILED
-            why = "an error" if self._has_mounts(row.order.agent) else failure.why
+            why = error_class(failure.why) if self._has_mounts(row.order.agent) else failure.why
             cause = str(failure)
         except (_Declined, LibrariesNotInstalled) as refusal:
             state = OrderState.REFUSED

@@ -80,6 +80,7 @@ class DeploymentViews:
         wanted = None if is_gone else rollout.wanted(target)
         report = target.report
         state, why, hint = ("untrusted", "", "") if is_gone else self._state(rollout, target)
+        uses_sdk = wanted and wanted.version and not (wanted.is_native and state == "refused")
         return DeployTarget(
             target.name,
             str(Did(target.peer)),
@@ -89,7 +90,7 @@ class DeploymentViews:
             why,
             hint,
             is_unable=state == "running" and self._readiness(target) in UNABLE,
-            older_sdk=self._older_release(target.peer) if wanted and wanted.version else "",
+            older_sdk=self._older_release(target.peer) if uses_sdk else "",
         )
 
     def _too_old(self, rollout: Rollout, target: RolloutTarget) -> PeerTooOld | None:

@@ -453,8 +453,10 @@ def _run_or_undo(
     """
     try:
         _run(node, name, change.new.cid)
-        if node.is_running and (change.deployer or node.spec(name).workspace):
-            _wait_ready(node, node.spec(name))
+        spec = node.spec(name)
+        # Tier 2 code has passed its trial import. Waiting for another would delay `agents deny`.
+        if node.is_running and ((change.deployer and not spec.uses_runner) or spec.workspace):
+            _wait_ready(node, spec)
     except BaseException as failure:
         with suppress(OperatorError):
             _put_back(node, edit, name, section)
