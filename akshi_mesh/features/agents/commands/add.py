@@ -208,7 +208,7 @@ def write_program(session: Session, project: NativeProject, choices: Choices) ->
         native = NativeStart(tuple(project.command), tier, environment=environment)
         tried = _test_run(session, project, choices, native.settings)
         if tried.is_silent:
-            _check_silent(project)
+            _warn_of_silence(project)
         port = _a2a_port(project, choices, tried.port)
         allowed = _asked(folder, project.uses(), allowed, choices.name)
         native = replace(native, a2a_port=port, hide_thoughts=bool(port))
@@ -220,12 +220,11 @@ def write_program(session: Session, project: NativeProject, choices: Choices) ->
     return done
 
 
-def _check_silent(project: NativeProject) -> None:
-    """Warn of a program that ignores its task, or refuse it if it only defines `answer`."""
+def _warn_of_silence(project: NativeProject) -> None:
     why = "the program exits without reading its task, so every answer would be empty"
     script = project.folder / project.command[-1]
     if script.suffix == ".py" and script.is_file() and "def answer(" in read_text(script):
-        raise UsageError(f"{why}; {USE_RUNNER}")
+        why += f"; {USE_RUNNER}"
     output.note(why)
 
 

@@ -360,7 +360,8 @@ def _add_source(
     is_native = command is not None or choices.a2a_port != 0
     uses_runner = tier in (2, 3) and not is_native and is_sdk_agent(source)
     if uses_runner and tier == 3:
-        raise UsageError(f"{source.name} uses the Python SDK, which only runs in tiers 1 and 2")
+        output.note("nothing will call `answer`, because the Python SDK only runs in tiers 1 and 2")
+        uses_runner = False
     is_native = is_native or (needs_process(source) if tier is None else tier != 1)
     project = recognise(source, command) if is_native and not uses_runner else None
     for spec in () if project else session.last_config().agents:

@@ -8,11 +8,14 @@ import shlex
 import subprocess
 import tomllib
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from akshi_mesh.authoring.limits import RUNNER_LIMITS
 from akshi_mesh.authoring.project import is_sdk_agent
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.agents.commands import add
 from testnet.processes import COMMAND
 from tests import machines
 from tests.attacks.jail_helpers import IS_ROOT, ORDINARY, world_executable_python
@@ -141,8 +144,6 @@ def test_agent_changes_its_tier_only_on_request_and_keeps_its_data(node, tmp_pat
         ("import helper", TIER_2, "and not helper beside it"),
         ("import os; os._exit(7)", TIER_2, "exited with code 7"),
         ("1 / 0", TIER_2, "ZeroDivisionError"),
-        ("", ("--tier", "3"), "only runs in tiers 1 and 2"),
-        ("", (*TIER_2, "--command", "python3 broken.py"), "every answer would be empty"),
         ("import akshi", (*TIER_2, "--command", "python3 broken.py"), "cannot import the SDK"),
     ],
 )
@@ -154,6 +155,25 @@ def test_agent_that_cannot_answer_is_not_added(node, tmp_path, text, options, ex
     done = node.type("agents", "add", "broken.py", *options)
     assert (done.code, written(node, "broken")) == (2, None)
     assert expected in done.err
+
+
+def test_silent_command_is_added_with_a_warning(node, tmp_path):
+    tmp_path.chmod(0o755)
+    Path("requirements.txt").touch()
+    Path("silent.py").write_text(ECHO)
+    done = node.must("agents", "add", "silent.py", *TIER_2, "--command", "python3 silent.py")
+    assert "every answer would be empty; define `answer`" in done.err
+    assert written(node, "silent")["command"] == ["python3", "silent.py"]
+
+
+def test_sdk_agent_is_a_program_in_tier_3_with_a_warning(node):
+    Path("requirements.txt").touch()
+    Path("boxed.py").write_text(ECHO)
+    with mock.patch.object(add, "write_program", side_effect=UsageError("no microVM")) as write:
+        done = node.type("agents", "add", "boxed.py", "--tier", "3")
+    assert "only runs in tiers 1 and 2" in done.err
+    _, project, choices = write.call_args.args
+    assert (project.command[-1], choices.tier) == ("boxed.py", 3)
 
 
 def test_dev_installs_only_when_the_requirements_change(node, tmp_path, wheels):
