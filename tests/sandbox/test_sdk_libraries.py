@@ -304,7 +304,7 @@ def test_nan_and_frames_are_refused_with_a_remedy(agents, np):
     frame = pandas.DataFrame({"a": [1]})
     for value, remedy in [
         (np.array([1, np.nan]), "None"),
-        ({"mean": np.float64("nan")}, "None"),
+        ({"mean": np.float32("nan")}, "None"),
         ({"mean": pandas.NA}, "None"),
         (Vectors(vectors=[[math.inf] * 20]), "None"),
         (frame, "to_dict"),

@@ -84,6 +84,21 @@ for request in map(json.loads, sys.stdin):
     if "id" in request:
         print(json.dumps({"jsonrpc": "2.0", "id": request["id"], **reply}), flush=True)
 """
+# A node with a lower call limit, whose audit log cannot store the records of one URL.
+_NODE = """
+from akshi_mesh.program.main import main
+from akshi_mesh.storage.audit_log import AuditLog, AuditUnavailable
+from sandbox.agents import attempt
+
+def append(log, values, real=AuditLog._append, **options):
+    if "/a/unaudited" in str(values):
+        raise AuditUnavailable(why="disk full")
+    real(log, values, **options)
+
+AuditLog._append = append
+attempt.CALLS_PER_TASK_MAX = 1_000
+raise SystemExit(main())
+"""
 _AGENT = """
 [[agents]]
 name = "{name}{tier}"
@@ -212,6 +227,7 @@ def running_tiers(at):
         threading.Thread(target=site.serve_forever, daemon=True).start()
         config = JSON_LOGS + model.route + _write_agents(at, f"http://127.0.0.1:{site.server_port}")
         node = Node(ForkedNode.create("ann", at / "ann", config))
+        node.process.command = (sys.executable, "-I", "-c", _NODE)
         try:
             with Testnet([node.process]).running():
                 node.wait_agents_ready()

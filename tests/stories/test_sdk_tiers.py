@@ -15,6 +15,7 @@ from akshi_mesh.client import InvalidInput, NotCompleted
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.task import operations as tasks
 from sandbox.errors import FaultCode
+from tests.promises import world
 from tests.promises.world import wait_until
 from tests.sandbox.runtimes.native_world import needs_jail
 from tests.stories.both_tiers import out_of, running_tiers, wait_question
@@ -128,6 +129,20 @@ def test_typed_agent_publishes_schemas_and_refuses_bad_input(tier):
     with pytest.raises(InvalidInput, match="count"):
         tier.client.request(f"self/{tier.own('typed')}", {"count": "many"})
     assert "count" in tier.node.must("agents", "show", tier.own("typed")).out
+
+
+@pytest.mark.parametrize("value", ["float('nan')", "chr(0xD800)"])
+def test_small_result_that_is_not_json_is_refused_by_the_node(tier, value):
+    task = tier.send(f"out = {value}")
+    assert tier.node.wait_event("task.failed", id=task.id)["code"] == "invalid-result"
+
+
+def test_large_untyped_result_may_contain_nan(tier):
+    code = """
+        sent = a2a.send("self/bareTIER", "out = [float('nan')] * 20_000")
+        out = str(a2a.wait([sent], 60_000).parts[0]["data"]["out"][-1])
+    """
+    assert tier.run(code) == "nan"
 
 
 def test_attachment_is_returned_and_does_not_reach_the_next_task(tier, tmp_path):
@@ -355,6 +370,32 @@ def test_kill_switch_stops_payments(tier):
         assert tier.run("out = fault(pay, 1)") == "not-allowed"
     finally:
         tier.node.must("spend", "resume")
+
+
+def test_calls_beyond_the_limit_are_refused(tier):
+    code = "for _ in range(1_001): akshi.task.now()"
+    assert "budget-exceeded: this task reached the fixed" in failure_of(tier.send(code))["why"]
+
+
+def test_request_is_not_sent_if_it_cannot_be_audited(tier):
+    assert tier.run("out = fault(http.fetch, SITE + '/a/unaudited')") == "unavailable"
+    assert "/a/unaudited" not in tier.site.paths
+
+
+def test_running_task_loses_what_its_remote_sender_loses(tier, tmp_path_factory):
+    code = """
+        print("granted", fault(journal.read))
+        while not (out := fault(journal.read)):
+            akshi.task.wait(200)
+    """
+    bob = world.node(tmp_path_factory.mktemp("peer"), tier.own("bob"))
+    with world.running(bob):
+        tier.node.trust(bob, f"a2a:{tier.own('plain')}", caps=("journal",))
+        bob.trust(tier.node)
+        task = bob.process.client.send(f"ann/{tier.own('plain')}", tier.filled(code))
+        assert tier.wait_logged("granted")["text"] == "granted None"
+        tier.node.must("trust", "remove", bob.name, "--cap", "journal")
+        assert out_of(task) == "not-allowed"
 
 
 def difference(subject, *expected):

@@ -6,7 +6,7 @@ import io
 import json
 from collections.abc import Iterator
 
-from akshi_values import Document, Fault, Json, Parts, is_file
+from akshi_values import Document, Json, Parts, is_file
 from wit_world.imports import http_fetch as _http_fetch
 
 from akshi._host import _PIECE_BYTES, _base64, _joined, _plain, runtime
@@ -121,20 +121,18 @@ def _written(parts: Parts) -> str:
 def _encode_data(part: Json) -> bytes:
     """Return the JSON of a part's data, which is replaced with plain values if necessary."""
     try:
-        return getattr(part, "encoded", b"") or _compact(part["data"], allow_nan=False)
+        return getattr(part, "encoded", b"") or _compact(part["data"])
     except TypeError:
         part["data"] = _plain(part["data"])
         return _compact(part["data"])
-    except ValueError as error:  # the node would refuse it with this code
-        raise Fault(
-            "invalid", f"the data is not JSON ({error}); use None for such a value"
-        ) from None
+    except UnicodeEncodeError:  # the node explains a lone surrogate, but does not look into blobs
+        if len(escaped := json.dumps(part["data"])) > _PARTS_BYTES_MAX:
+            raise
+        return escaped.encode()
 
 
-def _compact(value: object, *, allow_nan: bool = True) -> bytes:
-    return json.dumps(
-        value, ensure_ascii=False, allow_nan=allow_nan, separators=(",", ":")
-    ).encode()
+def _compact(value: object) -> bytes:
+    return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
 
 
 def _stored(data: bytes) -> str:
