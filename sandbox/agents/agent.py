@@ -685,8 +685,7 @@ class Agent:
                 self.sessions[task.id] = session
                 self._worker_leases[task.id] = worker_lease
                 with self._agent_context.host_context.deadlines.watch(session):
-                    if not session.is_pinned_wasm:
-                        await session.attempt.prepare()
+                    await session.attempt.prepare()
                     outcome = await self._outcome(session, lease, directory)
             except PortRefused as refused:  # a write failed; the caller retries
                 return AttemptFailed(refused.fault.code.value, refused.fault.why)

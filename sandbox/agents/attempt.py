@@ -153,13 +153,13 @@ class Attempt:
 
     async def prepare(self) -> None:
         """Forget the earlier calls that this attempt need not repeat. Raises PortRefused."""
-        if self.context.agent.uses_runner:
+        if self.context.agent.uses_runner and self.context.is_native:
             await self._answers.rewind()
 
     def accept(self, call: Call) -> None:
         """Register `call` in arrival order. Raises ProtocolBroken if it is out of sequence."""
         # The node itself numbers a native agent's calls, to match earlier attempts.
-        if call.number != self._next and not self.context.agent.is_native:
+        if call.number != self._next and not self.context.is_native:
             raise ProtocolBroken("worker", why=f"expected call {self._next}, got {call.number}")
         self._next += 1
         self._unanswered.add(call.number)

@@ -300,7 +300,7 @@ class OpenHostCall:
         await self.waited(trio.sleep(seconds))  # noqa: ASYNC105 - `waited` awaits it
 
     async def wait_with_clock_paused(self, answer: Coroutine[Any, Any, AnswerT]) -> AnswerT:
-        if self.is_started and not self.agent.is_native:  # the guest may still be computing
+        if self.is_started and not self._shared.is_native:  # the guest may still be computing
             return await answer
         with self._shared.clock_paused():
             return await answer

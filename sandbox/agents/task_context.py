@@ -67,6 +67,7 @@ class TaskContext:
     def __init__(self, agent_context: AgentContext, task: TaskRun) -> None:
         self._rules = agent_context.rules
         self.agent = self._rules.agent
+        self.is_native = self.agent.is_native  # False if the task started before a move to tier 2
         self.task = task
         self.ports = agent_context.host_context.ports
         self.module_cid = agent_context.module_cid  # fixed for this attempt, even after a reload
@@ -351,7 +352,7 @@ class TaskContext:
         """
         agent = self.agent
         began_s = trio.current_time()
-        is_waiting = agent.is_native or not call.is_started
+        is_waiting = self.is_native or not call.is_started
         is_patient = agent.has_renewing_clock and self._failed_calls_s < agent.wall_clock_s
         if not (
             is_waiting and is_patient and call.request.function.capability in _SERVER_CAPABILITIES
@@ -390,7 +391,7 @@ class TaskContext:
     def waits(self, call: OpenHostCall) -> None:
         """Report that `call` has started waiting, so that the task's worker can be released."""
         if self.worker_lease is not None:
-            if not call.is_started or self.agent.is_native:
+            if not call.is_started or self.is_native:
                 self.worker_lease.waits()
             self.worker_lease.notify()
 

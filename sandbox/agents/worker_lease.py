@@ -175,7 +175,9 @@ class WorkerLease:
         if self._spec.is_native and isinstance(lease.worker, ProgramWorker):
             self._program = lease.worker
             self._program.assign(self._assignment(lease.whose))
-        self.session.is_pinned_wasm = self._spec.uses_runner and self._program is None
+        elif self._spec.uses_runner:
+            self.session.is_pinned_wasm = True
+            attempt.context.is_native = False
 
     def _assignment(self, whose: str) -> Assignment:
         task = self.attempt.task

@@ -5,6 +5,7 @@ import math
 import random
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -14,8 +15,9 @@ from akshi_mesh.features.agents.running.journal_adapter import JournalAdapter
 from identity.trust import Capability
 from sandbox.agents.attempt import Attempt
 from sandbox.agents.lasting_calls import is_lasting
+from sandbox.agents.worker_lease import WorkerLease
 from sandbox.capabilities import FUNCTIONS
-from sandbox.errors import Nondeterministic, PortRefused
+from sandbox.errors import Nondeterministic, PortRefused, ProtocolBroken
 from sandbox.gate import Request, whole
 from sandbox.hostcall import Answer, Call
 from sandbox.rules.approvals import ApprovalRule
@@ -237,3 +239,22 @@ async def test_one_random_byte_is_replayed(retried, autojump_clock):
 async def test_withdrawal_of_a_question_need_not_be_repeated(retried, autojump_clock):
     await retried.attempt([("task.ask", '{"withdraw": true}'), post()])
     assert not await retried.attempt([post(), append("end")])
+
+
+async def test_webassembly_task_must_call_in_order_after_a_move_to_tier_2():
+    attempt = Attempt(FakeNode().host_context().agent_context(RUNNER), task())
+    lease = SimpleNamespace(worker=object())  # not a native program
+    WorkerLease(
+        attempt, lease, Mock(), slots=Mock(), turn=Mock(), lease_again=Mock(), on_overlap=Mock()
+    )
+    attempt.accept(Call.of_guest(0, "task.now", ()))
+    with pytest.raises(ProtocolBroken, match="expected call 1"):
+        attempt.accept(Call.of_guest(0, "task.now", ()))
+
+
+def test_call_that_is_recorded_late_does_not_undo_a_later_lasting_one(retried):
+    with retried.node.database.transaction():
+        for number, lasts in [(0, False), (2, True), (1, True), (3, False)]:
+            retried.running.remember(TASK_ID, number, bytes(32), whole(""), lasts=lasts)
+        retried.running.rewind(TASK_ID)
+    assert retried.running.last_call(TASK_ID) == 2
