@@ -26,6 +26,7 @@ DEPENDENCIES = {"anyio", "apsw", "base58", "cbor2", "certifi", "httptools", "idn
 # Functions that only a node or a command calls import these libraries.
 FOR_THE_NODE = {"ahocorasick_rs", "chardet", "linkify_it", "multiformats", "regex", "trio"}
 IN_A_GUEST = {"componentize_py_types", "wit_world"}
+FOR_THE_CALLERS_MODELS = {"pydantic", "pydantic_core"}  # imported only after the caller has
 ASK = """
 from akshi_mesh.client import connect
 with connect() as node:
@@ -80,7 +81,7 @@ def test_wheel_imports_no_undeclared_library():
     imported = {name.partition(".")[0] for file in sources for name in hatch_build.imports_of(file)}
     libraries = imported - sys.stdlib_module_names - {"identity", "sandbox", "sync"}
     others = {name for name in libraries if not name.startswith("akshi")}
-    assert others <= DEPENDENCIES | FOR_THE_NODE | IN_A_GUEST
+    assert others <= DEPENDENCIES | FOR_THE_NODE | IN_A_GUEST | FOR_THE_CALLERS_MODELS
 
 
 def test_client_works(python, env, tmp_path):
