@@ -10,22 +10,18 @@ import socket
 import subprocess
 import sys
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
-import trio
 
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.process.config_change import changing
-from sandbox.errors import ProtocolBroken
 from sandbox.formats.agent_schemas import SCHEMA_KEYS
-from sandbox.hostcall import Call
-from sandbox.runtimes.native.in_jail.runner.frames import NO_TASK, addressed
-from sandbox.runtimes.native.runner import channel
+from sandbox.runtimes.native.in_jail.runner.frames import NO_TASK
 from tests.promises import world
 from tests.sandbox.runtimes.native_world import needs_jail
 
 pytestmark = [pytest.mark.slow("processes"), needs_jail]
+NIGHT = pytest.mark.job("night")
 
 FORGER = Path(__file__).with_name("frame_forger.py")
 GROWTH_MB_MAX = 300  # a few copies of the longest prompt
@@ -144,8 +140,10 @@ def test_malformed_frame_fails_only_its_task(node, kind, why):
 @pytest.mark.parametrize(
     ("kind", "reads"),
     [
-        *((kind, True) for kind in ("small", "logs", "results", "prompts")),
-        *((kind, False) for kind in ("small", "sleeps")),
+        ("prompts", True),
+        ("small", False),
+        *(pytest.param(kind, True, marks=NIGHT) for kind in ("small", "logs", "results")),
+        pytest.param("sleeps", False, marks=NIGHT),
     ],
 )
 def test_flood_takes_bounded_memory(node, kind, reads):
@@ -158,38 +156,3 @@ def test_flood_takes_bounded_memory(node, kind, reads):
     assert "exit code 42" in ended["why"]
     assert memory_mb("VmHWM") - before_mb < GROWTH_MB_MAX
     assert result(node, "recall") == []
-
-
-async def serve_without_reading(frame, call):
-    """Send `frame` 1,000 times to a channel whose task uses `call`, until nothing moves."""
-    task = SimpleNamespace(is_taken=True, blocks=False, calls=SimpleNamespace(call=call))
-    table = SimpleNamespace(tasks={NO_TASK: task}, next=lambda **_: trio.sleep_forever())
-    ours, theirs = socket.socketpair()
-    with ours, trio.socket.from_stdlib_socket(theirs) as agent, trio.move_on_after(60):
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(channel.RunnerChannel(ours, table, None, None).serve)
-            for _ in range(1_000):
-                await trio.SocketStream(agent).send_all(addressed(NO_TASK, frame))
-
-
-@pytest.mark.parametrize(("size_bytes", "count"), [(1, 512), (1 << 19, 80)])
-async def test_node_stops_reading_while_too_much_is_open(autojump_clock, size_bytes, count):
-    opened = []
-
-    async def wait(function, _text):
-        opened.append(function)
-        await trio.sleep_forever()
-
-    await serve_without_reading(Call(0, "task.write", ("x" * size_bytes,)), wait)
-    assert len(opened) == count
-
-
-async def test_unread_results_end_the_channel(autojump_clock):
-    text = "x" * (1 << 20)
-
-    async def answer(_function):
-        return text
-
-    with pytest.raises(ExceptionGroup) as caught:
-        await serve_without_reading(Call(0, "task.now", ()), answer)
-    assert caught.group_contains(ProtocolBroken, match="does not read")

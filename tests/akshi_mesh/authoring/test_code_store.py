@@ -26,6 +26,7 @@ from akshi_mesh.process.home import Home
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import InvalidAgent, MalformedInput
 from sandbox.jail.policy import CannotJail, JailPolicy, grants
+from sandbox.mcp_server_spec import McpServerSpec
 from sandbox.runtimes.python.source import HOME_MARK
 
 OWN = {"agent.py", "model/weights.bin"}
@@ -107,6 +108,13 @@ def test_granted_folder_is_left_out_and_revoking_it_changes_cid(store, spec, pro
     code = store.copy(replace(spec, filesystem_allowed=(str(tmp_path / "alias"),)))
     assert names_in(code.source) == OWN
     assert file_cid(spec) != code.cid
+
+
+@pytest.mark.parametrize("access", ["read", "write"])
+def test_folder_of_an_mcp_server_is_left_out(store, spec, project, access):
+    write(project, "mail/a.txt")
+    server = McpServerSpec("mail", argv=("server",), **{access: (str(project / "mail"),)})
+    assert names_in(store.copy(replace(spec, mcp_servers=(server,))).source) == OWN
 
 
 def test_source_within_granted_folder_has_only_modules(store, spec, project):

@@ -76,3 +76,16 @@ async def test_channel_ends_if_results_stay_unread(with_five_calls, monkeypatch)
             for _ in range(4):
                 call = await task.frames.receive()
                 task.calls.answered(Answer(call.number, "a" * (1 << 20)))
+
+
+async def test_delivered_results_do_not_count_as_unread(with_five_calls, monkeypatch):
+    monkeypatch.setattr(channel, "UNREAD_CHARS_MAX", 150)
+    served, task = with_five_calls
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(served.serve)
+        for _ in range(5):
+            call = await task.frames.receive()
+            task.calls.answered(Answer(call.number, "a" * 100))
+            await trio.testing.wait_all_tasks_blocked()
+        assert task.calls.waiting == 0
+        nursery.cancel_scope.cancel()

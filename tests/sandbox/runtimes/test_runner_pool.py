@@ -262,3 +262,12 @@ async def test_node_that_requires_microvms_starts_no_runner(world):
     await world.admit()
     assert "microvm" in (await world.run()).why
     assert not world.pids
+
+
+async def test_erasure_ends_a_process_that_served_more_tasks_than_it_lists(world, monkeypatch):
+    monkeypatch.setattr(process, "SERVED_MAX", 1)
+    await world.admit(ASYNC)
+    erased = await world.ask(1)
+    assert await world.ask(2) == erased
+    world.runtime.runners.forget_task((2).to_bytes(32))
+    assert await world.ask(3) != erased

@@ -16,6 +16,7 @@ from akshi_mesh.process.home import Home
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import InvalidAgent
 from sandbox.pacing.backoff import Backoff
+from tests.akshi_mesh.features.consumers.numpy_consumer import levels
 from tests.environments import agent_needing, publish, use_wheels
 from tests.promises import world
 from tests.sandbox.runtimes.native_world import Clerk, clerk, folder, needs_jail  # noqa: F401
@@ -32,6 +33,14 @@ def answer(task):
         folders = [os.path.dirname(file) for file in (__file__, plain.__file__)]
         return str([os.path.exists("ORIGINAL"), *(os.access(path, os.W_OK) for path in folders)])
     return f"WORD {plain.VERSION}"
+"""
+CONSUMER = """\
+import akshi, plain
+
+def answer(task):
+    for entry in task.entries:
+        akshi.journal.append("seen", entry.text)
+    return plain.VERSION
 """
 CONFIG = """\
 [[agents]]
@@ -145,6 +154,7 @@ def test_tasks_wait_for_rebuild_and_keep_their_code_and_libraries(tmp_path, monk
 
 
 @needs_jail
+@pytest.mark.job("night")
 def test_warm_process_is_replaced_when_its_folder_is_deleted():
     with world.directory() as directory:
         agent = agent_needing(directory / "project")
@@ -154,3 +164,38 @@ def test_warm_process_is_replaced_when_its_folder_is_deleted():
             assert node.ask("self/clerk", "hello")["text"] == "True"
             shutil.rmtree(Home(node.home).environments_path)
             world.wait_until(lambda: node.ask("self/clerk", "hello")["text"] == "True", "a rebuild")
+
+
+@needs_jail
+@pytest.mark.job("night")
+def test_consumer_waits_for_rebuild_and_sets_nothing_aside(tmp_path, monkeypatch):
+    wheels = use_wheels(monkeypatch, tmp_path / "wheels")
+    publish(wheels, "plain")
+    with world.directory() as directory:
+        agent = agent_needing(directory / "project", "plain")
+        agent.write_text(CONSUMER)
+        node = world.node(directory, "host")
+        with world.running(node):
+            node.must(
+                "agents", "add", str(agent), "--tier=2", "--cap=journal", "--cap=journal:inbox"
+            )
+            node.must(
+                "schedule",
+                "add",
+                "agent",
+                "--on-journal=inbox",
+                "--entries",
+                "--on-failure=set-aside",
+            )
+            node.process.stop()
+            shutil.rmtree(Home(node.home).environments_path)
+            away = wheels.rename(tmp_path / "away")
+            node.start()
+            for level in "12":
+                node.must("journal", "append", "inbox", level)
+            node.wait_event("libraries.not_installed", agent="agent")
+            assert levels(node, "agent", "seen") == []
+            away.rename(wheels)
+            world.wait_until(lambda: 2 in levels(node, "agent", "seen"), "last entry")
+            assert levels(node, "agent", "seen") == [1, 2]
+            assert not node.events("task.failed")

@@ -6,7 +6,7 @@ from akshi_mesh.features.task import operations as tasks
 from tests.promises import world
 from tests.sandbox.runtimes.native_world import needs_jail
 
-pytestmark = [pytest.mark.slow("processes"), needs_jail]
+pytestmark = [pytest.mark.slow("night"), needs_jail]
 
 SOURCE = """import akshi, asyncio, sys
 

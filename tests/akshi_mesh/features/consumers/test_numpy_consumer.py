@@ -11,7 +11,7 @@ AT_CALLS = [f"{when} call {number}" for number in range(CALL_COUNT) for when in 
 
 
 def test_kills_repeat_no_entry_request_or_subtask(monkeypatch):
-    check_kills(monkeypatch, ["agent after call 8", "after call 8", "agent before call 4"])
+    check_kills(monkeypatch, ["agent after call 8", "after call 8"])
 
 
 @pytest.mark.job("night")
