@@ -60,7 +60,7 @@ def _pool(folder: Path, source: Path, *flags: str) -> Iterator[ClientCommand]:
         yield lambda inputs: [*command, inputs, "--output", inputs.with_suffix(".akshi.jsonl")]
 
 
-def _embeddings_agent(folder: Path) -> Path:
+def embeddings_agent(folder: Path) -> Path:
     """Copy the example, with its model and the library versions that Celery gets."""
     source = Path(shutil.copytree(contest.ROOT / "examples/embeddings/embed", folder / "embed"))
     (source / "requirements.txt").write_text("\n".join(contest.EMBEDDING_LIBRARIES))
@@ -91,7 +91,7 @@ def _write_texts(path: Path, tasks: int) -> Path:
 
 def _measure_embeddings(tasks: int) -> Sample:
     with temporary_directory() as folder:
-        source = _embeddings_agent(folder)
+        source = embeddings_agent(folder)
         warm_up = _write_texts(folder / "warm-up.jsonl", WARM_UP_TASKS)
         inputs = _write_texts(folder / "inputs.jsonl", tasks)
         with _pool(folder, source, "--tier", "2") as client:
@@ -157,7 +157,7 @@ def _measure_mount() -> Sample:
         source = shutil.copy(AGENTS / "parquet_sum.py", folder)
         (folder / "requirements.txt").write_text("\n".join(contest.REQUIREMENTS["parquet"]))
         node = NodeProcess.create("node", folder / "node", "")
-        run_command(node, "agents", "add", source, "--name", "agent", "--tier", "2")
+        run_command(node, "agents", "add", str(source), "--name", "agent", "--tier", "2")
         run_command(node, "agents", "allow", "agent", f"filesystem:{data}", "--mount")
         command = [contest.environment("parquet"), "-c", _PLAIN_SUMS, str(data / "n.parquet")]
         pipe = subprocess.PIPE

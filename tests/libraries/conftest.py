@@ -36,7 +36,9 @@ class User:
         """Run a shell script, which must succeed, and return its output."""
         identity = {}
         if IS_ROOT:
-            subprocess.run(["chown", "-hR", "--from=0", str(ORDINARY), self.home], check=True)
+            for path in (self.home, *self.home.iterdir()):
+                if path.lstat().st_uid == 0:  # a test has put it there
+                    subprocess.run(["chown", "-hR", str(ORDINARY), path], check=True)
             identity = {"user": ORDINARY, "group": ORDINARY, "extra_groups": []}
         done = subprocess.run(
             ["bash", "-eu", "-c", script],

@@ -1,3 +1,5 @@
+"""Return a unit vector for the first 128 tokens of each text."""
+
 import akshi
 import numpy as np
 import onnxruntime
@@ -22,9 +24,7 @@ class Embeddings(BaseModel):
 
 @akshi.typed
 def answer(batch: Batch) -> Embeddings:
-    """Return a unit vector for the first 128 tokens of each text."""
     ids = np.array([text.ids for text in encode(batch.texts)])
-    mask = np.sign(ids)  # the padding token is 0
-    inputs = {"input_ids": ids, "attention_mask": mask, "token_type_ids": np.zeros_like(ids)}
-    sums = np.einsum("btd,bt->bd", model.run(None, inputs)[0], mask)
+    inputs = {"input_ids": ids, "attention_mask": np.sign(ids), "token_type_ids": 0 * ids}
+    sums = np.einsum("btd,bt->bd", model.run(None, inputs)[0], ids > 0)  # token 0 is padding
     return Embeddings(vectors=(sums / np.linalg.norm(sums, axis=1, keepdims=True)).tolist())
