@@ -194,6 +194,12 @@ def test_update_does_not_inherit_a_mount_without_approval(nodes, index, tmp_path
     agent.send("3", library="1", source="raise ValueError('private')\ndef answer(task): ...")
     assert agent.wait("failed").why == "ValueError"
 
+    agent.bob.must("agents", "deny", "stats", "filesystem")
+    assert agent.spec().filesystem_mounted == ()
+    errors = agent.ann.process.client.call(operations.errors, "bob", "stats")
+    assert errors[0].text == "KeyError"
+    assert "private" not in str(errors)
+
 
 def test_mount_granted_during_the_trial_import_needs_approval(nodes, index, tmp_path):
     def copies():

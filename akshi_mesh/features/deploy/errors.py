@@ -95,7 +95,9 @@ class ErrorExchange:
 
 async def errors_of(node: NodeContext, agent: str) -> list[AgentError]:
     """Return an agent's failed tasks, logged errors and missing dependencies."""
-    has_mounts = bool(node.agents[agent].filesystem_mounted)  # then any text can quote the data
+    spec = node.agents[agent]
+    # Any text can quote mounted data. Old errors outlast a mount, and so do the labels it turns on.
+    is_private = spec.uses_runner and spec.labels is not None
     failed = await node.call(
         tasks.list_, state=TaskState.FAILED.value, agent=agent, is_brief=True, limit=ERRORS_MAX
     )
@@ -104,7 +106,7 @@ async def errors_of(node: NodeContext, agent: str) -> list[AgentError]:
         for task in failed
         if task["direction"] != "sent" and task["agent"] == agent
     ]
-    lines = [] if has_mounts else await node.call(agents.logs, agent, limit=LINES_READ)
+    lines = [] if is_private else await node.call(agents.logs, agent, limit=LINES_READ)
     found += [
         (line.at_ms, line.task, line.kind, line.text) for line in lines if line.kind in _KINDS
     ]
@@ -113,7 +115,7 @@ async def errors_of(node: NodeContext, agent: str) -> list[AgentError]:
     found.sort()
     if info["why"]:
         found.append((now_ms, "", info["state"], info["why"]))
-    if has_mounts:
+    if is_private:
         found = [(at_ms, task, kind, error_class(text)) for at_ms, task, kind, text in found]
     found += [(now_ms, "", missing["state"], missing["why"]) for missing in lacks_of(info)]
     errors = []
