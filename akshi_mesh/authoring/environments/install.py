@@ -259,8 +259,10 @@ def _explain(errors: str, libraries: list[LockedLibrary]) -> OperatorError:
     if _INDEX_FAILURE.search(errors):
         return IndexUnreachable(named, errors)
     if "No matching distribution" in errors or "requires a different Python" in errors:
-        hint = f"use another library, or build a wheel and delete the {LOCK_SUFFIX} file"
-        hint += "; set PIP_FIND_LINKS to the wheel's folder"
+        hint = (
+            "check the index in `pip config list`; if no such wheel exists, build one, set "
+            f"PIP_FIND_LINKS to its folder, and delete the {LOCK_SUFFIX} file"
+        )
         if available := _AVAILABLE.search(errors):
             hint = f"require {failed[0].name}=={available[1].split()[-1]}, which has a wheel"
         machine = f"Python {PYTHON_VERSION} on {sysconfig.get_platform()}"

@@ -1,8 +1,9 @@
-"""Prepare for `agents reload --approve`: install an agent's libraries, and change its tier."""
+"""Prepare for `agents reload`: install an agent's libraries, and change its tier."""
 
 from pathlib import Path
 
 from akshi_mesh.authoring.compiling import noting_compilation
+from akshi_mesh.authoring.environments.store import CodeStore
 from akshi_mesh.authoring.libraries import ImportFailed, imported_modules, install_libraries
 from akshi_mesh.authoring.runner import install_code, require_jail, try_import
 from akshi_mesh.authoring.trial import try_agent
@@ -47,6 +48,16 @@ def prepare_reload(session: Session, agent: str, tier: int | None) -> str:
         with noting_compilation():
             session.call(operations.set_tier, agent, spec.tier, cid)
     return cid
+
+
+def refuse_broken_import(session: Session, spec: AgentSpec, cid: str) -> None:
+    """Try the version `cid` of a tier 2 agent, unless the node must first install its libraries."""
+    store = CodeStore(session.home)
+    code = store.copy(spec)
+    if code.cid == cid and store.is_installed(code):
+        require_jail(session.last_config())
+        with LibraryAdvice(session, Path(spec.source), spec.tier, spec.name).on_errors():
+            try_import(spec, code)
 
 
 def refuse_other_tier(spec: AgentSpec, tier: int | None) -> None:

@@ -97,7 +97,19 @@ def test_erasures_end_the_warm_process(node):
     assert node.ask("self/clerk", "hi")["text"] != second
 
 
+def test_reload_by_cid_refuses_a_broken_import(node):
+    try:
+        (node.home.parent / "clerk.py").write_text(SOURCE + "def (")
+        cid = file_cid(load_config(None, home=node.home).agent("clerk"))
+        refused = node.type("agents", "reload", "clerk", "--cid", cid)
+        assert (refused.code, "SyntaxError" in refused.err) == (2, True)
+        node.must("task", "send", "self/clerk", "hi")
+    finally:
+        load(node, SOURCE)
+
+
 def test_broken_import_shows_in_reload_list_and_status(node, monkeypatch):
+    monkeypatch.setattr("akshi_mesh.features.agents.commands.reloading.try_import", lambda *_: None)
     monkeypatch.setattr("akshi_mesh.features.agents.commands.changes.IMPORT_REPORT_S", 120)
     try:
         assert "ZeroDivisionError" in load(node, SOURCE + "1 / 0")
