@@ -25,6 +25,12 @@ class DataFolder:
     file_id: _FileId
     blanks: dict[str, _FileId]  # the files that must appear empty, by their paths in the jail
 
+    def is_at(self, folder: str) -> bool:
+        """Return whether the path `folder` still leads to this folder."""
+        with suppress(OSError):
+            return _id(Path(folder).stat()) == self.file_id
+        return False
+
 
 def scan(folders: Sequence[str], hidden: Sequence[str]) -> tuple[DataFolder, ...]:
     """Scan `folders`, which must not expose the paths `hidden`. Raises InvalidAgent."""

@@ -29,6 +29,7 @@ from sandbox.runtimes.base import ProcessRequest
 from sandbox.runtimes.native.image import NativeImage
 from sandbox.runtimes.native.process import Jailer
 from sandbox.runtimes.native.runner.channel import RunnerHello
+from sandbox.runtimes.native.runner.data_scan import DataFolder
 from sandbox.runtimes.native.warm.process import RunnerProcess
 from sandbox.runtimes.native.worker import BUSY_PROCESSES_MAX, ProcessTable
 
@@ -135,6 +136,20 @@ class RunnerGroup:
             process.retire()
         self._latest = None
         self._retry_at_s = -math.inf
+
+    async def retire_replaced(self) -> None:
+        """Retire the processes whose mounted folder was replaced, as they would read old data."""
+        mounted = {process: process.image.data for process in self._alive() if process.hello}
+
+        def outdated() -> list[RunnerProcess]:
+            return [
+                process
+                for process, data in mounted.items()
+                if not all(map(DataFolder.is_at, data, self.mounts))
+            ]
+
+        for process in await trio.to_thread.run_sync(outdated, abandon_on_cancel=True):
+            process.retire()
 
     def close(self) -> None:
         self._is_closed = True

@@ -25,6 +25,8 @@ class RunnerWorker(NativeWorker):
         self._long_at_s = math.inf
 
     async def reserve(self, request: ProcessRequest) -> bool:
+        if self._group.mounts:
+            await self._group.retire_replaced()
         reservation = self._reservation = ProcessReservation(request)
         self._group.queue.append(reservation)
         self._group.dispatch()
