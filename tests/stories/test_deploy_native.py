@@ -193,6 +193,8 @@ def test_update_does_not_inherit_a_mount_without_approval(nodes, index, tmp_path
     assert [error.text for error in errors] == ["KeyError"]
     agent.send("3", library="1", source="raise ValueError('private')\ndef answer(task): ...")
     assert agent.wait("failed").why == "ValueError"
+    assert "audit tail --agent stats" in agent.ann.must("deploy", "status", "stats").err
+    assert "private" in agent.bob.must("audit", "tail", "--agent", "stats").out
 
     agent.bob.must("agents", "deny", "stats", "filesystem")
     assert agent.spec().filesystem_mounted == ()

@@ -228,8 +228,19 @@ def test_unmounting_ends_the_task_and_the_hint_mounts_again(clinic):
     assert clinic.own("read()") == "Alice"
 
 
+def test_next_task_reads_a_replaced_folder(clinic):
+    listing = "str(__import__('os').listdir('/patients'))"
+    assert "a.csv" in clinic.own(listing)
+    old = clinic.data.rename(clinic.data.with_name("old"))
+    try:
+        clinic.data.mkdir()
+        assert clinic.own(listing) == "[]"
+    finally:
+        old.rename(clinic.data)
+
+
 def test_replaced_code_does_not_get_a_later_mount(clinic):
-    clinic.mount("deny")
+    assert "still read" in clinic.mount("deny").err
     task = clinic.begin("a.csv", "read()")
     (clinic.data.parent / "stats.py").write_text(f"{STATS}# reviewed")
     clinic.node.must("agents", "reload", "stats", "--approve")

@@ -119,6 +119,9 @@ def _print(session: Session, deployment: Deployment) -> None:
             nodes.setdefault((purpose, target.hint), []).append(target.node)
     for (purpose, hint), names in nodes.items():
         output.note(f"{purpose}, {run_on(_named(names))} {hint}")
+    if failed := [target.node for target in deployment.targets if target.state == "failed"]:
+        details = f"akshi-node audit tail --agent {deployment.agent}"
+        output.note(f"for the whole error, {run_on(_named(failed))} {details}")
 
 
 def _row(target: DeployTarget) -> tuple[str, ...]:
@@ -147,6 +150,8 @@ def _ceiling(right: DeployRight) -> str:
 def _print_allowed(right: DeployRight) -> None:
     agents = ", ".join(right.agents)
     output.print_lines(f"{right.who} may deploy {agents}, with at most: {_ceiling(right)}")
+    if mounted := ", ".join(right.mount_agents):
+        output.note(f"with unreviewed code, {right.who} can copy all data mounted for {mounted}")
 
 
 def _print_denied(right: DeployRight) -> None:

@@ -84,6 +84,8 @@ def deny(
     verb = "write to" if write else "mount" if mount else "use"
     rights = [*(f"{verb} {text}" for text in texts), *(["spend money"] if budget else [])]
     session.answer(taken, text=f"{name} may not {', '.join(rights)}")
+    if mount:
+        output.note(f"{name} can still read there with the SDK; to end that too, omit --mount")
     if Capability.JOURNAL in texts:
         for cap in ConfigEdit(Path(taken.file)).check().agent(name).journal_caps:
             output.note(f"{name} may still use {cap}, which must be denied by name")
