@@ -80,12 +80,7 @@ def update_lock(source: Path) -> Lock:
     if any(library.name == UNRELATED_PACKAGE for library in needs.wanted):
         raise _unrelated_package(needs.file, f"remove {UNRELATED_PACKAGE} from {needs.file}")
     try:
-        python = SpecifierSet(script_requirements(main).python) or required_python(main.parent)
-        inputs = [
-            sorted((_line(library, needs), sorted(library.hashes)) for library in listed)
-            for listed in (needs.wanted, _limits(needs))
-        ]
-        made_for = hashlib.sha256(f"{inputs} {python} {needs.allows_pre}".encode()).hexdigest()
+        python, made_for = _inputs(main, needs)
         if made_for == old.made_for:
             return old
         lock = replace(_resolve(needs, python, old), made_for=made_for)
@@ -93,6 +88,29 @@ def update_lock(source: Path) -> Lock:
         raise UsageError(f"could not lock the libraries in {needs.file}: {failure}") from failure
     replace_file(lock_path(source), str(lock).encode(), mode=0o644)
     return lock
+
+
+def is_lock_stale(source: Path) -> bool:
+    """Return whether the agent's requirements have changed since they were locked."""
+    lock = read_lock(source)
+    if lock_path(source).exists() and not lock.made_for:  # a package has no requirements
+        return False
+    main = main_file(source)
+    needs = read_requirements(main.parent, main)
+    try:
+        return _inputs(main, needs)[1] != lock.made_for if needs.wanted else bool(lock.libraries)
+    except ValueError:  # `update_lock` explains it
+        return True
+
+
+def _inputs(main: Path, needs: Requirements) -> tuple[SpecifierSet, str]:
+    """Return the required Pythons, and a hash of what a lock depends on. Raises ValueError."""
+    python = SpecifierSet(script_requirements(main).python) or required_python(main.parent)
+    inputs = [
+        sorted((_line(library, needs), sorted(library.hashes)) for library in listed)
+        for listed in (needs.wanted, _limits(needs))
+    ]
+    return python, hashlib.sha256(f"{inputs} {python} {needs.allows_pre}".encode()).hexdigest()
 
 
 def _limits(needs: Requirements) -> list[WantedLibrary]:

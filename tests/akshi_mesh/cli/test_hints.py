@@ -305,6 +305,7 @@ ELSEWHERE = {  # other tests run these as printed
     "fsck --compact": "tests/akshi_mesh/features/node/test_compact.py",
     "approvals prompt X": "tests/akshi_mesh/features/approvals/test_long_prompts.py",
     "approvals show X --file PATH": "tests/stories/test_dashboard.py",
+    "agents inspect X": "tests/akshi_mesh/features/agents/test_tier_2_packages.py",
     "agents inspect X --file PATH": "tests/akshi_mesh/features/agents/test_code_review.py",
     "mcp add X -- X": "tests/akshi_mesh/features/mcp/test_adding.py",
     "models add X --model X": "tests/readme.py",

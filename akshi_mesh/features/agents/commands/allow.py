@@ -53,6 +53,9 @@ def allow_more(
             f"/{folder} is mounted read-only, without secret masking or per-file audit; labels are "
             f"on, and each sender needs --cap {shlex.quote(f'filesystem:{folder}')}"
         )
+    if mount:
+        output.note("a result can contain any mounted data, so read the code of the agent")
+        output.hint(f"akshi-node agents inspect {name}")
     if Capability.INFERENCE in texts:
         note_missing_model(session, ConfigEdit(Path(given.file)), name)
     if given.daily:

@@ -21,6 +21,7 @@ from akshi_mesh.features.agents.commands.dev import (
 
 if TYPE_CHECKING:
     from akshi_mesh.authoring.inspect import Inspected, Verdict
+    from akshi_mesh.features.agents.review.snapshots import CodeSnapshot
 
 
 @output.ignoring_closed_pipes()
@@ -139,7 +140,7 @@ def build(
 @output.ignoring_closed_pipes()
 def inspect(
     session: Session,
-    file: Annotated[Path, Argument("FILE.wasm", help="The component or package.")],
+    file: Annotated[Path, Argument("FILE.wasm", help="The component, package or tier 2 agent.")],
     *,
     agent: Annotated[
         str | None,
@@ -157,7 +158,8 @@ def inspect(
     """Show what a component needs, and whether a node would run it.
 
     With -c, also show the permissions that the configuration grants it. For the source of a Python
-    agent in tier 2, show the files and libraries that its jail sees. For a package, show its code.
+    agent in tier 2, show the files and libraries that its jail sees. For a package, or the name of
+    such an agent, show its code.
 
     Example: akshi-node agents inspect counter/counter.wasm -c counter/runtime.toml
     """
@@ -167,6 +169,8 @@ def inspect(
 
     if is_package(str(file)):
         _inspect_package(session, file, packed_file)
+        return
+    if _inspect_installed(session, file, packed_file):
         return
     if packed_file is not None:
         raise UsageError(f"--file needs a package, and {file} is not one")
@@ -187,18 +191,49 @@ def inspect(
 
 def _inspect_package(session: Session, path: Path, file: str | None) -> None:
     from akshi_mesh.features.agents.packages.format import PACKAGE_BYTES_MAX, read_package
-    from akshi_mesh.features.agents.review.compare import compare, read_piece
-    from akshi_mesh.features.agents.review.snapshots import CodeSnapshot, of_package
+    from akshi_mesh.features.agents.review.snapshots import of_package
     from sandbox.runtimes.files import read_file
 
     manifest = read_package(read_file(path, bytes_max=PACKAGE_BYTES_MAX)).manifest
-    code = of_package(path)
+    facts = {"name": manifest.name, "version": manifest.version, "signer": manifest.did}
+    _print_code(session, path, file, of_package(path), facts, wants=sorted(manifest.wants))
+
+
+def _inspect_installed(session: Session, name: Path, file: str | None) -> bool:
+    """Print the code of the tier 2 agent `name`. Return False if that is a file, or no agent."""
+    from akshi_mesh.features.agents.cid import file_cid
+    from akshi_mesh.features.agents.review.snapshots import of_runner
+
+    specs = () if name.suffix or name.exists() else session.last_config().agents
+    spec = next((spec for spec in specs if spec.uses_runner and spec.name == str(name)), None)
+    if spec is None:
+        return False
+    cid = file_cid(spec)
+    try:
+        code = of_runner(session.home.sources_path, cid)
+    except FileNotFoundError as missing:
+        why = f"{spec.source} has changed since it was approved; undo that, or read it there"
+        raise UsageError(why) from missing
+    _print_code(session, name, file, code, {"name": spec.name, "cid": cid}, wants=[])
+    return True
+
+
+def _print_code(
+    session: Session,
+    path: Path,
+    file: str | None,
+    code: "CodeSnapshot",
+    facts: dict[str, str],
+    *,
+    wants: list[str],
+) -> None:
+    from akshi_mesh.features.agents.review.compare import compare, read_piece
+    from akshi_mesh.features.agents.review.snapshots import CodeSnapshot
+
     if file is not None:
         print_file(lambda at: read_piece(code, CodeSnapshot(), file, at), as_json=session.as_json)
         return
     review = compare(code, CodeSnapshot())
-    facts = {"name": manifest.name, "version": manifest.version, "signer": manifest.did}
-    wants = sorted(manifest.wants)
     if session.as_json:
         output.print_json({**facts, "tier": code.tier, "wants": wants, "code": review})
         return

@@ -126,10 +126,14 @@ def _python(source: Path, include: Sequence[str]) -> Contents:
 def _tier_2(spec: AgentSpec, include: Sequence[str]) -> Contents:
     """Collect the lock, and the modules and matches of `include` that the agent's jail sees."""
     from akshi_mesh.authoring.environments.lock import lock_path, read_lock
+    from akshi_mesh.authoring.environments.resolve import is_lock_stale
     from akshi_mesh.authoring.environments.source import source_files
     from akshi_mesh.authoring.runner import requirement_files
 
     source = Path(spec.source)
+    if is_lock_stale(source):
+        why = f"the requirements of {spec.name} have changed since they were locked"
+        raise BadRequest(why, hint=f"akshi-node agents reload {spec.name} --approve")
     paths = source_files(spec)
     for file in requirement_files(source):  # they can have an index's URL and credentials
         paths.pop(file.name, None)

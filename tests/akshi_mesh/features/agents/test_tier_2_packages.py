@@ -77,6 +77,25 @@ def test_packed_agent_runs_elsewhere_only_with_consent(bob, wheels):
     assert section(bob, "model")["default_limits"] == section(ann, "model")["default_limits"]
     bob.must("agents", "reload", "model", "--approve")  # must not resolve the lock again
     assert answer(bob, "model") == "native17"
+    bob.must("agents", "pack", "model", "--out", str(file))  # it has a lock, but no requirements
+
+
+@pytest.mark.slow("night")
+@pytest.mark.parametrize(("edited", "libraries"), [("extra", ["extra 2"]), ("", [])])
+def test_pack_refuses_a_lock_that_predates_the_requirements(bob, wheels, edited, libraries):
+    name = f"stale{edited}"
+    publish(wheels, "extra", "2")
+    folder = wheels.parent / name
+    agent_needing(folder, "extra>1")
+    bob.must("agents", "add", str(folder), "--tier", "2", "--no-trial")
+    (folder / "requirements.txt").write_text(edited)
+    file = folder.with_suffix(".akshi")
+    pack = ("agents", "pack", name, "--out", str(file))
+    assert f"agents reload {name} --approve" in bob.type(*pack).err
+    assert not file.exists()
+    bob.must("agents", "reload", name, "--approve")
+    bob.must(*pack)
+    assert read_package(file.read_bytes()).libraries == libraries
 
 
 def native(wheels, name, version, *wants, **options):
@@ -148,6 +167,38 @@ def test_update_and_rollback_name_the_mount_that_the_trial_lacks(wheels):
     assert str(data) in node.must("agents", "update", second, "--dry-run").out
     assert f"gets the mount of {data}" in node.must("agents", "update", second).err
     assert f"gets the mount of {data}" in node.must("agents", "rollback", "stats").err
+
+
+def test_deployed_update_must_list_every_mount(bob, wheels, tmp_path):
+    source = "def answer(task): VERSION"
+    first, second = (tier_2_package(wheels.parent, "listed", n, source=source) for n in "12")
+    bob.must("agents", "add", first, "--tier", "2", "--no-trial")
+    bob.must("agents", "allow", "listed", f"filesystem:{tmp_path}", "--mount")
+    with pytest.raises(ControlError, match="new mounted folder"):
+        bob.process.client.call(operations.update, upload(bob, second), deployer=bob.did, tier=2)
+
+
+def test_mount_says_how_to_read_the_installed_code(wheels, tmp_path):
+    node = world.node(wheels.parent, "reader")
+    source = "def answer(task): return 'a\u202eb'"
+    file = tier_2_package(wheels.parent, "unread", "1", source=source)
+    node.must("agents", "add", file, "--tier", "2", "--no-trial")
+    for options in ((), ("--file", "agent.py")):
+        assert r"return 'a\u202eb'" in node.must("agents", "inspect", "unread", *options).out
+    mounted = node.must("agents", "allow", "unread", f"filesystem:{tmp_path}", "--mount")
+    assert "akshi-node agents inspect unread" in mounted.err
+
+    next(node.process.home.packages_path.rglob("agent.py")).write_text("# not what runs")
+    assert "changed since" in node.type("agents", "inspect", "unread").err
+
+
+def test_final_import_of_a_deployed_agent_delays_no_denial(bob, tmp_path):
+    source = "import time\ntime.sleep(999)\ndef answer(task): ..."
+    file = upload(bob, tier_2_package(tmp_path, "slow", "1", "journal", source=source))
+    terms = {"deployer": bob.did, "tier": 2, "allow": ["journal"], "trial": False}
+    bob.process.client.call(operations.add, file, **terms)
+    bob.must("agents", "deny", "slow", "journal")
+    assert bob.process.client.call(operations.show, "slow")["state"] == "starting"
 
 
 @pytest.mark.slow("night")
