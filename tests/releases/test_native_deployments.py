@@ -38,3 +38,15 @@ def test_receiver_of_release_0_9_needs_an_upgrade_and_then_a_new_rule(tmp_path):
             assert target()["why"] == "native code (tier 2) is beyond the ceiling"
             old.command("deploy", "allow", "new", "--agent", "stats", "--tier", "2")
             wait_for(lambda: target()["state"] == "running")
+
+
+def test_release_0_9_refuses_only_a_fleet_invitation_with_tier_2(tmp_path):
+    hq = record.new_node(tmp_path / "hq")
+    old = record.new_node(tmp_path / "old", "0007e003")
+    hq.command("fleet", "init", "--name", "acme", "--node-name", "hq", "--no-broker")
+    invite = ("fleet", "invite", "--deploy", "stats")
+    join = ("join", "--name", "old", "--accept")
+    with hq.running(*LISTEN):
+        with pytest.raises(AssertionError, match="newer release: upgrade this node"):
+            old.command(*join, typed=hq.command(*invite, "--tier", "2"))
+        old.command(*join, typed=hq.command(*invite))

@@ -60,6 +60,14 @@ import akshi
 def answer(task):
     return repr(akshi.a2a.wait([akshi.a2a.send("self/stats", task.text)], 100_000))
 """
+CONSUMER = """
+import akshi
+def answer(task):
+    for entry in task.entries:
+        data = open(f"/patients/{entry.text}").read()
+        akshi.task.log("info", f"read {data}")
+    return ""
+"""
 CONFIG = """
 [clients]
 port = 0
@@ -82,6 +90,11 @@ source = "../front.py"
 tier = 2
 capabilities.a2a = true
 peers.allowed = ["self/stats"]
+[[agents]]
+name = "consumer"
+source = "../consumer.py"
+tier = 2
+schedule = {{ on_journal = "visits", entries = true }}
 """
 
 
@@ -143,6 +156,7 @@ def running(request):
     with world.directory() as at, socket.create_server(("127.0.0.1", 0)) as site:
         (at / "patients").mkdir()
         files = {"stats.py": STATS, "typed.py": TYPED, "front.py": FRONT, "outside": "hunter2"}
+        files["consumer.py"] = CONSUMER
         for name, text in (files | {"patients/a.csv": "Alice", "patients/.env": "hunter2"}).items():
             (at / name).write_text(text)
         (at / "patients/link").symlink_to(at / "outside")
@@ -177,6 +191,15 @@ def test_permitted_task_reads_the_data_and_has_one_audit_record(clinic):
     records = clinic.node.must("audit", "tail", "--json").objects
     (record,) = (found for found in records if found["task_id"] == task["id"] and found["function"])
     assert (record["event"], record["detail"]) == ("allowed", "/patients")
+
+
+def test_consumer_reads_the_mount_and_is_audited(clinic):
+    clinic.node.must("agents", "allow", "consumer", "journal:visits")
+    clinic.mount(agent="consumer")
+    clinic.node.must("journal", "append", "visits", "a.csv")
+    wait_until(lambda: "read Alice" in clinic.log("consumer"), "entry")
+    records = clinic.node.must("audit", "tail", "--json").objects
+    assert ("consumer", "filesystem.mount") in [(row["agent"], row["function"]) for row in records]
 
 
 @pytest.mark.parametrize("agent", ["clinic/stats", "clinic/front"])

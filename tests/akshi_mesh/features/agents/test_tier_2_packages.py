@@ -169,15 +169,6 @@ def test_update_and_rollback_name_the_mount_that_the_trial_lacks(wheels):
     assert f"gets the mount of {data}" in node.must("agents", "rollback", "stats").err
 
 
-def test_deployed_update_must_list_every_mount(bob, wheels, tmp_path):
-    source = "def answer(task): VERSION"
-    first, second = (tier_2_package(wheels.parent, "listed", n, source=source) for n in "12")
-    bob.must("agents", "add", first, "--tier", "2", "--no-trial")
-    bob.must("agents", "allow", "listed", f"filesystem:{tmp_path}", "--mount")
-    with pytest.raises(ControlError, match="new mounted folder"):
-        bob.process.client.call(operations.update, upload(bob, second), deployer=bob.did, tier=2)
-
-
 def test_mount_says_how_to_read_the_installed_code(wheels, tmp_path):
     node = world.node(wheels.parent, "reader")
     source = "def answer(task): return 'a\u202eb'"

@@ -1,0 +1,30 @@
+"""A task with a mount runs only once the audit log has its record."""
+
+from unittest.mock import AsyncMock, Mock
+
+import trio
+
+from akshi_mesh.authoring.limits import with_new_limits
+from akshi_mesh.authoring.specs import spec_of, with_mounts
+from sandbox.agents.mount_guard import MountGuard
+from sandbox.errors import AuditUnavailable
+
+
+def test_task_does_not_run_while_the_audit_log_is_unavailable(tmp_path):
+    data = tmp_path / "patients"
+    data.mkdir()
+    spec = with_new_limits(spec_of("stats", "stats.py", {}), 2)
+    context = Mock(spec=["spec", "host_context", "audit_writer"])
+    context.spec = with_mounts(spec, [str(data)], tmp_path / "home")
+    context.host_context.ports.permissions = None
+    context.host_context.wall_ms.return_value = 1
+    context.host_context.risks.judge.return_value.tier = "low"
+    context.audit_writer.record.side_effect = [AuditUnavailable(why="disk full"), True]
+    task = Mock(agent="stats", originator="ann", id=bytes(32))
+    guard = MountGuard(context, task, context.spec.filesystem_mounted)
+    session = Mock(outcome=AsyncMock())
+
+    failure = trio.run(guard.outcome, session, Mock())
+    session.outcome.assert_not_called()
+    assert failure.code == "unavailable"  # which the node retries
+    assert trio.run(guard.outcome, session, Mock()) is session.outcome.return_value
