@@ -13,8 +13,20 @@ from identity.errors import Malformed
 
 def loads(text: str) -> Any:
     """Parse `text`. Raises Malformed if it is not strict JSON or is nested too deeply."""
+    return _decode(_DECODER, text)
+
+
+def check(text: str) -> None:
+    """Raise Malformed if `loads` would. This is several times faster if `text` has many floats."""
+    shape = text.encode(errors="replace").translate(_NUMBER_SHAPES)
+    # A float overflows only with a three-digit exponent, or else with over 200 digits.
+    may_overflow = b"e000" in shape or b"0" * 200 in shape
+    _decode(_DECODER if may_overflow else _FLOAT_SKIPPER, text)
+
+
+def _decode(decoder: json.JSONDecoder, text: str) -> Any:
     try:
-        value = _DECODER.decode(text)
+        value = decoder.decode(text)
         text.encode()  # rejects lone surrogates; escaped ones are checked next
         if "\\ud" in text or "\\uD" in text:
             json.dumps(value, ensure_ascii=False).encode()
@@ -57,3 +69,7 @@ def _finite(digits: str) -> float:
 _DECODER = json.JSONDecoder(
     object_pairs_hook=_pairs, parse_constant=_constant, parse_int=_integer, parse_float=_finite
 )
+_FLOAT_SKIPPER = json.JSONDecoder(
+    object_pairs_hook=_pairs, parse_constant=_constant, parse_int=_integer, parse_float=len
+)
+_NUMBER_SHAPES = bytes.maketrans(b"123456789E+", b"000000000ee")

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from akshi_mesh.client.batch.api import MapResult
-from akshi_mesh.client.batch.state import JsonText
+from akshi_mesh.client.batch.json_text import JsonText
 from akshi_mesh.client.errors import InvalidResult
 from akshi_mesh.client.requests import RequestSender
 from akshi_mesh.client.values import ResultReader
@@ -38,7 +38,7 @@ async def answer(
             texts.append(content.decode(errors="replace"))
         elif kind == "data":
             values.append(content.decode(errors="replace"))
-            strict_json.loads(values[-1])
+            strict_json.check(values[-1])
         else:
             file = {"name": part.get("filename", ""), "media_type": part.get("mediaType", "")}
             if kind == "url":

@@ -27,6 +27,7 @@ from akshi_mesh.client.batch.api import (
     MapResult,
     forgotten_ms,
 )
+from akshi_mesh.client.batch.json_text import JsonText
 from akshi_mesh.client.batch.sources import InputSource, is_same_input
 from akshi_mesh.client.batch.state import BatchBinding, BatchState, InputAttempt
 from akshi_mesh.client.requests import RequestSender
@@ -90,7 +91,9 @@ class BatchRunner:
             self._repeated |= {"failed", "unknown"} if self.at_least_once else {"failed"}
         self._waits = self.requests.waits
         self._source = InputSource(self.inputs, self._waits)
-        self._reader = None if self.returns is None else ResultReader(self.returns)
+        self._keeps_json = self.returns is JsonText  # for `task map`, which only writes the data
+        is_typed = self.returns is not None and not self._keeps_json
+        self._reader = ResultReader(self.returns) if is_typed else None
         self._mismatches = 0  # completed inputs whose answers do not match `returns`
         self._flushing = threading.Lock()  # a cancelled caller abandons the thread that commits
         self._open: dict[int, InputAttempt] = {}
@@ -113,7 +116,9 @@ class BatchRunner:
             is_running = True
             while is_running:
                 is_running = await self._advance()
-                while result := state.result(index, is_final=is_running):
+                while result := state.result(
+                    index, is_final=is_running, keeps_json=self._keeps_json
+                ):
                     result = self._for_caller(result)
                     self.requests.on_close.add(self._release)
                     try:

@@ -18,9 +18,11 @@ from typing import Any, Final, NamedTuple
 import apsw
 
 from akshi_mesh.client.batch.api import MapResult
+from akshi_mesh.client.batch.json_text import JsonText, encode_result
 from akshi_mesh.errors import UsageError
 
 FORMAT: Final = 2  # format 1 has the same tables, but no files or literal texts among its inputs
+LARGE_RESULT_CHARS: Final = 64 << 10  # a smaller one is parsed and encoded in a few milliseconds
 APPLICATION_ID: Final = int.from_bytes(b"AKmp")
 _SCHEMA: Final = f"""
     PRAGMA application_id = {APPLICATION_ID};
@@ -172,17 +174,30 @@ class BatchState:
             "UPDATE attempts SET status = ?, serial = ?, retries = ?, due_s = ?, mark = ?,"
             " task_id = ?, result = coalesce(?, result) WHERE number = ?",
             *(status, attempt.serial, attempt.retries, attempt.due_s, attempt.mark),
-            *(attempt.task_id, result and _encoded(result), attempt.index),
+            *(attempt.task_id, result and encode_result(result), attempt.index),
         )
 
-    def result(self, index: int, *, is_final: bool) -> MapResult | None:
-        """Return an input's latest result. With `is_final`, ignore one that is being retried."""
+    def result(self, index: int, *, is_final: bool, keeps_json: bool = False) -> MapResult | None:
+        """Return an input's latest result. With `is_final`, ignore one that is being retried.
+
+        With `keeps_json`, large `data` may be a `JsonText` in one line of ASCII.
+        """
         rows = self._run(
             "SELECT result FROM attempts WHERE number = ? AND result NOT NULL"
             " AND NOT (? AND status IN ('pending', 'open'))",
             *(index, is_final),
         )
-        return json.loads(rows[0][0]) if rows else None
+        if not rows:
+            return None
+        text = rows[0][0]
+        data = None
+        if keeps_json and len(text) > LARGE_RESULT_CHARS and text.isascii():
+            split = "SELECT json_replace(?1, '$.data', 0), ?1 -> '$.data' WHERE json_valid(?1)"
+            [(text, data)] = self._run(split, text) or [(text, None)]  # SQLite limits nesting
+        result: MapResult = json.loads(text)
+        if data is not None:
+            result["data"] = JsonText(data)
+        return result
 
     def add_unexpired(self, peer: str, until_ms: int) -> None:
         """Count one more ended task that `peer` remembers until `until_ms`."""
@@ -202,17 +217,3 @@ class BatchState:
         self._run("DELETE FROM unexpired WHERE until_ms <= ?", now_s * 1_000)
         rows = self._run("SELECT sum(count), min(until_ms) / 1000 FROM unexpired GROUP BY peer")
         return max(rows, default=(0, 0))
-
-
-class JsonText(str):
-    """Validated JSON as the `data` of a result to save. Encoding many floats again is slow."""
-
-    __slots__ = ()
-
-
-def _encoded(result: MapResult) -> str:
-    members = (
-        f'"{key}": {value if isinstance(value, JsonText) else json.dumps(value)}'
-        for key, value in result.items()
-    )
-    return f"{{{', '.join(members)}}}"

@@ -1,6 +1,5 @@
 """The `task map` command: its options, output file and progress bar."""
 
-import json
 import os
 import sys
 import time
@@ -25,6 +24,7 @@ from akshi_mesh.client.batch.api import (
     MapResult,
     describe_failure,
 )
+from akshi_mesh.client.batch.json_text import JsonText, encode_result
 from akshi_mesh.errors import CommandFailed, OperatorError, Unreachable, UsageError
 from akshi_mesh.presentation.escape import columns
 
@@ -113,6 +113,7 @@ def map_inputs(
                 target,
                 inputs,
                 state=state,
+                returns=JsonText,
                 jobs=jobs,
                 retries=retries,
                 at_least_once=at_least_once,
@@ -299,7 +300,7 @@ class _Report:
 
     def write(self, result: MapResult) -> None:
         assert self._file is not None, "progress is reported before the first result"
-        self._file.write(f"{json.dumps(result)}\n")
+        self._file.write(f"{encode_result(result)}\n")
         if "error" in result:
             self._failure = self._failure or result
             self._unknown += result["code"] == "unknown"

@@ -376,3 +376,12 @@ def test_closed_async_client_unlocks_its_batch(node, backend):
             await batch.aclose()
 
     anyio.run(repeat_cell, backend=backend)
+
+
+def test_large_results_are_written_unchanged_in_one_ascii_line_each(node):
+    floats = [number / 7 for number in range(6_000)]
+    inputs = [{"v": floats, "data": word, "n": 2**63 - 1} for word in ('a\n"b" \0', "\u2028é")]
+    Path("in.jsonl").write_text("\n".join(map(json.dumps, inputs)))
+    node.must("task", "map", "self/clerk", "in.jsonl", "--output", "out.jsonl")
+    results = map(json.loads, Path("out.jsonl").read_text("ascii").splitlines())
+    assert [result["data"]["got"] for result in results] == inputs
