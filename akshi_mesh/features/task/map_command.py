@@ -102,11 +102,8 @@ def map_inputs(
     try:
         with ExitStack() as stack:
             report = stack.enter_context(closing(_Report(path)))
-            inputs: InputFile | list[Path] = []
-            if not cancel:
-                inputs = _open_inputs(
-                    stack, file, path, file_format, encoding, keep_quotes=keep_quotes
-                )
+            open_inputs = partial(_open_inputs, stack, file, path, file_format, encoding)
+            inputs = [] if cancel else open_inputs(keep_quotes=keep_quotes)
             if not isinstance(inputs, list):
                 inputs.input_schema = partial(_input_schema, session, target)
             results = stack.enter_context(connect(home=session.home.path)).map(
