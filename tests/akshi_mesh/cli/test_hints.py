@@ -211,6 +211,7 @@ RUNNING = {  # in this order
     "agents list": "agents list",
     "approvals list": "approvals list",
     "audit tail": "audit tail",
+    "audit tail --agent X": "audit tail --agent echo",
     "client add NAME --allow a2a:AGENT": "client add editor --allow a2a:echo",
     "client add NAME --allow inference:MODEL": "client add notes --allow inference:small",
     "client list": "client list",
