@@ -246,7 +246,7 @@ class RunningTasks:
             self._to_free.add(task_id)
         if deleted:
             self._db.execute("DELETE FROM task_calls_in_doubt WHERE task_id = ?", (task_id,))
-        self._db.execute("DELETE FROM task_lasting_calls WHERE task_id = ?", (task_id,))
+            self._db.execute("DELETE FROM task_lasting_calls WHERE task_id = ?", (task_id,))
 
     def drop_recording(self, task_id: bytes, *, containing: bytes = b"") -> None:
         """Delete a task's recording, if it has the bytes `containing`."""
@@ -367,7 +367,10 @@ class RunningTasks:
             " AND number > (SELECT max(number, ?2) FROM task_lasting_calls WHERE task_id = ?1)",
             (task_id, self.last_call(task_id) - DELETED_AT_ONCE),
         )
-        return bool(self._db.changes())
+        has_deleted = bool(self._db.changes())
+        if self.last_call(task_id) < 0:  # `forget` skips the position of a task without calls
+            self._db.execute("DELETE FROM task_lasting_calls WHERE task_id = ?", (task_id,))
+        return has_deleted
 
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
         """Store the result of the task's host call `number`, which was recorded before it finished.

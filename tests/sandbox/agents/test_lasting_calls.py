@@ -258,3 +258,12 @@ def test_call_that_is_recorded_late_does_not_undo_a_later_lasting_one(retried):
             retried.running.remember(TASK_ID, number, bytes(32), whole(""), lasts=lasts)
         retried.running.rewind(TASK_ID)
     assert retried.running.last_call(TASK_ID) == 2
+
+
+async def test_task_whose_calls_were_all_forgotten_leaves_no_position(retried, autojump_clock):
+    await retried.attempt([append("a")])
+    assert retried.node.database.rows("SELECT * FROM task_lasting_calls")
+    await retried.attempt([])
+    with retried.node.database.transaction():
+        retried.running.forget(TASK_ID)
+    assert not retried.node.database.rows("SELECT * FROM task_lasting_calls")
