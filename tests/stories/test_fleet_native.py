@@ -6,7 +6,7 @@ from tests.brokers import needs_broker
 from tests.environments import agent_needing, publish, use_wheels
 from tests.stories.native_fleet import roll_out_embeddings
 
-pytestmark = [pytest.mark.slow, needs_broker]
+pytestmark = [pytest.mark.slow("night"), needs_broker]
 
 EMBED = """
 import tensors

@@ -80,7 +80,7 @@ def test_packed_agent_runs_elsewhere_only_with_consent(bob, wheels):
     bob.must("agents", "pack", "model", "--out", str(file))  # it has a lock, but no requirements
 
 
-@pytest.mark.slow("night")
+@pytest.mark.job("night")
 @pytest.mark.parametrize(("edited", "libraries"), [("extra", ["extra 2"]), ("", [])])
 def test_pack_refuses_a_lock_that_predates_the_requirements(bob, wheels, edited, libraries):
     name = f"stale{edited}"
@@ -192,7 +192,7 @@ def test_final_import_of_a_deployed_agent_delays_no_denial(bob, tmp_path):
     assert bob.process.client.call(operations.show, "slow")["state"] == "starting"
 
 
-@pytest.mark.slow("night")
+@pytest.mark.job("night")
 def test_installation_delays_no_denial_and_survives_a_kill(wheels, monkeypatch):
     node = world.node(wheels.parent, "killed", process=world.NodeProcess)
     node.must("agents", "add", native(wheels, "busy", "6"), "--tier", "2", "--cap", "journal")
@@ -217,7 +217,7 @@ def test_installation_delays_no_denial_and_survives_a_kill(wheels, monkeypatch):
             assert answer(node, "busy") == "native 7"
 
 
-@pytest.mark.slow("night")
+@pytest.mark.job("night")
 def test_rollback_needs_no_index_after_the_cleanup(wheels):
     node = world.node(wheels.parent, "offline")
     node.must("agents", "add", native(wheels, "same", "8"), "--tier", "2")
@@ -239,7 +239,7 @@ def test_rollback_needs_no_index_after_the_cleanup(wheels):
             assert answer(node, name) == text
 
 
-@pytest.mark.slow("night")
+@pytest.mark.job("night")
 def test_restore_keeps_the_agent_and_its_rollback(wheels, tmp_path, monkeypatch):
     node = world.node(wheels.parent, "lost")
     node.must("agents", "add", native(wheels, "saved", "13"), "--tier", "2")
