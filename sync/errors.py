@@ -18,7 +18,7 @@ Bugs raise `AssertionError` or apsw's SQLError, which only the node's outermost 
 """
 
 import errno
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from identity.errors import AkshiError
@@ -206,6 +206,29 @@ class JournalError(AkshiError, ValueError):
     Also raised when an entry cannot be added. If a peer sent the data, drop the link. If it came
     from an agent or user, reject the call. For stored data, `fsck` reports it.
     """
+
+
+_READ_AGAIN = "read the record again, and pass its version"
+_RECORD_REFUSALS = {
+    "stale": ("{} changed since that version", _READ_AGAIN),
+    "conflict": ("there is a conflict in {}", "to resolve it, pass the record's version"),
+    "unknown-version": ("that version was erased, or is not from this node", _READ_AGAIN),
+    "deleted": ("it was deleted", "to restore it, update it with force and without a version"),
+    "erased": ("it was erased, and its ID cannot be used again", "use a new ID"),
+    "frozen": ("a writer has used up its ranks", "erase that writer's entry from its history"),
+}
+
+
+class RecordRefused(JournalError):
+    """The state of a record forbids a write. `reason` is a key of `_RECORD_REFUSALS`."""
+
+    def __init__(self, record_id: str, reason: str, fields: Sequence[str] = ()) -> None:
+        why, hint = _RECORD_REFUSALS[reason]
+        why = why.format(", ".join(map(repr, fields)) or "it")
+        super().__init__(f"could not write record {record_id!r}: {why}", hint=hint)
+        self.record_id = record_id
+        self.reason = reason
+        self.fields = tuple(fields)
 
 
 class NotIndexed(JournalError):

@@ -19,6 +19,23 @@ WRITERS_MAX: Final = 100  # authors per page
 APPENDED_MAX: Final = 500  # entries per batch, which occupy the event loop for about 20 ms
 
 
+class FileInfo(TypedDict):
+    """A file of an entry. Its writer chose `name` and `media_type`."""
+
+    name: str
+    media_type: str
+    size_bytes: int
+    sha256: str
+
+
+class FileSource(TypedDict):
+    """A file to attach. `upload` is the ID that the node returned for its bytes."""
+
+    upload: str
+    name: str
+    media_type: str
+
+
 class EntryInfo(TypedDict):
     """A journal entry.
 
@@ -29,6 +46,7 @@ class EntryInfo(TypedDict):
         originator: the party on whose behalf the author claims to have written the entry.
         originator_name: the originator's display name.
         place: the entry's log and index, as LOG:INDEX. It is the same on every node.
+        record: the ID of the record that the entry changes, or null for a plain entry.
     """
 
     id: str
@@ -46,6 +64,8 @@ class EntryInfo(TypedDict):
     originator_name: str
     task_id: str | None
     score: float | None
+    record: str | None
+    files: list[FileInfo]
 
 
 class AppendedEntries(TypedDict):

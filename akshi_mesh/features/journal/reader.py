@@ -2,7 +2,8 @@
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import KW_ONLY, asdict, dataclass, field
+from typing import cast
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.api.shapes import CheckReport, Finding, JournalInfo
@@ -13,6 +14,7 @@ from akshi_mesh.features.journal.operations import (
     EntryInfo,
     EntryPage,
     FeedEntry,
+    FileInfo,
     Note,
     WriterInfo,
 )
@@ -25,6 +27,7 @@ from identity.membership import Membership
 from identity.permissions import matches
 from identity.trust import Fleet
 from sync.journal.check import LogCheck, check_journals, kept_membership
+from sync.journal.content import content_of
 from sync.journal.entry import Cursor, Entry, EntryPlace, wall_of
 from sync.journal.feed import ArrivedEntry
 from sync.journal.store import JournalStore as JournalTables
@@ -198,6 +201,7 @@ class JournalReader:
 
         `score` is the entry's relevance, if it is a search result.
         """
+        content = content_of(seen.entry.originator, seen.entry.tag, seen.entry.text)
         return {
             "id": seen.entry.nonce.hex(),
             "journal": journal,
@@ -209,11 +213,13 @@ class JournalReader:
             "place": str(EntryPlace(seen.cursor.log, seen.cursor.seq)),
             "at_ms": wall_of(seen.entry.time),
             "tag": seen.entry.tag,
-            "text": seen.entry.text,
-            "originator": seen.entry.originator,
-            "originator_name": self._claimed(seen.entry.originator),
+            "text": content.text,
+            "originator": content.originator,
+            "originator_name": self._claimed(content.originator),
             "task_id": None if seen.entry.task_id is None else seen.entry.task_id.hex(),
             "score": score,
+            "record": content.record,
+            "files": [cast("FileInfo", asdict(file)) for file in content.files],
         }
 
     def _node_did(self, author: bytes) -> str:

@@ -1,0 +1,6 @@
+"""Records: objects whose fields merge, as a pure function of the journal entries with one tag.
+
+`patch.py` is the format of those entries, `merge.py` computes a record from them, and `changes.py`
+decides what an update may write. These do no I/O, so the mock host shares them.
+Spec: docs/spec/records.md.
+"""

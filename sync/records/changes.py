@@ -1,0 +1,146 @@
+"""Decide which fields an update writes, and turn them into patches."""
+
+import re
+from collections.abc import Collection, Iterable, Mapping
+from typing import Final
+
+from sync.errors import JournalError, RecordRefused
+from sync.journal.entry import TAG_CHARS_MAX
+from sync.records.merge import MergedRecord, PlacedPatch
+from sync.records.patch import (
+    DELETE,
+    DELETED,
+    PATCH_BYTES_MAX,
+    RANK_MAX,
+    FieldValue,
+    Patch,
+    is_field_name,
+)
+
+OLDER_MAX: Final = 8  # logs that a patch names for a field, besides those of its current writes
+_ID: Final = re.compile(rf"[^\x00-\x1f\ud800-\udfff]{{1,{TAG_CHARS_MAX}}}")
+FieldValues = Mapping[str, FieldValue]
+
+
+def check_id(record_id: str) -> str:
+    if not _ID.fullmatch(record_id):
+        why = f"expected 1 to {TAG_CHARS_MAX} characters, without control characters"
+        raise JournalError(f"invalid record ID {record_id[:80]!r}: {why}")
+    return record_id
+
+
+def checked_values(fields: Mapping[str, object]) -> dict[str, FieldValue]:
+    """Encode a caller's fields, whose values are JSON data or `EntryFile`s. Raises JournalError."""
+    values = {}
+    for name, value in fields.items():
+        if not is_field_name(name):
+            why = "expected 1 to 64 printable characters that do not start with _"
+            raise JournalError(f"invalid field name {name[:80]!r}: {why}")
+        try:
+            values[name] = FieldValue.of(value)
+        except (ValueError, TypeError, RecursionError) as failure:
+            raise JournalError(f"could not store the field {name!r}: {failure}") from failure
+    return values
+
+
+def shown_by(record_id: str, version: str, arrivals: Iterable[PlacedPatch]) -> MergedRecord:
+    """Rebuild a record as `version` showed it, from its patches in the order of their arrival."""
+    record = MergedRecord()
+    patches = iter(arrivals)
+    while record.version != version:
+        placed = next(patches, None)
+        if placed is None:
+            raise RecordRefused(record_id, "unknown-version")
+        record.add(placed)
+    return record
+
+
+def plan_update(
+    record_id: str,
+    record: MergedRecord,
+    shown: MergedRecord | None,
+    values: FieldValues,
+    *,
+    force: bool = False,
+    unchanged: Collection[str] = (),
+) -> FieldValues | None:
+    """Return the fields to write, or None if the update changes nothing. Raises RecordRefused.
+
+    `shown` is the record at the caller's version, if the caller gave one. `unchanged` names the
+    fields that a typed caller has found equal after converting them.
+    """
+    base = record if shown is None else shown
+    is_deleted = bool(record.fields) and not record.is_visible
+    if record.deletes() - base.deletes() or (is_deleted and not force):
+        raise RecordRefused(record_id, "deleted")
+    changes = {name: _as_read(base, name, value) for name, value in values.items()}
+    if base.fields and not force:
+        changes = {
+            name: value
+            for name, value in changes.items()
+            if value != base.winner(name) and name not in unchanged
+        }
+        if not changes:
+            return None
+    if stale := [name for name in changes if record.current(name) != base.current(name)]:
+        raise RecordRefused(record_id, "stale", stale)
+    contested = record.conflicts().keys() & {DELETED, *changes}
+    if contested and shown is None and not force:
+        raise RecordRefused(record_id, "conflict", sorted(contested))
+    return changes
+
+
+def plan_delete(record_id: str, record: MergedRecord, version: str | None) -> FieldValues | None:
+    """Return the fields of a delete, or None if there is nothing to delete."""
+    if version not in {None, record.version}:
+        raise RecordRefused(record_id, "stale")
+    return DELETE if record.is_visible else None
+
+
+def _as_read(record: MergedRecord, name: str, value: FieldValue) -> FieldValue:
+    """Return the field's own file if `value` describes it, so that writing it back keeps it."""
+    as_file = value._replace(is_file=True)
+    return as_file if any(write.value == as_file for write in record.current(name)) else value
+
+
+def make_patches(
+    record_id: str, record: MergedRecord, changes: FieldValues, *, own_log: str, floor: int
+) -> list[Patch]:
+    """Return the patches that write `changes`. Each file gets its own, so that it can be erased.
+
+    Args:
+        record_id: For error messages.
+        record: Everything that the writer has.
+        changes: The result of `plan_update` or `plan_delete`.
+        own_log: The log that will hold the patches, or empty if that is not known yet.
+        floor: The clock, but at least every rank that this log has used for the record, because
+            `record` lacks the erased patches.
+    """
+    plain = {name: value for name, value in changes.items() if not value.is_file}
+    files = [{name: value} for name, value in changes.items() if value.is_file]
+    parts = [plain, *files] if plain or not files else files
+    highest = max([floor, *(write.rank for write in record.current(DELETED))])
+    if highest + len(parts) > RANK_MAX:
+        raise RecordRefused(record_id, "frozen")
+    return [
+        _fitted(record_id, record, values, own_log, rank)
+        for rank, values in enumerate(parts, highest + 1)
+    ]
+
+
+def _fitted(
+    record_id: str, record: MergedRecord, values: FieldValues, own_log: str, rank: int
+) -> Patch:
+    """Return a patch that names as many older logs as it has room for."""
+    fields = {name: record.fields[name] for name in record.fields.keys() & {DELETED, *values}}
+    for older_max in range(OLDER_MAX, -1, -1):
+        seen = {name: merged.seen(own_log, older_max) for name, merged in fields.items()}
+        patch = Patch(rank, values, {name: logs for name, logs in seen.items() if logs})
+        size_bytes = len(str(patch).encode())
+        if size_bytes <= PATCH_BYTES_MAX:
+            return patch
+    raise JournalError(
+        f"could not update record {record_id!r}: the change has {size_bytes:,} bytes, and at most "
+        f"{PATCH_BYTES_MAX:,} fit",
+        hint="set fewer fields at a time, or attach a long value as a file",
+    )

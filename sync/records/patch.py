@@ -1,0 +1,98 @@
+"""The text of a patch: {"rank": N, "seen": {FIELD: {LOG: RANK}}, "set": {FIELD: VALUE}}."""
+
+import json
+import re
+from collections.abc import Mapping
+from dataclasses import asdict
+from typing import Any, Final, NamedTuple, Self
+
+from sync.journal.content import EntryFile, canonical_json, has_file
+
+DELETED: Final = "_deleted"  # every patch writes it, so a delete conflicts with any unseen edit
+ERASED: Final = "_erased"  # marks the delete that an erasure writes
+RANK_MAX: Final = 2**53 - 1  # the largest integer that every JSON parser keeps exact
+DEPTH_MAX: Final = 30  # of a value; parsers differ in the depth at which they give up
+PATCH_BYTES_MAX: Final = 15_000  # leaves room for the other fields of a 16 KiB entry
+NAME: Final = re.compile(r"[^\x00-\x1f\ud800-\udfff]{1,64}")  # of a field or a log
+
+
+class FieldValue(NamedTuple):
+    """A value as canonical JSON, because 1 == True in Python. For a file, it is the description."""
+
+    text: str
+    is_file: bool = False
+
+    @classmethod
+    def of(cls, value: object) -> Self:
+        """Encode an `EntryFile` or JSON data. Raises ValueError, TypeError or RecursionError."""
+        if isinstance(value, EntryFile):
+            return cls(canonical_json(asdict(value)), is_file=True)
+        if isinstance(value, dict | list) and not _is_shallow(value, DEPTH_MAX):
+            raise ValueError(f"it is nested more than {DEPTH_MAX} levels deep")
+        return cls(canonical_json(value))
+
+
+NULL: Final = FieldValue("null")
+TRUE: Final = FieldValue("true")
+FALSE: Final = FieldValue("false")
+DELETE: Final = {DELETED: TRUE}
+ERASE: Final = {DELETED: TRUE, ERASED: TRUE}
+
+
+class Patch(NamedTuple):
+    """Sets some fields of a record.
+
+    Attributes:
+        rank: Above the ranks of all patches that the writer had. The highest rank wins a field.
+        seen: For each field, the highest rank that the writer had from each recent log.
+    """
+
+    rank: int
+    values: Mapping[str, FieldValue]
+    seen: Mapping[str, Mapping[str, int]]
+
+    @classmethod
+    def parse(cls, text: str) -> Self | None:
+        """Return the patch in `text`, or None if it is malformed."""
+        try:
+            fields = json.loads(text)
+            given = fields["set"]
+            if has_file(text):
+                ((name, description),) = given.items()
+                given = {name: EntryFile.from_json(description)}
+            values = {name: FieldValue.of(value) for name, value in given.items()}
+            patch = cls(fields["rank"], values, fields["seen"])
+            return patch if len(fields) == 3 + has_file(text) and patch._is_valid() else None
+        except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+            return None
+
+    @property
+    def is_delete(self) -> bool:
+        return self.values in (DELETE, ERASE)
+
+    def _is_valid(self) -> bool:
+        if type(self.rank) is not int or not 0 < self.rank <= RANK_MAX:
+            return False
+        for logs in self.seen.values():
+            for log, rank in logs.items():
+                # A patch has seen only lower ranks, so no two patches can replace each other.
+                if type(rank) is not int or not 0 <= rank < self.rank or not NAME.fullmatch(log):
+                    return False
+        return all(map(is_field_name, self.values)) or self.is_delete
+
+    def __str__(self) -> str:
+        values = {name: json.loads(value.text) for name, value in self.values.items()}
+        fields = {"rank": self.rank, "seen": self.seen, "set": values}
+        if any(value.is_file for value in self.values.values()):
+            fields["file"] = True
+        return canonical_json(fields)
+
+
+def is_field_name(name: str) -> bool:
+    return bool(NAME.fullmatch(name)) and not name.startswith("_")
+
+
+def _is_shallow(container: dict[Any, Any] | list[Any], depth: int) -> bool:
+    items = container.values() if isinstance(container, dict) else container
+    nested = (item for item in items if isinstance(item, dict | list))
+    return depth > 0 and all(_is_shallow(item, depth - 1) for item in nested)
