@@ -170,6 +170,7 @@ nav:
           - docs/spec/tasks.md
           - docs/spec/journal.md
           - docs/spec/erasures.md
+          - docs/spec/files.md
           - docs/spec/agent-abi.md
           - docs/spec/runner.md
           - docs/spec/approvals.md

@@ -136,6 +136,9 @@ class JournalProvider(Protocol):
     def may_share(self, journal: str) -> bool:
         """Return whether `journal` can be shared with a new peer immediately."""
 
+    async def set_files(self, journal: str, files: str) -> None:
+        """Write the setting `files` of `journal` to runtime.toml, and apply it."""
+
     async def fetch_from_keepers(self, journal: str) -> object:
         """Fetch a journal's entries from its keepers, if any, waiting a few seconds."""
 

@@ -5,7 +5,7 @@ import shlex
 import sys
 import time
 from collections.abc import Sequence
-from typing import Annotated, Final
+from typing import Annotated, Any, Final, Literal
 
 import click
 
@@ -34,6 +34,10 @@ SHORT_DIGITS = 12
 DEVICE_ELSEWHERE = "from another network: akshi-node devices add NAME --anywhere"
 AllWriters = Annotated[
     bool, Option("--all-writers", help="Store the inviter's journal entries, whoever wrote them.")
+]
+FetchedFiles = Annotated[
+    Literal["all", "on-demand"] | None,
+    Option(help="Fetch all files of the inviter's journals, or only those that are opened."),
 ]
 Reachable = Annotated[
     bool, Option(help="Accept connections from your devices on other machines, without asking.")
@@ -209,6 +213,7 @@ def join(
     lan: Lan = False,
     reachable: Reachable = False,
     all_writers: AllWriters = False,
+    files: FetchedFiles = None,
 ) -> None:
     """Join your devices, a node or a fleet with an invitation.
 
@@ -220,8 +225,7 @@ def join(
     Example: akshi-node join --name alice
     """
     line = _read_invitation(typed)
-    if reachable and not Invitation.parse(line).group:
-        raise UsageError("--reachable needs an invitation from `devices add`")
+    _check_kind(line, reachable=reachable, files=files)
     if command_hooks().fleet.try_join(session, line, name, accept=accept, starts=start):
         if anywhere:
             output.note("--anywhere has no effect, since a fleet uses no iroh relay")
@@ -235,26 +239,49 @@ def join(
         raise UsageError("--all-writers needs an invitation from `invite --allow journal:NAME`")
     if not start and consent.confirm_group_join(line, yes=accept):
         asks = reachability.may_ask(session, is_scripted=accept)
-        if asks and not init.has_node(session.home):
-            _offer_node(session)
-        reachability.offer_listening(session, is_agreed=reachable, asks=asks)
-        if asks and not (direct or anywhere or consent.has_relay(line)):
-            reachability.offer_relay(session)
+        needs_relay = not (direct or anywhere or consent.has_relay(line))
+        _prepare_device(session, asks=asks, reachable=reachable, needs_relay=needs_relay)
         joined = _join_devices(session, line, name=name, direct=direct, anywhere=anywhere, lan=lan)
-        if asks:
-            command_hooks().inference.offer_models(session)
-            command_hooks().service.offer_boot(session)
-        if not session.as_json:
-            command_hooks().backups.note_copies(session)
-            _print_device_steps(session, joined, was_asked=asks)
+        _finish_device(session, joined, asks=asks)
         return
     if accept or start:
         raise UsageError(
             "--start needs a fleet invitation, and --accept needs a fleet or device invitation"
         )
     _join_node(
-        session, line, name=name, direct=direct, anywhere=anywhere, lan=lan, all_writers=all_writers
+        session,
+        line,
+        name=name,
+        direct=direct,
+        anywhere=anywhere,
+        lan=lan,
+        all_writers=all_writers,
+        files=files,
     )
+
+
+def _check_kind(line: str, *, reachable: bool, files: str | None) -> None:
+    if reachable and not Invitation.parse(line).group:
+        raise UsageError("--reachable needs an invitation from `devices add`")
+    if files and not any(right.act == "journal" for right in Invitation.parse(line).rights):
+        raise UsageError("--files needs an invitation from `invite --allow journal:NAME`")
+
+
+def _prepare_device(session: Session, *, asks: bool, reachable: bool, needs_relay: bool) -> None:
+    if asks and not init.has_node(session.home):
+        _offer_node(session)
+    reachability.offer_listening(session, is_agreed=reachable, asks=asks)
+    if asks and needs_relay:
+        reachability.offer_relay(session)
+
+
+def _finish_device(session: Session, joined: Joined, *, asks: bool) -> None:
+    if asks:
+        command_hooks().inference.offer_models(session)
+        command_hooks().service.offer_boot(session)
+    if not session.as_json:
+        command_hooks().backups.note_copies(session)
+        _print_device_steps(session, joined, was_asked=asks)
 
 
 def _offer_node(session: Session) -> None:
@@ -288,9 +315,12 @@ def _join_node(
     anywhere: bool,
     lan: bool,
     all_writers: bool,
+    files: str | None,
 ) -> None:
     # A node that still runs an older release rejects these arguments, even if they are false.
-    newer = {"all_writers": True} if all_writers else {}
+    newer: dict[str, Any] = {"all_writers": True} if all_writers else {}
+    if files:
+        newer["files"] = files
     if not direct and consent.confirm_invitation_relays(session, line, yes=anywhere):
         newer["anywhere"] = True
     joined = session.call(operations.join, line, name=name, direct=direct, **newer)

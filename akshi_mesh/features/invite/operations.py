@@ -128,12 +128,14 @@ async def join(
     anywhere: bool = False,
     as_device: bool = False,
     all_writers: bool = False,
+    files: Literal["all", "on-demand"] | None = None,
 ) -> Joined:
     """Join the node that created the invitation `line`, so that both trust each other.
 
     `anywhere` means that the owner consents to the invitation's iroh relays. `as_device` is the
     consent to join a device group, whose members get full access to this node. With `all_writers`,
     this node stores the entries that the inviter sends in its journals, whoever wrote them.
+    `files` becomes the setting of those journals.
     """
     return await invite.join(
         line,
@@ -142,6 +144,7 @@ async def join(
         anywhere=anywhere,
         as_device=as_device,
         all_writers=all_writers,
+        files=files,
     )
 
 

@@ -348,6 +348,7 @@ class InviteService:
         anywhere: bool = False,
         as_device: bool = False,
         all_writers: bool = False,
+        files: str | None = None,
     ) -> Joined:
         """Use the invitation `line` to pair with the node that created it, and trust that node.
 
@@ -374,11 +375,9 @@ class InviteService:
             journals += _rights_to_relay(exact)
         # A dry run: refuse a bad name or right before the invitation is used up.
         store.add(peer, petname=name, rights=journals)
-        if known and store.lookup(peer, self.trust.now_ms()) is None:
-            raise Denied(f"the trust in {did} has expired", hint=f"akshi-node trust remove {did}")
-        if known and known.petname and name not in (None, known.petname):
-            why = f"the invitation is from {did}, which is already trusted here as {known.petname}"
-            raise Denied(why, hint=f"akshi-node trust show {did}")
+        self._check_known(peer, name)
+        if files:
+            await self._set_files(exact, files)
         offered = () if direct else invitation.brokers
         left_out = () if anywhere else self._without_consent(offered)
         brokers = tuple(url for url in offered if url not in left_out)
@@ -418,6 +417,24 @@ class InviteService:
         """Return the iroh relays in `urls` that are not configured yet."""
         agreed = self.ways.brokers() if self.ways else ()
         return tuple(url for url in urls if url.is_iroh and url not in agreed)
+
+    def _check_known(self, peer: bytes, name: str | None) -> None:
+        """Raise Denied if the trust in the inviter has expired, or is under another name."""
+        store = self.trust.store
+        known = store.get(peer)
+        did = Did(peer)
+        if known and store.lookup(peer, self.trust.now_ms()) is None:
+            raise Denied(f"the trust in {did} has expired", hint=f"akshi-node trust remove {did}")
+        if known and known.petname and name not in (None, known.petname):
+            why = f"the invitation is from {did}, which is already trusted here as {known.petname}"
+            raise Denied(why, hint=f"akshi-node trust show {did}")
+
+    async def _set_files(self, journals: Sequence[Right], files: str) -> None:
+        if not journals:
+            why = "could not apply --files: the invitation does not name a journal"
+            raise BadRequest(why, hint="akshi-node join")
+        for right in journals:
+            await self.providers.journal.set_files(right.glob, files)
 
     def _read(self, line: str, *, as_device: bool) -> Invitation:
         invitation = Invitation.parse(line)

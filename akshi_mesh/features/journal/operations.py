@@ -306,6 +306,10 @@ async def accept(
     all_writers: Annotated[
         bool, Option("--all-writers", help="Store the entries that it sends, whoever wrote them.")
     ] = False,
+    files: Annotated[
+        Literal["all", "on-demand"] | None,
+        Option(help="Fetch all of its files, or only those that are opened."),
+    ] = None,
 ) -> SharedJournal:
     """Accept a journal that a peer offers, and share it in return.
 
@@ -313,7 +317,9 @@ async def accept(
 
     Example: akshi-node journal accept diary --from bob
     """
-    return await journals.sharing.accept(journal, peer, index=index, all_writers=all_writers)
+    return await journals.sharing.accept(
+        journal, peer, index=index, all_writers=all_writers, files=files
+    )
 
 
 @operations.changes(urgent=True)

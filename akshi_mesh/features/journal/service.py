@@ -15,7 +15,6 @@ from akshi_mesh.context.providers.agents import Encoder
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee
 from akshi_mesh.features.journal.config import EmbeddingsConfig, QuotaConfig
 from akshi_mesh.features.journal.embeddings import OnnxEmbedder, embedder_of
-from akshi_mesh.features.journal.index_setting import turn_index_off
 from akshi_mesh.features.journal.limits import old_peer_warnings, quota_warnings
 from akshi_mesh.features.journal.notes import SHOWN_MAX, refusal_notes, shared_notes
 from akshi_mesh.features.journal.operations import (
@@ -27,6 +26,7 @@ from akshi_mesh.features.journal.operations import (
 )
 from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.features.journal.search import AnswerT, JournalSearch, SearchResult
+from akshi_mesh.features.journal.settings import write_settings
 from akshi_mesh.features.journal.shares import shares_by_journal
 from akshi_mesh.features.journal.sharing import JournalSharing
 from akshi_mesh.features.node import operations as node_operations
@@ -200,6 +200,9 @@ class JournalService:
 
     def may_share(self, journal: str) -> bool:
         return self.sharing.may_share(journal)
+
+    async def set_files(self, journal: str, files: str) -> None:
+        await self.sharing.write_settings(journal, {"files": files})
 
     def _require(self, journal: str) -> None:
         if journal not in JournalView(self.database).journals():
@@ -495,7 +498,7 @@ def _build_sharing(node: "NodeContext", service: JournalService, keepers: "Keepe
         has_agent=lambda name: any(
             name in (spec.name, *spec.journals_writable) for spec in node.agents.values()
         ),
-        turn_index_off=partial(turn_index_off, config_file(node.config, node.home), reload),
+        write_settings=partial(write_settings, config_file(node.config, node.home), reload),
     )
     shares = DeviceShares(node.trust, node.mesh.journals, service.sharing.may_join)
     node.mesh.journals.device_journals.fill(shares.announced_to)

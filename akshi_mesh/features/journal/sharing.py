@@ -36,7 +36,7 @@ class JournalSharing:
     scopes: Callable[[], Mapping[str, Scope | None]]
     shares: Callable[[], Mapping[str, list[JournalShare]]]
     has_agent: Callable[[str], bool]  # whether an agent here may write the journal
-    turn_index_off: Callable[[str], Awaitable[None]]
+    write_settings: Callable[[str, Mapping[str, str | bool]], Awaitable[None]]
 
     def may_share(self, journal: str) -> bool:
         """Return whether an invitation may share `journal` with the other node automatically.
@@ -156,11 +156,17 @@ class JournalSharing:
             raise Denied(why, hint="akshi-node reload")
 
     async def accept(
-        self, journal: str, who: str | None, *, index: bool = True, all_writers: bool = False
+        self,
+        journal: str,
+        who: str | None,
+        *,
+        index: bool = True,
+        all_writers: bool = False,
+        files: str | None = None,
     ) -> SharedJournal:
         """Accept the offer from the peer `who` to share `journal` in both directions.
 
-        If `index` is false, the journal's search index is turned off before any entry arrives.
+        `files` and a false `index` become the journal's settings before any entry arrives.
         `all_writers` lets the peer relay anyone's entries, even if the journal is already shared.
 
         Raises:
@@ -186,9 +192,12 @@ class JournalSharing:
                 if is_for_devices
                 else f"akshi-node journal share {journal} --with {name}",
             )
-        if not index:
+        settings: dict[str, str | bool] = {} if index else {"index": False}
+        if files:
+            settings["files"] = files
+        if settings:
             self._check_not_local(journal)
-            await self.turn_index_off(journal)
+            await self.write_settings(journal, settings)
             # Check again after the wait.
             return await self.accept(journal, str(Did(peer)), all_writers=all_writers)
         if is_offer:

@@ -1,6 +1,6 @@
-"""Turn off a journal's search index in runtime.toml, for `journal accept --no-index`."""
+"""Change a journal's settings in runtime.toml, for the flags of `journal accept` and `join`."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -12,8 +12,13 @@ if TYPE_CHECKING:
     from akshi_mesh.config.edit import ConfigEdit
 
 
-async def turn_index_off(path: Path, reload: Callable[[], Awaitable[object]], journal: str) -> None:
-    """Set `index = false` for `journal` in the file at `path`, and reload the node.
+async def write_settings(
+    path: Path,
+    reload: Callable[[], Awaitable[object]],
+    journal: str,
+    settings: Mapping[str, str | bool],
+) -> None:
+    """Write `settings` for `journal` to the file at `path`, and reload the node.
 
     Raises:
         OperatorError: The result is invalid, or the node rejected it. The file is unchanged.
@@ -23,9 +28,10 @@ async def turn_index_off(path: Path, reload: Callable[[], Awaitable[object]], jo
         with changing(path) as edit:
             names = [table.name for table in edit.check().journals]
             if journal in names:
-                edit.set(("journals", names.index(journal), "index"), False)
+                for key, value in settings.items():
+                    edit.set(("journals", names.index(journal), key), value)
             else:
-                edit.append(("journals",), {"name": journal, "index": False})
+                edit.append(("journals",), {"name": journal, **settings})
         return edit
 
     written = await trio.to_thread.run_sync(write)
