@@ -7,9 +7,9 @@ import re
 from contextlib import suppress
 from typing import Any
 
-from akshi_schema.convert import RESULT, Shape, folded
-from akshi_schema.hints import model_in
-from akshi_schema.plain import DECIMAL, Json, Literals, Mismatch, Row, data_in
+from .convert import RESULT, Shape, folded
+from .hints import model_in
+from .plain import DECIMAL, Json, Literals, Mismatch, Row, data_in
 
 _BOOLEANS = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
 # pandas writes 2026 as 2026.0. An exponent is refused, because a spreadsheet rounds such a number.
@@ -69,6 +69,17 @@ def row_to_json(row: Json, schema: Json, delimiter: str, literals: Literals | No
     return converted
 
 
+def cell_to_json(cell: str, schema: Json) -> Any:
+    """Convert one cell, or the text of a form's field. A checked checkbox sends "on"."""
+    options = _options(schema)
+    if not options[0].keys() & {"type", "enum", "$ref"}:  # any value
+        return cell
+    kinds = [option.get("type") for option in options]
+    if cell == "on" and "boolean" in kinds and "string" not in kinds:
+        return True
+    return _value(cell, options, ",", None)
+
+
 def _renamed(row: Json, names: set[str]) -> Json:
     """Give each field that has no column of its exact name a similar one, such as "User Count"."""
     renamed = dict(row)
@@ -83,7 +94,7 @@ def _renamed(row: Json, names: set[str]) -> Json:
 
 def _options(schema: Json) -> list[Json]:
     if kind := model_in(schema):
-        from akshi_schema.models import inlined
+        from .models import inlined
 
         schema = inlined(kind)
     if "anyOf" not in schema:

@@ -5,8 +5,9 @@ This module imports pydantic, so import it only after `is_model` has found a mod
 """
 
 import json
+from collections.abc import Callable
 from functools import lru_cache, partial
-from typing import Any
+from typing import Annotated, Any
 
 import pydantic_core
 from pydantic import TypeAdapter, ValidationError
@@ -14,7 +15,7 @@ from pydantic.json_schema import GenerateJsonSchema
 
 from .hints import distance_to, has_aliases, model_in
 from .plain import DECIMAL, Json, Mismatch, Row, dumped, quoted
-from .unions import alternatives
+from .unions import alternatives, is_container
 
 _INLINED_DEPTH_MAX = 5  # models that all refer to each other grow exponentially with the depth
 _adapter: Any = lru_cache(256)(TypeAdapter)
@@ -59,6 +60,53 @@ def write(kind: Any, value: Any) -> Any:
         except ValidationError as error:
             raise _mismatch(error, may_quote=False) from None
     return dumped(partial(_adapter(kind).dump_python, value))
+
+
+def input_name(kind: Any, attribute: str) -> str:
+    """Return the key from which a model reads a field."""
+    alias = kind.__pydantic_fields__[attribute].validation_alias
+    names = [name for name in getattr(alias, "choices", [alias]) if isinstance(name, str)]
+    return names[0] if names and _config(kind).get("validate_by_alias", True) else attribute
+
+
+def field_reader(kind: Any, attribute: str) -> Callable[[Any], Any]:
+    """Return a function like `read` for one field. It skips the model's own validators."""
+    field = kind.__pydantic_fields__[attribute]
+    hint = Annotated[field.annotation, attribute, *field.metadata]  # type: ignore[name-defined]
+    adapter = TypeAdapter(list[hint], config=_config(kind))  # a bare model would refuse `config`
+
+    def read_field(value: Any) -> Any:
+        try:
+            return adapter.validate_json(json.dumps([value]))[0]
+        except ValidationError as error:
+            problems = _mismatch(error, may_quote=True).args
+            raise Mismatch(*((path.removeprefix("[0]"), why) for path, why in problems)) from None
+
+    return read_field
+
+
+def set_fields(model: Any) -> Json:
+    """Return the JSON of each field that was set, or changed in place, by attribute."""
+    kind: Any = type(model)
+    names = set(getattr(model, "model_fields_set", kind.__pydantic_fields__))
+    for name, field in kind.__pydantic_fields__.items():
+        value = getattr(model, name, None)
+        if name in names and hasattr(value, "get_secret_value"):
+            raise Mismatch((name, "a secret would be stored as asterisks; use str"))
+        if name not in names and is_container(list(value) if isinstance(value, set) else value):
+            default = field.get_default(call_default_factory=True, validated_data=vars(model))
+            if value != default:
+                names.add(name)
+    dump = partial(_adapter(kind).dump_python, model, round_trip=True)
+    return {
+        name: value
+        for name in sorted(names)
+        for value in dumped(partial(dump, include={name})).values()
+    }
+
+
+def _config(kind: Any) -> Any:
+    return getattr(kind, "model_config", getattr(kind, "__pydantic_config__", {}))
 
 
 def _mismatch(error: ValidationError, *, may_quote: bool) -> Mismatch:
