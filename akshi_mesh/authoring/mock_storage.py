@@ -14,7 +14,7 @@ import weakref
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from identity.permissions import matches
@@ -25,7 +25,7 @@ from sandbox.errors import ActFailed, ChangesLost, FaultCode, MalformedInput
 from sandbox.rules.sql import SqlLimits
 from sandbox.worker.guest_sql import GuestSql, too_much
 from sync.errors import JournalError
-from sync.journal.entry import NONCE_BYTES, TIME_MAX, Entry
+from sync.journal.entry import NONCE_BYTES, TIME_MAX, Entry, EntryPlace
 
 _AGENT: Final = "did:key:zAgent"  # the author of the entries that the agent appends
 _OWN: Final = ""  # the name of the agent's own journal
@@ -46,6 +46,8 @@ class _MockEntry:
     at_ms: int = 0
     is_committed: bool = False
     is_handled: bool = False  # by the agent, as a consumer
+    place: str = ""
+    extras: _Json = field(default_factory=dict)  # see `EntryContent.extras`
 
     def commit(self, author: str, at_ms: int) -> None:
         self.author = author
@@ -56,8 +58,8 @@ class _MockEntry:
         fields: _Json = {"id": self.id, "tag": self.tag, "text": self.text}
         fields["originator"] = self.originator
         if self.is_committed:
-            fields.update(author=self.author, at_ms=self.at_ms)
-        return fields
+            fields.update(author=self.author, at_ms=self.at_ms, place=self.place)
+        return fields | self.extras
 
 
 class MockStorage:
@@ -191,6 +193,7 @@ class MockStorage:
         nonce = secrets.token_bytes(NONCE_BYTES)
         Entry(TIME_MAX, nonce, _AGENT, new.tag, new.text, bytes(32)).encode()  # checks the size
         entry = _MockEntry(nonce.hex(), new.tag, new.text, self._sender)
+        entry.place = str(EntryPlace(nonce, 0))
         self._journals[journal].append(entry)
         return entry
 
@@ -225,8 +228,9 @@ class MockStorage:
 
 def _columns(batch: list[_MockEntry]) -> _Json:
     """Encode a consumer's batch as `features/consumers/port.py` does."""
-    keys = ("id", "at_ms", "tag", "text")
+    keys = ("id", "at_ms", "tag", "text", "place")
     columns = {key: [getattr(entry, key) for entry in batch] for key in keys}
+    columns["extras"] = [(index, entry.extras) for index, entry in enumerate(batch) if entry.extras]
     writers = [(entry.author, entry.originator) for entry in batch]
     return {**columns, "writer": list(range(len(batch))), "writers": writers}
 

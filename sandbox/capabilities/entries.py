@@ -55,6 +55,14 @@ class ReadBatch(JournalRead):
         page = _consumers(context).page(context.task.id, self.journal, self.start, is_bare=is_bare)
         return checked_result(context, self.journal, page)
 
+    def as_released(self, answer: str) -> str:
+        """Return the page as release 0.9 wrote it."""
+        line, newline, texts = answer.partition("\n")
+        response = json.loads(line)
+        page = response if newline else json.loads(response["body"])
+        older = _compact({key: page[key] for key in page if key not in ("place", "extras")})
+        return f"{older}\n{texts}" if newline else _compact(response | {"body": older})
+
     def answered(self, context: CallContext, answer: str) -> None:
         if answer.startswith(_LAST_PAGE_PREFIXES):
             _consumers(context).note_received(context.task.id)

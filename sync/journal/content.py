@@ -59,6 +59,12 @@ class EntryContent(NamedTuple):
     record: str | None = None
     files: tuple[EntryFile, ...] = ()
 
+    def extras(self) -> dict[str, Any]:
+        """Return `record` and `files` as JSON for an agent, or nothing for a plain entry."""
+        if self.record is None and not self.files:
+            return {}
+        return {"record": self.record, "files": list(map(asdict, self.files))}
+
 
 def canonical_json(value: object) -> str:
     """Return the one JSON text of `value`. Raises ValueError, TypeError or RecursionError."""

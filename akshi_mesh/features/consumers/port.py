@@ -12,8 +12,9 @@ from sandbox.errors import ActFailed, FaultCode
 from sandbox.hostcall import TEXT_BYTES_MAX
 from sync.errors import StorageUnavailable
 from sync.journal.consumers import count_of, slice_of
+from sync.journal.content import FILES_MARK, PATCH_MARK, content_of
 from sync.journal.engine import JournalEngine
-from sync.journal.entry import wall_of
+from sync.journal.entry import EntryPlace, wall_of
 from sync.journal.tables.handled import EntryRange
 
 PAGE_ENTRIES_MAX: Final = 1_024  # takes about 10 ms
@@ -38,10 +39,12 @@ class ConsumerAdapter:
         authors, entries = self._read(ranges)
         if not entries:
             raise ActFailed(FaultCode.INVALID, f"this task has no entry at {start}")
+        places = [str(EntryPlace(log, seq)) for log, *span in ranges for seq in range(*span)]
         while True:
             end = start + len(entries)
             next_start = end if end < count_of(consumer.batch) else None
-            response = page_response(_columns(authors, entries), next_start, is_bare=is_bare)
+            columns = _columns(authors, entries, places)
+            response = page_response(columns, next_start, is_bare=is_bare)
             if len(response.encode()) <= TEXT_BYTES_MAX:
                 return response
             entries = entries[: len(entries) // 2]
@@ -77,11 +80,20 @@ class ConsumerAdapter:
             raise ActFailed(FaultCode.UNAVAILABLE, "the node's disk cannot be written") from error
 
 
-def _columns(authors: Sequence[bytes], entries: Sequence[Any]) -> dict[str, object]:
+def _columns(
+    authors: Sequence[bytes], entries: Sequence[Any], places: Sequence[str]
+) -> dict[str, object]:
     """Turn entries into columns, which a guest decodes much faster than one object per entry.
 
     The numbers are the keys of `Entry.encode`.
     """
+    entries = list(entries)
+    extras = []
+    for index, entry in enumerate(entries):
+        if entry[3].endswith((PATCH_MARK, FILES_MARK)):
+            content = content_of(entry[3], entry[4], entry[5])
+            entries[index] = {**entry, 3: content.originator, 5: content.text}
+            extras.append((index, content.extras()))
     writers: dict[tuple[bytes, str], int] = {}
     indexes = [
         writers.setdefault((author, entry[3]), len(writers))
@@ -94,4 +106,6 @@ def _columns(authors: Sequence[bytes], entries: Sequence[Any]) -> dict[str, obje
         "text": [entry[5] for entry in entries],
         "writer": indexes,
         "writers": [(str(Did(author)), originator) for author, originator in writers],
+        "place": places[: len(entries)],
+        "extras": extras,
     }

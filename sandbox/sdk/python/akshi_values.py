@@ -372,8 +372,9 @@ class Reply:
 class Entry:
     """A journal entry.
 
-    `author` and `at_ms` are None until the entry is committed. `score` is the relevance of a search
-    result.
+    `author`, `at_ms` and `place` are None until the entry is committed. `score` is the relevance of
+    a search result. `record` is the ID of the record that the entry changed, if any. Each of
+    `files` has a `name`, `media_type`, `size_bytes` and `sha256`.
     """
 
     id: str
@@ -383,11 +384,15 @@ class Entry:
     author: str | None
     at_ms: int | None
     score: float | None
+    place: str | None = field(default=None, compare=False, repr=False)
+    record: str | None = field(default=None, compare=False, repr=False)
+    files: tuple[Json, ...] = field(default=(), compare=False, repr=False)
 
     @classmethod
     def read(cls, entry: Json) -> "Entry":
         """Create an instance from a journal entry in JSON form."""
-        given = (entry.get(key) for key in ("author", "at_ms", "score"))
+        given: list[Any] = list(map(entry.get, ("author", "at_ms", "score", "place", "record")))
+        given.append(tuple(entry.get("files", ())))
         return cls(entry["id"], entry["tag"], entry["text"], entry.get("originator", ""), *given)
 
 

@@ -55,3 +55,10 @@ async def test_page_starts_at_the_first_entry_and_is_an_http_response_by_default
     assert port.page.call_args.args == (context.task.id, "log", 0)
     assert json.loads(page)["status"] == 200
     assert "Zoë" in page, "escapes would make the page up to six times as long"
+
+
+@pytest.mark.parametrize("is_bare", [False, True])
+def test_page_that_release_0_9_hashed_still_replays(is_bare):
+    older = {"tag": ["a\n"], "text": ["Zoë\n"]}
+    page = page_response(older | {"place": ["a"], "extras": []}, None, is_bare=is_bare)
+    assert request().call.as_released(page) == page_response(older, None, is_bare=is_bare)

@@ -19,7 +19,8 @@ from sandbox.errors import FaultCode, PortRefused
 from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import JournalError, StoreStopped
-from sync.journal.entry import wall_of
+from sync.journal.content import content_of
+from sync.journal.entry import Entry, EntryPlace, wall_of
 from sync.journal.tables.pending import Staged
 from sync.journal.view import JournalView, ViewedEntry, ViewedPage
 from sync.search import SearchHit
@@ -212,7 +213,7 @@ def _entries(
         for staged in batch[: total - done]:
             done += 1
             cursor = f"staged-{done}-{total}" if done < total else None
-            yield json.dumps(_fields_of_staged(staged)), cursor
+            yield json.dumps(_content_fields(staged)), cursor
 
 
 def _page(entries: list[str], next_cursor: str | None) -> str:
@@ -220,21 +221,25 @@ def _page(entries: list[str], next_cursor: str | None) -> str:
     return f'{{"entries": [{", ".join(entries)}], "next": {json.dumps(next_cursor)}}}'
 
 
-def _fields_of_staged(staged: Staged) -> dict[str, str]:
+def _content_fields(entry: Staged | Entry) -> dict[str, object]:
+    content = content_of(entry.originator, entry.tag, entry.text)
     return {
-        "id": staged.nonce.hex(),
-        "tag": staged.tag,
-        "text": staged.text,
-        "originator": staged.originator,
+        "id": entry.nonce.hex(),
+        "tag": entry.tag,
+        "text": content.text,
+        "originator": content.originator,
+        **content.extras(),
     }
 
 
-def _fields_of(seen: ViewedEntry) -> dict[str, str | int]:
+def _fields_of(seen: ViewedEntry) -> dict[str, object]:
+    entry = seen.entry
+    # Some agents pass this JSON on as it is, so the order of the keys must not change.
     return {
-        "id": seen.entry.nonce.hex(),
-        "at_ms": wall_of(seen.entry.time),
+        "id": entry.nonce.hex(),
+        "at_ms": wall_of(entry.time),
         "author": str(Did(seen.author)),
-        "originator": seen.entry.originator,
-        "tag": seen.entry.tag,
-        "text": seen.entry.text,
+        "originator": entry.originator,
+        **_content_fields(entry),
+        "place": str(EntryPlace(seen.cursor.log, seen.cursor.seq)),
     }

@@ -75,9 +75,11 @@ class task:
             request = {"url": f"{_JOURNALS}/entries", "method": "POST", "body": body}
             line, _, texts = runtime.call(_http_fetch.fetch, json.dumps(request)).partition("\n")
             page = json.loads(line)
-            columns = (page[key] for key in ("id", "tag", "text", "at_ms", "writer"))
+            page.setdefault("place", [None] * len(page["id"]))  # release 0.9 has no places
+            columns = (page[key] for key in ("id", "tag", "text", "at_ms", "writer", "place"))
+            entries = []
             offset = 0
-            for entry_id, tag, length, at_ms, writer in zip(*columns, strict=True):
+            for entry_id, tag, length, at_ms, writer, place in zip(*columns, strict=True):
                 entry = object.__new__(Entry)  # its frozen constructor takes twice as long
                 values = entry.__dict__
                 values["id"] = entry_id
@@ -86,8 +88,12 @@ class task:
                 values["author"], values["originator"] = page["writers"][writer]
                 values["at_ms"] = at_ms
                 values["score"] = None
+                values["place"] = place
                 offset += length
-                yield entry
+                entries.append(entry)
+            for index, extras in page.get("extras", ()):
+                vars(entries[index]).update(extras, files=tuple(extras.get("files", ())))
+            yield from entries
             start = page["next"]
 
     @staticmethod

@@ -16,6 +16,7 @@ from identity.keys import Did, SigningKey
 from sandbox.agents.attempt import CALLS_PER_TASK_MAX
 from sandbox.hostcall import TEXT_BYTES_MAX
 from sandbox.ports import EndedTask
+from sync.journal.entry import Cursor
 from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
 from sync.search import HashingEmbedder, SearchIndex
@@ -37,12 +38,12 @@ class Journal:
     def __init__(self, count: int, text: str) -> None:
         entry = SimpleNamespace(nonce=b"n", time=1 << 32, originator="o", tag="t", text=text)
         self.entries = [
-            SimpleNamespace(entry=entry, author=AUTHOR, cursor=number + 1)
+            SimpleNamespace(entry=entry, author=AUTHOR, cursor=Cursor(0, bytes(16), number))
             for number in range(count)
         ]
 
     def read(self, _agent: str, *, after: str, limit: int, now_ms: int) -> list[Any]:
-        return self.entries[int(after or 0) :][:limit]
+        return self.entries[Cursor.parse(after).seq + 1 if after else 0 :][:limit]
 
     def staged_count(self, _agent: str, _task_id: bytes) -> int:
         return 0

@@ -225,7 +225,7 @@ def test_python_agent_gets_each_field_of_all_pages(base):
     count, entries = result(base, "exact")
     assert (count, [entry["text"] for entry in entries]) == (1_200, texts[-4:])
     (newest,) = base.process.client.call(journals.newest, "exact-in", limit=1)["entries"]
-    for key in ("id", "tag", "author", "originator"):
+    for key in ("id", "tag", "author", "originator", "place"):
         assert entries[-1][key] == newest[key]
 
 
