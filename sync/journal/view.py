@@ -9,12 +9,15 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from identity.permissions import matches
+from sync.errors import JournalError
 from sync.journal.entry import (
     ERASURES,
     LOG_ID_BYTES,
+    NONCE_BYTES,
     TIME_MAX,
     Cursor,
     Entry,
+    EntryPlace,
     due_until,
     is_erasures,
     time_at,
@@ -28,6 +31,7 @@ SORTED_MAX: Final = 512  # entries that SQLite sorts at a time
 READ_MAX: Final = 1_000  # entries per read; continue from the last cursor for more
 SCANNED_MAX: Final = 20_000  # entries that `matching` examines per page: about 0.2 s
 AHEAD_MAX: Final = 10_000  # future-dated entries that `not_due` examines; takes a few ms
+BLANK: Final = Entry(0, bytes(NONCE_BYTES), "", "", "")
 _COLUMNS: Final = "e.time, l.key, l.author, l.epoch, e.seq, e.data"
 _Row = tuple[Any, ...]  # with `_COLUMNS`
 
@@ -252,18 +256,15 @@ class JournalView:
                 break
         return found
 
-    def last_of(self, journal: str, author: bytes) -> ViewedEntry:
-        """Return the last entry written by the local `author`, even if it is hidden.
-
-        It may not be the journal's newest entry, because other nodes' clocks can be ahead.
-        """
+    def written_at(self, place: EntryPlace) -> ViewedEntry:
+        """Return an entry of a stored log, even if hidden, or BLANK in place of a deleted one."""
         row = self._db.row(
-            f"SELECT {_COLUMNS} FROM journal_logs l JOIN journal_entries e ON e.log = l.id"
-            " WHERE l.author = ? AND l.journal = (SELECT id FROM journal_names WHERE name = ?)"
-            " AND l.run IS NOT NULL AND e.seq = l.size - 1 ORDER BY l.id DESC LIMIT 1",
-            (author, journal),
+            "SELECT coalesce(time, 0), key, author, epoch, ?2, coalesce(data, ?3) FROM journal_logs"
+            " LEFT JOIN journal_entries ON log = id AND seq = ?2 WHERE key = ?1",
+            (*place, BLANK.encode()),
         )
-        assert row is not None, "the author must have written an entry"
+        if row is None:
+            raise JournalError(f"the entry {place} was written, but a repair has lost its log")
         return _seen(row)
 
     def at(self, log: int, seq: int, *, now_ms: int | None) -> ViewedEntry | None:
@@ -364,6 +365,10 @@ class JournalView:
             (journal,),
         )
         return {author for (author,) in rows}
+
+    def has_client_entries(self, journal: str) -> bool:
+        """Return whether this node's key has ever signed an API client's text in `journal`."""
+        return bool(self._db.value("SELECT 1 FROM client_journals WHERE journal = ?", (journal,)))
 
     def sizes(self, journal: str, *, after: bytes) -> dict[bytes, int]:
         """Map the IDs of the journal's next `READ_MAX` logs after the ID `after` to their sizes."""

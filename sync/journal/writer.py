@@ -12,7 +12,7 @@ committed ones. An author starts a new log (an "epoch") for a journal in each ru
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from identity.envelope import Author
 from sync.clock import Moment
@@ -25,6 +25,7 @@ from sync.journal.entry import (
     NONCE_BYTES,
     Checkpoint,
     Entry,
+    EntryPlace,
     HybridClock,
     LogName,
     check_name,
@@ -48,6 +49,15 @@ STAGED_BYTES_MAX: Final = 16 << 20  # staged text per task; each character count
 RELEASED_MAX: Final = 128  # staged entries signed per flush: 5 to 10 ms (measured)
 RELEASED_BYTES_MAX: Final = 192 * 1024  # the same limit in bytes
 _Unsealed = tuple[int, bytes]  # (timestamp, encoded entry)
+
+
+class NewEntry(NamedTuple):
+    """An entry to append. `mark` is from `content.py`, and `nonce` is random by default."""
+
+    tag: str
+    text: str
+    mark: str = ""
+    nonce: bytes | None = None
 
 
 class JournalWriter:
@@ -87,7 +97,7 @@ class JournalWriter:
     def append(
         self, journal: str, author: bytes, *, tag: str, text: str, originator: str, now: Moment
     ) -> str:
-        """Store one entry as `append_batch` does, and return its ID."""
+        """Store one entry as `append_entries` does, and return its ID."""
         (entry_id,) = self.append_batch(
             journal, author, tag=tag, texts=[text], originator=originator, now=now
         )
@@ -103,7 +113,14 @@ class JournalWriter:
         originator: str,
         now: Moment,
     ) -> list[str]:
-        """Store one entry per text for the next `seal` to sign, and return their IDs.
+        """Store one entry per text as `append_entries` does."""
+        entries = [NewEntry(tag, text) for text in texts]
+        return self.append_entries(journal, author, entries, originator, now)
+
+    def append_entries(
+        self, journal: str, author: bytes, entries: Sequence[NewEntry], originator: str, now: Moment
+    ) -> list[str]:
+        """Store `entries` for the next `seal` to sign, and return their IDs.
 
         To make the entries visible immediately, call `JournalEngine.flush` in the same transaction.
 
@@ -115,18 +132,23 @@ class JournalWriter:
         assert self._authors(author) is not None, "only local authors can append"
         self.may_have_unsealed = True
         ids: list[str] = []
-        for text in texts:
-            nonce = self._random.randbytes(NONCE_BYTES)
-            entry = Entry(self.clock.tick(now.wall_ms), nonce, originator, tag, text)
+        for tag, text, mark, given_nonce in entries:
+            nonce = given_nonce or self._random.randbytes(NONCE_BYTES)
+            entry = Entry(self.clock.tick(now.wall_ms), nonce, originator + mark, tag, text)
             try:
                 self.store.pending.append(journal, author, entry)
             except JournalError as failure:
-                if len(texts) == 1:
+                if len(entries) == 1:
                     raise
-                where = f"text {len(ids) + 1} of {len(texts)}"
+                where = f"text {len(ids) + 1} of {len(entries)}"
                 raise JournalError(f"the batch was refused at {where}: {failure}") from failure
             ids.append(entry.id)
         return ids
+
+    def last_places(self, journal: str, author: bytes, count: int) -> list[EntryPlace]:
+        """Return the places of the last `count` entries that `author` has just sealed."""
+        log = self._own_log(journal, author)
+        return [EntryPlace(log.id, seq) for seq in range(log.size - count, log.size)]
 
     def stage(
         self,

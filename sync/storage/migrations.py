@@ -383,6 +383,10 @@ def _native_deployments(_database: "Database") -> None:
     """Format 27: the records of the `deploy_` tables get fields for tier 2 and mounts."""
 
 
+def _safe_writes(_database: "Database") -> None:
+    """Format 28: the schema creates `WRITES_SCHEMA`, and a token can have `journal-write`."""
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -432,6 +436,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _lasting_calls,
     _runner_codes,
     _native_deployments,
+    _safe_writes,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

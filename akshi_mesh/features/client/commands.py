@@ -53,6 +53,7 @@ def add(
             metavar="PERMISSION",
             help=(
                 "a2a:AGENT, a2a:NODE/AGENT, inference:MODEL or journal:NAME (a name may be *); "
+                "journal-write:NAME, to read and write one journal; "
                 "titles:MODEL, for a chat app's own requests; or metrics:read. Repeatable."
             ),
         ),
@@ -131,6 +132,8 @@ def _note_addresses(client: ClientInfo, mcp_url: str) -> None:
             "Open WebUI: add --allow titles:MODEL, or turn off its titles, tags and "
             "follow-ups; otherwise each of them runs as a task"
         )
+    if "journal-write" in kinds:
+        output.note(f'Python: connect(url="{mcp_url.removesuffix("/mcp")}", token=TOKEN)')
     if "metrics" in kinds:
         output.note(f"metrics: {mcp_url.removesuffix('mcp')}metrics")
     if kinds - {"inference", "titles", "metrics"}:

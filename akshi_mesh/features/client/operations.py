@@ -18,7 +18,8 @@ class ClientInfo:
 
     Attributes:
         allow: `a2a:AGENT`, `inference:MODEL`, `titles:MODEL` (for a chat app's own requests),
-            `journal:NAME` (read-only), `approvals:read`, `approvals:answer` or `metrics:read`.
+            `journal:NAME` (read-only), `journal-write:NAME`, `approvals:read`, `approvals:answer`
+            or `metrics:read`.
         caps: the capabilities that agents may use for this client's tasks.
         urls: the A2A URLs of the agents in `allow`, while the node is serving them.
         defaults: the release whose defaults apply to the token.

@@ -36,6 +36,7 @@ from sandbox.rules.budget import Money, SpendPolicy
 from sandbox.rules.defaults import NEW_DEFAULTS, Defaults, ReleaseDefaults, defaults_of
 from sandbox.rules.names import CLIENT
 from sandbox.rules.permissions import read_scope
+from sync.journal.entry import check_name
 from sync.storage.database import Database
 
 _CLIENTS = """
@@ -69,6 +70,7 @@ NAME_CHARACTERS_MAX: Final = 57  # agents see `client.NAME`, which is limited to
 RIGHTS_MAX: Final = 64
 TOKEN_PREFIX: Final = "akshi_"  # noqa: S105  # lets secret scanners find leaked tokens
 TOKEN_BYTES: Final = 32
+_JOURNAL_READS: Final = frozenset({"journal:read", "records:read", "files:read"})
 # The API scopes that each kind of permission grants.
 SCOPES: Final[Mapping[str, frozenset[str]]] = {
     "a2a": frozenset(
@@ -76,7 +78,8 @@ SCOPES: Final[Mapping[str, frozenset[str]]] = {
     ),
     "inference": frozenset({"inference:read", "inference:write"}),
     "titles": frozenset({"inference:read", "inference:write"}),
-    "journal": frozenset({"journal:read"}),
+    "journal": _JOURNAL_READS,
+    "journal-write": _JOURNAL_READS | {"journal:write", "records:write", "files:write"},
     "approvals:read": frozenset({"approvals:read"}),
     "approvals:answer": frozenset({"approvals:read", "approvals:write"}),
     "metrics:read": frozenset({"metrics:read"}),
@@ -464,6 +467,11 @@ class ClientService:
                     hint="akshi-node models list",
                 )
             return f"titles:{CapRight.parse(f'inference:{target}').scope}"
+        if act == "journal-write":
+            if "*" in target:
+                why = f"permission {text[:80]!r}: specify one journal, without wildcards"
+                raise BadRequest(why, hint="akshi-node journal list")
+            return f"{act}:{check_name(target)}"
         if act != "a2a":
             return str(Right.parse(text))
         if target.startswith("@") and "/" not in target:
@@ -495,9 +503,8 @@ class ClientService:
             frozenset().union(*opened),
             agents=frozenset(agent.resolve_self(self._me) for agent in agents),
             work=scope,
-            journals=tuple(
-                right.partition(":")[2] for right in client.rights if right.startswith("journal:")
-            ),
+            journals=tuple(name for kind, name in named if kind in {"journal", "journal-write"}),
+            writable_journals=frozenset(name for kind, name in named if kind == "journal-write"),
             models=frozenset(CapRight.parse(f"inference:{name}") for name in models),
             titles=dict(named).get("titles"),
             gets_images=client.name not in self._without_images,

@@ -18,7 +18,7 @@ QUOTA_WARNED: Final = 0.8
 def quota_warnings(
     database: Database, quota_mb: int, name_of: Callable[[bytes], str]
 ) -> Iterator[str]:
-    """Yield a warning for each node whose journal entries have nearly filled its quota."""
+    """Yield a warning for each node or API client whose entries have nearly filled its quota."""
     for node, count in database.rows(
         "SELECT sponsor, bytes FROM journal_received WHERE bytes >= ? ORDER BY bytes DESC LIMIT ?",
         (QUOTA_WARNED * (quota_mb << 20), SHOWN_MAX),
@@ -27,6 +27,21 @@ def quota_warnings(
             f"{describe_quota(node, name_of)} take {count / (quota_mb << 20):.0%} of its"
             f" {quota_mb} MiB here; set keep in [[journals]], or {RAISE_QUOTA}"
         )
+    for client, count in client_usage(database).items():
+        if count >= QUOTA_WARNED * (quota_mb << 20):
+            yield (
+                f"the journal entries of client {client} take {count / (quota_mb << 20):.0%} of its"
+                f" {quota_mb} MiB; {RAISE_QUOTA}"
+            )
+
+
+def client_usage(database: Database) -> dict[str, int]:
+    """Return the bytes of each API client's entries, except those that were trimmed."""
+    sql = (
+        "SELECT client, sum(bytes) FROM client_entries CROSS JOIN journal_logs ON key = log"
+        " WHERE stop > removed GROUP BY client"
+    )
+    return dict(database.rows(sql))
 
 
 def old_peer_warnings(node: "NodeContext") -> Iterator[str]:

@@ -68,11 +68,24 @@ class EntryInfo(TypedDict):
     files: list[FileInfo]
 
 
+class AppendedEntry(EntryInfo):
+    """The entry that a call wrote, or that an earlier call with its idempotency key wrote.
+
+    If that entry has since been erased or trimmed, `is_erased` is set, and the content is empty.
+    """
+
+    is_erased: NotRequired[bool]
+
+
 class AppendedEntries(TypedDict):
-    """The IDs of the entries that a batch added to a journal, in the order of their texts."""
+    """The IDs of the entries that a batch added to a journal, in the order of their texts.
+
+    In a repeat, an entry that has since been erased or trimmed has an empty ID.
+    """
 
     journal: str
     ids: list[str]
+    places: NotRequired[list[str]]
 
 
 class Note(TypedDict):
@@ -245,6 +258,9 @@ PATTERN_CHARS_MAX: Final = 256  # twice the longest tag
 With = Annotated[
     str | None, Option("--with", metavar="PEER", help="Name or DID of a trusted node, or @TAG.")
 ]
+IdempotencyKey = Annotated[
+    str | None, Option(metavar="KEY", help="Write nothing if this key was used within 30 days.")
+]
 Devices = Annotated[bool, "All your own devices, including those that you add later."]
 
 operations = Operations("journal")
@@ -396,36 +412,48 @@ async def refetch(journals: "JournalService", journal: str) -> RefetchedJournal:
     return await journals.refetch(journal)
 
 
-@operations.changes()
+@operations.changes(for_clients=True)
 async def append(
     journals: "JournalService",
+    caller: Caller,
     journal: str,
     text: Annotated[
         str, Argument("TEXT", help="Text of the entry, or - for standard input.", form="text")
     ],
     *,
     tag: Annotated[str, "Tag for finding the entry later."] = "",
-) -> EntryInfo:
+    idempotency_key: IdempotencyKey = None,
+) -> AppendedEntry:
     """Write one entry, as this node.
 
     Example: akshi-node journal append notes "the kettle is in the shed"
     """
-    return journals.append(journal, text, tag=tag)
+    return journals.append(journal, text, tag=tag, caller=caller, key=idempotency_key)
 
 
-@operations.changes()
+@operations.changes(for_clients=True)
 async def append_batch(
-    journals: "JournalService", journal: str, texts: Sequence[str], *, tag: str = ""
+    journals: "JournalService",
+    caller: Caller,
+    journal: str,
+    texts: Sequence[str],
+    *,
+    tag: str = "",
+    idempotency_key: IdempotencyKey = None,
+    finished_key: str | None = None,
 ) -> AppendedEntries:
     """Write up to 500 entries as this node, in one transaction: either all are written, or none.
 
-    The request may have at most 256 KiB.
+    The request may have at most 256 KiB. The node forgets the idempotency key `finished_key`.
     """
     if len(texts) > APPENDED_MAX:
         raise BadRequest(
             f"the batch has {len(texts):,} entries; split it into batches of at most {APPENDED_MAX}"
         )
-    return {"journal": journal, "ids": journals.append_batch(journal, texts, tag=tag)}
+    written = journals.append_batch(
+        journal, texts, tag=tag, caller=caller, key=idempotency_key, finished_key=finished_key
+    )
+    return {"journal": journal, "ids": written.ids, "places": list(map(str, written.places))}
 
 
 @operations.reads(offline=True, for_clients=True)

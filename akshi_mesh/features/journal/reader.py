@@ -11,6 +11,7 @@ from akshi_mesh.config.model import Scope
 from akshi_mesh.features.journal.notes import open_forks, stored_notes
 from akshi_mesh.features.journal.operations import (
     WRITERS_MAX,
+    AppendedEntry,
     EntryInfo,
     EntryPage,
     FeedEntry,
@@ -25,13 +26,14 @@ from identity.errors import IdentityError
 from identity.keys import Did
 from identity.membership import Membership
 from identity.permissions import matches
-from identity.trust import Fleet
+from identity.trust import Fleet, is_petname
+from sandbox.rules.names import CLIENT
 from sync.journal.check import LogCheck, check_journals, kept_membership
 from sync.journal.content import content_of
 from sync.journal.entry import Cursor, Entry, EntryPlace, wall_of
 from sync.journal.feed import ArrivedEntry
 from sync.journal.store import JournalStore as JournalTables
-from sync.journal.view import JournalView, ViewedEntry, ViewedPage
+from sync.journal.view import BLANK, JournalView, ViewedEntry, ViewedPage
 from sync.storage.database import Database
 from sync.tasks.messages import AGENT
 
@@ -222,6 +224,14 @@ class JournalReader:
             "files": [cast("FileInfo", asdict(file)) for file in content.files],
         }
 
+    def appended(self, journal: str, place: EntryPlace) -> AppendedEntry:
+        """Return the entry that this node wrote at `place`."""
+        seen = JournalView(self.database).written_at(place)
+        entry = self.entry(journal, seen)
+        if seen.entry == BLANK:
+            return {**entry, "id": "", "originator_name": "", "is_erased": True}
+        return cast("AppendedEntry", entry)
+
     def _node_did(self, author: bytes) -> str:
         if author not in self._nodes:
             tables = JournalTables(self.database, network=self.network)
@@ -264,7 +274,10 @@ class JournalReader:
 
         If `originator` is not a DID, it is returned in quotes.
         """
+        did, _, client = originator.partition(f"/{CLIENT}")
         try:
+            if is_petname(client):
+                return f"{self._writer(Did.parse(did).public_key)}/{CLIENT}{client}"
             return self._writer(Did.parse(originator).public_key)
         except IdentityError:
             return repr(originator)

@@ -3,12 +3,13 @@
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, closing, nullcontext
 from dataclasses import KW_ONLY, dataclass, field
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache, partial
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from akshi_mesh.api.errors import Denied, NotFound
+from akshi_mesh.api.operation import OWNER, Caller
 from akshi_mesh.api.shapes import JournalGap, JournalInfo, JournalShare
 from akshi_mesh.config.model import Config, JournalConfig, Scope
 from akshi_mesh.context.providers.agents import Encoder
@@ -18,8 +19,8 @@ from akshi_mesh.features.journal.embeddings import OnnxEmbedder, embedder_of
 from akshi_mesh.features.journal.limits import old_peer_warnings, quota_warnings
 from akshi_mesh.features.journal.notes import SHOWN_MAX, refusal_notes, shared_notes
 from akshi_mesh.features.journal.operations import (
+    AppendedEntry,
     DroppedJournal,
-    EntryInfo,
     EntryPage,
     Note,
     RefetchedJournal,
@@ -37,6 +38,8 @@ from identity.keys import Did
 from identity.trust import TrustStore
 from sandbox.capabilities.journal import FindEntries
 from sync.clock import Moment
+from sync.journal.entry import check_name
+from sync.journal.quota import QUOTA_MB_DEFAULT
 from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
 from sync.search import WHOLE, HashingEmbedder, Part, SearchIndex
@@ -52,6 +55,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.journal.gaps import JournalGaps
     from akshi_mesh.features.journal.keepers import KeeperPolicy, Keepers
     from akshi_mesh.features.journal.retention import JournalTrimmer
+    from akshi_mesh.features.journal.writes import JournalWrites, Written
     from sync.engine import SyncEngine
 
 SAME_MS: Final = 60_000  # search cache lifetime; future-dated entries may become visible
@@ -102,6 +106,8 @@ class JournalService:
     gaps: "JournalGaps | None" = None  # None if the node is stopped
     followers: "JournalFollowers | None" = None  # None if the node is stopped
     encoder: Encoder | None = None
+    quota_mb: int = QUOTA_MB_DEFAULT
+    started_s: float | None = None  # by the monotonic clock
     sharing: JournalSharing = field(init=False)  # only set on a running node
     eraser: "JournalEraser" = field(init=False)  # only set on a running node
     _last_search: tuple[object, SearchResult] = field(
@@ -245,24 +251,45 @@ class JournalService:
         keep = next((config.keep for config in self.journals if config.name == journal), None)
         return RefetchedJournal(journal, entries, missing, str(keep or ""))
 
-    def append(self, journal: str, text: str, *, tag: str) -> EntryInfo:
-        """Write one entry as this node. The node must be running."""
-        assert self.mesh is not None, "the node runs"
-        self.append_batch(journal, [text], tag=tag)
-        last = JournalView(self.database).last_of(journal, self.mesh.me)
-        return self.reader().entry(journal, last)
+    @cached_property
+    def writes(self) -> "JournalWrites":
+        from akshi_mesh.features.journal.writes import JournalWrites  # loads the engines
 
-    def append_batch(self, journal: str, texts: Sequence[str], *, tag: str) -> list[str]:
-        """Write entries as this node in one transaction, and return their IDs."""
-        mesh = self.mesh
-        now = self.clock()
-        assert mesh is not None, "the node runs"
-        with mesh.transaction():
-            ids = mesh.journals.append_batch(
-                journal, mesh.me, tag=tag, texts=texts, originator=str(Did(mesh.me)), now=now
-            )
-            mesh.after_commit(mesh.journals.flush(now))
-        return ids
+        assert self.mesh is not None, "the node runs"
+        return JournalWrites(
+            self.database, self.mesh, lambda: self.clock(), self.quota_mb, self.started_s
+        )
+
+    def append(
+        self, journal: str, text: str, *, tag: str, caller: Caller = OWNER, key: str | None = None
+    ) -> AppendedEntry:
+        """Write one entry as this node. The node must be running."""
+        written = self.append_batch(journal, [text], tag=tag, caller=caller, key=key)
+        return self.reader().appended(journal, written.places[0])
+
+    def append_batch(
+        self,
+        journal: str,
+        texts: Sequence[str],
+        *,
+        tag: str,
+        caller: Caller = OWNER,
+        key: str | None = None,
+        finished_key: str | None = None,
+    ) -> "Written":
+        """Write entries as this node in one transaction."""
+        from akshi_mesh.features.journal.writes import NewEntry
+
+        entries = [NewEntry(tag, text) for text in texts]
+        request = [tag, texts]
+        return self.writes.commit(
+            caller,
+            check_name(journal),
+            entries,
+            key=key,
+            request=request,
+            finished_key=finished_key,
+        )
 
     async def read(
         self,
@@ -455,13 +482,14 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         trimmer=trimmer,
         gaps=gaps,
         encoder=embedder if isinstance(embedder, OnnxEmbedder) else None,
+        quota_mb=node.config.section(QuotaConfig).journal_mb,
+        started_s=now().mono_s,
     )
     service.eraser = JournalEraser(node.mesh, node.trust, node.home.database_path, service.ask)
     node.warnings.append(service.eraser.warnings)
     _build_followers(node, service)
     _build_sharing(node, service, keepers)
-    quota_mb = node.config.section(QuotaConfig).journal_mb
-    node.warnings.append(lambda: quota_warnings(node.database, quota_mb, node.name_of))
+    node.warnings.append(lambda: quota_warnings(node.database, service.quota_mb, node.name_of))
     node.runs += search.run, trimmer.run, purger.run
     node.follow(use)
     return service

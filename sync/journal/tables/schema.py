@@ -5,6 +5,7 @@ from typing import Final
 from sync.journal.tables.handled import CONSUMERS_SCHEMA
 from sync.journal.tables.set_aside import SET_ASIDE_SCHEMA
 from sync.journal.tables.tombstones import ERASURES_SCHEMA
+from sync.journal.tables.writes import WRITES_SCHEMA
 
 JOURNAL_ID: Final = "(SELECT id FROM journal_names WHERE name = ?)"
 JOURNALS_SCHEMA: Final = (
@@ -122,4 +123,5 @@ JOURNALS_SCHEMA: Final = (
     *CONSUMERS_SCHEMA,
     *SET_ASIDE_SCHEMA,
     *ERASURES_SCHEMA,
+    *WRITES_SCHEMA,
 )

@@ -131,7 +131,7 @@ class LabelAdapter:
     @refuse_without_storage()
     def of_entries(self, journal: str) -> Label:
         source = f"{JOURNAL}:{journal}"
-        if journal in self.shared_journals():
+        if journal in self.shared_journals() or self._journals.has_client_entries(journal):
             return Label.unknown(source)
         agents = self._keys_of([journal, *self._store.of_writers(journal)])
         others = self._journals.authors(journal) - agents

@@ -1,0 +1,132 @@
+"""Remember writes by their idempotency keys, so that a repeated request writes nothing.
+
+A request's hash is keyed by the nonces of the entries that hold its text. Erasing one of them
+deletes its nonce, after which the hash can no longer confirm a guess.
+
+Keys age by the node's running time, so no wall clock can expire one early.
+"""
+
+import hashlib
+import hmac
+import json
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+from akshi_mesh.api.errors import BadRequest
+from sync.clock import DAY_MS, Moment
+from sync.journal.entry import Entry, EntryPlace
+from sync.storage.database import Database
+
+KEPT_MS: Final = 30 * DAY_MS
+KEY_CHARS_MAX: Final = 256
+KEY_OVERHEAD_BYTES: Final = 256  # a row and its index keys
+SWEPT_MAX: Final = 64  # expired keys that one write deletes
+SAVED_EVERY_MS: Final = 60_000  # the running time that is worth a write
+
+
+class Written(NamedTuple):
+    """The outcome of a write.
+
+    `is_erased` marks a repeat whose text was erased or trimmed. A deleted entry's ID is empty.
+    """
+
+    places: list[EntryPlace]
+    ids: list[str]
+    is_repeat: bool = False
+    is_erased: bool = False
+    result: Any = None
+
+
+def hash_key(client: str, journal: str, key: str) -> bytes:
+    """Return the name under which `key` is stored. `client` is empty for the owner."""
+    if not 0 < len(key) <= KEY_CHARS_MAX:
+        raise BadRequest(f"expected an idempotency key of 1 to {KEY_CHARS_MAX} characters")
+    return hashlib.sha256(json.dumps([client, journal, key]).encode()).digest()
+
+
+class IdempotencyKeys:
+    """The stored keys. Change them in a transaction."""
+
+    def __init__(self, database: Database, clock: Callable[[], Moment], started_s: float) -> None:
+        self._db = database
+        self._clock = clock
+        self._started_s = started_s
+        self._earlier_ms: int = database.value("SELECT running_ms FROM idempotency_clock") or 0
+        self._sweep_at_ms = 0
+
+    def find(self, key: bytes, request: object) -> Written | None:
+        """Return the write that used `key`. Raises BadRequest if its request was different."""
+        row = self._db.row("SELECT request, outcome FROM idempotency_keys WHERE key = ?", (key,))
+        if row is None:
+            return None
+        first, count, anchors, result = json.loads(row[1])
+        log, start = EntryPlace.parse(first) if count else (b"", 0)
+        places = [EntryPlace(log, start + offset) for offset in range(count)]
+        ids = [self._id_at(place) for place in (*places, *map(EntryPlace.parse, anchors))]
+        if all(ids) and _hash_request(ids, request) != row[0]:
+            why = "the idempotency key was already used for different content"
+            raise BadRequest(why, hint="use a new key for each write")
+        return Written(places, ids[:count], is_repeat=True, is_erased=not all(ids), result=result)
+
+    def keep(
+        self,
+        key: bytes,
+        client: str,
+        request: object,
+        written: Written,
+        anchors: Sequence[EntryPlace],
+    ) -> None:
+        places = written.places
+        first = str(places[0]) if places else ""
+        outcome = json.dumps([first, len(places), list(map(str, anchors)), written.result])
+        digest = _hash_request([*written.ids, *map(self._id_at, anchors)], request)
+        row = (key, client, digest, outcome, self._running_ms())
+        self._db.execute("INSERT INTO idempotency_keys VALUES (?, ?, ?, ?, ?)", row)
+        self._charge(client, KEY_OVERHEAD_BYTES + len(outcome))
+
+    def forget(self, key: bytes) -> None:
+        sql = "DELETE FROM idempotency_keys WHERE key = ? RETURNING client, length(outcome)"
+        for client, size_bytes in self._db.rows(sql, (key,)):
+            self._charge(client, -KEY_OVERHEAD_BYTES - size_bytes)
+
+    def used_bytes(self, client: str) -> int:
+        sql = "SELECT bytes FROM idempotency_usage WHERE client = ?"
+        return int(self._db.value(sql, (client,)) or 0)
+
+    def sweep(self) -> None:
+        """Save the running time and delete some expired keys, in a transaction of its own."""
+        running_ms = self._running_ms()
+        if running_ms < self._sweep_at_ms:
+            return
+        sql = "SELECT key FROM idempotency_keys WHERE running_ms < ? LIMIT ?"
+        expired = self._db.rows(sql, (running_ms - KEPT_MS, SWEPT_MAX))
+        with self._db.transaction():
+            self._db.execute("REPLACE INTO idempotency_clock VALUES (0, ?)", (running_ms,))
+            for (key,) in expired:
+                self.forget(key)
+        if len(expired) < SWEPT_MAX:
+            self._sweep_at_ms = running_ms + SAVED_EVERY_MS
+
+    def _charge(self, client: str, size_bytes: int) -> None:
+        if client:
+            self._db.execute(
+                "INSERT INTO idempotency_usage VALUES (?1, ?2)"
+                " ON CONFLICT DO UPDATE SET bytes = bytes + ?2",
+                (client, size_bytes),
+            )
+
+    def _running_ms(self) -> int:
+        return self._earlier_ms + int((self._clock().mono_s - self._started_s) * 1_000)
+
+    def _id_at(self, place: EntryPlace) -> str:
+        data = self._db.value(
+            "SELECT data FROM journal_logs JOIN journal_entries ON log = id"
+            " WHERE key = ? AND seq = ?",
+            place,
+        )
+        return Entry.parse(data).id if data else ""
+
+
+def _hash_request(ids: Sequence[str], request: object) -> bytes:
+    text = json.dumps(request, sort_keys=True)
+    return hmac.digest("".join(ids).encode(), text.encode(), "sha256")
