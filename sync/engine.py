@@ -494,6 +494,7 @@ class SyncEngine:
                 devices=Feature.DEVICE_JOURNALS.wire_name in event.hello.features,
                 ranges=Feature.JOURNAL_RANGES.wire_name in event.hello.features,
                 all_writers=Feature.ALL_WRITERS.wire_name in event.hello.features,
+                record_erasures=Feature.RECORD_ERASURES.wire_name in event.hello.features,
                 erasures=Feature.JOURNAL_ERASURES.wire_name in event.hello.features,
                 mutual=event.hello.reads_mutual,
             )

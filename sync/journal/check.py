@@ -154,7 +154,7 @@ def salvage_journals(
     """Copy missing, verifiable entries from a corrupt database to `fresh`, in a transaction.
 
     This leaves out the journals `skipped` and, with `obeys_erasures`, whatever `fresh` knows to be
-    erased. Otherwise, an erasure that waited for the owner still does.
+    erased. An erasure that waited for the owner still does.
 
     Raises:
         DatabaseDamaged: The list of logs is unreadable, so everything must come from peers.
@@ -181,6 +181,7 @@ def salvage_journals(
         checks.append(check)
     for log in _logs(fresh, target):
         target.tombstones.refresh(log, 0, SIZE_MAX)
+    fresh.execute("UPDATE retired_records SET sweep_at = 0")  # patches may have been added
     return JournalCheck(tuple(checks), len(keys) - len(logs))
 
 
@@ -217,7 +218,7 @@ def _copy_log(
             copy = target.skip(copy, holes[0].after, is_removed=True)
         if copy.size < base.size:
             copy = target.skip(copy, base)
-        wanted = without_erased(target, copy, batch) if obeys_erasures else batch
+        wanted = without_erased(target, copy, batch, source) if obeys_erasures else batch
         copy = merge_batch(target, copy, base, wanted, checkpoint)
         if is_erasures(log.name.journal):
             target.tombstones.index(copy, batch.start, batch.entries)

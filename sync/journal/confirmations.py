@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from sync.journal.entry import EntryPlace, is_erasures
+from sync.journal.entry import EntryPlace, base_journal, is_erasures
 from sync.journal.messages import AskApplied, Effect, ErasuresApplied
 from sync.journal.sharing import JournalLink
 from sync.journal.store import JournalStore
@@ -69,6 +69,15 @@ class ErasureConfirmations:
             " WHERE source = ?1 AND source_seq < ?2 AND unapplied IS NOT NULL",
             (log.id, log.size),
         )
+        # Without the permission, another author's patch would be stored whenever it arrives.
+        applied = self.store.database.value(
+            "SELECT coalesce(min(source_seq), ?2) FROM erasures e INDEXED BY erasures_undecided"
+            " LEFT JOIN journal_logs l ON l.key = e.log"
+            " LEFT JOIN journal_attestations a ON a.author = l.author"
+            " WHERE record IS NOT NULL AND is_granted IS NULL AND source = ?1 AND source_seq < ?2"
+            " AND e.journal = ?3 AND eraser = ?4 AND coalesce(a.node, l.author) IS NOT eraser",
+            (log.id, applied, base_journal(log.name.journal), link.peer),
+        )
         return [link.send_effect(ErasuresApplied(log.id, log.size, applied))]
 
     def note(self, link: JournalLink, answer: ErasuresApplied) -> None:
@@ -76,5 +85,12 @@ class ErasureConfirmations:
         if log is None or not is_erasures(log.name.journal) or log.name.author != self.me:
             return
         # A peer must not confirm records before they are written.
-        row = (log.id, link.peer, min(answer.size, log.size), min(answer.applied, log.size))
+        applied = min(answer.applied, log.size)
+        if not link.erases_records:  # it confirms a patch that it lacks, and may store it later
+            applied = self.store.database.value(
+                "SELECT coalesce(min(source_seq), ?1) FROM erasures"
+                " WHERE journal = ?2 AND record IS NOT NULL AND source = ?3 AND source_seq < ?1",
+                (applied, base_journal(log.name.journal), log.id),
+            )
+        row = (log.id, link.peer, min(answer.size, log.size), applied)
         self.store.database.execute("REPLACE INTO journal_confirmations VALUES (?, ?, ?, ?)", row)

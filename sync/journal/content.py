@@ -11,11 +11,13 @@ from dataclasses import asdict, dataclass
 from typing import Any, Final, NamedTuple, Self
 
 from sync.errors import JournalError
+from sync.journal.entry import Entry
 
 PATCH_MARK: Final = " +1"
 FILES_MARK: Final = " +2"
 FILES_MAX: Final = 16  # per entry; their descriptions share its 16 KiB with the text
 FILE_BYTES_MAX: Final = 1 << 30
+_DELETES: Final = ({"_deleted": True}, {"_deleted": True, "_erased": True})
 _LABEL: Final = re.compile(r"[^\x00-\x1f\x7f\ud800-\udfff]{1,255}")
 _SHA256: Final = re.compile(r"[0-9a-f]{64}")
 _CANONICAL: Final = json.JSONEncoder(
@@ -95,6 +97,18 @@ def content_of(originator: str, tag: str, text: str) -> EntryContent:
     except (ValueError, RecursionError):
         pass
     return EntryContent(originator, text)
+
+
+def erasable_record(data: bytes) -> str | None:
+    """Return the record's ID for a patch, even a malformed one, unless it is a delete."""
+    entry = Entry.parse(data)
+    if not entry.originator.endswith(PATCH_MARK):
+        return None
+    try:
+        is_delete = json.loads(entry.text)["set"] in _DELETES
+    except (ValueError, TypeError, KeyError, RecursionError):
+        is_delete = False
+    return None if is_delete else entry.tag
 
 
 def has_file(patch: str) -> bool:

@@ -7,7 +7,7 @@
 The engine dispatches events. `reconciler.py` finds out what differs, `transfer.py` exchanges the
 entries, and `receiver.py` admits and verifies them. `writer.py` writes local entries, `sharing.py`
 holds per-link state, `peers.py` reports on it, and `push_tree.py` maps Plumtree to this code.
-`erasures.py` erases single entries.
+`erasures.py` erases single entries, and `patch_erasures.py` whole records.
 
 Pushing a new entry costs about 330 bytes of overhead, one signature, one verification, and one
 transaction on each side. Reconciliation costs a 38-byte digest, 1 KB to find a log, and 30 bytes
@@ -47,6 +47,7 @@ from sync.journal.messages import (
     PolicyChanged,
     Received,
 )
+from sync.journal.patch_erasures import PatchErasures
 from sync.journal.peers import JournalPeers
 from sync.journal.quota import QUOTA_MB_DEFAULT, NodeQuotas
 from sync.journal.ranges import RangeSearch
@@ -61,6 +62,7 @@ from sync.journal.writer import JournalWriter
 from sync.messages import InTransit, LinkDown, LinkRoom, LinkUp, Randomness
 from sync.metering import Metering
 
+STEP_PAUSE_S: Final = 0.001  # lets other work run between the steps of erasing a record
 ASK_AGAIN_S: Final = 1.0  # a comparison on request uses up the peer's work budget
 
 
@@ -94,7 +96,10 @@ class JournalEngine(JournalWriter):
         may_release = partial(admission.may_erase, if_approved=True)
         self.erasures = JournalErasures(store, quotas, me, admission.may_erase, may_release)
         self.confirmations = ErasureConfirmations(store, me)
-        receiver = EntryReceiver(store, admission, quotas, self.erasures, network=network)
+        self.patches = PatchErasures(self.erasures, self._sign_erasure)
+        self._now = now  # of the latest event
+        self._step_at = now.mono_s
+        receiver = EntryReceiver(store, admission, quotas, self.patches, network=network)
         self.retention = JournalRetention(store, quotas)
         self.peers = JournalPeers(store, self._sharing, policy)
         # Returns the journals to announce to a peer as shared with all own devices.
@@ -122,10 +127,13 @@ class JournalEngine(JournalWriter):
                 min(link.reconcile_at, link.announce_at) for link in self._sharing.links.values()
             )
             self._deadline = min(self._wants.deadline, self._search.deadline, *times)
+        if self.patches.is_due:
+            return min(self._deadline, self._step_at)
         return self._deadline
 
     def handle(self, event: Event, now: Moment) -> list[Effect]:
         self._deadline = None
+        self._now = now
         match event:
             case LinkUp(peer):
                 self._drop(peer)
@@ -159,7 +167,7 @@ class JournalEngine(JournalWriter):
         self._deadline = None
         self._wants.wake(now.mono_s)
         self._search.wake(now.mono_s)
-        effects: list[Effect] = []
+        effects = self._step_erasures(now) if self.patches.is_due else []
         for link in self._sharing.links.values():
             if link.announce_at <= now.mono_s:
                 effects += self._sharing.announcement(link)
@@ -209,13 +217,43 @@ class JournalEngine(JournalWriter):
         This is idempotent. Pass at most ERASED_MAX places at a time. Raises JournalError, before
         any change, if one of them is not in the journal.
         """
+        self._now = now
         for place in self.erasures.erase_here(check_name(journal), places):
-            nonce = self._random.randbytes(NONCE_BYTES)
-            record = Entry(self.clock.tick(now.wall_ms), nonce, "", "", str(place))
-            self.store.pending.append(journal + ERASURES, self.erasures.me, record)
-            self.may_have_unsealed = True
+            self._sign_erasure(journal, "", str(place))
+        return self._erased(journal, now)
+
+    def erase_record(
+        self, journal: str, record_id: str, now: Moment, *, only: Sequence[EntryPlace] | None = None
+    ) -> list[Effect]:
+        """Erase a record's patches here, and on the peers that let this node erase.
+
+        Unless `only` names the patches, this retires the ID, and `wake` finishes the work.
+        """
+        self._now = now
+        if only is None:
+            self.patches.retire(check_name(journal), record_id)
+        else:
+            self.patches.erase(journal, dict.fromkeys(only, record_id))
+        return self._erased(journal, now)
+
+    def _sign_erasure(self, journal: str, record_id: str, text: str) -> None:
+        nonce = self._random.randbytes(NONCE_BYTES)
+        record = Entry(self.clock.tick(self._now.wall_ms), nonce, "", record_id, text)
+        self.store.pending.append(journal + ERASURES, self.erasures.me, record)
+        self.may_have_unsealed = True
+        self.patches.is_due |= bool(record_id)
+
+    def _erased(self, journal: str, now: Moment) -> list[Effect]:
         self.note_room()
         return [*self.flush(now), EntriesAppended(journal)]
+
+    def _step_erasures(self, now: Moment) -> list[Effect]:
+        self._now = now
+        self._step_at = now.mono_s + STEP_PAUSE_S
+        effects = self.flush(now)  # a step finds only sealed patches and erasures
+        journal = self.patches.step(now.wall_ms)
+        self.patches.is_due = journal is not None
+        return effects + self._erased(journal, now) if journal else effects
 
     def release_erasures(self, journal: str, node: bytes) -> tuple[int, list[Effect]]:
         """Apply some of `node`'s erasures that wait for the owner. Repeat until the count is 0."""
@@ -282,6 +320,7 @@ class JournalEngine(JournalWriter):
         link.reads_holes = supports.holes
         link.reads_ranges = supports.ranges
         link.reads_erasures = supports.erasures
+        link.erases_records = supports.record_erasures
         link.reads_members = supports.members
         link.reads_mutual = supports.mutual
         if supports.windows:
@@ -296,6 +335,7 @@ class JournalEngine(JournalWriter):
 
     def _policy_changed(self) -> list[Effect]:
         self._wants.clear_skips()  # an author may now fall under a different quota
+        self.patches.is_due |= self.patches.has_work()
         effects: list[Effect] = []
         for link in self._sharing.links.values():
             link.mine = self._sharing.names(link.peer, link.theirs or ())

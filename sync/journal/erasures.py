@@ -7,7 +7,7 @@ A node signs its erasures as the entries ("records") of a hidden journal, so the
 others. A record can arrive before the entry that it names, which `mask` then keeps from storage.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -63,35 +63,35 @@ class JournalErasures:
         valid = {OWNER, self.store.authors.node_of(log.name.author)}
         erasers = self.store.tombstones.erasers(journal, *place, place.seq + 1)
         is_named = any(eraser in valid for _, eraser in erasers)
-        sql = "SELECT 1 FROM consumer_copies WHERE log = ? AND seq = ?"
-        is_stored = self.store.entries.has(log, place.seq) or self.store.database.value(sql, place)
-        return is_named and not is_stored
+        is_named |= self.store.tombstones.is_granted(journal, place)
+        return is_named and self.store.tombstones.stored(log, place.seq) is None
 
     def erase_here(self, journal: str, places: Sequence[EntryPlace]) -> list[EntryPlace]:
         """Erase entries for the owner, and return those that still need a signed record."""
         logs = {place: self.locate(journal, place) for place in places}
         new = [place for place in logs if not self.is_erased(journal, place)]
         for place in logs:
-            sql = "INSERT OR IGNORE INTO erasures (log, seq, journal, eraser) VALUES (?, ?, ?, ?)"
-            self.store.database.execute(sql, (*place, journal, OWNER))
-        self._apply(journal, [(logs[place], place.seq) for place in new])
+            self.store.tombstones.add_for_owner(journal, place)
+        self.apply(journal, [(logs[place], place.seq) for place in new])
         return [
             place
             for place, log in logs.items()
             if self.is_own(log) and not self.store.tombstones.source_of(journal, place, self.me)
         ]
 
-    def receive(self, source: Log, start: int, records: Sequence[bytes], now_ms: int) -> None:
-        """Act on `records`, which a peer has added to an erasure log at the index `start`."""
+    def receive(self, source: Log, places: Sequence[EntryPlace], now_ms: int) -> None:
+        """Act on the `places` that a peer's new records in the erasure log `source` name."""
         database = self.store.database
         journal = base_journal(source.name.journal)
         eraser = source.name.author
         sql = "SELECT count(*) FROM erasures WHERE eraser = ? AND applied_ms > ?"
+        sql += " AND is_granted IS NOT true"  # those have their own limit
         allowance = DAILY_MAX - database.value(sql, (eraser, now_ms - DAY_MS))
         due = []
-        for log, seq in self._located(journal, self.store.tombstones.index(source, start, records)):
+        for log, seq in self._located(journal, places):
             self.store.tombstones.refresh(log, seq, seq + 1)
-            if not self._obeys(eraser, log.name):
+            is_granted = self.store.tombstones.is_granted(journal, EntryPlace(log.id, seq))
+            if is_granted or not self._obeys(eraser, log.name):
                 continue
             if seq < log.removed:  # other parts of the node may still have a copy
                 due.append((log, seq))
@@ -103,7 +103,7 @@ class JournalErasures:
                     " WHERE log = ? AND journal = ? AND seq = ? AND source = ?",
                     (now_ms, log.id, journal, seq, source.id),
                 )
-        self._apply(journal, due)
+        self.apply(journal, due)
 
     def mask(self, name: LogName, batch: Batch) -> Batch:
         """Return a verified `batch` with tombstones in place of the entries that were erased."""
@@ -113,11 +113,9 @@ class JournalErasures:
             return batch
         obeyed = {key for key in {eraser for _, eraser in erasers} if self._obeys(key, name)}
         erased = {seq for seq, eraser in erasers if eraser in obeyed}
-        entries = [
-            tombstone_of(data) if seq in erased else data
-            for seq, data in enumerate(batch.entries, batch.start)
-        ]
-        return replace(batch, entries=entries, has_erasures=True)
+        granted = self.store.tombstones.check_granted(name, batch)
+        erased |= {seq for seq, eraser in granted if self.may_release(name.journal, eraser)}
+        return with_tombstones(batch, erased)
 
     def name_stored_entries(self, source: LogName, records: Sequence[bytes]) -> bool:
         """Return whether each record is the first valid erasure of a different stored entry."""
@@ -144,7 +142,7 @@ class JournalErasures:
         sql = f"SELECT log, seq {_WAITING} AND journal = ? AND eraser = ? LIMIT ?"
         rows = self.store.database.rows(sql, (journal, node, ERASED_MAX))
         due = self._located(journal, map(EntryPlace._make, rows))
-        self._apply(journal, due)
+        self.apply(journal, due)
         return len(due)
 
     def _obeys(self, eraser: bytes, name: LogName) -> bool:
@@ -160,7 +158,9 @@ class JournalErasures:
         logs = {key: self.store.shared_log(key, frozenset([journal])) for key in keys}
         return [(log, seq) for key, seq in distinct if (log := logs[key])]
 
-    def _apply(self, journal: str, due: Sequence[tuple[Log, int]]) -> None:
+    def apply(self, journal: str, due: Sequence[tuple[Log, int]]) -> None:
+        """Delete the entries at each (log, index), for which the caller has stored an erasure."""
+        self.store.tombstones.reports.add(journal, (EntryPlace(log.id, seq) for log, seq in due))
         SetAsideTable(self.store.database).erase(EntryPlace(log.id, seq) for log, seq in due)
         for log, seq in due:
             if freed_bytes := self.store.tombstones.replace_entry(log, seq):
@@ -169,3 +169,12 @@ class JournalErasures:
         if due:
             self.store.database.require_flush()
             self.on_erased(journal, [(log.row, seq) for log, seq in due])
+
+
+def with_tombstones(batch: Batch, erased: Container[int]) -> Batch:
+    """Return `batch` with tombstones at the indexes `erased`."""
+    entries = [
+        tombstone_of(data) if seq in erased else data
+        for seq, data in enumerate(batch.entries, batch.start)
+    ]
+    return replace(batch, entries=entries, has_erasures=True)

@@ -1,24 +1,26 @@
 """Add verified entries from another database to a log that may already have some of them."""
 
-from dataclasses import replace
+from contextlib import suppress
 
-from sync.errors import JournalError
+from sync.errors import DatabaseDamaged, JournalError
 from sync.journal.entry import Checkpoint, tombstone_of
+from sync.journal.erasures import with_tombstones
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Batch, Log
 from sync.journal.tables.tombstones import OWNER
 from sync.merkle import Frontier
 
 
-def without_erased(store: JournalStore, log: Log, batch: Batch) -> Batch:
-    """Return `batch` with tombstones for what the owner or the author's node has erased."""
+def without_erased(store: JournalStore, log: Log, batch: Batch, old: JournalStore) -> Batch:
+    """Return `batch` with tombstones for what was erased after the database `old` had stored it."""
     valid = {OWNER, store.authors.node_of(log.name.author)}
-    erasers = store.tombstones.erasers(log.name.journal, log.id, batch.start, batch.frontier.size)
-    entries = list(batch.entries)
-    for seq, eraser in erasers:
-        if eraser in valid:
-            entries[seq - batch.start] = tombstone_of(batch.entries[seq - batch.start])
-    return replace(batch, entries=entries)
+    span = (log.name.journal, log.id, batch.start, batch.frontier.size)
+    erasures = {found for found in store.tombstones.erasers(*span) if found[1] in valid}
+    erasures.update(store.tombstones.check_granted(log.name, batch))
+    with suppress(DatabaseDamaged):
+        if old.database.has_table("erasures"):  # one that is stored with its entry was not approved
+            erasures -= {found for found in old.tombstones.erasers(*span) if found[1] != OWNER}
+    return with_tombstones(batch, {seq for seq, _ in erasures})
 
 
 def merge_batch(

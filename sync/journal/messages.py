@@ -371,6 +371,7 @@ class PeerSupports:
     ranges: bool = False
     all_writers: bool = False
     erasures: bool = False
+    record_erasures: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,9 +26,10 @@ from sync.journal.entry import (
     times_of,
     tombstone_of,
 )
-from sync.journal.erasures import JournalErasures
+from sync.journal.erasures import with_tombstones
 from sync.journal.members import EntrySource, MemberPolicy
 from sync.journal.messages import Entries, Policy
+from sync.journal.patch_erasures import PatchErasures
 from sync.journal.quota import Full, NodeQuotas
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Batch, Log
@@ -300,14 +301,15 @@ class EntryReceiver:
         store: JournalStore,
         admission: Admission,
         quotas: NodeQuotas,
-        erasures: JournalErasures,
+        patches: PatchErasures,
         *,
         network: str,
     ) -> None:
         self._store = store
         self._admission = admission
         self._quotas = quotas
-        self._erasures = erasures
+        self._patches = patches
+        self._erasures = patches.erasures
         self._network = network
 
     def take(
@@ -326,7 +328,7 @@ class EntryReceiver:
             self._admission.keep_membership(intake.log.name.author, source)
         if is_erasures(intake.log.name.journal) and intake.times:
             records = message.entries[-len(intake.times) :]
-            self._erasures.receive(intake.log, message.end - len(records), records, now.wall_ms)
+            self._patches.receive(intake.log, message.end - len(records), records, now.wall_ms)
         return intake
 
     def supply(self, message: Entries, log: Log, source: EntrySource) -> Stored | Full | None:
@@ -342,6 +344,10 @@ class EntryReceiver:
             return None
         if not entries or not self._admission.takes(log.name.journal, log.name.author, source):
             return None
+        if late := self._patches.late(log.name, entries.items()):
+            self._patches.erase_late(log.name, late)
+            self._store.tombstones.refresh(log, message.start, message.end)
+            return self.supply(message, log, source) or Stored(log)
         relay = self._admission.relay_of(log.name, source)
         if full := self._quotas.claim_withheld(log.name, relay, entries.values()):
             return full
@@ -387,11 +393,15 @@ class EntryReceiver:
         if log and may_withhold and self._store.tombstones.count_withheld(log) >= WITHHELD_MAX:
             return Gap(batch.frontier.size)
         batch = self._erasures.mask(name, batch)
+        if late := self._patches.late(name, enumerate(batch.entries, batch.start)):
+            batch = with_tombstones(batch, late)
         relay = self._admission.relay_of(name, source)
         claim = partial(self._quotas.claim, name, relay, batch.entries, is_new_log=log is None)
         full = claim()
         if full and is_erasures(name.journal):
             full = claim(is_forced=self._erasures.name_stored_entries(name, batch.entries))
+        if late and not full:
+            self._patches.erase_late(name, late)
         return full or batch
 
     def _take(

@@ -469,6 +469,7 @@ class JournalLink:
     has_filled: bool = False  # the peer filled a gap since `asked_holes` was last reset
 
     reads_erasures: bool = False  # supports erasure logs and tombstones
+    erases_records: bool = False
     asked_withheld: tuple[int, int] = (0, 0)  # the log's row ID and index of the last request
     # For older peers, by log: the last index at which tombstones were skipped, and how often.
     skips: dict[LogName, tuple[int, int]] = field(default_factory=dict)

@@ -11,11 +11,15 @@ table. tests/releases/schema.py enforces this.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import apsw
 
+from identity import cbor
+from identity.errors import Malformed
+from sync.erasure_tables import REPORTS_SCHEMA, RETIRED_SCHEMA
 from sync.errors import DatabaseDamaged
 
 if TYPE_CHECKING:
@@ -387,6 +391,38 @@ def _safe_writes(_database: "Database") -> None:
     """Format 28: the schema creates `WRITES_SCHEMA`, and a token can have `journal-write`."""
 
 
+def _record_erasures(database: "Database") -> None:
+    """Format 29: report past erasures, and index the record IDs that an older release ignored."""
+    if not _columns(database, "erasures"):
+        return
+    _add_columns(database, "erasures", "record TEXT", "is_granted INTEGER")
+    database.execute(RETIRED_SCHEMA)
+    database.execute(REPORTS_SCHEMA)
+    database.execute(
+        "INSERT OR IGNORE INTO erasure_reports SELECT e.journal,"
+        " row_number() OVER (PARTITION BY e.journal) - 1, lower(hex(randomblob(8))), log, seq"
+        " FROM erasures e JOIN journal_logs l ON key = log JOIN journal_names n ON n.id = l.journal"
+        " LEFT JOIN journal_attestations USING (author) WHERE unapplied IS NULL AND seq < size"
+        " AND name = e.journal AND eraser IN (x'', coalesce(node, author)) GROUP BY log, seq"
+    )
+    for name, eraser, source, seq, data in database.execute(
+        "SELECT name, author, key, seq, data FROM journal_names n CROSS JOIN journal_logs l"
+        " ON l.journal = n.id CROSS JOIN journal_entries ON log = l.id WHERE name GLOB '*/erasures'"
+    ):
+        journal = name.partition("/")[0]
+        with suppress(Malformed):  # `fsck` reports a corrupt entry
+            match cbor.loads(data, size_max=len(data)):
+                case {4: str(tag), 5: "*"} if tag:
+                    sql = "INSERT OR IGNORE INTO retired_records VALUES (?, ?, ?, 0, false)"
+                    database.execute(sql, (journal, tag, eraser))
+                case {4: str(tag), 5: str(place)} if tag:
+                    database.execute(
+                        "UPDATE erasures SET record = ? WHERE"
+                        " (log, seq, journal, source, source_seq) = (unhex(?), ?, ?, ?, ?)",
+                        (tag, place[:32], place[33:], journal, source, seq),
+                    )
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -437,6 +473,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _runner_codes,
     _native_deployments,
     _safe_writes,
+    _record_erasures,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

@@ -1,20 +1,33 @@
 """Store the hashes that stand in for entries, and the erasures that account for them.
 
 A *tombstone* takes an entry's place in its log, so the log still verifies. It is *erased* if the
-author's node or this node's owner has erased the entry, and *withheld* otherwise. Tombstones have
-their own table, so no query of `journal_entries` can mistake one for an entry.
+author's node, this node's owner or a permitted peer has erased the entry, and *withheld* otherwise.
+Tombstones have their own table, so no query of `journal_entries` can mistake one for an entry.
 """
 # ruff: noqa: S608 - only constants are interpolated into SQL
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import Final
 
+from sync.erasure_tables import REPORTS_SCHEMA, RETIRED_SCHEMA
 from sync.errors import JournalError
-from sync.journal.entry import TOMBSTONE_BYTES, Entry, EntryPlace, base_journal, tombstone_of
-from sync.journal.tables.rows import Log
+from sync.journal.content import erasable_record
+from sync.journal.entry import (
+    TOMBSTONE_BYTES,
+    Entry,
+    EntryPlace,
+    LogName,
+    base_journal,
+    is_tombstone,
+    tombstone_of,
+)
+from sync.journal.tables.reports import ErasureReports
+from sync.journal.tables.rows import Batch, Log
 from sync.sql import SqlConnection
 
 OWNER: Final = b""  # the eraser of an entry that is erased only on this node
+RETIRED: Final = "*"  # the text by which an erasure log retires the record ID in its tag
 REPEATS_MAX: Final = 8  # indexed records per entry and eraser; a restored node may repeat one
 _COUNT: Final = (
     "UPDATE journal_logs SET erased = erased {0} {1}.is_erased,"
@@ -37,8 +50,10 @@ ERASURES_SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS erasures (
         log BLOB NOT NULL, journal TEXT NOT NULL, seq INTEGER NOT NULL, eraser BLOB NOT NULL,
         source BLOB NOT NULL DEFAULT x'', source_seq INTEGER,  -- its place in an erasure log
-        unapplied TEXT,     -- if the entry is stored: 'valid' from its author's node, else 'void'
+        unapplied TEXT,     -- if the entry is stored: 'valid' if the eraser may erase, else 'void'
         applied_ms INTEGER, -- set if it counts toward the daily limit
+        record TEXT,        -- the ID of the record, if it erases a patch
+        is_granted INTEGER, -- null until the eraser has `eraser:NAME`; false for the wrong entry
         PRIMARY KEY (log, journal, seq, eraser, source)
     ) STRICT, WITHOUT ROWID""",
     "CREATE INDEX IF NOT EXISTS erasures_unapplied ON erasures (source, source_seq)"
@@ -47,6 +62,14 @@ ERASURES_SCHEMA: Final = (
     " WHERE unapplied = 'valid'",
     "CREATE INDEX IF NOT EXISTS erasures_applied ON erasures (eraser, applied_ms)"
     " WHERE applied_ms IS NOT NULL",
+    "CREATE INDEX IF NOT EXISTS erasures_record ON erasures (journal, record)"
+    " WHERE record IS NOT NULL",
+    "CREATE INDEX IF NOT EXISTS erasures_undecided ON erasures (journal, eraser)"
+    " WHERE record IS NOT NULL AND is_granted IS NULL",
+    RETIRED_SCHEMA,
+    "CREATE INDEX IF NOT EXISTS retired_unswept ON retired_records (eraser, sweep_at)"
+    " WHERE sweep_at IS NOT NULL",
+    REPORTS_SCHEMA,
     """CREATE TABLE IF NOT EXISTS journal_confirmations (  -- see `ErasuresApplied`
         log BLOB NOT NULL, peer BLOB NOT NULL, size INTEGER NOT NULL, applied INTEGER NOT NULL,
         PRIMARY KEY (log, peer)
@@ -68,6 +91,40 @@ class TombstoneTable:
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
+        self.reports = ErasureReports(database)
+
+    def stored(self, log: Log, seq: int) -> bytes | None:
+        """Return an entry, or else a consumer's copy of it."""
+        data: bytes | None = self._db.value(
+            "SELECT data FROM journal_entries WHERE log = ?1 AND seq = ?3"
+            " UNION ALL SELECT data FROM consumer_copies WHERE log = ?2 AND seq = ?3",
+            (log.row, log.id, seq),
+        )
+        return data
+
+    def add_for_owner(self, journal: str, place: EntryPlace) -> None:
+        sql = "INSERT OR IGNORE INTO erasures (log, seq, journal, eraser) VALUES (?, ?, ?, ?)"
+        self._db.execute(sql, (*place, journal, OWNER))
+
+    def is_granted(self, journal: str, place: EntryPlace) -> bool:
+        """Return whether a node with `eraser:NAME` has erased `place`, or waits to do so."""
+        sql = "SELECT 1 FROM erasures WHERE log = ? AND seq = ? AND journal = ? AND is_granted"
+        return bool(self._db.value(sql, (*place, journal)))
+
+    def check_granted(self, name: LogName, batch: Batch) -> list[tuple[int, bytes]]:
+        """Return (index, eraser) for granted erasures in `batch`, and void those that are wrong."""
+        granted = f"{_IN_RANGE} AND journal = ?4 AND is_granted"
+        sql = f"SELECT seq, eraser, record FROM erasures {granted}"
+        rows = self._db.rows(sql, (name.id, batch.start, batch.frontier.size, name.journal))
+        found = []
+        for seq, eraser, record_id in rows:
+            data = batch.entries[seq - batch.start]
+            if is_tombstone(data) or erasable_record(data) == record_id:
+                found.append((seq, eraser))
+            else:
+                sql = f"UPDATE erasures SET is_granted = false {granted} AND record = ?5"
+                self._db.execute(sql, (name.id, seq, seq + 1, name.journal, record_id))
+        return found
 
     def replace_entry(self, log: Log, seq: int) -> int | None:
         """Erase an entry. Return the bytes that this frees, or None if it was not stored."""
@@ -122,6 +179,18 @@ class TombstoneTable:
                 " WHERE log = ?1 AND seq = ?2 AND journal = ?3 AND eraser = ?4)",
                 (*place, journal, source.name.author, source.id, seq, REPEATS_MAX),
             )
+        for seq, data in enumerate(records, start):
+            with suppress(JournalError):
+                entry = Entry.parse(data)
+                if entry.tag and entry.text == RETIRED:
+                    sql = "INSERT OR IGNORE INTO retired_records VALUES (?, ?, ?, 0, false)"
+                    self._db.execute(sql, (journal, entry.tag, source.name.author))
+                elif entry.tag:
+                    self._db.execute(
+                        "UPDATE erasures SET record = ?"
+                        " WHERE (log, seq, journal, source, source_seq) = (?, ?, ?, ?, ?)",
+                        (entry.tag, *EntryPlace.parse(entry.text), journal, source.id, seq),
+                    )
         return list(named.values())
 
     def source_of(self, journal: str, place: EntryPlace, eraser: bytes) -> EntryPlace | None:
@@ -137,19 +206,22 @@ class TombstoneTable:
         """Recompute `unapplied` and `is_erased`, after entries or erasures in a range changed."""
         rest = (log.name.journal, log.name.author)
         self._db.execute(
-            f"UPDATE erasures SET unapplied = (SELECT iif(eraser = {_NODE}, 'valid', 'void')"
+            "UPDATE erasures SET unapplied ="
+            f" (SELECT iif(eraser = {_NODE} OR is_granted, 'valid', 'void')"
             " WHERE EXISTS (SELECT 1 FROM journal_entries WHERE log = ?4 AND seq = erasures.seq)"
             " OR EXISTS (SELECT 1 FROM consumer_copies WHERE log = ?1 AND seq = erasures.seq))"
             f" {_IN_RANGE} AND journal = ?5",
             (log.id, start, end, log.row, *rest),
         )
         if self._db.changes():
-            self._db.execute(
+            erased = self._db.rows(
                 f"UPDATE journal_tombstones AS t SET is_erased = true {_IN_RANGE} AND NOT is_erased"
                 " AND EXISTS (SELECT 1 FROM erasures e WHERE e.log = ?4 AND e.journal = ?5"
-                f" AND e.seq = t.seq AND eraser IN (x'', {_NODE}))",
+                f" AND e.seq = t.seq AND (eraser IN (x'', {_NODE}) OR is_granted)) RETURNING seq",
                 (log.row, start, end, log.id, *rest),
             )
+            # An application may have read such an entry before this node was restored.
+            self.reports.add(log.name.journal, (EntryPlace(log.id, seq) for (seq,) in erased))
 
 
 def named_places(records: Sequence[bytes], start: int = 0) -> Iterator[tuple[int, EntryPlace]]:

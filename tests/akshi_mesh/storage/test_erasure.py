@@ -34,7 +34,7 @@ WITHOUT_TEXT = """
     blob_fetches recall_purges journal_arrivals journal_feed_runs journal_withdrawals
     consumer_aside consumer_denials consumer_sizing
     consumer_handled consumer_pending consumers consumers_lost erased_ids
-    erasures journal_confirmations journal_peers journal_tombstones
+    erasures journal_confirmations journal_peers journal_tombstones erasure_reports retired_records
     journal_known_gaps journal_late journal_marks
     blob_holders blobs channel_tasks channels client_pushes client_pushes_retired clients
     client_entries client_journals delivered_logs

@@ -12,10 +12,11 @@ OTHERS = ["before", "after"]
 
 
 class ErasingMesh(Mesh):
-    def link(self, one, two, *, erasures=True, seconds=30):
+    def link(self, one, two, *, erasures=True, records=True, seconds=30):
         self.connect(one, two)
         for node, peer in ((one, two), (two, one)):
             newer = dict.fromkeys(("erasures", "ranges", "all_writers"), erasures)
+            newer["record_erasures"] = erasures and records
             supports = PeerSupports(peer.id, windows=True, holes=True, members=True, **newer)
             self.perform(node, node.handle(supports, self.now))
         self.settle(seconds)

@@ -1,0 +1,230 @@
+"""Erase the patches of a record, whoever wrote them. Spec: docs/spec/erasures.md §7.
+
+The erasing node *retires* the record's ID. It then sweeps the journal for stored patches, screens
+those that arrive, and signs an erasure of each. A node that lets it erase *grants* those erasures.
+The sweep reads the entries, because an index omits malformed patches and those that a fork hides.
+"""
+# ruff: noqa: S608 - only constants are interpolated into SQL
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from sync.hook import Hook
+from sync.journal.content import PATCH_MARK, erasable_record
+from sync.journal.entry import SIZE_MAX, Entry, EntryPlace, LogName, base_journal, is_tombstone
+from sync.journal.erasures import DAILY_MAX, DAY_MS, ERASED_MAX, JournalErasures
+from sync.journal.tables.rows import Log
+from sync.journal.tables.schema import JOURNAL_ID
+from sync.journal.tables.tombstones import RETIRED
+
+SWEPT_MAX: Final = 1_024  # entries per step, which takes about 3 ms
+_UNDECIDED: Final = (
+    "FROM erasures INDEXED BY erasures_undecided WHERE record IS NOT NULL AND is_granted IS NULL"
+)
+_UNSWEPT: Final = "retired_records INDEXED BY retired_unswept"
+
+
+@dataclass(eq=False, repr=False)
+class PatchErasures:
+    """Signs and grants erasures of patches, in the caller's transaction.
+
+    Attributes:
+        sign: Appends to this node's erasure log, given the journal, a record's ID and the text.
+        has_permission: Returns whether a peer has `eraser:NAME` for a journal.
+        on_late: Called before the commit, with the journal and ID of a patch that came too late.
+    """
+
+    erasures: JournalErasures
+    sign: Callable[[str, str, str], None]
+    has_permission: Hook[[str, bytes], bool] = field(default_factory=lambda: Hook(lambda *_: False))
+    on_late: Hook[[str, str], None] = field(default_factory=lambda: Hook(lambda *_: None))
+
+    def __post_init__(self) -> None:
+        self._store = self.erasures.store
+        self._db = self._store.database
+        self._me = self.erasures.me
+        self.is_due = self.has_work()  # whether the engine should call `step`
+
+    def _may_erase(self, journal: str, node: bytes) -> bool:
+        return node == self._me or self.has_permission(journal, node)
+
+    def is_retired(self, journal: str, record_id: str) -> bool:
+        """Return whether this node, or a peer that may erase here, has erased a whole record."""
+        sql = "SELECT eraser FROM retired_records WHERE journal = ? AND record = ?"
+        erasers = self._db.rows(sql, (journal, record_id))
+        return any(self._may_erase(journal, eraser) for (eraser,) in erasers)
+
+    def is_sweeping(self, journal: str, record_id: str) -> bool:
+        return self._own("sweep_at", journal, record_id) is not None
+
+    def signed(self, journal: str, record_id: str) -> list[EntryPlace]:
+        """Return the patches of a record whose erasure this node has signed."""
+        sql = (
+            "SELECT DISTINCT log, seq FROM erasures WHERE journal = ? AND record = ? AND eraser = ?"
+        )
+        return list(map(EntryPlace._make, self._db.rows(sql, (journal, record_id, self._me))))
+
+    def _own(self, column: str, journal: str, record_id: str) -> int | None:
+        sql = f"SELECT {column} FROM retired_records WHERE (journal, record, eraser) = (?, ?, ?)"
+        found: int | None = self._db.value(sql, (journal, record_id, self._me))
+        return found
+
+    def has_work(self) -> bool:
+        """Return whether `step` may have anything to do, under any permissions."""
+        sql = (
+            f"SELECT 1 {_UNDECIDED} UNION ALL SELECT 1 FROM erasures WHERE unapplied = 'valid'"
+            f" AND is_granted UNION ALL SELECT 1 FROM {_UNSWEPT}"
+            " WHERE eraser = ? AND sweep_at IS NOT NULL LIMIT 1"
+        )
+        return bool(self._db.value(sql, (self._me,)))
+
+    def step(self, now_ms: int) -> str | None:
+        """Do a bounded part of the remaining work. Return its journal, or None if there is none."""
+        for journal, eraser in self._db.rows(f"SELECT DISTINCT journal, eraser {_UNDECIDED}"):
+            if self._grant(journal, eraser, now_ms):
+                return str(journal)
+        return self._withdraw() or self._sweep()
+
+    # --- the erasing node -------------------------------------------------------------------------
+
+    def retire(self, journal: str, record_id: str) -> None:
+        """Start to erase a record for the owner. `step` continues, even after a restart."""
+        if self._own("true", journal, record_id) is None:
+            self.sign(journal, record_id, RETIRED)
+        sql = "REPLACE INTO retired_records VALUES (?, ?, ?, 0, true)"
+        self._db.execute(sql, (journal, record_id, self._me))
+        self._drop_staged()
+        self.is_due = True
+
+    def _drop_staged(self) -> None:
+        """Discard the patches that tasks have staged for the IDs that this node has retired."""
+        dropped = self._db.rows(
+            "DELETE FROM journal_staged AS s WHERE originator GLOB ? AND EXISTS (SELECT 1 FROM"
+            " retired_records r WHERE (r.journal, record, eraser) = (s.journal, tag, ?))"
+            " RETURNING journal, tag",
+            (f"*{PATCH_MARK}", self._me),
+        )
+        for journal, record_id in dict.fromkeys(dropped):
+            self.on_late(journal, record_id)
+
+    def erase(self, journal: str, patches: Mapping[EntryPlace, str]) -> None:
+        """Erase stored patches for the owner. `patches` maps their places to their records' IDs."""
+        self.erasures.erase_here(journal, list(patches))
+        for place, record_id in patches.items():
+            self._sign_once(journal, record_id, place)
+
+    def _sign_once(self, journal: str, record_id: str, place: EntryPlace) -> bool:
+        is_new = not self._store.tombstones.source_of(journal, place, self._me)
+        if is_new:
+            self.sign(journal, record_id, str(place))
+        return is_new
+
+    def late(self, name: LogName, entries: Iterable[tuple[int, bytes]]) -> dict[int, str]:
+        """Map the indexes of arriving patches that this node must erase to their records' IDs."""
+        if not self._db.value("SELECT 1 FROM retired_records WHERE journal = ?", (name.journal,)):
+            return {}
+        return {
+            seq: record_id
+            for seq, data in entries
+            if not is_tombstone(data)
+            and self._own("true", name.journal, Entry.tag_of(data))
+            and (record_id := erasable_record(data))
+        }
+
+    def erase_late(self, name: LogName, late: Mapping[int, str]) -> None:
+        """Account for the tombstones that take the place of `late` patches."""
+        for seq, record_id in late.items():
+            place = EntryPlace(name.id, seq)
+            self._store.tombstones.add_for_owner(name.journal, place)
+            self._sign_once(name.journal, record_id, place)
+        for record_id in dict.fromkeys(late.values()):
+            self.on_late(name.journal, record_id)
+
+    def _sweep(self) -> str | None:
+        """Search the next entries of a journal, for all IDs whose sweep has not passed them."""
+        unswept = "eraser = ? AND sweep_at IS NOT NULL"
+        sql = f"SELECT journal, sweep_at FROM {_UNSWEPT} WHERE {unswept} ORDER BY 2 LIMIT 1"
+        if (found := self._db.row(sql, (self._me,))) is None:
+            return None
+        journal, start = found
+        sql = f"SELECT record, by_owner FROM {_UNSWEPT} WHERE {unswept} AND journal = ?"
+        by_owner = dict(self._db.rows(sql, (self._me, journal)))
+        entries = self._db.rows(
+            "SELECT id, key, seq, data FROM journal_logs l NOT INDEXED CROSS JOIN journal_entries"
+            f" WHERE l.journal = {JOURNAL_ID} AND id >= ?2 AND log = id"
+            " AND seq >= iif(id = ?2, ?3, 0) ORDER BY id, seq LIMIT ?4",
+            (journal, *divmod(start, SIZE_MAX), SWEPT_MAX),
+        )
+        end = None
+        patches = {}
+        for row, log_id, seq, data in entries:
+            end = row * SIZE_MAX + seq + 1
+            if Entry.tag_of(data) in by_owner and (record_id := erasable_record(data)):
+                patches[EntryPlace(log_id, seq)] = record_id
+                if len(patches) == ERASED_MAX:
+                    break
+        self.erase(journal, {place: key for place, key in patches.items() if by_owner[key]})
+        for place, record_id in patches.items():
+            # A thief with this node's key may have retired the ID, so `_grant` applies its limit.
+            if not by_owner[record_id] and self._sign_once(journal, record_id, place):
+                self.on_late(journal, record_id)
+        sql = f"UPDATE {_UNSWEPT} SET sweep_at = max(sweep_at, ?) WHERE {unswept} AND journal = ?"
+        self._db.execute(sql, (end, self._me, journal))  # the maximum is null if `end` is
+        return str(journal)
+
+    # --- every node -------------------------------------------------------------------------------
+
+    def receive(self, source: Log, start: int, entries: Sequence[bytes], now_ms: int) -> None:
+        """Act on what a peer has added to an erasure log at the index `start`."""
+        places = self._store.tombstones.index(source, start, entries)
+        self._grant(base_journal(source.name.journal), source.name.author, now_ms)
+        self.erasures.receive(source, places, now_ms)
+        if source.name.author == self._me:  # this node was restored
+            self._drop_staged()
+            self.is_due = True
+
+    def _grant(self, journal: str, eraser: bytes, now_ms: int) -> bool:
+        """Decide on some erasures of `eraser`, if it may erase. Return whether there were any."""
+        if not self._may_erase(journal, eraser):
+            return False
+        sql = f"SELECT log, seq, record {_UNDECIDED} AND journal = ? AND eraser = ? LIMIT ?"
+        rows = self._db.rows(sql, (journal, eraser, ERASED_MAX))
+        sql = "SELECT DISTINCT journal, record FROM erasures WHERE eraser = ? AND applied_ms > ?"
+        today = set(self._db.rows(f"{sql} AND is_granted", (eraser, now_ms - DAY_MS)))
+        due = []
+        for log_id, seq, record_id in rows:
+            log = self._store.shared_log(log_id, frozenset([journal]))
+            data = self._store.tombstones.stored(log, seq) if log else None
+            is_granted = data is None or erasable_record(data) == record_id
+            is_within_limit = (journal, record_id) in today or len(today) < DAILY_MAX
+            is_counted = is_granted and data is not None and is_within_limit
+            self._db.execute(
+                "UPDATE erasures SET is_granted = ?, applied_ms = iif(?, ?, applied_ms)"
+                " WHERE (log, journal, seq, eraser, record) = (?, ?, ?, ?, ?)",
+                (is_granted, is_counted, now_ms, log_id, journal, seq, eraser, record_id),
+            )
+            if is_counted:
+                today.add((journal, record_id))
+            if log and (is_counted or (data is None and seq < log.removed)):
+                due.append((log, seq))
+            elif log:
+                self._store.tombstones.refresh(log, seq, seq + 1)
+        self.erasures.apply(journal, due)
+        return bool(rows)
+
+    def _withdraw(self) -> str | None:
+        """Stop asking the owner to approve the erasures of a peer that has lost its permission."""
+        waiting = "unapplied = 'valid' AND is_granted"
+        sql = f"SELECT DISTINCT journal, eraser FROM erasures WHERE {waiting}"
+        for journal, eraser in self._db.rows(sql):
+            if not self._may_erase(journal, eraser):
+                theirs = f"WHERE {waiting} AND journal = ? AND eraser = ?"
+                sql = f"SELECT log, seq FROM erasures {theirs} LIMIT {ERASED_MAX}"
+                for log_id, seq in self._db.rows(sql, (journal, eraser)):
+                    sql = f"UPDATE erasures SET is_granted = NULL {theirs} AND log = ? AND seq = ?"
+                    self._db.execute(sql, (journal, eraser, log_id, seq))
+                    if log := self._store.log(log_id):
+                        self._store.tombstones.refresh(log, seq, seq + 1)
+                return str(journal)
+        return None
