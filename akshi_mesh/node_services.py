@@ -175,6 +175,8 @@ class NodeServices(NodeContext):
         """Construct the audit log, secret store, trust store, sync engine and peer connections."""
         self.cleaned = known.cleaned
         self.cleaned_for_others = known.cleaned_for_others
+        self.all_secrets = lambda: known.search
+        self.strong_secrets = known.matcher_for_untrusted_text
         self._audit, receipts = audit.build(self)
         self.audit = self._services["audit"] = self._audit
         vault = self._services["secrets"] = secret.build(self, known)

@@ -35,6 +35,7 @@ from identity.envelope import Author
 from identity.keys import SigningKey
 from sandbox.agent_spec import AgentSpec
 from sandbox.ports import Ports, SecretsPort
+from sandbox.rules.secrets import Search
 from sync.clock import SettledClock
 from sync.engine import SyncEngine
 from sync.hook import Hook
@@ -61,6 +62,8 @@ class NodeContext(Providers, ABC):
     # `node_services.py` sets these in this order, before it builds the remaining features.
     cleaned: Callable[[str], str]  # redacts secrets
     cleaned_for_others: Callable[[str], str]  # redacts secrets for readers other than the owner
+    all_secrets: Callable[[], Search]
+    strong_secrets: Callable[[], Search]  # those that nobody can guess
     audit: AuditLog
     secrets: SecretsPort
     trust: TrustedNodes

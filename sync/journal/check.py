@@ -407,6 +407,9 @@ def _subtrees(
 def _cut(database: SqlConnection, log: Log, holes: Sequence[Hole], edge: Frontier) -> None:
     """Truncate a log to its first `edge.size` entries. `edge` is their Merkle frontier."""
     database.execute("DELETE FROM journal_entries WHERE log = ? AND seq >= ?", (log.row, edge.size))
+    if database.has_table("journal_files"):  # the bytes stay, because the entries may return
+        sql = "DELETE FROM journal_files WHERE log = ? AND seq >= ?"
+        database.execute(sql, (log.id, edge.size))
     sql = "DELETE FROM journal_tombstones WHERE log = ? AND seq >= ?"
     database.execute(sql, (log.row, edge.size))
     database.execute(

@@ -139,10 +139,15 @@ class NodeQuotas:
 
     def release(self, log: LogName, size: int) -> None:
         """Refund `size` bytes to the quota that `log` uses."""
-        node = self._store.authors.node_of(log.author)
-        if node != self._me:
-            sponsor = self._store.relayed_quota(log.id) or self._policy.sponsor_of(node)
+        if sponsor := self.sponsor_of(log):
             self._store.count_received_bytes(sponsor, -size)
+
+    def sponsor_of(self, log: LogName) -> bytes | None:
+        """Return the quota that `log` uses, or None if this node or its agent wrote it."""
+        node = self._store.authors.node_of(log.author)
+        if node == self._me:
+            return None
+        return self._store.relayed_quota(log.id) or self._policy.sponsor_of(node)
 
 
 def describe_quota(sponsor: bytes, name_of: Callable[[bytes], object]) -> str:

@@ -30,6 +30,7 @@ from sync.journal.entry import (
 )
 from sync.journal.tables.authors import AuthorTable
 from sync.journal.tables.entries import SUBTREE, EntryTable
+from sync.journal.tables.files import FileTable, may_have_files
 from sync.journal.tables.forks import ForkTable
 from sync.journal.tables.handled import HandledTable
 from sync.journal.tables.holes import HoleTable
@@ -70,6 +71,7 @@ class JournalStore:
         self.holes = HoleTable(database)
         self.entries = EntryTable(database, self.holes)
         self.tombstones = TombstoneTable(database)
+        self.files = FileTable(database)
         self.forks = ForkTable(database)
         self.arrivals = self.forks.arrivals
         self.authors = AuthorTable(database, self.changed)
@@ -264,6 +266,8 @@ class JournalStore:
 
     def _insert(self, log: Log, batch: Batch) -> None:
         self.entries.insert(log, batch)
+        if may_have_files(b"".join(batch.entries)):
+            self.files.add(log, enumerate(batch.entries, batch.start))
         if batch.has_erasures:
             self.tombstones.refresh(log, batch.start, batch.frontier.size)
 
@@ -281,6 +285,7 @@ class JournalStore:
             " WHERE id = ?",
             (sum(len(data) - TOMBSTONE_BYTES for data in entries.values()), len(entries), log.row),
         )
+        self.files.add(log, entries.items())
         self.tombstones.refresh(log, min(entries), max(entries) + 1)
         HandledTable(self._db).enqueue_log(log.row)
 
@@ -445,9 +450,11 @@ class JournalStore:
             self._db.execute(
                 f"DELETE FROM {table} WHERE log = ? AND {column} < ?", (log.row, below)
             )
+        self.files.delete(log, 0, base.size)
         self.arrivals.remove_before(log.row, base.size)
         self.tombstones.refresh(log, log.removed, base.size)
         if base.size == log.size and log.frozen_at is not None:  # also delete what the fork hid
+            self.files.delete(log, base.size, SIZE_MAX)
             self.arrivals.remove_from(log.row, base.size)
             self._db.execute("DELETE FROM journal_entries WHERE log = ?", (log.row,))
             self._db.execute("DELETE FROM journal_tombstones WHERE log = ?", (log.row,))

@@ -423,6 +423,19 @@ def _record_erasures(database: "Database") -> None:
                     )
 
 
+def _entry_files(database: "Database") -> None:
+    """Format 30: the schema creates the tables of files, which stored entries may already have."""
+    if _columns(database, "journal_entries"):
+        database.execute(
+            "CREATE TABLE IF NOT EXISTS journal_file_backlog (log BLOB, seq INTEGER) STRICT"
+        )
+        database.execute(
+            "INSERT INTO journal_file_backlog SELECT key, seq FROM journal_entries"
+            " CROSS JOIN journal_logs ON id = log WHERE instr(data, ?) OR instr(data, ?)",
+            (b" +2\x04", b'{"file":true,'),
+        )
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -474,6 +487,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _native_deployments,
     _safe_writes,
     _record_erasures,
+    _entry_files,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

@@ -18,9 +18,10 @@ class EmbeddingsConfig:
 
 @dataclass(frozen=True, slots=True)
 class QuotaConfig:
-    """[quota]: how many MiB of journal entries each peer and each local agent may store."""
+    """[quota]: how many MiB of entries and files each peer and each local agent may store."""
 
     journal_mb: Annotated[int, Between(1, 1 << 20)] = QUOTA_MB_DEFAULT
+    files_mb: Annotated[int | None, Between(1, 1 << 30)] = None  # None: ten times `journal_mb`
 
 
 SECTIONS: Final = {"embeddings": EmbeddingsConfig, "quota": QuotaConfig}

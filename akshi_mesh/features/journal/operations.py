@@ -423,12 +423,13 @@ async def append(
     *,
     tag: Annotated[str, "Tag for finding the entry later."] = "",
     idempotency_key: IdempotencyKey = None,
+    files: Sequence[FileSource] = (),
 ) -> AppendedEntry:
     """Write one entry, as this node.
 
     Example: akshi-node journal append notes "the kettle is in the shed"
     """
-    return journals.append(journal, text, tag=tag, caller=caller, key=idempotency_key)
+    return journals.append(journal, text, tag=tag, caller=caller, key=idempotency_key, files=files)
 
 
 @operations.changes(for_clients=True)

@@ -22,6 +22,7 @@ from akshi_mesh.features.journal.operations import (
     AppendedEntry,
     DroppedJournal,
     EntryPage,
+    FileSource,
     Note,
     RefetchedJournal,
 )
@@ -110,6 +111,7 @@ class JournalService:
     started_s: float | None = None  # by the monotonic clock
     sharing: JournalSharing = field(init=False)  # only set on a running node
     eraser: "JournalEraser" = field(init=False)  # only set on a running node
+    append_files: "Callable[..., Written]" = field(init=False)  # see `FileUploads.append`
     _last_search: tuple[object, SearchResult] = field(
         default=(None, SearchResult([], 0)), init=False
     )
@@ -261,10 +263,23 @@ class JournalService:
         )
 
     def append(
-        self, journal: str, text: str, *, tag: str, caller: Caller = OWNER, key: str | None = None
+        self,
+        journal: str,
+        text: str,
+        *,
+        tag: str,
+        caller: Caller = OWNER,
+        key: str | None = None,
+        files: Sequence[FileSource] = (),
     ) -> AppendedEntry:
         """Write one entry as this node. The node must be running."""
-        written = self.append_batch(journal, [text], tag=tag, caller=caller, key=key)
+        from akshi_mesh.features.journal.writes import NewEntry
+
+        if files:
+            entry = NewEntry(tag, text)
+            written = self.append_files(self.writes, caller, journal, entry, sources=files, key=key)
+        else:
+            written = self.append_batch(journal, [text], tag=tag, caller=caller, key=key)
         return self.reader().appended(journal, written.places[0])
 
     def append_batch(
@@ -487,6 +502,7 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
     )
     service.eraser = JournalEraser(node.mesh, node.trust, node.home.database_path, service.ask)
     node.warnings.append(service.eraser.warnings)
+    service.append_files = lambda *args, **kwargs: node.files.uploads.append(*args, **kwargs)
     _build_followers(node, service)
     _build_sharing(node, service, keepers)
     node.warnings.append(lambda: quota_warnings(node.database, service.quota_mb, node.name_of))

@@ -121,6 +121,8 @@ class DiskUse:
         home = self._home
         if path.is_relative_to(home.databases_path):
             return "databases of agents"
+        if path.is_relative_to(home.files_path):
+            return "files of journals"
         if path.is_relative_to(home.copies_path):
             return "sealed copies"
         if path.is_relative_to(home.cache_path):

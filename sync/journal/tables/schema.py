@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from sync.journal.tables.files import FILES_SCHEMA
 from sync.journal.tables.handled import CONSUMERS_SCHEMA
 from sync.journal.tables.set_aside import SET_ASIDE_SCHEMA
 from sync.journal.tables.tombstones import ERASURES_SCHEMA
@@ -121,6 +122,7 @@ JOURNALS_SCHEMA: Final = (
     "CREATE TABLE IF NOT EXISTS journal_committed (number INTEGER PRIMARY KEY,"
     " task BLOB NOT NULL UNIQUE) STRICT",
     *CONSUMERS_SCHEMA,
+    *FILES_SCHEMA,
     *SET_ASIDE_SCHEMA,
     *ERASURES_SCHEMA,
     *WRITES_SCHEMA,

@@ -1,0 +1,152 @@
+"""The service for the files of entries. It loads its parts when the node first has a file."""
+
+from collections.abc import AsyncIterable, Awaitable, Iterable
+from functools import cached_property
+from typing import TYPE_CHECKING, Final, NoReturn
+
+import trio
+
+from akshi_mesh.api.errors import NotFound
+from akshi_mesh.features.files.state import FileState, owner_of
+from akshi_mesh.features.journal.config import QuotaConfig
+from akshi_mesh.process.containment import contained
+from akshi_mesh.process.machine_clock import settled_ms
+from sandbox.pacing.signal import Signal
+from sync.hook import Hook
+from sync.journal.entry import EntryPlace
+from sync.journal.tables.files import FileRow
+
+if TYPE_CHECKING:
+    from akshi_mesh.context.node_context import NodeContext
+    from akshi_mesh.features.files.reading import FileReader, OpenedFile
+    from akshi_mesh.features.files.store import FileStore
+    from akshi_mesh.features.files.sweeper import FileSweeper
+    from akshi_mesh.features.files.uploads import FileUploads, Upload
+
+TABLES: Final = ()  # they are part of the journals' schema
+_IS_USED: Final = (
+    "SELECT 1 FROM journal_files UNION ALL SELECT 1 FROM journal_file_backlog"
+    " UNION ALL SELECT 1 FROM file_uploads UNION ALL SELECT 1 FROM file_trash LIMIT 1"
+)
+
+
+class FileService:
+    """Stores and opens files. Its callers check who may read or write a journal.
+
+    Attributes:
+        changed: Notified when a file is listed, stored, lost or deleted. Use `watch`.
+        fetch: Returns when a missing file is held, or cannot be fetched.
+    """
+
+    owner_of = staticmethod(owner_of)
+
+    def __init__(self, state: FileState) -> None:
+        self.state = state
+        self.table = state.table
+        self.changed = Signal()
+        self.fetch: Hook[[FileRow], Awaitable[None]] = Hook(_fetch_nothing)
+        self._used = trio.Event()
+        self.table.observers.append(self._note_change)
+
+    @cached_property
+    def store(self) -> "FileStore":
+        from akshi_mesh.features.files.store import FileStore
+
+        return FileStore(self.state)
+
+    @cached_property
+    def uploads(self) -> "FileUploads":
+        from akshi_mesh.features.files.uploads import FileUploads
+
+        return FileUploads(self.store, self.open)
+
+    @cached_property
+    def sweeper(self) -> "FileSweeper":
+        from akshi_mesh.features.files.sweeper import FileSweeper
+
+        return FileSweeper(self.store)
+
+    @cached_property
+    def _reader(self) -> "FileReader":
+        from akshi_mesh.features.files.reading import FileReader
+
+        return FileReader(self.store)
+
+    def _note_change(self, _row: FileRow) -> None:
+        self.changed.notify()
+        self.state.sweep_due.notify()
+
+    async def receive(
+        self, owner: str, journal: str, chunks: AsyncIterable[bytes], *, size_bytes: int | None
+    ) -> "Upload":
+        """Store a file for `owner` to attach. Raises FilesFull, FileHasSecret or BadRequest."""
+        return await self.uploads.receive(owner, journal, chunks, size_bytes=size_bytes)
+
+    async def open(
+        self,
+        journal: str,
+        place: EntryPlace,
+        index: int,
+        *,
+        offset: int = 0,
+        wait_s: float = 0,
+        scan_secrets: bool = False,
+    ) -> "OpenedFile":
+        """Open a file of an entry. Raises NotFound, FileNotAvailable or FileHasSecret."""
+        row = self.table.find(journal, place, index) if index.bit_length() < 64 else None
+        if row is not None and not row.is_held and wait_s > 0:
+            with trio.move_on_after(wait_s):
+                await self.fetch(row)
+            row = self.table.find(journal, place, index)
+        if row is None:
+            why = f"journal {journal[:64]!r} has no file {index} in entry {place}"
+            raise NotFound(f"{why}; the entry may have been erased or removed")
+        return await self._reader.open(row, offset=offset, scan_secrets=scan_secrets)
+
+    async def wait_used(self) -> None:
+        """Return once this home has a file, or an entry with one."""
+        await self._used.wait()
+
+    def warnings(self) -> Iterable[str]:
+        return self.store.warnings() if self._used.is_set() else ()
+
+    async def purge(self) -> None:
+        """Finish deleting the files of erased and removed entries."""
+        if self._used.is_set():
+            await self.sweeper.purge()
+
+    async def run(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> NoReturn:
+        if self.state.path.exists() or self.state.database.value(_IS_USED):
+            with contained("files.not_swept"):
+                await self.sweeper.recover()
+            self.state.sweep_due.notify()
+        task_status.started()
+        await self.state.sweep_due.wait()
+        self._used.set()
+        await self.sweeper.run()
+
+
+async def _fetch_nothing(_row: FileRow) -> None:
+    pass
+
+
+def build(node: "NodeContext") -> FileService:
+    quota = node.config.section(QuotaConfig)
+    state = FileState(
+        database=node.database,
+        journals=node.mesh.journals,
+        path=node.home.files_path,
+        quota_mb=quota.files_mb or 10 * quota.journal_mb,
+        name_of=node.name_of,
+        now_ms=settled_ms,
+        flushed=node.flusher.wait,
+        all_secrets=node.all_secrets,
+        strong_secrets=node.strong_secrets,
+    )
+    service = node.files = FileService(state)
+    node.early_runs.append(service.run)
+    node.erasure.steps.insert(0, service.purge)
+    node.warnings.append(service.warnings)
+    return service

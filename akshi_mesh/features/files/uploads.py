@@ -1,0 +1,185 @@
+"""Accept the files of local writers, and attach them to entries.
+
+    receive ─▶ on disk ──attach──▶ tied to a nonce ──the entry is signed──▶ held
+
+An upload is flushed before it gets a row, and becomes its entry's file in the transaction that
+signs the entry. So a crash never leaves an entry without its file.
+"""
+
+import secrets
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+import trio
+
+from akshi_mesh.api.errors import BadRequest, NotFound
+from akshi_mesh.api.operation import Caller
+from akshi_mesh.features.files.folder import IncomingFile, SecretScan
+from akshi_mesh.features.files.reading import OpenedFile
+from akshi_mesh.features.files.state import owner_of
+from akshi_mesh.features.files.store import LOCAL, FileStore, disk_errors
+from akshi_mesh.features.journal.operations import FileSource
+from akshi_mesh.features.journal.writes import JournalWrites, NewEntry, Written
+from identity.files import flush_path
+from sync.journal.content import FILE_BYTES_MAX, FILES_MARK, EntryFile, text_with_files
+from sync.journal.entry import NONCE_BYTES, EntryPlace, check_name
+
+COPY_WAIT_S: Final = 5.0  # for a file that must be fetched first; half of an operation's timeout
+
+
+class Upload(NamedTuple):
+    id: str
+    size_bytes: int
+    sha256: str
+
+
+class FileUploads:
+    """The uploads of each `owner`: "client:NAME", "agent:NAME", or "" for the node's owner."""
+
+    def __init__(self, store: FileStore, open_file: Callable[..., Awaitable[OpenedFile]]) -> None:
+        self._store = store
+        self._state = store.state
+        self._db = store.database
+        self._open_file = open_file
+
+    async def receive(
+        self, owner: str, journal: str, chunks: AsyncIterable[bytes], *, size_bytes: int | None
+    ) -> Upload:
+        check_name(journal)
+        name = secrets.token_hex(16)
+        sponsor = LOCAL + owner.encode()
+        search = self._state.strong_secrets() if owner else self._state.all_secrets()
+        folder = self._store.folder
+        file = IncomingFile(folder, name, SecretScan(search) if search.watches else None)
+
+        async def write(step: Callable[[], None]) -> None:
+            self._claim(name, sponsor, max(file.size_bytes, size_bytes or 0))
+            with disk_errors():
+                await trio.to_thread.run_sync(step)
+
+        def finish() -> None:
+            file.finish()
+            flush_path(folder.incoming)
+
+        try:
+            self._claim(name, sponsor, size_bytes or 0)
+            with disk_errors():
+                folder.check_space(size_bytes or 0)
+            async for chunk in chunks:
+                if file.add(chunk):
+                    await write(file.write)
+            if size_bytes not in {None, file.size_bytes}:
+                raise BadRequest(f"the upload had {file.size_bytes} bytes instead of {size_bytes}")
+            await write(finish)
+            upload = Upload(name, file.size_bytes, file.hash.hexdigest())
+            with disk_errors(), self._db.transaction():
+                self._db.execute(
+                    "INSERT INTO file_uploads (id, size_bytes, sha256, sponsor, journal, at_ms)"
+                    " VALUES (?, ?, ?, ?, ?, ?)",
+                    (*upload, sponsor, journal, self._state.now_ms()),
+                )
+        except BaseException:
+            with trio.CancelScope(shield=True), suppress(OSError):
+                await trio.to_thread.run_sync(folder.unlink, [name])
+            raise
+        finally:
+            self._store.claims.pop(name, None)
+        self._state.sweep_due.notify()
+        return upload
+
+    def _claim(self, name: str, sponsor: bytes, size_bytes: int) -> None:
+        if not 0 <= size_bytes <= FILE_BYTES_MAX:
+            raise BadRequest("could not store the file: the limit is 1 GiB", hint="split the file")
+        if self._store.claims.get(name) != (sponsor, size_bytes):
+            self._store.check_quota(name, sponsor, size_bytes)
+            self._store.claims[name] = (sponsor, size_bytes)
+
+    async def copy(self, owner: str, journal: str, place: EntryPlace, index: int) -> Upload:
+        """Make an upload from a file of `journal`, so that another entry can have it too."""
+
+        async def chunks() -> AsyncIterator[bytes]:
+            while chunk := await opened.read():
+                yield chunk
+
+        async with await self._open_file(journal, place, index, wait_s=COPY_WAIT_S) as opened:
+            return await self.receive(owner, journal, chunks(), size_bytes=opened.file.size_bytes)
+
+    def describe(self, owner: str, journal: str, source: FileSource) -> EntryFile:
+        """Return what an entry says about an upload. Raises NotFound unless it is `owner`'s."""
+        found = self._db.row(
+            "SELECT size_bytes, sha256 FROM file_uploads WHERE (id, sponsor, journal) = (?, ?, ?)"
+            " UNION ALL SELECT size_bytes, sha256 FROM journal_files"
+            " WHERE (source, sponsor, journal) = (?1, ?2, ?3)",
+            (source["upload"], LOCAL + owner.encode(), journal),
+        )
+        if found is None:
+            raise _unknown(source["upload"])
+        return EntryFile(source["name"], source["media_type"], *found)
+
+    def attach(self, upload_ids: Sequence[str], nonce: bytes) -> None:
+        """Give described uploads to an entry, in the transaction that stages it."""
+        for number, upload_id in enumerate(upload_ids):
+            self._db.execute(
+                "UPDATE file_uploads SET nonce = ?1, number = ?2"
+                " WHERE id = ?3 AND (nonce IS NULL OR (nonce, number) = (?1, ?2))",
+                (nonce, number, upload_id),
+            )
+            if not self._db.changes():
+                raise _unknown(upload_id)
+
+    def nonce_for(self, upload_ids: Sequence[str]) -> bytes:
+        """Attach described uploads to a new nonce. Sign its entry before the next checkpoint."""
+        nonce = secrets.token_bytes(NONCE_BYTES)
+        with self._db.transaction():
+            self.attach(upload_ids, nonce)
+        self._state.sweep_due.notify()  # deletes them if the entry is refused
+        return nonce
+
+    def append(
+        self,
+        writes: JournalWrites,
+        caller: Caller,
+        journal: str,
+        entry: NewEntry,
+        *,
+        sources: Sequence[FileSource],
+        key: str | None,
+    ) -> Written:
+        """Write a plain entry with files. This uses up the uploads, even if it is refused."""
+        caller.check_journal_write(journal)
+        files = [self.describe(owner_of(caller), journal, source) for source in sources]
+        upload_ids = [source["upload"] for source in sources]
+        try:
+            text = text_with_files(entry.text, files)
+            request = [entry.tag, text]
+            if earlier := writes.repeated(caller, journal, key, request):
+                return earlier
+            entry = NewEntry(entry.tag, text, FILES_MARK, self.nonce_for(upload_ids))
+            return writes.commit(caller, journal, [entry], key=key, request=request)
+        finally:
+            self.discard(upload_ids)
+
+    def discard(self, upload_ids: Iterable[str]) -> None:
+        """Delete those of the described uploads that no entry has taken."""
+        sql = "SELECT 1 FROM file_uploads WHERE id = ? AND nonce IS NULL"
+        with self._db.transaction():
+            for upload_id in upload_ids:
+                if self._db.value(sql, (upload_id,)):
+                    self._store.table.discard(upload_id)
+                    self._state.sweep_due.notify()
+
+    async def open(self, nonce: bytes, index: int, file: EntryFile, offset: int = 0) -> OpenedFile:
+        """Open a file of a staged entry."""
+        sql = "SELECT id FROM file_uploads WHERE nonce = ? AND number = ? AND sha256 = ?"
+        name = self._db.value(sql, (nonce, index, file.sha256))
+        if name is None:
+            raise NotFound(f"the file {file.name!r} is no longer attached")
+        with disk_errors():
+            stream = await trio.to_thread.run_sync(self._store.folder.open, name, name)
+        return OpenedFile(file, offset, stream, lambda: None)
+
+
+def _unknown(upload_id: str) -> NotFound:
+    why = f"upload {upload_id[:40]!r} is unknown, has expired or is already attached"
+    return NotFound(why, hint="upload the file again")

@@ -1,0 +1,197 @@
+"""List the files that stored entries describe, in the transactions that add and delete entries.
+
+The bytes are on disk, where `akshi_mesh/features/files` manages them.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from sync.journal.entry import Entry, EntryPlace, is_erasures, is_tombstone
+from sync.journal.tables.rows import Log
+from sync.merkle import leaf_hash
+from sync.sql import SqlConnection
+
+if TYPE_CHECKING:
+    from sync.journal.content import EntryFile
+
+FILE_OVERHEAD_BYTES: Final = 8_192  # a disk block, an inode and rows, so that empty files count
+_COUNT: Final = (
+    "INSERT INTO journal_file_usage SELECT {1}.sponsor, {0}({1}.size_bytes + {2})"
+    " WHERE {1}.sponsor IS NOT NULL ON CONFLICT DO UPDATE SET bytes = bytes + excluded.bytes;"
+)
+_ADD: Final = _COUNT.format("+", "new", FILE_OVERHEAD_BYTES)
+_SUBTRACT: Final = _COUNT.format("-", "old", FILE_OVERHEAD_BYTES)
+FILES_SCHEMA: Final = (
+    """CREATE TABLE IF NOT EXISTS journal_files (
+        id INTEGER PRIMARY KEY AUTOINCREMENT, journal TEXT NOT NULL,
+        log BLOB NOT NULL, seq INTEGER NOT NULL, number INTEGER NOT NULL,
+        size_bytes INTEGER NOT NULL, sha256 TEXT NOT NULL, stored TEXT NOT NULL UNIQUE,
+        sponsor BLOB,   -- the quota that the file uses, or null if this node lacks the file
+        source TEXT UNIQUE,     -- the upload that it came from, for a repeated request
+        UNIQUE (log, seq, number)
+    ) STRICT""",
+    "CREATE INDEX IF NOT EXISTS journal_files_missing ON journal_files (journal, id)"
+    " WHERE sponsor IS NULL",
+    """CREATE TABLE IF NOT EXISTS journal_file_usage (
+        sponsor BLOB PRIMARY KEY, bytes INTEGER NOT NULL
+    ) STRICT, WITHOUT ROWID""",
+    """CREATE TABLE IF NOT EXISTS journal_file_holders (
+        file INTEGER NOT NULL REFERENCES journal_files ON DELETE CASCADE, peer BLOB NOT NULL,
+        PRIMARY KEY (file, peer)
+    ) STRICT, WITHOUT ROWID""",
+    """CREATE TABLE IF NOT EXISTS journal_file_peers (
+        peer BLOB NOT NULL, journal TEXT NOT NULL,
+        mode INTEGER NOT NULL,  -- flags: 1 fetches all files, 2 has no `keep`, 4 is full
+        PRIMARY KEY (peer, journal)
+    ) STRICT, WITHOUT ROWID""",
+    # Entries that an older release stored, and that may have files.
+    "CREATE TABLE IF NOT EXISTS journal_file_backlog (log BLOB, seq INTEGER) STRICT",
+    # These two names do not start with `journal_`, because a repair must copy their rows.
+    """CREATE TABLE IF NOT EXISTS file_uploads (
+        id TEXT PRIMARY KEY, sponsor BLOB, journal TEXT NOT NULL, size_bytes INTEGER NOT NULL,
+        sha256 TEXT NOT NULL, at_ms INTEGER NOT NULL,
+        nonce BLOB, number INTEGER, -- the entry that it is attached to
+        stored TEXT UNIQUE          -- set when that entry is signed, and takes over the sponsor
+    ) STRICT, WITHOUT ROWID""",
+    "CREATE INDEX IF NOT EXISTS file_uploads_nonce ON file_uploads (nonce, number)",
+    """CREATE TABLE IF NOT EXISTS file_trash (  -- files that have yet to be unlinked
+        name TEXT PRIMARY KEY, log BLOB, seq INTEGER
+    ) STRICT, WITHOUT ROWID""",
+    *(
+        f"CREATE TRIGGER IF NOT EXISTS {table}_usage_{event} AFTER {event}"
+        f" ON {table} BEGIN {body} END"
+        for table in ("journal_files", "file_uploads")
+        for event, body in (("insert", _ADD), ("delete", _SUBTRACT), ("update", _SUBTRACT + _ADD))
+    ),
+)
+_SELECT: Final = (
+    "SELECT f.id, f.journal, f.log, f.seq, f.number, f.size_bytes, f.sha256, f.stored,"
+    " (SELECT id FROM file_uploads WHERE stored = f.stored), f.sponsor FROM journal_files f WHERE"
+)
+IS_VISIBLE: Final = "f.seq < (SELECT visible FROM journal_logs WHERE key = f.log)"
+
+
+class FileRow(NamedTuple):
+    """File `number` of an entry. Its name on disk is `stored`, or `upload` until it is moved."""
+
+    id: int
+    journal: str
+    log: bytes
+    seq: int
+    number: int
+    size_bytes: int
+    sha256: str
+    stored: str
+    upload: str | None
+    sponsor: bytes | None
+
+    @property
+    def place(self) -> EntryPlace:
+        return EntryPlace(self.log, self.seq)
+
+    @property
+    def is_held(self) -> bool:
+        return self.sponsor is not None
+
+
+class FileTable:
+    """The files of all stored entries, whether or not this node holds their bytes.
+
+    Attributes:
+        observers: Called before the commit with each row that was added, changed or deleted.
+    """
+
+    def __init__(self, database: SqlConnection) -> None:
+        self._db = database
+        self.observers: list[Callable[[FileRow], None]] = []
+
+    def select(self, condition: str, params: Sequence[object] = ()) -> list[FileRow]:
+        """Return the rows `f` that meet an SQL condition."""
+        return list(map(FileRow._make, self._db.rows(f"{_SELECT} {condition}", params)))
+
+    def find(self, journal: str, place: EntryPlace, number: int) -> FileRow | None:
+        """Return a file, or None if its entry is not stored, or a fork hides it."""
+        condition = f"log = ? AND seq = ? AND number = ? AND journal = ? AND {IS_VISIBLE}"
+        return next(iter(self.select(condition, (*place, number, journal))), None)
+
+    def named(self, stored: str) -> FileRow | None:
+        return next(iter(self.select("stored = ?", (stored,))), None)
+
+    def missing(self, journal: str, after: int = 0, limit: int = 64) -> list[FileRow]:
+        """Return files that this node lacks, in the order in which their entries arrived."""
+        condition = f"sponsor IS NULL AND journal = ? AND id > ? AND {IS_VISIBLE}"
+        return self.select(f"{condition} ORDER BY id LIMIT ?", (journal, after, limit))
+
+    def description(self, row: FileRow) -> "EntryFile":
+        sql = (
+            "SELECT data FROM journal_logs JOIN journal_entries ON log = id"
+            " WHERE key = ? AND seq = ?"
+        )
+        return _files_of(Entry.parse(self._db.value(sql, row.place)))[row.number]
+
+    def add(self, log: Log, entries: Iterable[tuple[int, bytes]]) -> None:
+        """List the files of new entries, which are given as (index, encoded entry)."""
+        for seq, data in entries:
+            if not may_have_files(data) or is_tombstone(data) or is_erasures(log.name.journal):
+                continue
+            entry = Entry.parse(data)
+            for number, file in enumerate(_files_of(entry)):
+                # The leaf hash tells apart the entries that a fork puts at one place.
+                stored = f"{log.id.hex()}-{seq}-{number}-{leaf_hash(data).hex()}"
+                taken = self._take_upload(log, entry.nonce, number, file.sha256, stored)
+                row = (log.name.journal, log.id, seq, number, file.size_bytes, file.sha256)
+                sql = "INSERT OR IGNORE INTO journal_files VALUES (NULL,?,?,?,?,?,?,?,?,?)"
+                self._db.execute(sql, (*row, stored, *taken))
+                self._report(self.named(stored))
+
+    def _take_upload(
+        self, log: Log, nonce: bytes, number: int, sha256: str, stored: str
+    ) -> tuple[object, ...]:
+        """Return the sponsor and ID of the upload that was attached to an entry, or nulls."""
+        # Only a log that is written here has a `run`, so a peer gains nothing by copying a nonce.
+        found = self._db.row(
+            "SELECT sponsor, id FROM file_uploads WHERE nonce = ? AND number = ? AND sha256 = ?"
+            " AND journal = ? AND sponsor IS NOT NULL"
+            " AND (SELECT run IS NOT NULL FROM journal_logs WHERE id = ?)",
+            (nonce, number, sha256, log.name.journal, log.row),
+        )
+        if found is None:
+            return None, None
+        sql = "UPDATE file_uploads SET stored = ?, sponsor = NULL WHERE id = ?"
+        self._db.execute(sql, (stored, found[1]))
+        return found
+
+    def set_sponsor(self, stored: str, sponsor: bytes | None) -> None:
+        """Mark a file as held within the quota `sponsor`, or as missing."""
+        self._db.execute("UPDATE journal_files SET sponsor = ? WHERE stored = ?", (sponsor, stored))
+        self._report(self.named(stored))
+
+    def delete(self, log: Log, start: int, end: int) -> None:
+        """Move the files of a range of entries to the trash."""
+        for row in self.select("log = ? AND seq >= ? AND seq < ?", (log.id, start, end)):
+            self._db.execute("DELETE FROM journal_files WHERE id = ?", (row.id,))
+            for name in filter(None, (row.stored, row.upload)):
+                self.discard(name, row.place)
+            self._report(row)
+
+    def discard(self, name: str, place: EntryPlace | None = None) -> None:
+        """Move an upload, or a file without a row, to the trash."""
+        self._db.execute("DELETE FROM file_uploads WHERE id = ?", (name,))
+        sql = "INSERT OR IGNORE INTO file_trash VALUES (?, ?, ?)"
+        self._db.execute(sql, (name, *(place or (None, None))))
+
+    def _report(self, row: FileRow | None) -> None:
+        if row is not None:
+            for observer in self.observers:
+                observer(row)
+
+
+def may_have_files(data: bytes) -> bool:
+    """Return False if encoded entries certainly have no files, without parsing them."""
+    return b" +2\x04" in data or b'{"file":true,' in data
+
+
+def _files_of(entry: Entry) -> "Sequence[EntryFile]":
+    from sync.journal.content import content_of
+
+    return content_of(entry.originator, entry.tag, entry.text).files
