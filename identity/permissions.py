@@ -32,12 +32,13 @@ from identity.cbor import Length, Record
 from identity.errors import Malformed
 from identity.keys import Did
 
-ACTS: Final = ("a2a", "journal", "keeper", "inference", "reader", "writers")
+ACTS: Final = ("a2a", "journal", "keeper", "inference", "reader", "writers", "eraser")
 JOURNAL_ACTS: Final = ("journal", "reader")  # each lets a node sync a journal
 # Permissions that only the trust file can hold, and the commands that give them.
 _LOCAL_ACTS: Final = {
     "reader": "journal share --read-only",
     "writers": "journal accept --all-writers",
+    "eraser": "trust add",
 }
 TARGET_LENGTH_MAX: Final = 255
 SCOPE_CHARS_MAX: Final = 255
@@ -67,9 +68,9 @@ class Right:
     """Permission to use the agents, journals or models whose names match a glob.
 
     `act` is "a2a" (send tasks), "journal" (share a journal), "keeper" (also store a shared journal
-    for a fleet's members), "reader" (only read a journal), "writers" (also relay anyone's entries)
-    or "inference" (call models). Matching is case-sensitive, and the only wildcard is `*`, for
-    zero or more characters.
+    for a fleet's members), "reader" (only read a journal), "writers" (also relay anyone's entries),
+    "eraser" (erase anyone's patches) or "inference" (call models). Matching is case-sensitive, and
+    the only wildcard is `*`, for zero or more characters.
 
     >>> Right.parse("a2a:read*").covers("a2a", "reader")
     True
@@ -93,6 +94,8 @@ class Right:
             raise Malformed(
                 "right", "expected letters, digits and ._-* after the colon", text=str(self)
             )
+        if self.act == "eraser" and "*" in self.glob:
+            raise Malformed("right", "name one journal, without a wildcard", text=str(self))
 
     @classmethod
     def parse(cls, text: str) -> Self:

@@ -106,6 +106,8 @@ class TagLine:
     def __post_init__(self) -> None:
         if self.tag != EVERY_MEMBER:
             check_tags([self.tag])
+        if any(right.act == "eraser" for right in self.rights):
+            raise Malformed("right", "a fleet's tag cannot have eraser:NAME; give it to one node")
 
     def covers(self, act: str, target: str) -> bool:
         return any(right.covers(act, target) for right in self.rights)

@@ -35,6 +35,9 @@ DEVICE_ELSEWHERE = "from another network: akshi-node devices add NAME --anywhere
 AllWriters = Annotated[
     bool, Option("--all-writers", help="Store the inviter's journal entries, whoever wrote them.")
 ]
+AllowErase = Annotated[
+    bool, Option("--allow-erase", help="Let the inviter erase anyone's records in its journals.")
+]
 FetchedFiles = Annotated[
     Literal["all", "on-demand"] | None,
     Option(help="Fetch all files of the inviter's journals, or only those that are opened."),
@@ -214,6 +217,7 @@ def join(
     reachable: Reachable = False,
     all_writers: AllWriters = False,
     files: FetchedFiles = None,
+    allow_erase: AllowErase = False,
 ) -> None:
     """Join your devices, a node or a fleet with an invitation.
 
@@ -225,7 +229,7 @@ def join(
     Example: akshi-node join --name alice
     """
     line = _read_invitation(typed)
-    _check_kind(line, reachable=reachable, files=files)
+    _check_kind(line, reachable=reachable, files=files, allow_erase=allow_erase)
     if command_hooks().fleet.try_join(session, line, name, accept=accept, starts=start):
         if anywhere:
             output.note("--anywhere has no effect, since a fleet uses no iroh relay")
@@ -248,23 +252,16 @@ def join(
         raise UsageError(
             "--start needs a fleet invitation, and --accept needs a fleet or device invitation"
         )
-    _join_node(
-        session,
-        line,
-        name=name,
-        direct=direct,
-        anywhere=anywhere,
-        lan=lan,
-        all_writers=all_writers,
-        files=files,
-    )
+    options = {"all_writers": all_writers, "files": files, "allow_erase": allow_erase}
+    _join_node(session, line, name=name, direct=direct, anywhere=anywhere, lan=lan, options=options)
 
 
-def _check_kind(line: str, *, reachable: bool, files: str | None) -> None:
+def _check_kind(line: str, *, reachable: bool, files: str | None, allow_erase: bool) -> None:
     if reachable and not Invitation.parse(line).group:
         raise UsageError("--reachable needs an invitation from `devices add`")
-    if files and not any(right.act == "journal" for right in Invitation.parse(line).rights):
-        raise UsageError("--files needs an invitation from `invite --allow journal:NAME`")
+    flag = "--allow-erase" if allow_erase else files and "--files"
+    if flag and not any(right.act == "journal" for right in Invitation.parse(line).rights):
+        raise UsageError(f"{flag} needs an invitation from `invite --allow journal:NAME`")
 
 
 def _prepare_device(session: Session, *, asks: bool, reachable: bool, needs_relay: bool) -> None:
@@ -314,13 +311,10 @@ def _join_node(
     direct: bool,
     anywhere: bool,
     lan: bool,
-    all_writers: bool,
-    files: str | None,
+    options: dict[str, Any],
 ) -> None:
     # A node that still runs an older release rejects these arguments, even if they are false.
-    newer: dict[str, Any] = {"all_writers": True} if all_writers else {}
-    if files:
-        newer["files"] = files
+    newer = {key: value for key, value in options.items() if value}
     if not direct and consent.confirm_invitation_relays(session, line, yes=anywhere):
         newer["anywhere"] = True
     joined = session.call(operations.join, line, name=name, direct=direct, **newer)

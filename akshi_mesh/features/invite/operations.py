@@ -129,13 +129,14 @@ async def join(
     as_device: bool = False,
     all_writers: bool = False,
     files: Literal["all", "on-demand"] | None = None,
+    allow_erase: bool = False,
 ) -> Joined:
     """Join the node that created the invitation `line`, so that both trust each other.
 
     `anywhere` means that the owner consents to the invitation's iroh relays. `as_device` is the
     consent to join a device group, whose members get full access to this node. With `all_writers`,
     this node stores the entries that the inviter sends in its journals, whoever wrote them.
-    `files` becomes the setting of those journals.
+    `files` becomes the setting of those journals, and `allow_erase` gives the inviter `eraser:`.
     """
     return await invite.join(
         line,
@@ -145,6 +146,7 @@ async def join(
         as_device=as_device,
         all_writers=all_writers,
         files=files,
+        allow_erase=allow_erase,
     )
 
 

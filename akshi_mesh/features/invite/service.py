@@ -349,6 +349,7 @@ class InviteService:
         as_device: bool = False,
         all_writers: bool = False,
         files: str | None = None,
+        allow_erase: bool = False,
     ) -> Joined:
         """Use the invitation `line` to pair with the node that created it, and trust that node.
 
@@ -371,8 +372,8 @@ class InviteService:
         shared = known.rights if known else frozenset()
         exact = [right for right in named if "*" not in right.glob]
         journals = [right for right in exact if right in shared or self.may_share(right.glob)]
-        if all_writers:
-            journals += _rights_to_relay(exact)
+        journals += _extra_rights("writers", exact, "accept all writers") if all_writers else ()
+        journals += _extra_rights("eraser", exact, "allow erasing") if allow_erase else ()
         # A dry run: refuse a bad name or right before the invitation is used up.
         store.add(peer, petname=name, rights=journals)
         self._check_known(peer, name)
@@ -624,12 +625,12 @@ def build(node: "NodeContext") -> InviteService:
     return service
 
 
-def _rights_to_relay(journals: Sequence[Right]) -> list[Right]:
-    """Return `writers:` permissions. That of a private journal has no effect until it is shared."""
+def _extra_rights(act: str, journals: Sequence[Right], purpose: str) -> list[Right]:
+    """Return `act` permissions. That of a private journal has no effect until it is shared."""
     if not journals:
-        why = "could not accept all writers: the invitation does not name a journal"
+        why = f"could not {purpose}: the invitation does not name a journal"
         raise BadRequest(why, hint="akshi-node join")
-    return [Right("writers", right.glob) for right in journals]
+    return [Right(act, right.glob) for right in journals]
 
 
 def _address_to_keep(invitation: Invitation, answered_at: str) -> str | None:

@@ -222,7 +222,7 @@ class JournalSharing:
         """
         peer = None if self.trust.store.find_fleet(who) else self.trust.find(who)
         entry = self.trust.store.get(peer) if peer else None
-        acts = ("writers", *JOURNAL_ACTS)
+        acts = ("writers", "eraser", *JOURNAL_ACTS)
         held = [act for act in acts if entry and Right(act, journal) in entry.rights]
         is_device = (
             entry is not None

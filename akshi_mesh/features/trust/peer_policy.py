@@ -115,6 +115,16 @@ class PeerPolicy:
         # erase only if the owner lets a relay decide who writes.
         return any(right.covers("writers", journal) for right in self._trust.named_rights())
 
+    def is_eraser(self, journal: str, node: bytes) -> bool:
+        """Return whether `node` may erase any author's patches. Only its own entry can say so."""
+        entry = self._trust.store.lookup(node, self._trust.now_ms())
+        return (
+            entry is not None
+            and Right("eraser", journal) in entry.rights
+            and self._trust.lookup(node) is not None
+            and self.may_erase(journal, node, is_member=False)
+        )
+
     def _is_revoked(self, node: bytes) -> bool:
         trust = self._trust
         return (

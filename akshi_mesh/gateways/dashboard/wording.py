@@ -75,6 +75,8 @@ def right(text: str) -> str:
             return "share any journal" if glob == "*" else f"share the journal {glob}"
         case "reader":
             return "read any journal" if glob == "*" else f"read the journal {glob}"
+        case "eraser":
+            return f"erase anyone's records in the journal {glob}"
         case "inference":
             return "use any model" if glob == "*" else f"use the model {glob}"
         case _:
