@@ -288,7 +288,7 @@ class JournalView:
         """
         rows = self._db.rows(
             "SELECT journal, author, nonce, originator, tag, text FROM journal_staged"
-            " WHERE task = ? AND journal = ? ORDER BY number LIMIT ? OFFSET ?",
+            " WHERE task = ? AND journal = ? ORDER BY number, part LIMIT ? OFFSET ?",
             (task_id, journal, limit, skip),
         )
         return [Staged(*row) for row in rows]

@@ -161,11 +161,12 @@ class JournalWriter:
         text: str,
         originator: str,
         now: Moment,
+        part: int = 0,
     ) -> str:
         """Store an entry that only its task can see until `commit_staged`, and return its ID.
 
-        This is idempotent for a given task and call number. Raises JournalError like `append`, and
-        when the task or its agent exceeds a quota.
+        This is idempotent for a given task, call number and `part`. Raises JournalError like
+        `append`, and when the task or its agent exceeds a quota.
         """
         nonce = self._random.randbytes(NONCE_BYTES)
         staged = Staged(check_name(journal), author, nonce, originator, tag, text)
@@ -173,7 +174,7 @@ class JournalWriter:
         encoded = _entry(staged, task_id, self.clock.tick(now.wall_ms)).encode()
         self._claim_quotas(task_id, staged, encoded)
         self._staging_tasks().add(task_id)
-        return self.store.pending.stage(task_id, number, staged).nonce.hex()
+        return self.store.pending.stage(task_id, number, staged, part).nonce.hex()
 
     def _staging_tasks(self) -> set[bytes]:
         """Return the tasks that may have staged entries. Most have none."""

@@ -436,6 +436,22 @@ def _entry_files(database: "Database") -> None:
         )
 
 
+def _agent_records(database: "Database") -> None:
+    """Format 31: a call can stage several entries. The schema creates `AGENT_RECORDS_SCHEMA`."""
+    if (columns := _columns(database, "journal_staged")) and "part" not in columns:
+        database.execute("CREATE TABLE staged_before AS SELECT * FROM journal_staged")
+        database.execute("DROP TABLE journal_staged")
+        database.execute(
+            "CREATE TABLE journal_staged (task BLOB NOT NULL, number INTEGER NOT NULL,"
+            " journal TEXT NOT NULL, author BLOB NOT NULL, nonce BLOB NOT NULL,"
+            " originator TEXT NOT NULL, tag TEXT NOT NULL, text TEXT NOT NULL,"
+            " part INTEGER NOT NULL DEFAULT 0, PRIMARY KEY (task, number, part))"
+            " STRICT, WITHOUT ROWID"
+        )
+        database.execute("INSERT INTO journal_staged SELECT *, 0 FROM staged_before")
+        database.execute("DROP TABLE staged_before")
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -488,6 +504,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _safe_writes,
     _record_erasures,
     _entry_files,
+    _agent_records,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

@@ -57,3 +57,14 @@ def test_staged_entries_outlive_an_end_that_was_rolled_back() -> None:
         end_and_fail()
     with mesh.transaction():
         assert mesh.journals.commit_staged(task_id) == [entry_id]
+
+
+def test_parts_of_one_call_are_released_once_and_in_order() -> None:
+    mesh = Node(ALICE).mesh
+    entry = {"task_id": bytes(32), "number": 0, "tag": "", "originator": "", "now": NOW}
+    with mesh.transaction():
+        for part, text in enumerate("abc"):
+            mesh.journals.stage("echo", ALICE.public_key, **entry, text=text, part=part)
+        mesh.journals.commit_staged(bytes(32))
+        rounds = [mesh.journals.store.pending.release(entries_max=2, bytes_max=9) for _ in range(2)]
+    assert [staged.text for released in rounds for _, staged in released.entries] == list("abc")

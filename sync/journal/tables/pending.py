@@ -51,24 +51,24 @@ class PendingEntries:
     def forget_unsealed(self) -> None:
         self._db.execute("DELETE FROM journal_unsealed")
 
-    def stage(self, task_id: bytes, number: int, staged: Staged) -> Staged:
+    def stage(self, task_id: bytes, number: int, staged: Staged, part: int = 0) -> Staged:
         """Store and return the unpublished journal entry written by a task's host call `number`.
 
-        If that call has already stored an entry, return the earlier one instead.
+        If that call has already stored its entry `part`, return the earlier one instead.
         """
         self._db.execute(
-            "INSERT OR IGNORE INTO journal_staged VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
+            "INSERT OR IGNORE INTO journal_staged VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
             (
                 *(task_id, number, staged.journal, staged.author),
-                *(staged.nonce, staged.originator, staged.tag, staged.text),
+                *(staged.nonce, staged.originator, staged.tag, staged.text, part),
             ),
         )
-        row = self._db.row(f"{_STAGED} AND number = ?", (task_id, number))
+        row = self._db.row(f"{_STAGED} AND number = ? AND part = ?", (task_id, number, part))
         assert row is not None
         return Staged(*row)
 
     def staged(self, task_id: bytes) -> list[Staged]:
-        rows = self._db.rows(f"{_STAGED} ORDER BY number", (task_id,))
+        rows = self._db.rows(f"{_STAGED} ORDER BY number, part", (task_id,))
         return [Staged(*row) for row in rows]
 
     def staging_tasks(self) -> set[bytes]:
@@ -93,7 +93,7 @@ class PendingEntries:
         Return the entries' nonces, or [] if they were already marked.
         """
         rows = self._db.rows(
-            "SELECT nonce FROM journal_staged WHERE task = ? ORDER BY number", (task_id,)
+            "SELECT nonce FROM journal_staged WHERE task = ? ORDER BY number, part", (task_id,)
         )
         if rows:
             self._db.execute(
@@ -110,16 +110,16 @@ class PendingEntries:
         size = 0
         for (task_id,) in self._db.rows("SELECT task FROM journal_committed ORDER BY number"):
             rows = self._db.rows(
-                "SELECT number, journal, author, nonce, originator, tag, text FROM journal_staged"
-                " WHERE task = ? ORDER BY number LIMIT ?",
+                "SELECT number, part, journal, author, nonce, originator, tag, text"
+                " FROM journal_staged WHERE task = ? ORDER BY number, part LIMIT ?",
                 (task_id, entries_max + 1),
             )
-            for number, *staged in rows:
+            for number, part, *staged in rows:
                 size += len(staged[-1])
                 if entries and (len(entries) == entries_max or size > bytes_max):
                     self._db.execute(
-                        "DELETE FROM journal_staged WHERE task = ? AND number < ?",
-                        (task_id, number),
+                        "DELETE FROM journal_staged WHERE task = ? AND (number, part) < (?, ?)",
+                        (task_id, number, part),
                     )
                     return Released(entries, is_all=False)
                 entries.append((task_id, Staged(*staged)))

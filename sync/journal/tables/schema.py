@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from sync.journal.tables.agent_records import AGENT_RECORDS_SCHEMA
 from sync.journal.tables.files import FILES_SCHEMA
 from sync.journal.tables.handled import CONSUMERS_SCHEMA
 from sync.journal.tables.set_aside import SET_ASIDE_SCHEMA
@@ -116,7 +117,8 @@ JOURNALS_SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS journal_staged (
         task BLOB NOT NULL, number INTEGER NOT NULL, journal TEXT NOT NULL, author BLOB NOT NULL,
         nonce BLOB NOT NULL, originator TEXT NOT NULL, tag TEXT NOT NULL, text TEXT NOT NULL,
-        PRIMARY KEY (task, number)
+        part INTEGER NOT NULL DEFAULT 0,  -- one call can stage several patches
+        PRIMARY KEY (task, number, part)
     ) STRICT, WITHOUT ROWID""",
     # Successful tasks, in order. Later flushes append their staged entries to the journal.
     "CREATE TABLE IF NOT EXISTS journal_committed (number INTEGER PRIMARY KEY,"
@@ -125,5 +127,6 @@ JOURNALS_SCHEMA: Final = (
     *FILES_SCHEMA,
     *SET_ASIDE_SCHEMA,
     *ERASURES_SCHEMA,
+    *AGENT_RECORDS_SCHEMA,
     *WRITES_SCHEMA,
 )
