@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
 from akshi_mesh.api.errors import Unavailable
+from akshi_mesh.api.raw import RawBody
 from akshi_mesh.errors import UsageError
 from akshi_mesh.http.messages import END, End, Head, MalformedHttp, MessageReader
 from sandbox.formats.hints import RunOn
@@ -35,6 +36,7 @@ ResultT = TypeVar("ResultT")
 
 READ_BYTES: Final = 65_536
 CONNECT_S: Final = 10.0
+CONTINUE_S: Final = 1.0  # the wait for `100 Continue`, which some proxies never send
 # A node serves 64 concurrent requests per client. The remainder is left for streams.
 CALLS_MAX: Final = 48
 _CREDENTIALS: Final = struct.Struct("3i")  # pid, uid, gid
@@ -58,6 +60,7 @@ class NodeConnection:
         self._receive = partial(connected.recv, READ_BYTES)
         self._reader = MessageReader(requests=False)
         self._head: Head | None = None  # headers of the response being read
+        self._is_half_sent = False  # whether the node still expects a part of the request
         self.is_free = False  # whether the connection can be reused for another request
         self.close = weakref.finalize(self, connected.close)
 
@@ -79,19 +82,54 @@ class NodeConnection:
         """Whether the socket has unread data or was closed by the node."""
         return _is_ready(self._socket, to_write=False, timeout_s=0.0)
 
-    async def ask(self, request: bytes) -> int:
+    async def ask(self, request: bytes, body: RawBody | None = None) -> int:
         """Send a request and return the response status. Raises OSError or MalformedHttp."""
         self.is_free = False
-        left = memoryview(request)
+        self._head = None
+        await self._send(request)
+        if body is not None:
+            with suppress(ConnectionError):  # the response may say why the node stopped reading
+                await self._send_body(body)
+        while self._head is None:
+            await self._read_head()
+        return self._head.status
+
+    async def _send(self, data: bytes) -> None:
+        left = memoryview(data)
         while left:
             left = left[await self._do(partial(self._socket.send, left), to_write=True) :]
-        while True:  # Skip informational responses such as 100 Continue.
-            event = await self._event()
+
+    async def _send_body(self, body: RawBody) -> None:
+        """Send `body` once the node asks for it, and stop if the node refuses it."""
+        self._is_half_sent = True
+        if await self._is_answered(within_s=CONTINUE_S):
+            return
+        is_chunked = body.size_bytes is None
+        async for chunk in body.chunks:
+            if self.is_readable and await self._is_answered(within_s=0.0):
+                return
+            await self._send(b"%x\r\n%b\r\n" % (len(chunk), chunk) if is_chunked else chunk)
+        if is_chunked:
+            await self._send(b"0\r\n\r\n")
+        self._is_half_sent = False
+
+    async def _is_answered(self, *, within_s: float) -> bool:
+        timeout_s = self.timeout_s
+        self.timeout_s = within_s
+        try:
+            with suppress(TimeoutError):
+                await self._read_head()
+        finally:
+            self.timeout_s = timeout_s
+        return self._head is not None
+
+    async def _read_head(self) -> None:
+        """Read the next response's headers, and keep them unless it is an interim response."""
+        while not isinstance(event := await self._event(), Head):
             if event is None:
                 raise MalformedHttp("the connection closed before a response arrived")
-            if isinstance(event, Head) and event.status >= HTTPStatus.OK:
-                self._head = event
-                return event.status
+        if event.status >= HTTPStatus.OK:
+            self._head = event
 
     async def read(self) -> bytes:
         """Return the next chunk of the response body, or b"" at its end.
@@ -103,7 +141,8 @@ class NodeConnection:
         if isinstance(event, bytes):
             return event
         if event is END:
-            self.is_free = self._head.keeps_alive and not self._reader.has_more
+            is_clean = not (self._reader.has_more or self._is_half_sent)
+            self.is_free = self._head.keeps_alive and is_clean
         elif dict(self._head.headers).keys() & {b"content-length", b"transfer-encoding"}:
             raise MalformedHttp("the connection closed in the middle of a response")
         return b""
@@ -137,6 +176,8 @@ class TlsConnection(NodeConnection):
             self._require_own()
             try:
                 return act()
+            except ssl.SSLEOFError as closed:
+                raise ConnectionResetError(str(closed)) from closed
             except (ssl.SSLWantReadError, ssl.SSLWantWriteError) as wanted:
                 to_write = isinstance(wanted, ssl.SSLWantWriteError)
                 await self._waits.ready(self._socket, to_write=to_write, timeout_s=self.timeout_s)
@@ -281,6 +322,9 @@ class Waits(Protocol):
 
     async def sleep(self, seconds: float) -> None: ...
 
+    async def pause(self) -> None:
+        """Let other tasks run."""
+
 
 class Blocking:
     """Waits for an API client's I/O by blocking the thread, so that no event loop is needed."""
@@ -303,18 +347,23 @@ class Blocking:
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251 - no event loop runs
 
+    async def pause(self) -> None:
+        pass
+
 
 class Suspending:
     """Waits for an API client's I/O by suspending the current trio or asyncio task."""
 
     def __init__(self) -> None:
         import anyio
+        import anyio.lowlevel
         import anyio.to_thread
 
         self._anyio = anyio
         self._slots = anyio.Semaphore(CALLS_MAX, fast_acquire=True)
         self.connecting: AbstractAsyncContextManager[Any] = anyio.Lock()
         self.sleep = anyio.sleep
+        self.pause = anyio.lowlevel.checkpoint
 
     @property
     def is_crowded(self) -> bool:

@@ -16,6 +16,14 @@ class NodeBug(ControlError):
         super().__init__(f"internal error of the node (http {status}); the traceback is in its log")
 
 
+class BodyTooLarge(NodeBug):
+    """A proxy refused a request for its size. Earlier releases raised a plain `NodeBug`."""
+
+    def __init__(self) -> None:
+        why = "a proxy refused the request as too large (http 413)"
+        ControlError.__init__(self, why, hint="raise its limit; in nginx: client_max_body_size 1g")
+
+
 class NotCompleted(CommandFailed):
     """The task did not complete successfully. The `task` attribute is its `TaskInfo`."""
 

@@ -1,10 +1,10 @@
 """Upload local files as a task's attachments, and download the files of its result."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path, PureWindowsPath
-from typing import Any
+from typing import Any, Final, Literal, NamedTuple
 
 from akshi_mesh.client.parts import parts_of
 from akshi_mesh.client.requests import RequestSender
@@ -12,6 +12,19 @@ from akshi_mesh.errors import UsageError
 from identity.blobs import BLOB_BYTES_MAX, NAMED_BYTES_MAX, NAMED_MAX, kind_of
 
 Files = Iterable[Path | str]
+FETCH_WAIT_S: Final = 30.0  # long enough to dial a peer
+
+
+class FileProgress(NamedTuple):
+    """How far a transfer has come. During ``fetch``, the node gets the file from a peer."""
+
+    name: str
+    stage: Literal["upload", "fetch", "download"]
+    done_bytes: int
+    size_bytes: int | None
+
+
+OnProgress = Callable[[FileProgress], object]
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +90,7 @@ def checked_size(path: Path) -> int:
     try:
         return _within_limit(path, path.stat().st_size)
     except OSError as failure:
-        raise _unreadable(path, failure) from failure
+        raise unreadable(path, failure) from failure
 
 
 def _read(path: Path) -> tuple[bytes, str]:
@@ -87,7 +100,7 @@ def _read(path: Path) -> tuple[bytes, str]:
         with path.open("rb") as file:
             content = file.read(BLOB_BYTES_MAX + 1)
     except OSError as failure:
-        raise _unreadable(path, failure) from failure
+        raise unreadable(path, failure) from failure
     _within_limit(path, len(content))  # a pipe has no size until it is read
     media_type, compression = mimetypes.guess_type(path)  # for a.csv.gz: text/csv and gzip
     return content, media_type if media_type and not compression else "application/octet-stream"
@@ -100,5 +113,5 @@ def _within_limit(path: Path, size_bytes: int) -> int:
     return size_bytes
 
 
-def _unreadable(path: Path, failure: OSError) -> UsageError:
-    return UsageError(f"could not read {str(path)!r}: {str(failure.strerror).lower()}")
+def unreadable(path: Path | str, failure: OSError) -> UsageError:
+    return UsageError(f"could not read {str(path)!r}: {str(failure.strerror or failure).lower()}")

@@ -22,10 +22,12 @@ from akshi_mesh.api.errors import (
     BadRequest,
     BadToken,
     ControlError,
+    NotFound,
     PositionLost,
 )
 from akshi_mesh.api.operation import Operation
-from akshi_mesh.client.errors import InvalidResult, NodeBug
+from akshi_mesh.api.raw import OCTETS, RawBody, RawResult
+from akshi_mesh.client.errors import BodyTooLarge, InvalidResult, NodeBug
 from akshi_mesh.client.parts import parts_of
 from akshi_mesh.compat.aliases import BARE_EVENTS
 from akshi_mesh.errors import CommandFailed, UsageError
@@ -51,7 +53,6 @@ class RequestSender:
         self._headers = [
             (b"host", place.host.encode()),
             (b"authorization", f"Bearer {token}".encode()),
-            (b"content-type", b"application/json"),
         ]
         self._waits = waits
         self._pid = os.getpid()
@@ -78,11 +79,16 @@ class RequestSender:
             try:
                 data = await self._read_all(connection)
             finally:
-                self._keep(connection)
+                self.keep(connection)
         with expecting_a_node():
-            result = decode(json.loads(data), operation.result)
-        self._answered_s = time.monotonic()
+            is_raw = operation.result is RawResult
+            result = data if is_raw else decode(json.loads(data), operation.result)
+        self.note_answer()
         return result
+
+    def note_answer(self) -> None:
+        """Record that the node itself has answered, which renews the patience of retries."""
+        self._answered_s = time.monotonic()
 
     @property
     def is_crowded(self) -> bool:
@@ -95,13 +101,20 @@ class RequestSender:
         return await self.store(kind, data)
 
     async def store(self, kind: str, data: bytes) -> dict[str, Any]:
-        from akshi_mesh.features.blob.operations import put
+        from akshi_mesh.features.blob.operations import put, upload
 
-        upload = int.from_bytes(os.urandom(6))
         url = ""
-        for at in range(0, len(data), PIECE_BYTES):
-            passed = put.bind(upload, data[at : at + PIECE_BYTES], size=len(data), offset=at)
-            url = await self.call(put, passed)
+        if len(data) > PIECE_BYTES:
+            from akshi_mesh.client.uploads import File, upload_body
+
+            # An older node lacks the route, and a proxy may allow only small requests.
+            with suppress(NotFound, BodyTooLarge):
+                url = await upload_body(self, upload, {}, File(data, media_type=OCTETS))
+        if not url:
+            key = int.from_bytes(os.urandom(6))
+            for at in range(0, len(data), PIECE_BYTES):
+                passed = put.bind(key, data[at : at + PIECE_BYTES], size=len(data), offset=at)
+                url = await self.call(put, passed)
         blob = blob_at(url)
         return {"url": str(replace(blob, kind=kind))} if blob else {"raw": ""}
 
@@ -120,10 +133,21 @@ class RequestSender:
             if "raw" in part:
                 return base64.b64decode(part["raw"])
             return str(part["text"] if "text" in part else json.dumps(part["data"])).encode()
-        from akshi_mesh.features.blob.operations import get
+        from akshi_mesh.features.blob.operations import download, get
 
         data = bytearray()
-        for at in range(0, blob.size, PIECE_BYTES):
+        if blob.size > PIECE_BYTES:
+            # After a cut, or on an older node, the loop below gets the rest.
+            with suppress(NotFound, NoNode):
+                async with self.waits.place():
+                    connection = await self.open(download, {"task_id": task_id, "cid": blob.cid})
+                    try:
+                        while chunk := await self.read(connection):
+                            data += chunk
+                            await self.waits.pause()
+                    finally:
+                        self.keep(connection)
+        for at in range(len(data), blob.size, PIECE_BYTES):
             # The API takes bytes in hexadecimal, so the ID is sent as it is.
             arguments = get.bind(task_id, blob.cid, offset=at)  # type: ignore[arg-type]
             data += await self.with_retries(partial(self.call, get, arguments))
@@ -202,23 +226,15 @@ class RequestSender:
         sent = operation.without_defaults(passed)
         if operation.name in BARE_EVENTS:  # without `after`, the node includes each event twice
             sent.setdefault("after", "")
-        try:
-            body = _ENCODER.encode(sent).encode()
-        except RecursionError:
-            why = f"the arguments of {operation.name} are nested too deeply"
-            raise BadRequest(
-                why, hint="flatten the data, or send it as text or as a file"
-            ) from None
-        headers = [*self._headers, (b"content-length", b"%d" % len(body)), *_trace_headers()]
-        line = f"POST {self._place.path}{operation.name} HTTP/1.1"
-        request = write_head(line.encode(), headers) + body
+        body = sent.pop("body") if operation.is_upload else None
+        request = self._request(operation, sent, body)
         end_s = time.monotonic() + timeout_s
         while True:
             connection = self._reusable() or await self._connection()
             connection.timeout_s = timeout_s
             try:
                 with self._place.failures(timeout_s):
-                    status = await connection.ask(request)
+                    status = await connection.ask(request, body)
                 # A proxy's response shows that the address is right, but not that the node runs.
                 is_streaming = status == HTTPStatus.OK and operation.is_stream
                 if is_streaming or self._answered_s == -math.inf:
@@ -229,10 +245,37 @@ class RequestSender:
             except BaseException:
                 connection.close()
                 raise
-            self._keep(connection)
+            self.keep(connection)
             if status != HTTPStatus.TOO_MANY_REQUESTS or time.monotonic() > end_s:
                 raise self._explained(_refusal(status, refusal), operation, sent)
             await self.waits.sleep(AGAIN_S)
+
+    def _request(
+        self, operation: Operation[..., Any], sent: Mapping[str, Any], body: RawBody | None
+    ) -> bytes:
+        """Return the HTTP request for a call, without its raw `body`."""
+        target = self._place.path + operation.name
+        headers = [*self._headers, *_trace_headers()]
+        data = b""
+        if body is None:
+            try:
+                data = _ENCODER.encode(sent).encode()
+            except RecursionError:
+                why = f"the arguments of {operation.name} are nested too deeply"
+                hint = "flatten the data, or send it as text or as a file"
+                raise BadRequest(why, hint=hint) from None
+            headers.append((b"content-type", b"application/json"))
+        else:
+            from urllib.parse import urlencode
+
+            target += f"?{urlencode(sent, errors='replace')}"
+            headers += (b"content-type", OCTETS.encode()), (b"expect", b"100-continue")
+        size_bytes = len(data) if body is None else body.size_bytes
+        if size_bytes is None:
+            headers.append((b"transfer-encoding", b"chunked"))
+        else:
+            headers.append((b"content-length", b"%d" % size_bytes))
+        return write_head(f"POST {target} HTTP/1.1".encode(), headers) + data
 
     def _explained(
         self, refusal: ControlError, operation: Operation[..., Any], sent: Mapping[str, Any]
@@ -282,7 +325,8 @@ class RequestSender:
                 kept.close()
         return None
 
-    def _keep(self, connection: "NodeConnection") -> None:
+    def keep(self, connection: "NodeConnection") -> None:
+        """Return a connection to the pool, or close it if its response is not fully read."""
         if connection.is_free:
             self._idle.append(connection)
         else:
@@ -326,6 +370,8 @@ def _refusal(status: int, body: bytes) -> ControlError:
     except _MALFORMED:
         if status == HTTPStatus.UNAUTHORIZED:
             return BadToken("the node did not accept the token", hint="akshi-node client list")
+        if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+            return BodyTooLarge()
         return (
             NoNode(f"a proxy returned http {status}")
             if status in _PROXY_ERRORS

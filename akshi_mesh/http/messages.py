@@ -77,6 +77,7 @@ class MessageReader:
         self._target = b""
         self._headers: list[tuple[bytes, bytes]] = []
         self._body: list[bytes] = []
+        self._body_left = 0  # bytes that the current message's Content-Length still promises
         self._upgrade: Head | None = None
 
     @property
@@ -90,7 +91,10 @@ class MessageReader:
         return bool(self._events or self._unparsed)
 
     def feed(self, data: bytes) -> None:
-        self._unparsed += data
+        if len(data) <= self._body_left and not self.has_more and self._failure is None:
+            self._parse(data)  # it is all body, which needs no copy and no small steps
+        else:
+            self._unparsed += data
 
     def next(self) -> Head | bytes | End | None:
         """Return the next parser event (headers, a non-empty body chunk or END), if there is one.
@@ -184,6 +188,7 @@ class MessageReader:
         head = Head(method, self._target, status, version, headers, parser.should_keep_alive())
         if not parser.should_upgrade():
             self._events.append(head)
+            self._body_left = int(dict(headers).get(b"content-length", b"").lstrip(b"0") or 0)
         elif method:
             self._upgrade = head
         else:
@@ -191,8 +196,10 @@ class MessageReader:
 
     def on_body(self, part: bytes) -> None:
         self._body.append(part)
+        self._body_left -= len(part)
 
     def on_message_complete(self) -> None:
+        self._body_left = 0
         if self._upgrade is None:
             self._end_part()
             self._events.append(END)

@@ -416,6 +416,7 @@ class _Connection:
         """Read the rest of the request, since some clients send everything before they read."""
         while self.is_in_body:
             await self._part()
+            await trio.lowlevel.checkpoint()  # reads from a fast client never wait
 
     async def _part(self) -> bytes:
         """Return the next body chunk, or empty bytes at the end. Raises MalformedHttp."""

@@ -10,17 +10,18 @@ from typing import Final, NoReturn
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest, NotFound
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.api.operation import Caller
+from akshi_mesh.api.raw import RawBody, RawResult
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.blob.bodies import BlobBodyWriter, TaskBodies
 from akshi_mesh.features.blob.config import BlobsConfig
 from akshi_mesh.features.blob.exchange import BlobExchange, check_size
-from akshi_mesh.features.blob.store import SCHEMA, BlobStore, Upload
+from akshi_mesh.features.blob.store import OVERLAP_BYTES, SCHEMA, BlobStore, Upload, give_turn
 from akshi_mesh.process.containment import contained
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from akshi_mesh.transport.wire import BLOB, ENVELOPE
-from identity.blobs import blobs_in, uploader
+from identity.blobs import PIECE_BYTES, blobs_in, uploader
 from identity.keys import Did
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.pacing.ticks import wait_tick
@@ -31,6 +32,7 @@ from sync.tasks.store import TaskStore
 TABLES: Final = SCHEMA
 SWEEP_S: Final = 300.0
 UPLOADS_MAX: Final = 128  # unfinished uploads per account; each buffers a chunk
+STEP_BYTES: Final = 4 * PIECE_BYTES  # of a raw body per event loop step, which takes about 1 ms
 
 
 class BlobService:
@@ -47,6 +49,8 @@ class BlobService:
         self._tasks = tasks
         self._sponsor_of = sponsor_of
         self._me = me
+        # Returns whether data has a secret that is redacted from a caller's other responses.
+        self.has_secret: Callable[[Caller, bytes], bool] = lambda _caller, _data: False
         self._uploads: dict[str, dict[bytes | int, Upload]] = {}  # by account, the stalest first
         self._unfinished_bodies: dict[bytes, BlobBodyWriter] = {}  # by task
 
@@ -79,9 +83,48 @@ class BlobService:
             self._store.allow_eviction(new.holder)
             raise
 
+    async def upload(self, caller: Caller, body: RawBody) -> str:
+        if body.size_bytes is None:
+            raise BadRequest("a blob needs a Content-Length", hint="upload a file, not a pipe")
+        upload = Upload(uploader(caller.client), f"by {caller.client or ''}", body.size_bytes)
+        blob = None
+        try:
+            await self._store.begin(upload)
+            async for chunk in body.chunks:
+                for at in range(0, len(chunk), STEP_BYTES):
+                    blob = await self._store.append(upload, chunk[at : at + STEP_BYTES])
+                    await give_turn()
+        except BaseException as failure:
+            self._store.release(upload.number)
+            if isinstance(failure, PortRefused):
+                self._store.allow_eviction(upload.holder)  # as in `put`
+            raise
+        return str(blob)
+
+    async def download(self, caller: Caller, task_id: bytes, cid: str) -> RawResult:
+        number = self._readable(caller, task_id, cid)
+        size_bytes = self._store.size_of(number)
+        offsets = iter(range(0, size_bytes, STEP_BYTES))
+
+        async def read() -> bytes:
+            await give_turn()
+            number = self._readable(caller, task_id, cid)  # the task may have been erased since
+            return self._store.read(number, offset=next(offsets), count=STEP_BYTES)
+
+        # The blob was scanned when it was stored, but the owner may have added a secret since.
+        for offset in range(0, size_bytes, STEP_BYTES):
+            data = self._store.read(number, offset=offset, count=STEP_BYTES + OVERLAP_BYTES)
+            if self.has_secret(caller, data):
+                raise Denied("could not download the large part: it contains a secret of this node")
+            await give_turn()
+        return RawResult(size_bytes, read)
+
     def get(self, caller: Caller, task_id: bytes, cid: str, *, offset: int) -> bytes:
         if offset < 0:
             raise BadRequest("expected an offset of 0 or more bytes into the stored content")
+        return self._store.read(self._readable(caller, task_id, cid), offset=offset)
+
+    def _readable(self, caller: Caller, task_id: bytes, cid: str) -> int:
         sent = self._tasks.sent.get(task_id)
         was_sent = (
             sent is not None
@@ -91,7 +134,7 @@ class BlobService:
         number = self._store.find(task_id, cid) if was_sent or caller.client is None else None
         if number is None:
             raise NotFound(_missing(cid), hint="send the task again")
-        return self._store.read(number, offset=offset)
+        return number
 
     def forget(self, client: str) -> None:
         """Discard a removed client's uploads, so a new client with that name cannot read them."""
@@ -191,6 +234,11 @@ def build(node: NodeContext) -> BlobService:
         if peer in node.router.is_linked:
             await node.router.messages(peer, [(ENVELOPE, envelope)])
 
+    def has_secret(caller: Caller, data: bytes) -> bool:
+        cleaned = node.cleaned if caller.client is None else node.cleaned_for_others
+        text = data.hex()  # as in a response of `get`, so that both routes withhold the same
+        return cleaned(text) != text
+
     store = BlobStore(
         node.database,
         partial(node.secrets.leaks, are_sent=False),
@@ -207,6 +255,7 @@ def build(node: NodeContext) -> BlobService:
         has_windows=lambda peer: node.mesh.support.supports(peer, Feature.WINDOWS),
         is_in_transit=node.router.is_in_transit,
     )
+    service.has_secret = has_secret
     node.ports.blobs = service
     node.mesh.defer_until_blobs_arrive.fill(exchange.defer_until_blobs_arrive)
     node.router.on_message[BLOB] = exchange.take

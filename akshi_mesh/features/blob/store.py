@@ -157,7 +157,7 @@ class BlobStore:
             upload.digest.update(data)
             upload.offset += len(data)
             upload.tail = data
-            await _give_turn()
+            await give_turn()
 
     def end_fetch(self, task_id: bytes) -> None:
         """Stop keeping the blobs of a task for another attempt to download them."""
@@ -342,7 +342,7 @@ class BlobStore:
                 ORDER BY account NOT GLOB ?,
                     EXISTS (SELECT 1 FROM blob_holders WHERE blob = number), number"""
             for (number,) in self._db.rows(sql, (has_room, account, f"{TEMPORARY}*")):
-                await _give_turn()
+                await give_turn()
                 is_pinned = self.is_fresh(number) and number not in self._evictable
                 if not is_pinned and not self._db.value(_NEEDS, (number,)):
                     await self._remove(number)
@@ -381,9 +381,9 @@ class BlobStore:
                 if self._db.changes() < REMOVED_AT_ONCE:
                     self._db.execute("DELETE FROM blobs WHERE number = ?", (number,))
                     return
-            await _give_turn()
+            await give_turn()
 
 
-async def _give_turn() -> None:
+async def give_turn() -> None:
     await trio.lowlevel.checkpoint()
     await settle()

@@ -219,6 +219,10 @@ class _ShapeBuilder:
             return self._titled(_SCALARS[kind], kind)
         if is_record(get_origin(kind) or kind):
             return self._record(kind)
+        if hasattr(kind, "__akshi_file__") and not self._is_agent:  # only records hold files
+            from .files import is_file
+
+            return _scalar({"type": "object"}, "a File", is_file, lambda file: file)
         if hasattr(kind, "model_validate_json"):
             return _model(kind)
         for attribute in ("__supertype__", "__value__"):  # NewType, and the `type` statement

@@ -77,6 +77,8 @@ def field_reader(kind: Any, attribute: str) -> Callable[[Any], Any]:
 
     def read_field(value: Any) -> Any:
         try:
+            if hasattr(type(value), "__akshi_file__"):
+                return adapter.validate_python([value])[0]
             return adapter.validate_json(json.dumps([value]))[0]
         except ValidationError as error:
             problems = _mismatch(error, may_quote=True).args

@@ -25,6 +25,7 @@ _REMEDIES = {  # by the name of the class
     "float": "; replace it with None or a finite number",
     "NAType": "; replace it with None",
     "DataFrame": '; use to_dict("records") in pandas, or to_dicts() in polars',
+    "File": "; a file must be a top-level field of a record",
     "Series": "; use to_list()",
 }
 
@@ -189,5 +190,5 @@ def data_in(parts: Sequence[Json], literals: Literals | None = None) -> Any:
 def quoted(value: Any) -> str:
     if isinstance(value, dict | list):
         return "an object" if isinstance(value, dict) else "an array"
-    text = json.dumps(value, ensure_ascii=False)
+    text = json.dumps(value, ensure_ascii=False, default=repr)
     return text if len(text) <= _QUOTED_CHARS_MAX else f"{text[:_QUOTED_CHARS_MAX]}…"

@@ -9,6 +9,7 @@ from functools import lru_cache
 from typing import Any, Generic, TypeVar
 
 from .convert import RESULT, shape_of
+from .files import StoredFile, description_of, is_file, record_files
 from .hints import is_model
 from .plain import Json, Mismatch, to_json
 from .record_fields import RecordField, as_posted, fields_of, is_same
@@ -94,6 +95,20 @@ def from_info(kind: Callable[..., T], info: Mapping[str, Any], **replaced: Any) 
     return kind(**{field.name: values[field.name] for field in fields(kind)})  # type: ignore[arg-type]
 
 
+def value_with_files(info: Mapping[str, Any]) -> Json:
+    """Return the value of the API's `RecordInfo`, with a `StoredFile` for each file."""
+    value = dict(info["value"])
+    for name, place in info["files"].items():
+        value[name] = StoredFile(value[name], info["journal"], place)
+    return value
+
+
+def _rival_value(info: Mapping[str, Any], rival: Mapping[str, Any]) -> Any:
+    if rival["is_file"]:
+        return StoredFile(rival["value"], info["journal"], rival["place"])
+    return rival["value"]
+
+
 class RecordCodec:
     """Converts records for the class `kind`, or for plain dicts if that is None.
 
@@ -116,10 +131,12 @@ class RecordCodec:
         for name, rivals in info["conflicts"].items():
             field = self._stored(name)
             conflicts[field.attribute] = [
-                from_info(ConflictValue, rival, value=field.typed(rival["value"]))
+                from_info(ConflictValue, rival, value=field.typed(_rival_value(info, rival)))
                 for rival in rivals
             ]
-        return from_info(Record, info, value=self._value(info["value"]), conflicts=conflicts)
+        return from_info(
+            Record, info, value=self._value(value_with_files(info)), conflicts=conflicts
+        )
 
     def patch(self, info: Mapping[str, Any]) -> RecordPatch:
         """Convert the API's `PatchInfo`."""
@@ -131,7 +148,7 @@ class RecordCodec:
         return name and name.removesuffix(bare) + self._field(bare).name
 
     def encode(self, given: Any) -> Json:
-        """Return the fields to send for a mapping or an instance.
+        """Return the fields to send for a mapping or an instance. A `File` stays as it is.
 
         The result depends only on `given`, so that the node recognizes a retry.
         """
@@ -140,13 +157,19 @@ class RecordCodec:
 
             kind = type(given)
             stored = {name: input_name(kind, name) for name in kind.__pydantic_fields__}
-            return {stored.get(name, name): value for name, value in set_fields(given).items()}
+            files = {name: value for name, value in self._members(given).items() if is_file(value)}
+            members = set_fields(given) | files
+            return {stored.get(name, name): value for name, value in members.items()}
         encoded = {}
         problems: list[tuple[str, str]] = []
         for name, value in self._members(given).items():
             field = self._field(name)
             try:
-                if isinstance(given, Mapping) and field.name in self._fields:
+                if is_file(value):
+                    if not field.accepts(value):
+                        raise Mismatch(("", "cannot hold a file; annotate it with File"))
+                    encoded[field.name] = value
+                elif isinstance(given, Mapping) and field.name in self._fields:
                     encoded[field.name] = field.encode(value)
                 else:
                     encoded[field.name] = to_json(value)
@@ -181,6 +204,8 @@ class RecordCodec:
             old = before.get(field.attribute)
             text = form.get(field.name, form.get(field.attribute))
             is_untouched = isinstance(text, str) and as_posted(text) == as_posted(old)
+            if is_file(old) and text == "":  # a form's file input was left empty
+                is_untouched = True
             if is_untouched or is_same(old, after.get(field.attribute)):
                 same.append(field.name)
         return same
@@ -214,7 +239,17 @@ class RecordCodec:
                 known.setdefault(name, None)
             elif not field.is_nullable and known.get(name) is None:
                 known.pop(name, None)
-        return self._shape.read(known, RESULT)
+        files = {name: value for name, value in known.items() if is_file(value)}
+        if not (files and is_model(self.kind)):
+            return self._shape.read(known, RESULT)
+        for name, file in files.items():
+            if not isinstance(file, dict):  # it must convert to JSON
+                known[name] = StoredFile(description_of(file))
+        token = record_files.set({self._stored(name).attribute: files[name] for name in files})
+        try:
+            return self._shape.read(known, RESULT)
+        finally:
+            record_files.reset(token)
 
     def _each_typed(self, stored: Json) -> Json:
         return {
