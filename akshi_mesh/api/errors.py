@@ -82,6 +82,12 @@ class Unavailable(ControlError, Unreachable):
     http_status = 503
 
 
+class FileNotAvailable(Unavailable):
+    """This node has the entry, but not yet its file."""
+
+    code: Final = "file-not-available"
+
+
 class Damaged(ControlError, CommandFailed):
     """A file is corrupt, or the requested work failed, such as a server's test run."""
 

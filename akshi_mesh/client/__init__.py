@@ -37,6 +37,7 @@ from akshi_mesh.api.errors import (
     ControlError,
     Damaged,
     Denied,
+    FileNotAvailable,
     NotFound,
     PeerSilent,
     PositionLost,
@@ -55,7 +56,7 @@ from akshi_mesh.client.errors import (
     NotCompleted,
     TaskTimeout,
 )
-from akshi_mesh.client.files import Files, ResultFile
+from akshi_mesh.client.files import FileProgress, Files, OnProgress, ResultFile
 from akshi_mesh.client.handles import AsyncTaskHandle, TaskHandle
 from akshi_mesh.client.journals import EntryStream, OnRemoved
 from akshi_mesh.client.parts import parts_of
@@ -80,6 +81,8 @@ from akshi_mesh.client.tasks import WAIT_S as WAIT_S
 from akshi_mesh.client.tasks import Task as Task
 
 if TYPE_CHECKING:
+    from akshi_mesh.client.downloads import AsyncFileDownload, FileDownload
+    from akshi_mesh.client.uploads import File
     from akshi_mesh.features.journal.operations import (
         EntryInfo,
         ErasedEntry,
@@ -94,6 +97,9 @@ else:
 
     def __getattr__(name: str) -> object:
         """Import these types on first use, because every command loads this package."""
+        if name in {"File", "FileDownload", "AsyncFileDownload"}:
+            module = "uploads" if name == "File" else "downloads"
+            return getattr(import_module(f"{__name__}.{module}"), name)
         if name in __all__ or name == "Home":
             for path in ("features.task.operations", "features.journal.operations", "process.home"):
                 if found := getattr(import_module(f"akshi_mesh.{path}"), name, None):
@@ -103,6 +109,7 @@ else:
 
 __all__ = (
     "AsyncClient",
+    "AsyncFileDownload",
     "AsyncTaskHandle",
     "BadRequest",
     "BadToken",
@@ -123,6 +130,10 @@ __all__ = (
     "Event",
     "EventStream",
     "FeedEntry",
+    "File",
+    "FileDownload",
+    "FileNotAvailable",
+    "FileProgress",
     "Files",
     "InputRequired",
     "InvalidInput",
@@ -135,6 +146,7 @@ __all__ = (
     "NodeBug",
     "NotCompleted",
     "NotFound",
+    "OnProgress",
     "OnQuestion",
     "OnRemoved",
     "Operation",

@@ -5,12 +5,20 @@ Every command loads this module, so each method imports the operations only when
 
 import warnings
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Generator, Iterator
+from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator
 from contextlib import closing
+from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, Self
 
+from akshi_mesh.client.files import FETCH_WAIT_S, OnProgress
+from akshi_mesh.client.requests import RequestSender, run_blocking
+
 if TYPE_CHECKING:
+    from akshi_mesh.client.downloads import AsyncFileDownload, FileDownload
+    from akshi_mesh.client.uploads import File
     from akshi_mesh.features.journal.operations import (
+        AppendedEntry,
         EntryInfo,
         ErasureReport,
         FeedBatch,
@@ -25,13 +33,35 @@ class JournalMixin:
     """The journal methods of `Client`."""
 
     call: Any
+    _requests: RequestSender
 
-    def append(self, journal: str, text: str, *, tag: str = "") -> "EntryInfo":
+    def append(
+        self,
+        journal: str,
+        text: str,
+        *,
+        tag: str = "",
+        idempotency_key: str | None = None,
+        files: "Iterable[File | Path | str]" = (),
+        on_progress: OnProgress | None = None,
+    ) -> "AppendedEntry":
         """Write an entry to a journal, and return it. See `AsyncClient.append`."""
-        from akshi_mesh.features.journal import operations
+        passed = {"journal": journal, "text": text, "tag": tag, "idempotency_key": idempotency_key}
+        return run_blocking(_append(self._requests, passed, files, on_progress))
 
-        entry: EntryInfo = self.call(operations.append, journal, text, tag=tag)
-        return entry
+    def open(
+        self,
+        entry: "EntryInfo | File",
+        index: int = 0,
+        *,
+        wait_s: float = FETCH_WAIT_S,
+        on_progress: OnProgress | None = None,
+    ) -> "FileDownload":
+        """Open a file of an entry for reading. See `AsyncClient.open`."""
+        from akshi_mesh.client.downloads import FileDownload, open_file
+
+        opening = open_file(self._requests, entry, index, wait_s, on_progress)
+        return FileDownload(run_blocking(opening))
 
     def erase(self, journal: str, *entries: str) -> "ErasureReport":
         """Permanently erase entries of a journal. See `AsyncClient.erase`."""
@@ -84,17 +114,46 @@ class AsyncJournalMixin:
 
     call: Any
     events: Any
+    _requests: RequestSender
 
-    async def append(self, journal: str, text: str, *, tag: str = "") -> "EntryInfo":
-        """Write an entry to a journal as the node, and return it. Only the node's owner may.
+    async def append(
+        self,
+        journal: str,
+        text: str,
+        *,
+        tag: str = "",
+        idempotency_key: str | None = None,
+        files: "Iterable[File | Path | str]" = (),
+        on_progress: OnProgress | None = None,
+    ) -> "AppendedEntry":
+        """Write an entry to a journal as the node, and return it.
+
+        It can have up to 16 `files` of 1 GiB each. `on_progress` is called with a `FileProgress`.
+        With an `idempotency_key`, the call is retried while the node restarts.
 
         Raises:
             NoNode: The node could not be reached. The entry may have been written anyway.
         """
-        from akshi_mesh.features.journal import operations
+        passed = {"journal": journal, "text": text, "tag": tag, "idempotency_key": idempotency_key}
+        return await _append(self._requests, passed, files, on_progress)
 
-        entry: EntryInfo = await self.call(operations.append, journal, text, tag=tag)
-        return entry
+    async def open(
+        self,
+        entry: "EntryInfo | File",
+        index: int = 0,
+        *,
+        wait_s: float = FETCH_WAIT_S,
+        on_progress: OnProgress | None = None,
+    ) -> "AsyncFileDownload":
+        """Open a file of an entry, or a `File` that was read from a record.
+
+        Raises:
+            FileNotAvailable: The node lacks the file, and has fetched none of it for `wait_s`.
+            NotFound: There is no such file, or it was erased.
+        """
+        from akshi_mesh.client.downloads import open_file
+
+        return await open_file(self._requests, entry, index, wait_s, on_progress)
 
     async def erase(self, journal: str, *entries: str) -> "ErasureReport":
         """Permanently erase up to 256 entries, each named by its `id` or `place`.
@@ -170,6 +229,25 @@ class AsyncJournalMixin:
 
         batches = self.events(operations.follow, journal, after=after, tag=tag, wait=wait)
         return EntryStream(batches, journal, on_removed, is_from_now=after == "now")
+
+
+async def _append(
+    requests: RequestSender, passed: dict[str, Any], files: object, on_progress: OnProgress | None
+) -> "AppendedEntry":
+    from akshi_mesh.features.journal import operations
+
+    async def write(**more: object) -> "AppendedEntry":
+        call = partial(requests.call, operations.append, passed | more)
+        is_repeatable = passed["idempotency_key"] is not None
+        entry: AppendedEntry = await (requests.with_retries(call) if is_repeatable else call())
+        return entry
+
+    if not files:
+        return await write()
+    from akshi_mesh.client.uploads import files_in, uploaded
+
+    async with uploaded(requests, passed["journal"], files_in(files), on_progress) as sources:
+        return await write(files=sources)
 
 
 class _Batches(Protocol):

@@ -22,6 +22,7 @@ from akshi_mesh.api.errors import (
     BadRequest,
     BadToken,
     ControlError,
+    FileNotAvailable,
     NotFound,
     PositionLost,
 )
@@ -377,6 +378,8 @@ def _refusal(status: int, body: bytes) -> ControlError:
             if status in _PROXY_ERRORS
             else NodeBug(status)
         )
+    if answer.get("code") == FileNotAvailable.code:
+        kind = FileNotAvailable
     if answer.get("code") == POSITION_LOST:
         kind = PositionLost
     return NodeBug(status) if kind is None else kind(message, hint=hint)

@@ -5,6 +5,7 @@ import io
 import os
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
@@ -57,10 +58,11 @@ async def uploaded(
             )
         yield sources
     except Error as error:
-        if sources and not isinstance(error, NoNode):
+        if not isinstance(error, NoNode):
             with suppress(Error):  # they expire anyway
-                uploads = [source["upload"] for source in sources]
-                await requests.call(operations.discard, operations.discard.bind(journal, uploads))
+                for source in sources:
+                    passed = operations.discard.bind(journal, source["upload"])
+                    await requests.call(operations.discard, passed)
         raise
 
 

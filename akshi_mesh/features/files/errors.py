@@ -1,6 +1,7 @@
 """The reasons why a file cannot be stored or read."""
 
-from akshi_mesh.api.errors import Damaged, Denied, Unavailable
+from akshi_mesh.api.errors import Damaged, Denied
+from akshi_mesh.api.errors import FileNotAvailable as FileNotAvailable  # noqa: PLC0414
 
 
 class FilesFull(Denied):
@@ -9,10 +10,6 @@ class FilesFull(Denied):
 
 class FileHasSecret(Denied):
     """The file contains the value of one of this node's secrets."""
-
-
-class FileNotAvailable(Unavailable):
-    """This node has the entry, but not yet its file."""
 
 
 class WrongBytes(Damaged):

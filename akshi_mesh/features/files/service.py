@@ -103,6 +103,14 @@ class FileService:
             raise NotFound(f"{why}; the entry may have been erased or removed")
         return await self._reader.open(row, offset=offset, scan_secrets=scan_secrets)
 
+    def fetched_bytes(self, journal: str, place: EntryPlace, index: int) -> int:
+        """Return how much of a file is here. An unknown file has no bytes."""
+        row = self.table.find(journal, place, index)
+        if row is None:
+            return 0
+        part = self.store.partials.get(row.stored)
+        return row.size_bytes if row.is_held else getattr(part, "offset", 0)
+
     async def wait_used(self) -> None:
         """Return once this home has a file, or an entry with one."""
         await self._used.wait()

@@ -4,6 +4,7 @@ import errno
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import TYPE_CHECKING, Final
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -37,6 +38,7 @@ class FileStore:
         self.table = state.table
         self.folder = FileFolder(state.path)
         self.claims: dict[str, tuple[bytes, int]] = {}
+        self.partials = WeakValueDictionary[str, PartialFile]()  # for reporting progress
         self.moving = trio.Lock()  # held to unlink files, or to move uploads
 
     def sponsor_of(self, row: FileRow) -> bytes:
@@ -95,7 +97,7 @@ class FileStore:
             await self.empty_trash()  # the entry was removed, and has returned
         self.require(row)
         self.check_room(row)
-        part = PartialFile(self, row)
+        part = self.partials[row.stored] = PartialFile(self, row)
         is_resumed = row.stored in self.claims
         self.claims[row.stored] = (self.sponsor_of(row), row.size_bytes)
         try:

@@ -25,6 +25,13 @@ from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command, print_report
 from akshi_mesh.cli.shortened import note_shortened, same_command
+from akshi_mesh.cli.transfers import (
+    Destination,
+    describe_file,
+    file_at,
+    save_file,
+    transfer_progress,
+)
 from akshi_mesh.errors import OperatorError, Refused, UsageError
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.batches import batches_of
@@ -46,12 +53,13 @@ Limit = Annotated[int, Option("-n", "--limit", min=1, max=1_000, help="Maximum n
 
 def register(app: CommandGroup) -> None:
     app.headings = {
-        "Entries": "append read follow search list writers erase",
+        "Entries": "append read save follow search list writers erase",
         "Sharing": "share accept unshare",
         "Maintenance": "verify refetch acknowledge proof remove",
     }
     command(app, "append")(append)
     command(app, "read")(read)
+    command(app, "save")(save)
     command(app, "follow")(follow)
     command(app, "search")(search)
     command(app, "erase")(erase)
@@ -78,6 +86,12 @@ def append(
         bool, Option("--lines", help="Write one entry per non-blank line of standard input.")
     ] = False,
     line_end: Annotated[LineEnd, Option(help="With lf, a bare CR never ends a line.")] = "auto",
+    files: Annotated[
+        list[str] | None,
+        Option(
+            "--file", metavar="PATH", help="Attach a file, or - for standard input. Repeatable."
+        ),
+    ] = None,
 ) -> None:
     """Write one entry as this node, or one for each line of input.
 
@@ -86,7 +100,16 @@ def append(
     if line_end != "auto" and not lines:
         hint = same_command(lines=True) if text == "-" else same_command(line_end=None)
         raise UsageError("--line-end applies only to --lines", hint=hint)
-    if not lines:
+    if files:
+        if lines or [text, *files].count("-") > 1:
+            raise UsageError("--file cannot be combined with --lines, and only one - can be given")
+        text = given_text(text)
+        with transfer_progress() as show:
+            entry = session.node().append(
+                journal, text, tag=tag, files=map(file_at, files), on_progress=show
+            )
+        session.answer(entry, text=entry["id"])
+    elif not lines:
         entry = session.call(operations.append, journal, given_text(text), tag=tag)
         session.answer(entry, text=entry["id"])
     elif text == "-":
@@ -114,6 +137,27 @@ def _append_lines(session: Session, journal: str, tag: str, line_end: LineEnd) -
         for info in session.call(operations.list_):
             if info["name"] == journal:
                 _print_notes(info.get("warnings", ()))
+
+
+def save(
+    session: Session,
+    journal: Name,
+    entry: Annotated[str, Argument("ID", help="An ID from read --ids, or LOG:INDEX.")],
+    *,
+    destination: Destination,
+    index: Annotated[int, Option(min=0, help="Which of the entry's files, from 0.")] = 0,
+) -> None:
+    """Save a file of an entry.
+
+    Example: akshi-node journal save notes 3f9c0a7e5b1d48c2a6e07d91b4f2c835 --output roof.jpg
+    """
+    found = session.call(operations.erasure, journal, [entry]).entries  # this only looks it up
+    if len(found) > 1:
+        places = ", ".join(other.place for other in found)
+        raise UsageError(f"several entries have this ID; pass one of these instead: {places}")
+    if found[0].entry is None:
+        raise UsageError(f"entry {entry} was erased, or is not on this node")
+    save_file(session, found[0].entry, index, destination)
 
 
 def drop(
@@ -414,13 +458,14 @@ def _print(session: Session, page: EntryPage, *, empty: str = "", ids: bool) -> 
 
 
 def _entry_row(entry: EntryInfo, *, ids: bool) -> Sequence[str]:
+    files = enumerate(entry.get("files", ()))  # missing if the node still runs an older release
     return (
         *((entry["id"],) if ids else ()),
         output.when(entry["at_ms"]),
         entry["writer"],
         _claim(entry),
         entry["tag"] or "-",
-        entry["text"],
+        entry["text"] + "".join(f" [file {index}: {describe_file(file)}]" for index, file in files),
     )
 
 
