@@ -215,6 +215,7 @@ _RECORD_REFUSALS = {
     "unknown-version": ("that version was erased, or is not from this node", _READ_AGAIN),
     "deleted": ("it was deleted", "to restore it, update it with force and without a version"),
     "erased": ("it was erased, and its ID cannot be used again", "use a new ID"),
+    "oversized": ("its values exceed 1 MiB", "erase the record, or entries from its history"),
     "frozen": ("a writer has used up its ranks", "erase that writer's entry from its history"),
 }
 
@@ -225,7 +226,8 @@ class RecordRefused(JournalError):
     def __init__(self, record_id: str, reason: str, fields: Sequence[str] = ()) -> None:
         why, hint = _RECORD_REFUSALS[reason]
         why = why.format(", ".join(map(repr, fields)) or "it")
-        super().__init__(f"could not write record {record_id!r}: {why}", hint=hint)
+        verb = "use" if reason in {"oversized", "unknown-version"} else "write"
+        super().__init__(f"could not {verb} record {record_id!r}: {why}", hint=hint)
         self.record_id = record_id
         self.reason = reason
         self.fields = tuple(fields)

@@ -8,6 +8,7 @@ from akshi_mesh.api.errors import (
     DeniedForNow,
     NotFound,
     PositionLost,
+    RecordConflict,
     Unavailable,
 )
 from akshi_mesh.errors import CommandFailed, OperatorError, Refused, Unreachable
@@ -23,6 +24,7 @@ from sandbox.errors import (
 from sync.errors import (
     DatabaseDamaged,
     OutboxFull,
+    RecordRefused,
     StoreError,
     SubmitRefused,
     UnknownPosition,
@@ -36,6 +38,10 @@ def as_control_error(error: AkshiError | OperatorError) -> ControlError:
     match error:
         case ControlError():
             return error
+        case RecordRefused(reason=reason, fields=fields, record_id=record_id):
+            return RecordConflict(
+                str(error), hint=error.hint or "", reason=reason, fields=fields, record_id=record_id
+            )
         case CommandFailed():
             kind = Damaged
         case Unreachable():

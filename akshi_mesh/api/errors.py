@@ -12,6 +12,7 @@ same class again. Each class has one HTTP status and one exit code:
     Damaged        409  exit 5   a file of the node is damaged, or the work has failed
 """
 
+from collections.abc import Sequence
 from typing import ClassVar, Final
 
 from akshi_mesh.errors import CommandFailed, OperatorError, Refused, Unreachable, UsageError
@@ -43,6 +44,31 @@ class PositionLost(BadRequest):
 
     Follow the journal from its start, and skip the entries whose `id` you know.
     """
+
+
+class RecordConflict(BadRequest):
+    """The state of a record forbids the call, which wrote nothing.
+
+    Attributes:
+        reason: `stale`, `conflict`, `unknown-version`, `deleted`, `erased`, `frozen` or
+            `oversized`.
+        fields: The fields that are stale or in conflict.
+        record_id: The ID of the record.
+    """
+
+    def __init__(
+        self,
+        message: str,
+        *,
+        hint: str = "",
+        reason: str = "",
+        fields: Sequence[str] = (),
+        record_id: str = "",
+    ) -> None:
+        super().__init__(message, hint=hint)
+        self.reason = reason
+        self.fields = tuple(fields)
+        self.record_id = record_id
 
 
 class NotFound(ControlError, UsageError):
@@ -105,6 +131,8 @@ ALL: tuple[type[ControlError], ...] = (
 )
 BY_STATUS: dict[int, type[ControlError]] = {kind.http_status: kind for kind in ALL}
 POSITION_LOST: Final = "position-lost"  # the `code` in the response for a `PositionLost`
+RECORD_CONFLICT: Final = "record-conflict"
+CONFLICT_KEYS: Final = ("reason", "fields", "record_id")  # in the response for a `RecordConflict`
 
 
 NotKnown = NotFound  # Programs written for 0.4 and earlier catch it by this name.

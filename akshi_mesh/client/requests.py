@@ -16,8 +16,10 @@ from akshi_mesh.api.connection import CONNECT_S, LocalNode, NodeConnection, NoNo
 from akshi_mesh.api.encoding import decode, plain
 from akshi_mesh.api.errors import (
     BY_STATUS,
+    CONFLICT_KEYS,
     OLDER_NODE,
     POSITION_LOST,
+    RECORD_CONFLICT,
     RESTART,
     BadRequest,
     BadToken,
@@ -25,6 +27,7 @@ from akshi_mesh.api.errors import (
     FileNotAvailable,
     NotFound,
     PositionLost,
+    RecordConflict,
 )
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.api.raw import OCTETS, RawBody, RawResult
@@ -382,6 +385,8 @@ def _refusal(status: int, body: bytes) -> ControlError:
         kind = FileNotAvailable
     if answer.get("code") == POSITION_LOST:
         kind = PositionLost
+    if answer.get("code") == RECORD_CONFLICT:
+        return RecordConflict(message, hint=hint, **{key: answer[key] for key in CONFLICT_KEYS})
     return NodeBug(status) if kind is None else kind(message, hint=hint)
 
 

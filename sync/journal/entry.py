@@ -18,7 +18,7 @@ import hashlib
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Annotated, ClassVar, Final, NamedTuple, Self
+from typing import Annotated, ClassVar, Final, Literal, NamedTuple, Self
 
 from identity import cbor, envelope
 from identity.cbor import Between, Length, Packed, Record
@@ -215,14 +215,20 @@ class Entry:
 
     @classmethod
     def tag_of(cls, data: bytes) -> str:
-        """Return the tag of an entry that is known to be valid, much faster than `parse`."""
+        return cls.field_of(data, "tag")
+
+    @classmethod
+    def field_of(cls, data: bytes, name: Literal["originator", "tag", "text"]) -> str:
+        """Return a field of an entry that is known to be valid, much faster than `parse`."""
         if data[2] != 0x1B:  # not the layout of `_fast_parse_time`
-            return cls.parse(data).tag
+            return str(getattr(cls.parse(data), name))
         start = end = 29
-        for _field in ("originator", "tag"):
+        for reached in ("originator", "tag", "text"):
             size = data[end + 1] - 0x60  # 24 and 25 mean 1 or 2 more length bytes
             start = end + 2 + max(0, size - 23)
             end = start + (size if size < 24 else int.from_bytes(data[end + 2 : start]))
+            if reached == name:
+                break
         return data[start:end].decode()
 
     def encode(self) -> bytes:

@@ -31,6 +31,7 @@ class JournalRetention:
         self._handled = HandledTable(store.database)
         self.spared: set[str] = set()  # the journals that exceed their limit because of a consumer
         # Called before `trim` removes entries by their timestamps, with the arguments of `remove`.
+        self.on_trim: Hook[[Log, int, int], None] = Hook(lambda _log, _end, _count_max: None)
         self.on_too_old: Hook[[Log, int, int], None] = Hook(lambda _log, _end, _count_max: None)
 
     def trim(
@@ -132,7 +133,8 @@ class JournalRetention:
         logs = [
             self._store.shared_log(key, frozenset([journal])) for key in islice(sizes, LOGS_MAX)
         ]
-        count = self._remove((log, sizes[log.id]) for log in logs if log is not None)
+        ends = ((log, sizes[log.id]) for log in logs if log is not None)
+        count = self._remove(ends, is_dropped=True)
         for key in list(islice(sizes, LOGS_MAX)):
             log = self._store.log(key)
             if log is None or log.removed >= min(sizes[key], log.size):
@@ -199,9 +201,12 @@ class JournalRetention:
         on_loss: Callable[[int], None] | None = None,
         *,
         is_too_old: bool = False,
+        is_dropped: bool = False,
     ) -> int:
         total = 0
         for log, end in islice(ends, LOGS_MAX):
+            if not is_dropped:
+                self.on_trim(log, end, REMOVED_MAX - total)
             if is_too_old:
                 self.on_too_old(log, end, REMOVED_MAX - total)
             count, length = self._store.remove(log, min(end, log.size), REMOVED_MAX - total)

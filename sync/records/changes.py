@@ -6,7 +6,7 @@ from typing import Final
 
 from sync.errors import JournalError, RecordRefused
 from sync.journal.entry import TAG_CHARS_MAX
-from sync.records.merge import MergedRecord, PlacedPatch
+from sync.records.merge import RECORD_BYTES_MAX, MergedRecord, PlacedPatch, size_of
 from sync.records.patch import (
     DELETE,
     DELETED,
@@ -22,8 +22,12 @@ _ID: Final = re.compile(rf"[^\x00-\x1f\ud800-\udfff]{{1,{TAG_CHARS_MAX}}}")
 FieldValues = Mapping[str, FieldValue]
 
 
+def is_id(tag: str) -> bool:
+    return bool(_ID.fullmatch(tag))
+
+
 def check_id(record_id: str) -> str:
-    if not _ID.fullmatch(record_id):
+    if not is_id(record_id):
         why = f"expected 1 to {TAG_CHARS_MAX} characters, without control characters"
         raise JournalError(f"invalid record ID {record_id[:80]!r}: {why}")
     return record_id
@@ -63,11 +67,13 @@ def plan_update(
     *,
     force: bool = False,
     unchanged: Collection[str] = (),
+    cleared: Collection[str] = (),
 ) -> FieldValues | None:
     """Return the fields to write, or None if the update changes nothing. Raises RecordRefused.
 
     `shown` is the record at the caller's version, if the caller gave one. `unchanged` names the
-    fields that a typed caller has found equal after converting them.
+    fields that a typed caller has found equal after converting them, and `cleared` those whose
+    null differs from a missing field, because the caller's class has a default.
     """
     base = record if shown is None else shown
     is_deleted = bool(record.fields) and not record.is_visible
@@ -78,7 +84,8 @@ def plan_update(
         changes = {
             name: value
             for name, value in changes.items()
-            if value != base.winner(name) and name not in unchanged
+            if (value != base.winner(name) and name not in unchanged)
+            or (name in cleared and name not in base.fields)
         }
         if not changes:
             return None
@@ -87,6 +94,13 @@ def plan_update(
     contested = record.conflicts().keys() & {DELETED, *changes}
     if contested and shown is None and not force:
         raise RecordRefused(record_id, "conflict", sorted(contested))
+    replaced = (write.value for name in changes for write in record.current(name))
+    growth = sum(map(size_of, changes.values())) - sum(map(size_of, replaced))
+    if growth > 0 and record.size_bytes + growth > RECORD_BYTES_MAX // 2:  # conflicts need room
+        raise JournalError(
+            f"could not update record {record_id!r}: it would exceed 512 KiB or about 1,300 fields",
+            hint="split it into several records, or attach long values as files",
+        )
     return changes
 
 

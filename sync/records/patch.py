@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 from typing import Any, Final, NamedTuple, Self
 
@@ -27,7 +27,7 @@ class FieldValue(NamedTuple):
         """Encode an `EntryFile` or JSON data. Raises ValueError, TypeError or RecursionError."""
         if isinstance(value, EntryFile):
             return cls(canonical_json(asdict(value)), is_file=True)
-        if isinstance(value, dict | list) and not _is_shallow(value, DEPTH_MAX):
+        if isinstance(value, dict | list | tuple) and not _is_shallow(value, DEPTH_MAX):
             raise ValueError(f"it is nested more than {DEPTH_MAX} levels deep")
         return cls(canonical_json(value))
 
@@ -92,7 +92,7 @@ def is_field_name(name: str) -> bool:
     return bool(NAME.fullmatch(name)) and not name.startswith("_")
 
 
-def _is_shallow(container: dict[Any, Any] | list[Any], depth: int) -> bool:
+def _is_shallow(container: Iterable[Any], depth: int) -> bool:
     items = container.values() if isinstance(container, dict) else container
-    nested = (item for item in items if isinstance(item, dict | list))
+    nested = (item for item in items if isinstance(item, dict | list | tuple))
     return depth > 0 and all(_is_shallow(item, depth - 1) for item in nested)

@@ -452,6 +452,10 @@ def _agent_records(database: "Database") -> None:
         database.execute("DROP TABLE staged_before")
 
 
+def _records(_database: "Database") -> None:
+    """Format 32: the schema creates the record index, and `record_use`."""
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -505,6 +509,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _record_erasures,
     _entry_files,
     _agent_records,
+    _records,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

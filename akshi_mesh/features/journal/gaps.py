@@ -61,7 +61,7 @@ class JournalGaps:
             gaps += self._of_older_peer(peer, journal)
             gaps += self._lost(journal)
             gaps += self.removed(journal)
-            if lacking := self._absent_from(journal)[1]:
+            if lacking := self.absent_from(journal)[1]:
                 text = f"this node lacks {plural(lacking, 'older entry')} of {journal!r}"
                 hint = f"if no peer has them: akshi-node journal acknowledge {journal}"
                 gaps.append({"text": text, "hint": hint})
@@ -97,7 +97,7 @@ class JournalGaps:
         has_limit = any(config.name == journal and config.keep for config in self.journals())
         if has_limit and not self.trimmer.removals(journal).is_dropped:
             return
-        if count := self._absent_from(journal)[0]:
+        if count := self.absent_from(journal)[0]:
             text = f"this node lacks {plural(count, 'entry')} of {journal!r} that it removed"
             yield {"text": text, "hint": f"akshi-node journal refetch {journal}"}
 
@@ -184,7 +184,7 @@ class JournalGaps:
             text = f"keep deleted {entries} that arrived already too old (a clock may be wrong)"
             yield {"text": text, "hint": _SET.format('keep_from = "arrival"')}
 
-    def _absent_from(self, journal: str) -> tuple[int, int]:
+    def absent_from(self, journal: str) -> tuple[int, int]:
         """Return the unacknowledged part of `JournalView.absent`, with one scan for all peers."""
         if self._counted_at != self.database.written:
             self._counted_at = self.database.written

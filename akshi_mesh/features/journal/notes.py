@@ -33,18 +33,7 @@ def stored_notes(
 
     Only causes that can be seen in the local database are covered.
     """
-    forks = open_forks(database, journal)
-    notes: list[Note] = []
-    for _, author, index in forks[:SHOWN_MAX]:
-        who = name_of(author)
-        text = f"{who} signed two versions of its log: entries from number {index} on are hidden"
-        hint = f"akshi-node trust accept-fork {Did(author)}"
-        notes.append({"text": text, "hint": hint, "is_held_back": True})
-    if forks:
-        command = f"akshi-node journal proof {journal} --output fork.tar.gz"
-        notes.append(
-            {"text": "you can export a proof of the fork that anyone can verify", "hint": command}
-        )
+    notes = fork_notes(database, journal, name_of)
     if lacking := JournalView(database).absent(journal)[1]:
         text = (
             f"{lacking:,} older entries are not here: no peer has sent them, and they may have "
@@ -65,6 +54,22 @@ def stored_notes(
             f"{ahead[0]:,} entries are hidden: their timestamps are {minutes} minutes or more ahead"
         )
         notes.append({"text": text, "hint": COMPARE_CLOCKS, "is_held_back": True})
+    return notes
+
+
+def fork_notes(database: Database, journal: str, name_of: Callable[[bytes], str]) -> list[Note]:
+    forks = open_forks(database, journal)
+    notes: list[Note] = []
+    for _, author, index in forks[:SHOWN_MAX]:
+        who = name_of(author)
+        text = f"{who} signed two versions of its log: entries from number {index} on are hidden"
+        hint = f"akshi-node trust accept-fork {Did(author)}"
+        notes.append({"text": text, "hint": hint, "is_held_back": True})
+    if forks:
+        command = f"akshi-node journal proof {journal} --output fork.tar.gz"
+        notes.append(
+            {"text": "you can export a proof of the fork that anyone can verify", "hint": command}
+        )
     return notes
 
 

@@ -138,6 +138,15 @@ class JournalReader:
         cursor = Cursor(entry.time, place.log, place.seq)
         return self.entry(journal, ViewedEntry(cursor, author, epoch, entry))
 
+    def signer(self, log: str, seq: int) -> tuple[str, str, int]:
+        """Return the `author`, `writer` and `at_ms` of an entry. A staged one has none."""
+        row = self.database.row(
+            "SELECT author, time FROM journal_logs JOIN journal_entries ON log = id"
+            " WHERE key = unhex(?) AND seq = ?",
+            (log, seq),
+        )
+        return (str(Did(row[0])), self._writer(row[0]), wall_of(row[1])) if row else ("", "", 0)
+
     def writers(self, journal: str, *, skip: int = 0) -> list[WriterInfo]:
         return [
             {

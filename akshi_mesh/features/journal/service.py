@@ -27,6 +27,7 @@ from akshi_mesh.features.journal.operations import (
     RefetchedJournal,
 )
 from akshi_mesh.features.journal.reader import JournalReader
+from akshi_mesh.features.journal.record_use import RECORD_USE, in_effect
 from akshi_mesh.features.journal.search import AnswerT, JournalSearch, SearchResult
 from akshi_mesh.features.journal.settings import write_settings
 from akshi_mesh.features.journal.shares import shares_by_journal
@@ -85,7 +86,15 @@ _ERASED_IDS: Final = """CREATE TABLE IF NOT EXISTS erased_ids (
     journal TEXT NOT NULL, digest BLOB NOT NULL, place TEXT NOT NULL,
     PRIMARY KEY (journal, digest, place)
 ) STRICT, WITHOUT ROWID"""
-TABLES: Final = (*JOURNALS_SCHEMA, _HANDED_OVER, _REMOVALS, _LATE, _KNOWN_GAPS, _ERASED_IDS)
+TABLES: Final = (
+    *JOURNALS_SCHEMA,
+    RECORD_USE,
+    _HANDED_OVER,
+    _REMOVALS,
+    _LATE,
+    _KNOWN_GAPS,
+    _ERASED_IDS,
+)
 
 
 @dataclass(eq=False, repr=False)
@@ -250,7 +259,8 @@ class JournalService:
             raise Denied(why, hint=f"akshi-node journal accept {journal}")
         await self.fetch_from_keepers(journal)  # connects to a keeper
         entries, missing = await self.trimmer.refetch(journal)
-        keep = next((config.keep for config in self.journals if config.name == journal), None)
+        limits = self.trimmer.journals()
+        keep = next((config.keep for config in limits if config.name == journal), None)
         return RefetchedJournal(journal, entries, missing, str(keep or ""))
 
     @cached_property
@@ -332,7 +342,7 @@ class JournalService:
             )
         if page["after"] is None:
             is_empty = not (page["entries"] or after or since_ms) and tag == "*"
-            page["notes"] += behind or self._shared_notes(journal, is_empty=is_empty)
+            page["notes"] += behind or self.shared_notes(journal, is_empty=is_empty)
         return page
 
     async def newest(
@@ -344,7 +354,7 @@ class JournalService:
             lambda reader: reader.newest(journal, after=after, author=author, limit=limit)
         )
         if after is None:
-            page["notes"] += behind or self._shared_notes(journal, is_empty=not page["entries"])
+            page["notes"] += behind or self.shared_notes(journal, is_empty=not page["entries"])
         return page
 
     async def search(
@@ -374,7 +384,7 @@ class JournalService:
             self._last_search = (cache_key, result)
         found = self._last_search[1]
         page = self.reader().found(journal, found)
-        page["notes"] += behind or self._shared_notes(journal, is_empty=False)
+        page["notes"] += behind or self.shared_notes(journal, is_empty=False)
         return page
 
     async def fetch_from_keepers(self, journal: str) -> list[Note]:
@@ -384,7 +394,7 @@ class JournalService:
             return []
         return [{"text": f"entries may be missing: {error}", "hint": error.hint or ""}]
 
-    def _shared_notes(self, journal: str, *, is_empty: bool) -> list[Note]:
+    def shared_notes(self, journal: str, *, is_empty: bool) -> list[Note]:
         """Explain why entries are missing, based on the state of connected peers."""
         if self.mesh is None:
             return []
@@ -472,7 +482,7 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
     trimmer = JournalTrimmer(
         node.mesh,
         JournalView(node.database),
-        journals=lambda: service.journals,
+        journals=lambda: in_effect(node.database, service.journals),
         settled_ms=settled_ms,
         is_shared=lambda journal: service.is_shared(journal),  # defined below
         on_expiry=purger.note_expiry,

@@ -40,6 +40,8 @@ _PLAIN_TABLES: Final = (
 )
 # Earlier releases did not have these tables, and journals can be verified without them.
 _OPTIONAL_TABLES = (
+    *("journal_records", "journal_record_feeds", "journal_record_runs"),
+    *("journal_patches", "journal_patches_hidden"),
     *("journal_handed_over", "journal_members", "journal_removals", "journal_relayed"),
     *("journal_arrivals", "journal_feed_runs", "journal_withdrawals"),
     *("journal_files", "journal_file_usage", "journal_file_backlog"),

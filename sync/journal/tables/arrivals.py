@@ -22,7 +22,7 @@ class ArrivalTable:
 
     Attributes:
         run: The random ID of this run of the node. Without a node, one is chosen on first use.
-        on_arrival: Called with the name of a journal whose feed has grown, before the commit.
+        on_arrival: Called with the name of a journal whose feed has changed, before the commit.
         note_time: Filled with `ArrivalTimes.note` while a node runs.
     """
 
@@ -106,6 +106,7 @@ class ArrivalTable:
         _, head, _ = self._head(name)
         sql = "INSERT OR REPLACE INTO journal_withdrawals SELECT value, ? FROM json_each(?)"
         self._db.execute(sql, (head, json.dumps(logs)))
+        self.on_arrival(name)
 
     def logs_up_to(self, name: str, number: int, limit: int, *, if_synced: bool) -> list[bytes]:
         """Return the IDs of the logs in the first `limit` ranges, up to the arrival `number`."""

@@ -1,0 +1,271 @@
+"""Read, watch and write the records of a journal."""
+
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final, NotRequired, TypedDict
+
+from akshi_mesh.api.operation import Caller, Operations
+from akshi_mesh.features.journal.operations import PATIENT_S, FileSource, Note
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.records.service import RecordService
+
+UPDATES_MAX: Final = 500  # per batch, which is committed without a pause
+PAGE_MAX: Final = 1_000
+
+
+class FieldInfo(TypedDict):
+    """One value of a field, and who signed it. A file's `value` is its description."""
+
+    value: Any
+    is_file: bool
+    author: str
+    writer: str
+    place: str
+    at_ms: int
+
+
+class RecordInfo(TypedDict):
+    """A record.
+
+    Attributes:
+        value: its fields. A file appears as its description.
+        conflicts: all values of each field in conflict, the winner first. It may have `_deleted`.
+        files: for each field that is a file, the place of its patch. The file's index is 0.
+    """
+
+    id: str
+    journal: str
+    value: dict[str, Any]
+    version: str
+    conflicts: dict[str, list[FieldInfo]]
+    files: dict[str, str]
+
+
+class FoundRecord(TypedDict):
+    """A record, or null if it is missing or deleted. `notes` say why it may be incomplete."""
+
+    record: RecordInfo | None
+    notes: list[Note]
+
+
+class RecordPage(TypedDict):
+    """A page of records. Only a null `after` marks the last. All pages have the same `position`."""
+
+    records: list[RecordInfo]
+    after: str | None
+    position: str
+    notes: list[Note]
+
+
+class RecordUpdate(TypedDict):
+    """The arguments of one update in a batch."""
+
+    id: str
+    fields: dict[str, Any]
+    version: NotRequired[str | None]
+    force: NotRequired[bool]
+    unchanged: NotRequired[list[str]]
+    cleared: NotRequired[list[str]]
+    files: NotRequired[dict[str, FileSource] | None]
+
+
+class WriteInfo(TypedDict):
+    """The fields and the patches that a call wrote. Both are empty if it changed nothing."""
+
+    id: str
+    journal: str
+    version: str
+    fields: list[str]
+    places: list[str]
+    is_repeat: bool
+    is_erased: bool
+    notes: list[Note]
+
+
+class PatchInfo(TypedDict):
+    """One signed change of a record."""
+
+    place: str
+    author: str
+    writer: str
+    originator_name: str
+    at_ms: int
+    values: dict[str, Any]
+    is_file: bool
+    is_delete: bool
+
+
+class HistoryPage(TypedDict):
+    """A page of patches. Only a null `after` marks the last."""
+
+    patches: list[PatchInfo]
+    after: str | None
+    notes: list[Note]
+
+
+class ChangeInfo(TypedDict):
+    """The current state of a record that has changed, or null if it is gone."""
+
+    id: str
+    record: RecordInfo | None
+    position: str
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeBatch:
+    """The next changes, the position after them, and any new notes."""
+
+    cursor: str
+    changes: list[ChangeInfo]
+    notes: list[Note]
+
+
+# Any call may first have to index all that has arrived, hence the long timeouts.
+operations = Operations("records")
+
+
+@operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
+async def get(
+    records: "RecordService",
+    caller: Caller,
+    journal: str,
+    record_id: str,
+    *,
+    version: str | None = None,
+) -> FoundRecord:
+    """Return a record, optionally as an earlier `version` showed it."""
+    caller.check_journal(journal)
+    return await records.reader.get(journal, record_id, version)
+
+
+@operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
+async def list_(
+    records: "RecordService",
+    caller: Caller,
+    journal: str,
+    *,
+    where: dict[str, Any] | None = None,
+    order_by: str = "",
+    conflicts: bool = False,
+    unsynced: str | None = None,
+    after: str | None = None,
+    limit: int = PAGE_MAX,
+) -> RecordPage:
+    """Return the records whose fields equal `where`, sorted by ID or by the field `order_by`.
+
+    ``-due`` sorts in descending order. `conflicts` selects the records with a conflict, and
+    `unsynced` those with a change of this node that has not reached that peer.
+    """
+    caller.check_journal(journal)
+    if unsynced is not None:
+        caller.check_journal_write(journal)
+    query = records.reader.query(journal, where or {}, order_by, unsynced, conflicts=conflicts)
+    async with records.journals.turn_of(caller.client):
+        return await records.reader.page(query, after, limit)
+
+
+@operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
+async def history(
+    records: "RecordService",
+    caller: Caller,
+    journal: str,
+    record_id: str,
+    *,
+    after: str | None = None,
+) -> HistoryPage:
+    """Return a record's patches in the order of their arrival."""
+    caller.check_journal(journal)
+    return await records.reader.history(journal, record_id, after or "0")
+
+
+@operations.streams(for_clients=True)
+async def watch(
+    records: "RecordService", caller: Caller, journal: str, *, after: str = "", wait: bool = True
+) -> AsyncIterator[ChangeBatch]:
+    """Stream the records that change after a position. Without one, start with every record.
+
+    With ``now`` as the position, the first batch is empty, and its cursor is the present position.
+    """
+    caller.check_journal(journal)
+    return records.reader.watch(journal, after, wait=wait)
+
+
+@operations.changes(for_clients=True, timeout_s=PATIENT_S)
+async def update(
+    records: "RecordService",
+    caller: Caller,
+    journal: str,
+    record_id: str,
+    fields: dict[str, Any],
+    *,
+    files: dict[str, FileSource] | None = None,
+    version: str | None = None,
+    force: bool = False,
+    unchanged: Sequence[str] = (),
+    cleared: Sequence[str] = (),
+    idempotency_key: str | None = None,
+) -> WriteInfo:
+    """Create a record, or write the fields that differ from what `version` showed.
+
+    `force` writes every given field. `unchanged` names fields that count as equal, and `cleared`
+    those whose null is written even if the record lacks them.
+    """
+    caller.check_journal_write(journal)
+    given = RecordUpdate(
+        id=record_id,
+        fields=fields,
+        files=files,
+        version=version,
+        force=force,
+        unchanged=list(unchanged),
+        cleared=list(cleared),
+    )
+    (write,) = await records.writer.update(caller, journal, [given], idempotency_key)
+    return write
+
+
+@operations.changes(for_clients=True, timeout_s=PATIENT_S)
+async def update_many(
+    records: "RecordService",
+    caller: Caller,
+    journal: str,
+    updates: Sequence[RecordUpdate],
+    *,
+    idempotency_key: str | None = None,
+) -> list[WriteInfo]:
+    """Update up to 500 records in one transaction: either all are written, or none."""
+    caller.check_journal_write(journal)
+    return await records.writer.update(caller, journal, updates, idempotency_key)
+
+
+@operations.changes(for_clients=True, timeout_s=PATIENT_S)
+async def delete(
+    records: "RecordService",
+    caller: Caller,
+    journal: str,
+    record_id: str,
+    *,
+    version: str | None = None,
+    idempotency_key: str | None = None,
+) -> WriteInfo:
+    """Delete a record, unless it has changed since `version`. Its history stays."""
+    caller.check_journal_write(journal)
+    return await records.writer.delete(caller, journal, record_id, version, idempotency_key)
+
+
+@operations.reads(for_clients=True)
+async def wait_synced(
+    records: "RecordService",
+    caller: Caller,
+    journal: str,
+    record_id: str,
+    peer: str,
+    *,
+    wait_s: float = 0.0,
+    files: bool = True,
+) -> bool:
+    """Return whether all of this node's patches of a record reach `peer` within `wait_s`."""
+    caller.check_journal_write(journal)
+    places = await records.own_places(journal, record_id)
+    return await records.journals.delivery.wait(journal, places, peer, wait_s=wait_s, files=files)

@@ -1,0 +1,205 @@
+"""Update and delete records for the callers of the API."""
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final
+
+from akshi_mesh.api.encoding import decode
+from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.api.operation import OWNER, Caller
+from akshi_mesh.features.journal.writes import NewEntry, Written
+from akshi_mesh.features.records.notes import write_notes
+from akshi_mesh.features.records.operations import UPDATES_MAX, RecordUpdate, WriteInfo
+from sync.errors import RecordRefused, StorageUnavailable
+from sync.journal.content import PATCH_MARK
+from sync.journal.entry import EntryPlace
+from sync.records.changes import FieldValues, check_id, checked_values
+from sync.records.index import Steps
+from sync.records.merge import MergedRecord, PlacedPatch
+from sync.records.writing import PlannedWrite, WriteRequest, patches_for, plan_writes
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.records.service import RecordService
+
+_KINDS: Final[Mapping[str, Any]] = {  # the API server does not look inside a `RecordUpdate`
+    "id": str,
+    "fields": dict[str, Any],
+    "version": str | None,
+    "force": bool,
+    "unchanged": list[str],
+    "cleared": list[str],
+    "files": dict[str, Any] | None,
+}
+
+
+@dataclass(eq=False, repr=False)
+class RecordWriter:
+    """Commits patches through the journals' write path. The node must be running."""
+
+    records: "RecordService"
+
+    def __post_init__(self) -> None:
+        self._writes = self.records.journals.writes
+
+    async def update(
+        self, caller: Caller, journal: str, updates: Sequence[RecordUpdate], key: str | None
+    ) -> list[WriteInfo]:
+        if len(updates) > UPDATES_MAX:
+            raise BadRequest(
+                f"the batch has {len(updates):,} updates; at most {UPDATES_MAX} are allowed"
+            )
+        requests: dict[str, WriteRequest] = {}
+        for request in map(_request, updates):
+            if requests.setdefault(request.id, request) is not request:
+                raise BadRequest(f"the batch updates record {request.id!r} twice; combine them")
+        return await self._write(caller, journal, list(requests.values()), key)
+
+    async def delete(
+        self, caller: Caller, journal: str, record_id: str, version: str | None, key: str | None
+    ) -> WriteInfo:
+        request = WriteRequest(check_id(record_id), None, version)
+        (write,) = await self._write(caller, journal, [request], key)
+        return write
+
+    def commit_values(
+        self, journal: str, record_id: str, merged: MergedRecord, values: FieldValues
+    ) -> None:
+        index = self.records.index(journal)
+        now_ms = self.records.journals.clock().wall_ms
+        patches = patches_for(index, record_id, merged, values, now_ms=now_ms)
+        with index.database.transaction():
+            self.records.note_rank(journal, record_id, patches[-1].rank)
+        self._writes.commit(
+            OWNER, journal, [NewEntry(record_id, str(patch), PATCH_MARK) for patch in patches]
+        )
+
+    async def _write(
+        self, caller: Caller, journal: str, requests: Sequence[WriteRequest], key: str | None
+    ) -> list[WriteInfo]:
+        content = [
+            (request.id, request.values, request.version, request.force) for request in requests
+        ]
+        repeated = partial(self._writes.repeated, caller, journal, key, content)
+        # A fleet's member has the other members' patches only while it reads the journal.
+        notes = await self.records.journals.fetch_from_keepers(journal)
+        planned: list[PlannedWrite] = []
+        if (written := repeated()) is None:
+            try:
+                planned = await self._plan(journal, requests)
+            except RecordRefused:
+                if repeated() is None:  # or else a concurrent call has made this very write
+                    raise
+            written = self._commit(caller, journal, planned, key, content)
+        ids = [request.id for request in requests]
+        if written.is_repeat:
+            writes = await self.records.drive(journal, self._repeats(journal, ids, written))
+        else:
+            writes = _results(journal, planned, written)
+            with suppress(StorageUnavailable):  # the write stands, and the next call indexes it
+                await self.records.drive(journal, self.records.index(journal).refresh(ids))
+        notes += write_notes(self.records, journal)
+        return [{**write, "notes": notes} for write in writes]
+
+    async def _plan(self, journal: str, requests: Sequence[WriteRequest]) -> list[PlannedWrite]:
+        mesh = self.records.journals.mesh
+        assert mesh is not None, "the node runs"
+        store = mesh.journals.store
+        log = store.own_log(journal, mesh.me, store.arrivals.run)
+        steps = plan_writes(
+            self.records.index(journal),
+            requests,
+            now_ms=self.records.journals.clock().wall_ms,
+            own_log=log.id.hex() if log else "",
+            check=partial(self.records.check_writable, journal),
+        )
+        return await self.records.drive(journal, steps)
+
+    def _commit(
+        self,
+        caller: Caller,
+        journal: str,
+        planned: Sequence[PlannedWrite],
+        key: str | None,
+        content: object,
+    ) -> Written:
+        entries = [
+            NewEntry(plan.id, str(patch), PATCH_MARK) for plan in planned for patch in plan.patches
+        ]
+        if key is None:
+            return self._writes.commit(caller, journal, entries)
+        unwritten = (plan.record for plan in planned if not plan.patches)
+        places = {write.place for record in unwritten for write in record.winners().values()}
+        return self._writes.commit(
+            caller,
+            journal,
+            entries,
+            key=key,
+            request=content,
+            result=[(len(plan.patches), plan.record.version) for plan in planned],
+            anchors=list(map(EntryPlace.parse, sorted(places))),
+        )
+
+    def _repeats(
+        self, journal: str, ids: Sequence[str], written: Written
+    ) -> Steps[list[WriteInfo]]:
+        """Reconstruct the results of an earlier call, whose key must not store field names."""
+        if written.is_erased:
+            return [_info(journal, record_id, MergedRecord(), [], written) for record_id in ids]
+        index = self.records.index(journal)
+        yield from index.follow()
+        all_places = map(str, written.places)
+        writes = []
+        for record_id, (count, version) in zip(ids, written.result, strict=True):
+            places = list(islice(all_places, count))
+            record = (yield from index.replay(record_id, places[-1])) if places else MergedRecord()
+            writes.append(_info(journal, record_id, record, places, written))
+            writes[-1]["version"] = record.version or version
+            yield
+        return writes
+
+
+def _request(update: Mapping[str, Any]) -> WriteRequest:
+    for name, value in {"id": None, "fields": None, **update}.items():
+        if name not in _KINDS:
+            raise BadRequest(f"an update has the unknown key {name[:80]!r}")
+        try:
+            decode(value, _KINDS[name])
+        except ValueError as malformed:
+            raise BadRequest(f"{name!r} of an update {malformed}") from malformed
+    return WriteRequest(
+        check_id(update["id"]),
+        checked_values(update["fields"]),
+        update.get("version"),
+        update.get("force", False),
+        frozenset(update.get("unchanged", ())),
+        frozenset(update.get("cleared", ())),
+    )
+
+
+def _results(journal: str, planned: Sequence[PlannedWrite], written: Written) -> list[WriteInfo]:
+    all_places = iter(written.places)
+    writes = []
+    for plan in planned:
+        places = list(islice(all_places, len(plan.patches)))
+        for place, patch in zip(places, plan.patches, strict=True):
+            plan.record.add(PlacedPatch(place.log.hex(), place.seq, patch))
+        writes.append(_info(journal, plan.id, plan.record, list(map(str, places)), written))
+    return writes
+
+
+def _info(
+    journal: str, record_id: str, record: MergedRecord, places: list[str], written: Written
+) -> WriteInfo:
+    return {
+        "id": record_id,
+        "journal": journal,
+        "version": record.version,
+        "fields": [name for name, write in record.winners().items() if write.place in places],
+        "places": places,
+        "is_repeat": written.is_repeat,
+        "is_erased": written.is_erased,
+        "notes": [],
+    }

@@ -1,0 +1,321 @@
+"""Keep the merged state of each record, as derived data that follows a journal's feed.
+
+Only reads and writes of records advance the index, in two stages. `follow` assigns new patches to
+their records and marks those as stale, and a stale record is merged when it is needed.
+
+A writer controls the amount of work, so it is split into `Steps`. Run each step in a transaction.
+Between two steps, anything may happen to the database.
+"""
+
+import json
+from collections.abc import Generator, Iterator, Sequence
+from typing import Final, NamedTuple, TypeVar
+
+from sync.errors import RecordRefused
+from sync.journal.content import PATCH_MARK, canonical_json
+from sync.journal.entry import Entry, EntryPlace
+from sync.journal.feed import JournalFeed, Position
+from sync.records.changes import is_id
+from sync.records.merge import RECORD_BYTES_MAX, MergedRecord, PlacedPatch
+from sync.records.patch import Patch
+from sync.records.schema import FORGET
+from sync.sql import SqlConnection
+
+ResultT = TypeVar("ResultT")
+Steps = Generator[None, None, ResultT]
+
+ROWS_MAX: Final = 256  # per step
+FOLLOWED_BYTES_MAX: Final = 1 << 20  # per step
+MERGED_BYTES_MAX: Final = 8 << 10  # per step, plus one patch; a patch can set 2,000 fields
+# A merge needs more room than its result, because logs arrive in any order.
+MERGING_BYTES_MAX: Final = 16 * RECORD_BYTES_MAX
+
+
+class RecordRow(NamedTuple):
+    """The columns of `journal_records` that change whenever a record's patches do."""
+
+    number: int = 0
+    stale: bool = False
+    merged: int = 0
+    removals: int = 0
+    floor: int = 0
+    malformed: int = 0
+    is_oversized: bool = False
+
+
+class PatchPage(NamedTuple):
+    """Consecutive patches of one record, up to the arrival `last`."""
+
+    patches: list[PlacedPatch]
+    malformed: int
+    last: int
+    has_more: bool
+
+
+def finish(steps: Steps[ResultT]) -> ResultT:
+    """Run all `steps` at once, in the caller's transaction."""
+    try:
+        while True:
+            next(steps)
+    except StopIteration as end:
+        result: ResultT = end.value
+        return result
+
+
+def discard_index(database: SqlConnection) -> None:
+    """Have the next reads rebuild the index of a stopped node. Positions stay valid."""
+    if database.has_table("journal_records"):
+        database.execute("DELETE FROM journal_patches")
+        database.execute("DELETE FROM journal_record_feeds")
+        database.execute(f"UPDATE journal_records SET {FORGET}, floor = 0")  # noqa: S608
+
+
+class RecordIndex:
+    """The records of one journal. All its state is in the database."""
+
+    def __init__(self, database: SqlConnection, journal: str) -> None:
+        self.database = self._db = database
+        self.journal = journal
+        self.feed = JournalFeed(database, journal)
+
+    def row(self, record_id: str) -> RecordRow:
+        sql = (
+            "SELECT number, stale, merged, removals, floor, malformed, is_oversized"
+            " FROM journal_records WHERE journal = ? AND id = ?"
+        )
+        return RecordRow(*self._db.row(sql, (self.journal, record_id)) or ())
+
+    def merged(self, record_id: str) -> MergedRecord:
+        """Return a record that was just refreshed. Raises RecordRefused if it is too large."""
+        row = self.row(record_id)
+        if row.is_oversized:
+            raise RecordRefused(record_id, "oversized")
+        return self._state(row) or MergedRecord.of(self.page(record_id).patches)
+
+    def _state(self, row: RecordRow) -> MergedRecord | None:
+        sql = "SELECT state FROM journal_records WHERE number = ?"
+        state = row.merged and self._db.value(sql, (row.number,))
+        return MergedRecord.load(state) if state else None
+
+    def page(self, record_id: str, after: int = 0) -> PatchPage:
+        """Return the next patches of a record in the order of their arrival."""
+        patches: list[PlacedPatch] = []
+        malformed = size_bytes = 0
+        for arrival, log, seq, data in self._db.execute(
+            "SELECT arrival, key, p.seq, data FROM journal_patches p"
+            " CROSS JOIN journal_entries USING (log, seq) CROSS JOIN journal_logs ON id = p.log"
+            " WHERE record = (SELECT number FROM journal_records WHERE journal = ? AND id = ?)"
+            " AND arrival > ? ORDER BY arrival",
+            (self.journal, record_id, after),
+        ):
+            if size_bytes >= MERGED_BYTES_MAX:
+                return PatchPage(patches, malformed, after, has_more=True)
+            size_bytes += len(data)
+            after = arrival
+            if is_id(record_id) and (patch := Patch.parse(Entry.field_of(data, "text"))):
+                patches.append(PlacedPatch(log.hex(), seq, patch))
+            else:
+                malformed += 1
+        return PatchPage(patches, malformed, after, has_more=False)
+
+    def pages(self, record_id: str) -> Iterator[list[PlacedPatch]]:
+        page = PatchPage([], 0, 0, has_more=True)
+        while page.has_more:
+            page = self.page(record_id, page.last)
+            yield page.patches
+
+    def places(self, record_id: str, *, author: bytes | None = None) -> Iterator[list[EntryPlace]]:
+        """Yield the places of a record's patches, or only those of a node and its agents."""
+        after = 0
+        while rows := self._db.rows(
+            "SELECT arrival, key, seq, coalesce(node, author) FROM journal_patches"
+            " CROSS JOIN journal_logs ON id = log LEFT JOIN journal_attestations USING (author)"
+            " WHERE record = ? AND arrival > ? ORDER BY arrival LIMIT ?",
+            (self.row(record_id).number, after, ROWS_MAX),
+        ):
+            after = rows[-1][0]
+            yield [EntryPlace(log, seq) for _, log, seq, node in rows if author in {None, node}]
+
+    def removals(self) -> int:
+        """Return a number that grows whenever something that was read may have been erased."""
+        sql = "SELECT removals FROM journal_record_feeds WHERE journal = ?"
+        return int(self._db.value(sql, (self.journal,)) or 0)
+
+    def has_patches(self) -> bool:
+        sql = (
+            "SELECT 1 FROM journal_logs l CROSS JOIN journal_patches ON log = l.id"
+            " WHERE journal = (SELECT id FROM journal_names WHERE name = ?) LIMIT 1"
+        )
+        return bool(self._db.value(sql, (self.journal,)))
+
+    def note_rank(self, record_id: str, rank: int) -> None:
+        """Remember a rank that this node has used, beyond the erasure of its patch."""
+        self._db.execute(
+            "INSERT INTO journal_records (journal, id, floor) VALUES (?1, ?2, ?3)"
+            " ON CONFLICT DO UPDATE SET floor = max(floor, ?3)",
+            (self.journal, record_id, rank),
+        )
+
+    def refresh(self, record_ids: Sequence[str]) -> Steps[None]:
+        """Merge some records. All are current at the end of the last step."""
+        while True:
+            yield from self.follow()
+            stale = self._db.rows(
+                "SELECT r.id FROM json_each(?) wanted CROSS JOIN journal_records r"
+                " ON journal = ? AND r.id = wanted.value WHERE stale",
+                (json.dumps(record_ids), self.journal),
+            )
+            if not stale:
+                return
+            for (record_id,) in stale:
+                yield
+                yield from self._merge(record_id)
+
+    def refresh_all(self) -> Steps[None]:
+        """Merge all that had arrived before the first step, or was removed before the last."""
+        removals = None
+        while removals != self.removals():
+            removals = self.removals()
+            yield from self.follow()
+            after = 0
+            last = self._db.value("SELECT max(number) FROM journal_records")
+            # Each new patch of an oversized record would cost a merge of its whole history.
+            while stale := self._db.rows(
+                "SELECT number, id FROM journal_records INDEXED BY journal_records_stale"
+                " WHERE journal = ? AND stale AND NOT is_oversized AND number > ? AND number <= ?"
+                " ORDER BY number LIMIT ?",
+                (self.journal, after, last, ROWS_MAX),
+            ):
+                after = stale[-1][0]
+                for _, record_id in stale:
+                    yield from self._merge(record_id)
+                    yield
+
+    def follow(self) -> Steps[None]:
+        """Assign all visible patches to their records."""
+        while self._drop_hidden() or self._follow_page():
+            yield
+
+    def _drop_hidden(self) -> bool:
+        hidden = self._db.row("SELECT log, start FROM journal_patches_hidden LIMIT 1")
+        if hidden is None:
+            return False
+        self._db.execute(
+            "DELETE FROM journal_patches WHERE log = ?1 AND seq IN"
+            " (SELECT seq FROM journal_patches WHERE log = ?1 AND seq >= ?2 LIMIT ?3)",
+            (*hidden, ROWS_MAX),
+        )
+        if self._db.changes() < ROWS_MAX:
+            sql = "DELETE FROM journal_patches_hidden WHERE log = ? AND start = ?"
+            self._db.execute(sql, hidden)
+        return True
+
+    def _follow_page(self) -> bool:
+        """Index the next arrivals, and return whether more remain."""
+        sql = "SELECT followed FROM journal_record_feeds WHERE journal = ?"
+        after = Position(b"", self._db.value(sql, (self.journal,)) or 0)
+        if after.number == self.feed.head().number:
+            return False
+        page = self.feed.read(after, limit=ROWS_MAX, bytes_max=FOLLOWED_BYTES_MAX)
+        patches = [
+            (Entry.tag_of(arrival.data), arrival.position.number, arrival.log, arrival.seq)
+            for arrival in page.arrivals
+            if Entry.field_of(arrival.data, "originator").endswith(PATCH_MARK)
+        ]
+        params = (self.journal, json.dumps(patches))
+        self._db.execute(
+            "INSERT INTO journal_records (journal, id) SELECT ?, value ->> 0 FROM json_each(?)"
+            " WHERE true ON CONFLICT DO UPDATE SET stale = 1 WHERE NOT stale",
+            params,
+        )
+        self._db.execute(
+            "INSERT OR IGNORE INTO journal_patches"
+            " SELECT number, p.value ->> 1, p.value ->> 2, p.value ->> 3 FROM json_each(?2) p"
+            " CROSS JOIN journal_records r ON journal = ?1 AND r.id = p.value ->> 0",
+            params,
+        )
+        self._db.execute(
+            "INSERT INTO journal_record_feeds (journal, followed) VALUES (?1, ?2)"
+            " ON CONFLICT DO UPDATE SET followed = ?2",
+            (self.journal, page.after.number),
+        )
+        return page.has_more
+
+    def _merge(self, record_id: str) -> Steps[None]:
+        """Add a record's new patches to its state, or else merge all its patches again."""
+        row = self.row(record_id)
+        record = self._state(row)
+        after = row.merged
+        malformed = row.malformed
+        while row.stale:
+            if record is None:
+                record = MergedRecord()
+                after = malformed = 0
+            page = self.page(record_id, after)
+            if any(placed.patch.rank <= record.horizon for placed in page.patches):
+                record = None
+                continue
+            for placed in page.patches:
+                record.add(placed)
+            malformed += page.malformed
+            if not page.has_more or record.memory_bytes > MERGING_BYTES_MAX:
+                is_single = not after and len(page.patches) <= 1
+                self._store(row.number, record, page.last, malformed, is_single=is_single)
+                return
+            after = page.last
+            removals = row.removals
+            yield
+            row = self.row(record_id)
+            if row.removals != removals:
+                record = None
+
+    def _store(
+        self, number: int, record: MergedRecord, last: int, malformed: int, *, is_single: bool
+    ) -> None:
+        is_oversized = (
+            record.size_bytes > RECORD_BYTES_MAX or record.memory_bytes > MERGING_BYTES_MAX
+        )
+        if is_oversized:
+            record = MergedRecord()
+        values = {name: write.value for name, write in record.winners().items()}
+        members = ",".join(f"{canonical_json(name)}:{value.text}" for name, value in values.items())
+        self._db.execute(
+            "UPDATE journal_records SET stale = 0, change = iif(version = ?1, change,"
+            " (SELECT max(change) + 1 FROM journal_records WHERE journal = ?2)), version = ?1,"
+            " merged = ?, malformed = ?, is_oversized = ?, has_conflicts = ?, has_files = ?,"
+            " value = ?, state = ? WHERE number = ?",
+            (
+                *(record.version, self.journal, last, malformed, is_oversized),
+                not is_single and bool(record.conflicts()),
+                any(value.is_file for value in values.values()),
+                f"{{{members}}}" if record.is_visible else None,
+                None if is_single or is_oversized else record.dump(),
+                number,
+            ),
+        )
+
+    def shown(self, record_id: str, version: str) -> Steps[MergedRecord]:
+        """Rebuild a record as `version` showed it, and refresh it. Raises RecordRefused."""
+        yield from self.refresh([record_id])
+        record = self.merged(record_id)
+        while record.version != version:
+            removals = self.row(record_id).removals
+            record = (yield from self.replay(record_id, version)) if version else MergedRecord()
+            yield from self.refresh([record_id])
+            if record.version != version or record.size_bytes > RECORD_BYTES_MAX:
+                raise RecordRefused(record_id, "unknown-version")
+            if self.row(record_id).removals != removals:
+                record = self.merged(record_id)
+        return record
+
+    def replay(self, record_id: str, until: str) -> Steps[MergedRecord]:
+        """Merge a record's patches up to the version or the place `until`, if that comes."""
+        record = MergedRecord()
+        for patches in self.pages(record_id):
+            for placed in patches:
+                record.add(placed)
+                is_reached = until in {record.version, f"{placed.log}:{placed.seq}"}
+                if is_reached or record.memory_bytes > MERGING_BYTES_MAX:
+                    return record
+            yield
+        return record

@@ -1,0 +1,104 @@
+"""Turn requests into patches, against an index that is current when they are committed."""
+
+from collections.abc import Callable, Collection, Sequence
+from typing import Final, NamedTuple
+
+from sync.errors import JournalError
+from sync.records.changes import FieldValues, make_patches, plan_delete, plan_update
+from sync.records.index import RecordIndex, RecordRow, Steps
+from sync.records.merge import MergedRecord
+from sync.records.patch import Patch
+
+BATCH_BYTES_MAX: Final = 16 << 20  # of the records that one batch holds in memory
+
+
+class WriteRequest(NamedTuple):
+    """An update of one record, or a delete if `values` is None."""
+
+    id: str
+    values: FieldValues | None
+    version: str | None = None
+    force: bool = False
+    unchanged: Collection[str] = ()
+    cleared: Collection[str] = ()
+
+
+class PlannedWrite(NamedTuple):
+    """The patches for a request. `record` and `row` are the state before them."""
+
+    id: str
+    patches: list[Patch]
+    record: MergedRecord
+    row: RecordRow
+
+
+def patches_for(
+    index: RecordIndex,
+    record_id: str,
+    record: MergedRecord,
+    changes: FieldValues,
+    *,
+    now_ms: int,
+    own_log: str = "",
+) -> list[Patch]:
+    """Return the patches for `changes`. Commit them together with `RecordIndex.note_rank`."""
+    floor = max(now_ms, index.row(record_id).floor)
+    return make_patches(record_id, record, changes, own_log=own_log, floor=floor)
+
+
+def plan_writes(
+    index: RecordIndex,
+    requests: Sequence[WriteRequest],
+    *,
+    now_ms: int,
+    own_log: str = "",
+    check: Callable[[str, MergedRecord], None] = lambda _id, _record: None,
+) -> Steps[list[PlannedWrite]]:
+    """Plan writes of distinct records, all valid at the end of the last step.
+
+    Raises RecordRefused, or whatever `check` raises for a record.
+    """
+    planned: dict[str, PlannedWrite] = {}
+    sizes: dict[str, int] = {}
+    pending = requests
+    while pending:
+        for record_id, values, version, force, unchanged, cleared in pending:
+            yield
+            yield from index.refresh([record_id])
+            record = index.merged(record_id)
+            check(record_id, record)
+            shown = None if version is None else record
+            if values is not None and version is not None and version != record.version:
+                shown = yield from index.shown(record_id, version)
+                record = index.merged(record_id)
+                check(record_id, record)
+            if values is None:
+                changes = plan_delete(record_id, record, version)
+            else:
+                changes = plan_update(
+                    record_id,
+                    record,
+                    shown,
+                    values,
+                    force=force,
+                    unchanged=unchanged,
+                    cleared=cleared,
+                )
+            patches = []
+            if changes is not None:
+                patches = patches_for(
+                    index, record_id, record, changes, now_ms=now_ms, own_log=own_log
+                )
+            row = index.row(record_id)
+            planned[record_id] = PlannedWrite(record_id, patches, record, row)
+            sizes[record_id] = record.memory_bytes
+            if sum(sizes.values()) > BATCH_BYTES_MAX:
+                raise JournalError("the records of the batch are too large", hint="split the batch")
+        yield from index.follow()
+        pending = [
+            request for request in requests if index.row(request.id) != planned[request.id].row
+        ]
+    for plan in planned.values():
+        if plan.patches:
+            index.note_rank(plan.id, plan.patches[-1].rank)
+    return list(planned.values())

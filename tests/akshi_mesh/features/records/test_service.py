@@ -1,0 +1,246 @@
+"""The operations on records, in one process."""
+
+import json
+import random
+
+import pytest
+import trio
+
+from akshi_mesh.api.errors import BadRequest, Denied
+from akshi_mesh.features.records import reading, service
+from sync.clock import Moment
+from sync.errors import JournalError, RecordRefused, UnknownPosition
+from sync.records.index import discard_index
+from sync.records.patch import RANK_MAX
+from sync.records.queries import RecordQuery
+from tests.akshi_mesh.features.records.desk import Desk
+
+
+@pytest.fixture
+def desk():
+    return Desk()
+
+
+def patch(rank, fields):
+    return json.dumps({"rank": rank, "seen": {}, "set": fields})
+
+
+async def reason_of(call):
+    with pytest.raises(RecordRefused) as refusal:
+        await call
+    return refusal.value.reason
+
+
+async def test_stale_form_writes_only_its_edits(desk):
+    first = await desk.update("17", {"a": 1, "b": 1})
+    await desk.update("17", {"a": 2})
+    write = await desk.update("17", {"a": 1, "b": 2}, version=first["version"])
+    assert write["fields"] == ["b"]
+    assert (await desk.get("17"))["record"]["version"] == write["version"]
+    assert await desk.value("17") == {"a": 2, "b": 2}
+    assert await desk.value("17", version=first["version"]) == {"a": 1, "b": 1}
+    assert await reason_of(desk.update("17", {"a": 3}, version=first["version"])) == "stale"
+    assert await reason_of(desk.update("17", {"a": 3}, version="")) == "stale"
+    desk.erase_places(first["places"])
+    assert await reason_of(desk.get("17", version=first["version"])) == "unknown-version"
+
+
+async def test_deleted_record_is_restored_only_by_force(desk):
+    await desk.update("*", {"a": 1})
+    await desk.update("other", {})
+    await desk.delete("*")
+    assert await desk.ids() == ["other"]
+    assert await reason_of(desk.update("*", {"b": 2})) == "deleted"
+    await desk.update("*", {"b": 2}, force=True)
+    assert await desk.value("*") == {"a": 1, "b": 2}
+    history = (await desk.history("*"))["patches"]
+    assert [(item["values"], item["is_delete"]) for item in history] == [
+        ({"a": 1}, False),
+        ({}, True),
+        ({"b": 2}, False),
+    ]
+
+
+async def test_repeat_returns_the_first_result_even_if_that_wrote_nothing(desk):
+    await desk.update("same", {"a": 1})
+    batch = [{"id": "same", "fields": {"a": 1}}, {"id": "new", "fields": {"a": 1}, "version": ""}]
+    first = await desk.update_many(batch, idempotency_key="k")
+    assert [len(write["places"]) for write in first] == [0, 1]
+    await desk.update_many([{"id": update["id"], "fields": {"a": 2}} for update in batch])
+    assert await desk.update_many(batch, idempotency_key="k") == [
+        {**write, "is_repeat": True} for write in first
+    ]
+    desk.erase_places(first[1]["places"])
+    assert (await desk.update_many(batch, idempotency_key="k"))[1]["is_erased"]
+    assert await desk.changes() == {"same": {"a": 2}, "new": {"a": 2}}
+
+
+@pytest.mark.parametrize("key", ["k", None])
+async def test_concurrent_updates_of_one_version_write_once(desk, monkeypatch, key):
+    monkeypatch.setattr(service, "TURN_S", 0)
+    batch = [{"id": name, "fields": {"a": 1}, "version": ""} for name in "xyz"]
+    refused = []
+
+    async def post():
+        try:
+            await desk.update_many(batch, idempotency_key=key)
+        except RecordRefused as error:
+            refused.append(error.reason)
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(post)
+    assert refused == ([] if key else ["stale"] * 2)
+    assert len((await desk.history("x"))["patches"]) == 1
+
+
+@pytest.mark.parametrize(
+    "bad",
+    [
+        {"id": "good"},
+        {"id": ""},
+        {"id": 1},
+        {"fields": None},
+        {"fields": {"_a": 1}},
+        {"forse": True},
+        {"fields": {"a": float("nan")}},
+        {"fields": {"a": "é" * 7_500}},
+        {"version": "unknown"},
+    ],
+)
+async def test_batch_with_a_bad_update_writes_nothing(desk, bad):
+    with pytest.raises((BadRequest, JournalError)):
+        await desk.update_many([{"id": "good", "fields": {}}, {"id": "bad", "fields": {}, **bad}])
+    assert await desk.ids() == []
+
+
+async def test_only_the_first_patch_is_refused_among_plain_entries(desk):
+    desk.journals.append_batch("notes", ["plain"], tag="17")
+    with pytest.raises(Denied, match="plain entries"):
+        await desk.update("17", {})
+    desk.sign("18", patch(1, {}))
+    assert (await desk.update("17", {}))["places"]
+
+
+@pytest.mark.parametrize("name", ["n", "a.b", '"', "$[0]", "' OR 1 --", "-é\\"])
+async def test_where_and_order_by_take_any_field_name(desk, name):
+    values = {"a": 10, "b": 9.5, "c": "10", "d": True, "e": None, "f": [1], "g": "[1]", "h": 1}
+    await desk.update_many([{"id": key, "fields": {name: value}} for key, value in values.items()])
+    for key, value in values.items():
+        assert await desk.ids(where={name: value, "missing": None}) == [key]
+    assert await desk.ids(order_by=f"+{name}", limit=1) == list("edhbacfg")
+    assert await desk.ids(order_by=f"-{name}", limit=3) == list("gfcabhde")
+
+
+async def test_pages_share_a_sort(desk, monkeypatch):
+    numbers = random.Random(1).sample(range(50), 50)
+    await desk.update_many([{"id": str(number), "fields": {"n": number}} for number in numbers])
+    scans = []
+    scan = RecordQuery.scan
+    monkeypatch.setattr(RecordQuery, "scan", lambda *args: scans.append(args) or scan(*args))
+    monkeypatch.setattr(reading, "SORTED_MAX", 30)
+    assert await desk.ids(order_by="n", limit=2) == list(map(str, range(50)))
+    assert len(scans) == 3
+
+
+@pytest.mark.parametrize("cursor", ["x", "é", "W10=", "WyIiLG51bGwsIiJd"])
+async def test_bad_cursor_is_refused(desk, cursor):
+    for call in (desk.list_(after=cursor), desk.history("17", after=cursor)):
+        with pytest.raises(BadRequest):
+            await call
+
+
+async def test_position_of_a_list_covers_changes_between_its_pages(desk):
+    await desk.update_many([{"id": name, "fields": {"n": 1}} for name in "abc"])
+    first = await desk.list_(limit=1, where={"n": 1}, order_by="n")
+    await desk.update_many([{"id": name, "fields": {"n": 2}} for name in "ab"])
+    second = await desk.list_(limit=1, where={"n": 1}, order_by="n", after=first["after"])
+    assert second["records"] == []
+    assert await desk.changes(second["position"]) == {"a": {"n": 2}, "b": {"n": 2}}
+
+
+async def test_erasure_purges_the_index_at_once_and_is_watched_after_a_rebuild(desk):
+    await desk.update_many([{"id": name, "fields": {"n": "old"}} for name in "ac"])
+    writes = await desk.update_many([{"id": name, "fields": {"n": "hunter2"}} for name in "ab"])
+    position = (await desk.list_())["position"]
+    desk.erase_places([write["places"][0] for write in writes])
+    assert b"hunter2" not in desk.database.image()
+    discard_index(desk.database)
+    assert await desk.changes(position) == {"a": {"n": "old"}, "b": None}
+
+
+@pytest.mark.parametrize("read", ["list_", "changes"])
+async def test_read_omits_what_is_erased_while_it_waits_for_the_disk(desk, read):
+    places = (await desk.update("a", {"n": "hunter2"}))["places"]
+
+    async def flushed():
+        if places:
+            desk.erase_places([places.pop()])
+
+    desk.journals.followers.flushed = flushed
+    assert "hunter2" not in str(await getattr(desk, read)())
+
+
+async def test_position_is_lost_only_if_its_changes_were_rolled_back(desk):
+    await desk.update("a", {})
+    kept = (await desk.list_())["position"]
+    image = desk.database.image()
+    await desk.update("b", {})
+    lost = (await desk.list_())["position"]
+    desk.database.restore(image)
+    desk.engine.store.arrivals.run = b"the next run"
+    await desk.update("c", {})
+    assert await desk.changes(kept) == {"c": {}}
+    with pytest.raises(UnknownPosition):
+        await desk.changes(lost)
+
+
+async def test_rank_outlives_an_erasure_and_a_clock_that_goes_back(desk):
+    write = await desk.update("a", {"n": 1})
+    (erased,) = await desk.records.patches("notes", "a")
+    desk.erase_places(write["places"])
+    desk.journals.clock = lambda: Moment(0.0, 5)
+    await desk.update("a", {"n": 2})
+    (later,) = await desk.records.patches("notes", "a")
+    assert later.patch.rank > erased.patch.rank
+
+
+async def test_forged_rank_freezes_only_its_record_until_it_is_erased(desk):
+    forged = desk.sign("a", patch(RANK_MAX, {"n": 1}))
+    assert await reason_of(desk.update("a", {"n": 2})) == "frozen"
+    await desk.update("b", {"n": 2})
+    desk.erase_places(forged)
+    await desk.update("a", {"n": 2})
+    assert await desk.changes() == {"a": {"n": 2}, "b": {"n": 2}}
+
+
+async def test_malformed_and_oversized_records_leave_the_others_readable(desk):
+    desk.sign("good", "junk", patch(1, {"n": 1}), "[]")
+    desk.sign("good\0", patch(2, {"n": 2}))
+    huge = desk.sign("huge", *(patch(n + 1, {str(n): "x" * 15_000}) for n in range(80)))
+    assert await desk.changes() == {"good": {"n": 1}}
+    notes = str((await desk.list_())["notes"])
+    assert "'good' ignores 2" in notes
+    assert "'huge' is left out" in notes
+    assert await reason_of(desk.get("huge")) == "oversized"
+    desk.erase_places(huge[50:])
+    assert await desk.ids() == ["good", "huge"]
+    with pytest.raises(JournalError, match="512 KiB"):
+        await desk.update("huge", {"more": 1})
+    assert (await desk.update("huge", {"0": None}))["fields"] == ["0"]
+
+
+async def test_steady_arrivals_do_not_starve_a_stale_update(desk, monkeypatch):
+    monkeypatch.setattr(service, "TURN_S", 1e-6)
+    version = (await desk.update("a", {"mine": 0}))["version"]
+
+    async def flood():
+        for turn in range(200):
+            desk.sign("a", *(patch(2**50 + 20 * turn + n, {"theirs": n}) for n in range(20)))
+            await trio.lowlevel.checkpoint()
+        pytest.fail("the update starved")
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(flood)
+        assert (await desk.update("a", {"mine": 1}, version=version))["fields"] == ["mine"]
+        nursery.cancel_scope.cancel()
