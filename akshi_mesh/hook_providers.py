@@ -13,6 +13,7 @@ from akshi_mesh.features.backups import hooks as backups
 from akshi_mesh.features.deploy import hooks as deploy
 from akshi_mesh.features.devices import hooks as devices
 from akshi_mesh.features.discovery import hooks as discovery
+from akshi_mesh.features.files import hooks as files
 from akshi_mesh.features.fleet import hooks as fleet
 from akshi_mesh.features.grant import hooks as grant
 from akshi_mesh.features.inference import hooks as inference
@@ -37,6 +38,7 @@ def fill(hooks: "HomeHooks") -> None:
     hooks.audit = audit
     hooks.backups = backups
     hooks.devices = devices
+    hooks.files = files
     hooks.grant = grant
     hooks.inference = inference
     hooks.journal = journal

@@ -94,6 +94,18 @@ class DevicesHomeProvider(Protocol):
         """Read the device group from its file. Raises IdentityError."""
 
 
+class FilesHomeProvider(Protocol):
+    def check(
+        self, home: Home, database: Database, *, hashes: bool
+    ) -> tuple[list[Finding], list[str]]:
+        """Check the files of entries. Return the findings, and the names of the lost files."""
+
+    def to_back_up(
+        self, home: Home, config: Config, database: Database, *, everything: bool
+    ) -> list[tuple[str, str]]:
+        """Return two paths in `files_path` for each file: its own, and one to try first."""
+
+
 class GrantHomeProvider(Protocol):
     def withdraw(self, node: StoppedNode, key: bytes) -> bool:
         """Revoke the grants of `key`, and return whether it had any."""
@@ -161,6 +173,7 @@ class HomeHooks:
     audit: AuditHomeProvider
     backups: BackupsHomeProvider
     devices: DevicesHomeProvider
+    files: FilesHomeProvider
     grant: GrantHomeProvider
     inference: InferenceHomeProvider
     journal: JournalHomeProvider

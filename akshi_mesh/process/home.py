@@ -10,7 +10,7 @@ $AKSHI_HOME_DIR, $XDG_DATA_HOME/akshi or ~/.local/share/akshi (mode 0700) contai
   packages/     agents installed from packages
   pinned-skills/ copies of the skills that were added to agents
   copies/       sealed copies of this node, and of the owner's other devices
-  files/        the files of journal entries and records
+  entry-files/  the files of journal entries and records
   node.db       tasks, journals and the audit log
   node.kept     marker: node.db has existed
   node.lost     marker: node.db went missing, and the owner has not acknowledged it
@@ -272,7 +272,7 @@ class Home:
     databases_path = _InHome("agents")
     workspaces_path = _InHome("workspaces")
     channels_path = _InHome("channels")  # the accounts of Delta Chat channels
-    files_path = _InHome("files")
+    files_path = _InHome("entry-files")
     copies_path = _InHome("copies")
 
     config_path = _InHome("runtime.toml")

@@ -6,7 +6,7 @@ asking, and the peer answers with the number of leading records that name no sto
 
 import json
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from sync.journal.entry import EntryPlace, base_journal, is_erasures
@@ -23,6 +23,7 @@ class ErasureConfirmations:
 
     store: JournalStore
     me: bytes
+    postponed: dict[bytes, bytes] = field(default_factory=dict)  # signers, by erasure log
 
     def of(self, journal: str, places: Iterable[EntryPlace]) -> dict[bytes, bool]:
         """Map the peers that store our erasures of `places` to whether they have applied them."""
@@ -63,6 +64,10 @@ class ErasureConfirmations:
         """Confirm an erasure log, if the peer on `link` has signed it."""
         log = self.store.shared_log(log_id, link.shared)
         if log is None or not is_erasures(log.name.journal) or log.name.author != link.peer:
+            return []
+        sql = "SELECT 1 FROM file_trash CROSS JOIN erasures USING (log, seq) WHERE source = ?"
+        if self.store.database.value(sql, (log.id,)):
+            self.postponed[log.id] = link.peer
             return []
         applied = self.store.database.value(
             "SELECT coalesce(min(source_seq), ?2) FROM erasures"

@@ -260,6 +260,14 @@ class JournalEngine(JournalWriter):
         self.note_room()
         return self.erasures.release(journal, node), [EntriesAppended(journal)]
 
+    def confirm_unlinked(self) -> list[Effect]:
+        """Send the confirmations of erasures that waited until their files were unlinked."""
+        effects: list[Effect] = []
+        for log_id in list(self.confirmations.postponed):
+            if link := self._sharing.links.get(self.confirmations.postponed.pop(log_id)):
+                effects += self.confirmations.answer(link, log_id)
+        return effects
+
     def watch_transit(self, is_in_transit: InTransit) -> None:
         """Keep waiting for requested entries for as long as `is_in_transit` returns True."""
         self._wants.is_in_transit = is_in_transit

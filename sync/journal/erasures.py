@@ -165,7 +165,7 @@ class JournalErasures:
         for log, seq in due:
             if freed_bytes := self.store.tombstones.replace_entry(log, seq):
                 self.quotas.release(log.name, freed_bytes)
-                self.store.files.delete(log, seq, seq + 1)
+                self.store.files.erase(log, seq)
             self.store.tombstones.refresh(log, seq, seq + 1)
         if due:
             self.store.database.require_flush()

@@ -30,6 +30,8 @@ class JournalRetention:
         self.unsynced = UnsyncedEntries(store.database)
         self._handled = HandledTable(store.database)
         self.spared: set[str] = set()  # the journals that exceed their limit because of a consumer
+        self.spared_for_files: set[str] = set()  # or because no peer has one of their files
+        self.is_shared: Hook[[str], bool] = Hook(lambda _journal: False)
         # Called before `trim` removes entries by their timestamps, with the arguments of `remove`.
         self.on_trim: Hook[[Log, int, int], None] = Hook(lambda _log, _end, _count_max: None)
         self.on_too_old: Hook[[Log, int, int], None] = Hook(lambda _log, _end, _count_max: None)
@@ -47,12 +49,14 @@ class JournalRetention:
         """Remove one batch of entries that exceed the limit `keep`, and return the count.
 
         Entries that no peer has confirmed stay if `spare_unsynced` is set. Otherwise, `on_loss` is
-        called with their number. Entries that a consumer has yet to handle always stay.
+        called with their number. Entries that a consumer has yet to handle always stay, and so do
+        own entries of a shared journal whose files no peer has.
 
         If `last_expired` is given, the order of arrival replaces the timestamps, and an age limit
         removes the arrivals up to that number.
         """
         self.spared.discard(journal)
+        self.spared_for_files.discard(journal)
         ends = self._over(journal, keep, now_ms, last_expired, spare_unsynced=spare_unsynced)
         by_arrival = last_expired is not None
         is_too_old = bool(keep.age_ms) and not by_arrival
@@ -108,9 +112,16 @@ class JournalRetention:
         for log, end in ends:
             needed = self._handled.first_needed(log.id)
             if needed is None or needed >= end:
+                needed = end
+            else:
+                self.spared.add(log.name.journal)
+            only_here = self._store.files.first_only_here(log, needed)
+            if only_here < needed and self.is_shared(log.name.journal):
+                self.spared_for_files.add(log.name.journal)
+                needed = only_here
+            if needed == end:
                 yield log, end
                 continue
-            self.spared.add(log.name.journal)
             ((first_stored, _),) = self._store.entries.first_times(log, 1)
             if first_stored < needed:
                 yield log, needed

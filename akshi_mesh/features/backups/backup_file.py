@@ -2,7 +2,8 @@
 
     akshi backup 2 ⏎ ‖ salt (16) ‖ encrypted pieces
 
-Format 1 has a tar archive in place of the pieces, and no folders.
+Format 1 has a tar archive in place of the pieces, and no folders. Format 3 is format 2 with the
+files of entries.
 """
 
 import secrets
@@ -17,17 +18,28 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.backups import encryption, pieces
 
 MAGIC: Final = b"akshi backup 2\n"
+MAGIC_WITH_FILES: Final = b"akshi backup 3\n"
 SALT_BYTES: Final = 16
 # The Argon2id parameters are not stored in the file, so changing them needs a new format.
 KDF_PASSES: Final = 3
 KDF_MEMORY_BYTES: Final = 256 << 20
-_READERS: Final = {b"akshi backup 1\n": pieces.read_tar, MAGIC: pieces.read_pieces}
+_READERS: Final = {
+    b"akshi backup 1\n": pieces.read_tar,
+    MAGIC: pieces.read_pieces,
+    MAGIC_WITH_FILES: pieces.read_pieces,
+}
 
 
-def write_backup(target: IO[bytes], content: Iterable[pieces.BackupPiece], passphrase: str) -> None:
+def write_backup(
+    target: IO[bytes],
+    content: Iterable[pieces.BackupPiece],
+    passphrase: str,
+    *,
+    has_files: bool = False,
+) -> None:
     """Write a backup of `content` to `target`."""
     salt = secrets.token_bytes(SALT_BYTES)
-    target.write(MAGIC + salt)
+    target.write((MAGIC_WITH_FILES if has_files else MAGIC) + salt)
     with encryption.encrypting(target.write, _key(passphrase, salt)) as encrypted:
         pieces.write_pieces(encrypted, content)
 

@@ -25,6 +25,7 @@ def backup(
     session: Session,
     file: Annotated[Path | None, Argument("FILE", help="Name for a new backup file.")] = None,
     *,
+    files: Annotated[bool, Option(help="With FILE: include the files that peers keep.")] = False,
     automatic: Annotated[bool, Option(help="Keep sealed copies on your other devices.")] = False,
     to: Annotated[
         Path | None, Option(metavar="FOLDER", help="With --automatic: also keep them here.")
@@ -55,6 +56,8 @@ def backup(
     from akshi_mesh.features.backups import automatic as copies
     from akshi_mesh.features.backups import listing, manual
 
+    if files and file is None:
+        raise UsageError("--files only applies to a backup FILE; sealed copies omit files")
     if to is not None and not automatic:
         raise UsageError("--to only applies to --automatic; pass both, or neither")
     if share_parts is not None and not automatic:
@@ -71,7 +74,7 @@ def backup(
     }
     _require_one(modes, hint="akshi-node backup --automatic")
     if file is not None:
-        manual.back_up_node(session, file)
+        manual.back_up_node(session, file, all_files=files)
     elif automatic:
         copies.turn_on(session, to, yes=yes, share_parts=share_parts)
     elif now:

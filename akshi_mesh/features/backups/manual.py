@@ -22,7 +22,7 @@ from identity.errors import Malformed
 from identity.files import is_key_sealed, make_private_directory, replacing
 
 
-def back_up_node(session: Session, file: Path) -> None:
+def back_up_node(session: Session, file: Path, *, all_files: bool = False) -> None:
     """Ask for a new passphrase, and back up the session's node to `file`.
 
     Raises:
@@ -40,7 +40,9 @@ def back_up_node(session: Session, file: Path) -> None:
     with (
         replacing(file) as target,
         output.progress("copying the node"),
-        packing.take_snapshot(home, config, reserve_bytes=reserve_bytes) as snapshot,
+        packing.take_snapshot(
+            home, config, reserve_bytes=reserve_bytes, files="all" if all_files else "uncopied"
+        ) as snapshot,
     ):
         try:
             check_security_files(home)
@@ -51,7 +53,7 @@ def back_up_node(session: Session, file: Path) -> None:
         )
         if file.parent.stat().st_dev == home.path.stat().st_dev:
             content = snapshot.keeping_reserve(content)
-        write_backup(target, content, passphrase)
+        write_backup(target, content, passphrase, has_files=snapshot.has_files)
     note_gaps(snapshot.inventory, ())
     if snapshot.inventory.missing:
         output.note(f"keep your earlier backups; if that is gone on purpose: {ACCEPT}")

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path, PurePosixPath
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal
 
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.context.home_hooks import home_hooks
@@ -19,9 +19,10 @@ from akshi_mesh.features.backups import folders
 from akshi_mesh.features.backups.contents import FOLDERS_MAX, BackupContents, SavedFolder
 from akshi_mesh.features.backups.disk_space import keep_reserve
 from akshi_mesh.features.backups.folder_grants import relative_grants
+from akshi_mesh.features.backups.health import FILES_LEFT_OUT
 from akshi_mesh.features.backups.inventory import FOLDER_PREFIX, next_items
 from akshi_mesh.features.backups.pieces import BackupEntry
-from akshi_mesh.features.backups.snapshot import HomeSnapshot
+from akshi_mesh.features.backups.snapshot import HomeSnapshot, MovingEntry
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
 from sandbox.errors import InvalidAgent
@@ -44,12 +45,14 @@ def take_snapshot(
     copies_databases: bool = True,
     scratch_in: Path | None = None,
     reserve_bytes: int = 0,
+    files: Literal["none", "uncopied", "all"] = "none",
 ) -> Iterator[HomeSnapshot]:
     """Yield the files of a backup.
 
     Without `copies_databases`, the databases are listed where they are, which spares the disk. The
     caller must then make sure that they do not change until it has read them. Temporary files go
-    to `scratch_in`, or else to the home's cache, and leave `reserve_bytes` free there.
+    to `scratch_in`, or else to the home's cache, and leave `reserve_bytes` free there. `files`
+    selects the files of journal entries.
     """
     for old in home.cache_path.glob("backup-*"):
         if time.time() - old.stat().st_mtime > STALE_S:
@@ -58,6 +61,7 @@ def take_snapshot(
         snapshot = HomeSnapshot(Path(folder), wall_ms(), copies_databases, reserve_bytes)
         _add_databases(home, snapshot)
         _record_databases(home, config, snapshot)
+        _add_entry_files(home, config, snapshot, files)
         spellings = _add_config(home, config, snapshot)
         for path in _packages(home, config):
             snapshot.add(path, str(path.relative_to(home.path)))
@@ -97,6 +101,25 @@ def _record_databases(home: Home, config: "Config", snapshot: HomeSnapshot) -> N
     for agent in config.agents:
         name = f"agents/{agent.name}.db"
         snapshot.found[f"the database of {agent.name}"] = [name] if name in added else []
+
+
+def _add_entry_files(home: Home, config: "Config", snapshot: HomeSnapshot, which: str) -> None:
+    folder = home.files_path
+    path = (snapshot.scratch if snapshot.copies_databases else home.path) / home.database_path.name
+    if not (folder.exists() and path.exists()):
+        return
+    with closing(Database.read_only(str(path))) as database:
+        files = home_hooks().files.to_back_up(home, config, database, everything=which == "all")
+    if files and which == "none":
+        snapshot.leave_out(FILES_LEFT_OUT)
+        return
+    snapshot.has_files = bool(files)
+    for name, earlier in files:
+        stored = f"{folder.name}/{name}"
+        entry = MovingEntry(
+            stored, folder / name, earlier=folder / earlier, warn=snapshot.leave_out
+        )
+        snapshot.entries.append(entry)
 
 
 def _add_security(home: Home, snapshot: HomeSnapshot) -> None:

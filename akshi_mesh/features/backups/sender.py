@@ -17,7 +17,7 @@ import trio
 from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.backups import folders, making, sealed
-from akshi_mesh.features.backups.health import CopyHealth
+from akshi_mesh.features.backups.health import FILES_LEFT_OUT, CopyHealth
 from akshi_mesh.features.backups.label import CopyLabel
 from akshi_mesh.features.backups.progress import FOLDER_KEY, CopyProgress, HolderState, MadePart
 from akshi_mesh.features.backups.retention import DAY_MS
@@ -82,6 +82,7 @@ class CopySender:
         self._copied_erasures: int | None = None
         self._has_packer_failed = False  # perhaps because the full part's index is corrupt
         self._confirmed: set[bytes] = set()  # destinations that have the newest copy
+        self._has_reported_files = False  # once per run, since each new file is briefly only here
         self._making = trio.Lock()
         self._sending = defaultdict[bytes, trio.Lock](trio.Lock)
         self._should_send = Signal()
@@ -217,6 +218,10 @@ class CopySender:
         if base is None:
             self._copied_erasures = erasures
         self._confirmed.clear()
+        if FILES_LEFT_OUT in {*left_out} - {*self.progress.left_out}:
+            if not self._has_reported_files:
+                node.notify.announce_problem("backup", FILES_LEFT_OUT)
+            self._has_reported_files = True
         new_parts = (base, part) if base else (part,)
         self._set_progress(replace(self.progress, parts=new_parts, left_out=left_out))
 

@@ -46,6 +46,20 @@ class _LateEntry(BackupEntry):
         return BackupEntry.open(self)
 
 
+@dataclass(frozen=True, slots=True)
+class MovingEntry(BackupEntry):
+    """The file of a journal entry, which a running node may be moving here from `earlier`."""
+
+    earlier: Path = field(kw_only=True)
+    warn: Callable[[str], None] = field(kw_only=True, compare=False)
+
+    def open(self) -> IO[bytes] | None:
+        file = BackupEntry(self.name, self.earlier).open() or BackupEntry.open(self)
+        if file is None:
+            self.warn(f"the backup leaves out {self.name}, which is missing or was just deleted")
+        return file
+
+
 @dataclass(slots=True)
 class HomeSnapshot:
     """The files of a backup. They can be read, in order, until `take_snapshot` ends.
@@ -72,6 +86,7 @@ class HomeSnapshot:
     notes: list[str] = field(default_factory=list)
     live_databases: list[BackupEntry] = field(default_factory=list)
     found: dict[str, list[str]] = field(default_factory=dict)
+    has_files: bool = False  # of journal entries
     items: tuple[InventoryItem, ...] = ()
     _read_in_place: dict[str, tuple[Path, int]] = field(default_factory=dict)  # with their ctimes
 

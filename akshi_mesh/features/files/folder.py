@@ -1,4 +1,4 @@
-"""Read and write the home's `files` folder. Everything here blocks, so call it in a thread.
+"""Read and write the home's `entry-files` folder. Everything here blocks, so call it in a thread.
 
 A file in the folder itself is complete and verified, and is named after its entry's place.
 `incoming/` has uploads under random IDs, and partly fetched files under their later names.
@@ -10,8 +10,9 @@ import os
 import shutil
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from io import BufferedReader
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import Final
 
 from akshi_mesh.features.files.errors import FileHasSecret
 from identity.files import flush_path, make_private_directory
@@ -19,6 +20,7 @@ from sandbox.rules.secrets import Search
 
 CHUNK_BYTES: Final = 1 << 20  # per thread switch, which then costs a tenth of hashing them
 FREE_BYTES_MIN: Final = 256 << 20  # left for node.db, or a tenth of a small disk
+DAMAGED: Final = ".damaged"  # ends the name of a file that `fsck` has set aside
 
 
 class FileFolder:
@@ -26,7 +28,7 @@ class FileFolder:
         self.path = path
         self.incoming = path / "incoming"
 
-    def open(self, stored: str, upload: str | None) -> BinaryIO:
+    def open(self, stored: str, upload: str | None) -> BufferedReader:
         """Open a complete file, even while `publish` moves it."""
         if upload is not None:
             with suppress(FileNotFoundError):
@@ -38,12 +40,14 @@ class FileFolder:
         for name, stored in moves:
             with suppress(FileNotFoundError):
                 (self.incoming / name).rename(self.path / stored)
+                (self.path / f"{stored}{DAMAGED}").unlink()
         self._flush(self.path)
 
     def unlink(self, names: Iterable[str]) -> None:
         for name in names:
             (self.incoming / name).unlink(missing_ok=True)
             (self.path / name).unlink(missing_ok=True)
+            (self.path / f"{name}{DAMAGED}").unlink(missing_ok=True)
         self._flush(self.incoming, self.path)
 
     def check_space(self, size_bytes: int) -> None:

@@ -141,6 +141,10 @@ async def _fetch_nothing(_row: FileRow) -> None:
 
 
 def build(node: "NodeContext") -> FileService:
+    def confirm_erasures() -> None:
+        with node.mesh.transaction():
+            node.mesh.after_commit(node.mesh.journals.confirm_unlinked())
+
     quota = node.config.section(QuotaConfig)
     state = FileState(
         database=node.database,
@@ -152,6 +156,7 @@ def build(node: "NodeContext") -> FileService:
         flushed=node.flusher.wait,
         all_secrets=node.all_secrets,
         strong_secrets=node.strong_secrets,
+        on_unlinked=confirm_erasures,
     )
     service = node.files = FileService(state)
     node.early_runs.append(service.run)

@@ -26,6 +26,7 @@ class FileState:
     flushed: Callable[[], Awaitable[None]]  # waits until all commits are on disk
     all_secrets: "Callable[[], Search]"
     strong_secrets: "Callable[[], Search]"  # refusing a guessable one would confirm a guess
+    on_unlinked: Callable[[], None] = lambda: None
     sweep_due: Signal = field(default_factory=Signal)
 
     @property

@@ -15,12 +15,11 @@ from akshi_mesh.features.journal.limits import QUOTA_WARNED
 from akshi_mesh.features.journal.notes import SHOWN_MAX
 from sync.errors import StoreFull
 from sync.journal.quota import describe_quota
-from sync.journal.tables.files import FILE_OVERHEAD_BYTES, FileRow
+from sync.journal.tables.files import FILE_OVERHEAD_BYTES, LOCAL, FileRow
 
 if TYPE_CHECKING:
     from akshi_mesh.features.files.state import FileState
 
-LOCAL: Final = b"written on this node by "  # starts the quota name of each local writer
 RAISE_QUOTA: Final = "raise files_mb in [quota] of runtime.toml, and restart the node"
 UNLINKED_MAX: Final = 256  # per transaction
 
@@ -130,6 +129,7 @@ class FileStore:
                     for name in names:
                         self.claims.pop(name, None)
                         self.database.execute("DELETE FROM file_trash WHERE name = ?", (name,))
+                self.state.on_unlinked()
 
 
 class PartialFile:
@@ -187,6 +187,8 @@ def disk_errors() -> Iterator[None]:
     except (OSError, StoreFull) as failure:
         if isinstance(failure, OSError) and failure.errno not in {errno.ENOSPC, errno.EDQUOT}:
             why = f"could not access the node's files: {failure.strerror}"
-            raise Damaged(why, hint="check the disk, and the home's files folder") from failure
+            raise Damaged(
+                why, hint="check the disk, and the home's entry-files folder"
+            ) from failure
         why = "could not store the file: the node's disk is nearly full"
         raise FilesFull(why, hint="free disk space on the node, and try again") from failure

@@ -34,7 +34,12 @@ class FileSweeper:
     async def recover(self) -> None:
         """Compare the folder with node.db. Nothing else may use the folder meanwhile."""
         folder = self._store.folder
-        for name, size_bytes in (await trio.to_thread.run_sync(sizes_in, folder.incoming)).items():
+        incoming = await trio.to_thread.run_sync(sizes_in, folder.incoming)
+        with self._db.transaction():
+            for (name,) in self._db.rows("SELECT id FROM file_uploads WHERE stored IS NULL"):
+                if name not in incoming:  # a backup has left it out
+                    self._table.discard(name)
+        for name, size_bytes in incoming.items():
             if row := self._table.named(name):
                 self._store.claims[name] = (self._store.sponsor_of(row), size_bytes)
             elif not self._db.value("SELECT 1 FROM file_uploads WHERE id = ?", (name,)):

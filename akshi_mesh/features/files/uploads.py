@@ -7,8 +7,8 @@ signs the entry. So a crash never leaves an entry without its file.
 """
 
 import secrets
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Iterable, Sequence
+from contextlib import aclosing, suppress
 from typing import Final, NamedTuple
 
 import trio
@@ -18,12 +18,13 @@ from akshi_mesh.api.operation import Caller
 from akshi_mesh.features.files.folder import IncomingFile, SecretScan
 from akshi_mesh.features.files.reading import OpenedFile
 from akshi_mesh.features.files.state import owner_of
-from akshi_mesh.features.files.store import LOCAL, FileStore, disk_errors
+from akshi_mesh.features.files.store import FileStore, disk_errors
 from akshi_mesh.features.journal.operations import FileSource
 from akshi_mesh.features.journal.writes import JournalWrites, NewEntry, Written
 from identity.files import flush_path
 from sync.journal.content import FILE_BYTES_MAX, FILES_MARK, EntryFile, text_with_files
 from sync.journal.entry import NONCE_BYTES, EntryPlace, check_name
+from sync.journal.tables.files import LOCAL
 
 COPY_WAIT_S: Final = 5.0  # for a file that must be fetched first; half of an operation's timeout
 
@@ -98,12 +99,13 @@ class FileUploads:
     async def copy(self, owner: str, journal: str, place: EntryPlace, index: int) -> Upload:
         """Make an upload from a file of `journal`, so that another entry can have it too."""
 
-        async def chunks() -> AsyncIterator[bytes]:
+        async def chunks() -> AsyncGenerator[bytes, None]:
             while chunk := await opened.read():
                 yield chunk
 
-        async with await self._open_file(journal, place, index, wait_s=COPY_WAIT_S) as opened:
-            return await self.receive(owner, journal, chunks(), size_bytes=opened.file.size_bytes)
+        opened = await self._open_file(journal, place, index, wait_s=COPY_WAIT_S)
+        async with opened, aclosing(chunks()) as stream:
+            return await self.receive(owner, journal, stream, size_bytes=opened.file.size_bytes)
 
     def describe(self, owner: str, journal: str, source: FileSource) -> EntryFile:
         """Return what an entry says about an upload. Raises NotFound unless it is `owner`'s."""

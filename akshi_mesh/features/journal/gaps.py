@@ -106,6 +106,9 @@ class JournalGaps:
         journal = config.name
         yield from self._lost(journal)
         yield from self._late(config)
+        if config.keep and journal in self.engine.retention.spared_for_files:
+            text = f'{journal!r} exceeds keep = "{config.keep}" until a peer has its files'
+            yield {"text": text, "hint": "akshi-node peers"}
         if config.keep is None or self.engine.peers.accepting(journal):
             return
         count = self.engine.retention.unsynced.count(journal)

@@ -60,6 +60,7 @@ class JournalTrimmer:
         )
         self.mesh.journals.store.arrivals.note_time.fill(self._times.note)
         self.mesh.journals.retention.on_too_old.fill(self._count_late)
+        self.mesh.journals.retention.is_shared.fill(self.is_shared)
 
     def _age_ms_of(self, journal: str) -> int:
         keep = next((config.keep for config in self.journals() if config.name == journal), None)

@@ -448,6 +448,7 @@ def fsck(
         Path | None,
         Option(metavar="FILE", help="Add missing journal entries from a file that a repair kept."),
     ] = None,
+    hashes: Annotated[bool, Option(help="Also verify the content of the entries' files.")] = False,
 ) -> None:
     """Check the databases of this node and its agents for corruption.
 
@@ -457,7 +458,12 @@ def fsck(
     Example: akshi-node fsck
     """
     from akshi_mesh.features.node.disk import check_presence
-    from akshi_mesh.features.node.fsck import check_databases_offline, check_store, repair_store
+    from akshi_mesh.features.node.fsck import (
+        check_databases_offline,
+        check_entry_files,
+        check_store,
+        repair_store,
+    )
 
     config = session.config()
     network = config.mesh.network
@@ -468,7 +474,7 @@ def fsck(
                 raise Refused(
                     f"cannot {verb} the database while the node is running", hint="akshi-node stop"
                 )
-            report = node.call(operations.fsck)
+            report = node.call(operations.fsck, **({"hashes": True} if hashes else {}))
         else:
             if repair:
                 now_ms = time.time_ns() // 1_000_000
@@ -479,6 +485,7 @@ def fsck(
                 report["findings"] += _recover(session.home.database_path, recover, report, network)
             if compact and session.home.database_path.exists():
                 report["findings"].append(_compact(session.home.database_path, report))
+            report["findings"] += check_entry_files(session.home, hashes)[0]
             found = check_databases_offline(session.home, minimum=config.sandbox.for_workers)
             report = report_of([*check_presence(session.home), *report["findings"], *found])
     print_report(session, report, what="fsck")

@@ -76,6 +76,17 @@ def find_in_store(reader: Database, *, network: str) -> Iterator[Finding]:
         yield failed("records of agents", why, remedy)
 
 
+def check_entry_files(home: Home, hashes: bool) -> tuple[list[Finding], list[str]]:
+    """Return the findings about the files of entries, and the names of those that are lost."""
+    if home.database_path.exists():
+        with (
+            contextlib.suppress(DatabaseDamaged),  # the check of the database reports it
+            contextlib.closing(Database.read_only(str(home.database_path))) as database,
+        ):
+            return home_hooks().files.check(home, database, hashes=hashes)
+    return [], []
+
+
 def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
     """Repair the node database, keeping all intact data. The caller must hold the home's lock.
 

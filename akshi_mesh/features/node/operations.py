@@ -134,9 +134,12 @@ async def reload(node: "NodeService") -> Reloaded:
 
 
 @operations.reads(timeout_s=PATIENT_S)
-async def fsck(node: "NodeService") -> CheckReport:
-    """Check the databases of the node and its agents for corruption."""
-    return await node.fsck()
+async def fsck(node: "NodeService", *, hashes: bool = False) -> CheckReport:
+    """Check the databases of the node and its agents for corruption.
+
+    This also checks the sizes of the entries' files, and with `hashes` their content.
+    """
+    return await node.fsck(hashes=hashes)
 
 
 @operations.reads()

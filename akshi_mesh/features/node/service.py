@@ -30,7 +30,7 @@ from akshi_mesh.api.shapes import (
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.node.disk import DiskUse, check_presence
-from akshi_mesh.features.node.fsck import REPAIR, check_databases, find_in_store
+from akshi_mesh.features.node.fsck import REPAIR, check_databases, check_entry_files, find_in_store
 from akshi_mesh.features.node.operations import MachineReport
 from akshi_mesh.features.node.peer_state import condition_of, explain
 from akshi_mesh.features.node.reload import ConfigReload
@@ -472,13 +472,19 @@ class NodeService:
         self._examined = report = await trio.to_thread.run_sync(check)
         return report
 
-    async def fsck(self) -> CheckReport:
+    async def fsck(self, *, hashes: bool = False) -> CheckReport:
         """Check the databases of the node and its agents.
 
         Raises:
             DatabaseDamaged: Part of the node's database is unreadable, so the node must stop.
         """
         findings = await trio.to_thread.run_sync(self._check_store)
+        of_files, lost = await trio.to_thread.run_sync(check_entry_files, self._home, hashes)
+        for name in lost:
+            with self._node.database.transaction():
+                self._node.mesh.journals.store.files.set_sponsor(name, None)
+            await trio.lowlevel.checkpoint()
+        findings += of_files
         findings += await check_databases(self._databases, self._home)
         return report_of([*check_presence(self._home), *findings])
 

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from sync.journal.content import EntryFile
 
 FILE_OVERHEAD_BYTES: Final = 8_192  # a disk block, an inode and rows, so that empty files count
+LOCAL: Final = b"written on this node by "  # starts the quota name of each local writer
 _COUNT: Final = (
     "INSERT INTO journal_file_usage SELECT {1}.sponsor, {0}({1}.size_bytes + {2})"
     " WHERE {1}.sponsor IS NOT NULL ON CONFLICT DO UPDATE SET bytes = bytes + excluded.bytes;"
@@ -68,6 +69,7 @@ _SELECT: Final = (
     "SELECT f.id, f.journal, f.log, f.seq, f.number, f.size_bytes, f.sha256, f.stored,"
     " (SELECT id FROM file_uploads WHERE stored = f.stored), f.sponsor FROM journal_files f WHERE"
 )
+IS_AT_PEER: Final = "EXISTS (SELECT 1 FROM journal_file_holders WHERE file = f.id)"
 IS_VISIBLE: Final = "f.seq < (SELECT visible FROM journal_logs WHERE key = f.log)"
 
 
@@ -122,6 +124,12 @@ class FileTable:
         condition = f"sponsor IS NULL AND journal = ? AND id > ? AND {IS_VISIBLE}"
         return self.select(f"{condition} ORDER BY id LIMIT ?", (journal, after, limit))
 
+    def first_only_here(self, log: Log, end: int) -> int:
+        """Return the first of this node's entries with a file that no peer has, or else `end`."""
+        condition = f"log = ? AND seq < ? AND instr(sponsor, ?) = 1 AND NOT {IS_AT_PEER}"
+        rows = self.select(f"{condition} ORDER BY seq LIMIT 1", (log.id, end, LOCAL))
+        return rows[0].seq if rows else end
+
     def description(self, row: FileRow) -> "EntryFile":
         sql = (
             "SELECT data FROM journal_logs JOIN journal_entries ON log = id"
@@ -173,6 +181,16 @@ class FileTable:
             for name in filter(None, (row.stored, row.upload)):
                 self.discard(name, row.place)
             self._report(row)
+
+    def erase(self, log: Log, seq: int) -> None:
+        """Delete an entry's files, and the equal uploads that refused requests have left."""
+        for (name,) in self._db.rows(
+            "SELECT u.id FROM journal_files f CROSS JOIN file_uploads u"
+            " USING (journal, sha256, sponsor) WHERE log = ? AND seq = ? AND nonce IS NULL",
+            (log.id, seq),
+        ):
+            self.discard(name)
+        self.delete(log, seq, seq + 1)
 
     def discard(self, name: str, place: EntryPlace | None = None) -> None:
         """Move an upload, or a file without a row, to the trash."""

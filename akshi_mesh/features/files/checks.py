@@ -1,0 +1,88 @@
+"""Check a home's files for `fsck`, and choose those for a backup. Both functions block."""
+
+import hashlib
+import os
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from akshi_mesh.api.findings import failed, passed, warned
+from akshi_mesh.api.shapes import Finding
+from akshi_mesh.features.files.folder import DAMAGED, FileFolder, sizes_in
+from akshi_mesh.features.journal.shares import shares_by_journal
+from akshi_mesh.process.home import Home
+from akshi_mesh.process.machine_clock import wall_ms
+from identity.errors import IdentityError
+from identity.files import load_trust
+from sync.journal.tables.files import IS_AT_PEER, FileRow, FileTable
+from sync.storage.database import Database
+
+if TYPE_CHECKING:
+    from akshi_mesh.config.model import Config
+
+SHOWN_MAX: Final = 20
+_REMEDY: Final = "connect a peer that has the file, or restore a backup"
+
+
+def check_files(home: Home, database: Database, *, hashes: bool) -> tuple[list[Finding], list[str]]:
+    """Set damaged files aside. Return the findings, and the names of the files that are lost."""
+    table = FileTable(database)
+    folder = FileFolder(home.files_path)
+    held = table.select("sponsor IS NOT NULL")
+    findings = []
+    lost = []
+    for row in held:
+        if (why := _damage(folder, row, hashes=hashes)) and table.named(row.stored):
+            with suppress(OSError):  # keep it, because it may be the only copy
+                (folder.path / row.stored).rename(folder.path / f"{row.stored}{DAMAGED}")
+            what = f"file {row.number} of entry {row.place} in {row.journal}"
+            findings.append(failed(what, f"{why}; the node will fetch it again", _REMEDY))
+            lost.append(row.stored)
+    del findings[SHOWN_MAX:]
+    if held:
+        checked = "hashes" if hashes else "sizes"
+        findings.append(passed("files", f"{len(held) - len(lost)} of {len(held)} {checked} match"))
+    if count := len(table.select(f"sponsor IS NULL AND NOT {IS_AT_PEER}")):
+        findings.append(warned("files", f"{count} neither here nor at a known peer", _REMEDY))
+    if count := sum(not table.named(name) for name in sizes_in(folder.path)):
+        why = f"{count} kept in {folder.path}, although damaged or without an entry"
+        findings.append(warned("files", why, ""))
+    return findings, lost
+
+
+def _damage(folder: FileFolder, row: FileRow, *, hashes: bool) -> str:
+    try:
+        with folder.open(row.stored, row.upload) as file:
+            if (size_bytes := os.fstat(file.fileno()).st_size) != row.size_bytes:
+                return f"it has {size_bytes} bytes instead of {row.size_bytes}"
+            if hashes and hashlib.file_digest(file, "sha256").hexdigest() != row.sha256:
+                return "its hash does not match"
+    except OSError as failure:
+        return f"it is unreadable ({failure.strerror})"
+    return ""
+
+
+def files_to_back_up(
+    home: Home, config: "Config", database: Database, *, everything: bool
+) -> list[tuple[str, str]]:
+    """Return the files without a second copy, as (path to restore, path that is tried first)."""
+    copied: set[int] = set()
+    scopes = {journal.name: journal.scope for journal in config.journals}
+    with suppress(IdentityError):  # no peer counts then
+        trust = load_trust(home.path)
+        shares = shares_by_journal(trust, (), scopes=scopes, now_ms=wall_ms(), name_of=bytes.hex)
+        sql = "SELECT peer, journal FROM journal_file_peers WHERE mode & 3 = 3"
+        for peer, journal in () if everything else database.rows(sql):
+            if any(share["name"] == peer.hex() for share in shares.get(journal, ())):
+                rows = database.rows(
+                    "SELECT id FROM journal_file_holders CROSS JOIN journal_files ON id = file"
+                    " WHERE peer = ? AND journal = ?",
+                    (peer, journal),
+                )
+                copied.update(file for (file,) in rows)
+    sql = "SELECT 'incoming/' || id FROM file_uploads WHERE nonce IS NOT NULL AND stored IS NULL"
+    staged = [(path, path) for (path,) in database.rows(sql)]
+    return staged + [
+        (row.stored, f"incoming/{row.upload}" if row.upload else row.stored)
+        for row in FileTable(database).select("sponsor IS NOT NULL")
+        if row.id not in copied
+    ]

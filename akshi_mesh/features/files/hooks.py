@@ -1,0 +1,29 @@
+"""The part of files in `fsck` and `backup`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from akshi_mesh.api.shapes import Finding
+    from akshi_mesh.config.model import Config
+    from akshi_mesh.process.home import Home
+    from sync.storage.database import Database
+
+
+def check(home: Home, database: Database, *, hashes: bool) -> tuple[list[Finding], list[str]]:
+    from akshi_mesh.features.files.checks import check_files
+
+    if not database.has_table("journal_files"):
+        return [], []
+    return check_files(home, database, hashes=hashes)
+
+
+def to_back_up(
+    home: Home, config: Config, database: Database, *, everything: bool
+) -> list[tuple[str, str]]:
+    from akshi_mesh.features.files.checks import files_to_back_up
+
+    if not database.has_table("journal_files"):
+        return []
+    return files_to_back_up(home, config, database, everything=everything)
