@@ -20,7 +20,7 @@ def public_methods(kind):
     return {name for name, _ in inspect.getmembers(kind, inspect.isroutine) if name[0] != "_"}
 
 
-@pytest.mark.parametrize("name", ["Client", "TaskHandle"])
+@pytest.mark.parametrize("name", ["Client", "Records", "TaskHandle"])
 def test_blocking_and_async_classes_have_the_same_methods(name):
     blocking, twin = getattr(client, name), getattr(client, f"Async{name}")
     shared = public_methods(blocking) - {"at"}

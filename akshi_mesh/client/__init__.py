@@ -20,7 +20,7 @@ Operations are the typed functions in each feature's `operations.py`:
 
 # To read the source, start with `asynchronous.py`. `blocking.py` has the same methods, and runs the
 # same coroutines by blocking the thread. The logic is in `tasks.py`, `handles.py`, `fan_out.py`,
-# `journals.py` and `batch/`, which all reach the node through `requests.py`.
+# `journals.py`, `records.py` and `batch/`, which all reach the node through `requests.py`.
 
 from importlib import import_module
 from typing import TYPE_CHECKING
@@ -41,6 +41,7 @@ from akshi_mesh.api.errors import (
     NotFound,
     PeerSilent,
     PositionLost,
+    RecordConflict,
     Unavailable,
 )
 from akshi_mesh.api.operation import Event, Operation
@@ -51,9 +52,11 @@ from akshi_mesh.client.connection import Connecting, connect
 from akshi_mesh.client.errors import (
     InputRequired,
     InvalidInput,
+    InvalidRecord,
     InvalidResult,
     NodeBug,
     NotCompleted,
+    PartlyWritten,
     TaskTimeout,
 )
 from akshi_mesh.client.files import FileProgress, Files, OnProgress, ResultFile
@@ -81,7 +84,11 @@ from akshi_mesh.client.tasks import WAIT_S as WAIT_S
 from akshi_mesh.client.tasks import Task as Task
 
 if TYPE_CHECKING:
+    from akshi_schema.records import ConflictValue, Record, RecordList, RecordPatch, RecordWrite
+
     from akshi_mesh.client.downloads import AsyncFileDownload, FileDownload
+    from akshi_mesh.client.record_streams import ChangeStream, RecordChange
+    from akshi_mesh.client.records import AsyncRecords, Records
     from akshi_mesh.client.uploads import File
     from akshi_mesh.features.journal.operations import (
         EntryInfo,
@@ -100,6 +107,11 @@ else:
         if name in {"File", "FileDownload", "AsyncFileDownload"}:
             module = "uploads" if name == "File" else "downloads"
             return getattr(import_module(f"{__name__}.{module}"), name)
+        if name in __all__ and ("Record" in name or name in {"ChangeStream", "ConflictValue"}):
+            shared = import_module("sandbox.sdk.python.akshi_schema.records")
+            return getattr(shared, name, None) or getattr(
+                import_module(f"{__name__}.records"), name
+            )
         if name in __all__ or name == "Home":
             for path in ("features.task.operations", "features.journal.operations", "process.home"):
                 if found := getattr(import_module(f"akshi_mesh.{path}"), name, None):
@@ -110,12 +122,15 @@ else:
 __all__ = (
     "AsyncClient",
     "AsyncFileDownload",
+    "AsyncRecords",
     "AsyncTaskHandle",
     "BadRequest",
     "BadToken",
     "BatchStopped",
+    "ChangeStream",
     "Client",
     "CommandFailed",
+    "ConflictValue",
     "Connecting",
     "ControlError",
     "Damaged",
@@ -137,6 +152,7 @@ __all__ = (
     "Files",
     "InputRequired",
     "InvalidInput",
+    "InvalidRecord",
     "InvalidResult",
     "MapOptions",
     "MapProgress",
@@ -151,9 +167,17 @@ __all__ = (
     "OnRemoved",
     "Operation",
     "OperatorError",
+    "PartlyWritten",
     "PeerSilent",
     "Place",
     "PositionLost",
+    "Record",
+    "RecordChange",
+    "RecordConflict",
+    "RecordList",
+    "RecordPatch",
+    "RecordWrite",
+    "Records",
     "Refused",
     "RequestOptions",
     "ResultFile",

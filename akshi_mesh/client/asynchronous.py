@@ -26,6 +26,7 @@ from akshi_mesh.errors import Error
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
+    from akshi_mesh.client.records import AsyncRecords
     from akshi_mesh.client.values import ValueT
 
 
@@ -53,6 +54,21 @@ class AsyncClient(AsyncJournalMixin):
     ) -> "EventStream[EventT]":
         """Return an async iterator over a streaming operation, such as `approvals.watch`."""
         return EventStream(self._requests, operation, operation.bind(*args, **kwargs))
+
+    @overload
+    def records(self, journal: str, cls: None = None) -> "AsyncRecords[dict[str, Any]]": ...
+
+    @overload
+    def records(self, journal: str, cls: "type[ValueT]") -> "AsyncRecords[ValueT]": ...
+
+    def records(self, journal: str, cls: type[Any] | None = None) -> "AsyncRecords[Any]":
+        """Return the records of a journal, as dicts or as instances of `cls`.
+
+        The class is a dataclass, a TypedDict or a pydantic model.
+        """
+        from akshi_mesh.client.records import AsyncRecords
+
+        return AsyncRecords(self._requests, journal, cls)
 
     async def ask(
         self,

@@ -27,6 +27,7 @@ from akshi_mesh.errors import Error
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
+    from akshi_mesh.client.records import Records
     from akshi_mesh.client.values import ValueT
     from akshi_mesh.process.home import Home  # it cannot be imported on Windows
 
@@ -61,6 +62,18 @@ class Client(JournalMixin):
         if operation.is_stream:
             return cast(ResultT, blocking_events(EventStream(self._requests, operation, passed)))
         return cast(ResultT, run_blocking(self._requests.call(operation, passed)))
+
+    @overload
+    def records(self, journal: str, cls: None = None) -> "Records[dict[str, Any]]": ...
+
+    @overload
+    def records(self, journal: str, cls: "type[ValueT]") -> "Records[ValueT]": ...
+
+    def records(self, journal: str, cls: type[Any] | None = None) -> "Records[Any]":
+        """Return the records of a journal. See `AsyncClient.records`."""
+        from akshi_mesh.client.records import AsyncRecords, Records
+
+        return Records(AsyncRecords(self._requests, journal, cls))
 
     def ask(
         self,

@@ -1,10 +1,14 @@
 """The errors that the client raises, besides those that a node returns."""
 
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from akshi_mesh.api.connection import NoNode
 from akshi_mesh.api.errors import ControlError
-from akshi_mesh.errors import CommandFailed, Error
+from akshi_mesh.errors import CommandFailed, Error, UsageError
+
+if TYPE_CHECKING:
+    from akshi_schema.records import RecordWrite
 
 
 class NodeBug(ControlError):
@@ -78,3 +82,18 @@ class TaskTimeout(Error, TimeoutError):
         why = f": {task['why']}" if task.get("why") else ""
         message = f"no answer within {wait_s:g} s; task {self.task_id} {state}{why}"
         super().__init__(message, hint=task.get("hint", ""))
+
+
+class InvalidRecord(UsageError, ValueError):
+    """A record or an update does not fit the class. The message names each field."""
+
+
+class PartlyWritten(CommandFailed):
+    """`update_many` failed after `writes`. The next `uncertain` updates may also be written."""
+
+    def __init__(self, writes: "list[RecordWrite]", batch_size: int, cause: Error) -> None:
+        self.writes = writes
+        self.uncertain = batch_size if isinstance(cause, NoNode | NodeBug) else 0
+        rest = f"possibly the next {batch_size:,}" if self.uncertain else "no others"
+        why = f"{cause}; the first {len(writes):,} updates were written, and {rest}"
+        super().__init__(why, hint=cause.hint)

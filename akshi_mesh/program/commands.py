@@ -72,7 +72,7 @@ HEADINGS = {
     "Getting started": "chat init run 'models add' 'agents add' dashboard status stop restart",
     "Agents": "agents channels task why models mcp acp memory schedule workspace client",
     "Rules": "approvals notify secrets spend audit",
-    "Other nodes": "whoami devices invite join peers trust grant journal fleet deploy mail",
+    "Other nodes": "whoami devices invite join peers trust grant journal records fleet deploy mail",
     "Maintenance": "doctor logs reload config service backup restore fsck advisories uninstall",
 }
 # Commands that users often guess, and the real commands to suggest instead.

@@ -16,10 +16,10 @@ pytestmark = pytest.mark.slow
 PAGES = [ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*.md")]
 EXACT_TYPES = """
 from concurrent.futures import ThreadPoolExecutor
-from typing import assert_type
+from typing import Any, assert_type
 
 import akshi
-from akshi_mesh.client import AsyncClient, Client, Error, TaskInfo, connect
+from akshi_mesh.client import AsyncClient, Client, Error, Record, TaskInfo, connect
 from testnet.pytest_plugin import StartTestnet
 
 
@@ -38,7 +38,11 @@ async def check(node: Client, other: AsyncClient, start: StartTestnet) -> None:
     requested = ThreadPoolExecutor().submit(node.request, "a/b", 1)
     awaited = ThreadPoolExecutor().submit(node.task("id").result)
     print(requested.result()["any"], awaited.result()["any"])
+    assert_type(node.records("a").get("1"), Record[dict[str, Any]] | None)
+    assert_type((await other.records("a", TaskInfo).list())[0].value, TaskInfo)
+    assert_type(next(node.records("a", TaskInfo).watch()).record, Record[TaskInfo] | None)
     # Strict mode reports an `ignore` that is not needed, so these must be errors.
+    node.records("a", TaskInfo).update("1", 1)  # type: ignore[arg-type]
     start(3, confg="runtime.toml")  # type: ignore[call-arg]
     node.request_all("@a/b", 1)  # type: ignore[call-overload]
     connect().ask("a/b", "hello")  # type: ignore[attr-defined]

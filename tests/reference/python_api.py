@@ -15,6 +15,7 @@ GENERATED = "<!-- `make reference` generates the rest from the docstrings. -->\n
 SIGNATURE_WIDTH = 76
 # Programs get these from the client, and never construct them.
 RETURNED = {"AsyncTaskHandle", "Connecting", "EntryStream", "EventStream", "TaskHandle"}
+RETURNED |= {"AsyncRecords", "ChangeStream", "Records"}
 # Programs only pass these on, so their members are left out.
 OPAQUE = {"Home", "Operation", "Place"}
 Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -155,6 +156,7 @@ def client_blocks() -> Iterator[str]:
     names += ["api/connection", "api/errors", "errors", "api/operation", "process/home"]
     names += ["features/task/operations", "features/journal/operations"]
     paths = [f"akshi_mesh/{name}.py" for name in names]
+    paths.append("sandbox/sdk/python/akshi_schema/records.py")
     exported = ast.literal_eval(definitions(parse(paths[0]))["__all__"].value)
     return module_blocks("", [*paths, "sync/tasks/states.py"], (*exported, "Home"))
 

@@ -62,6 +62,7 @@ class InputFile:
     # Looks up the agent's input schema: empty if the agent is not typed, and None if unknown.
     input_schema: Callable[[], Mapping[str, Any] | None] = dict
     keep_quotes: bool = False
+    rerun_flags: str = " --restart"  # what the command needs to read the file differently
     line: int = 0  # the line on which the current input starts
     _has_noted_quotes: bool = False
     _skipped: int = 0
@@ -160,7 +161,7 @@ class InputFile:
                 )
 
     def _note_quotes(self, effect: str) -> None:
-        self.note(f"{self.name}, line {self.line}: {effect}; {_KEEP_QUOTES} --restart")
+        self.note(f"{self.name}, line {self.line}: {effect}; {_KEEP_QUOTES}{self.rerun_flags}")
 
     def _rows(self, lines: Iterator[str]) -> Iterator[dict[str, Any]]:
         csv.field_size_limit(BLOB_BYTES_MAX)

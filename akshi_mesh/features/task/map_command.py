@@ -224,36 +224,17 @@ def _open_inputs(
     *,
     keep_quotes: bool,
 ) -> "InputFile | list[Path]":
-    import shutil
-    import tempfile
+    from akshi_mesh.cli.input_files import open_input_file
 
-    from akshi_mesh.client.batch.inputs import InputFile
-
-    is_stdin = str(file) == "-"
-    if not is_stdin and file.is_dir():
+    if str(file) != "-" and file.is_dir():
         if file_format or encoding or keep_quotes:
             why = "--format, --encoding and --keep-quotes do not apply to a folder"
             hint = same_command(file_format=None, encoding=None, keep_quotes=None)
             raise UsageError(why, hint=hint)
         return _files_in(file, results)
-    name = "standard input" if is_stdin else str(file)
-    file_format = file_format or FORMATS.get(file.suffix.lower())
-    if file_format is None:
-        hint = "export it as CSV or JSON Lines, or add --format lines, jsonl or csv"
-        raise UsageError(f"could not tell the format of {file} from its extension", hint=hint)
-    if keep_quotes and file_format == "jsonl":
-        why = "--keep-quotes does not apply to JSON Lines"
-        raise UsageError(why, hint=same_command(keep_quotes=None))
-    try:
-        source: IO[bytes] = sys.stdin.buffer if is_stdin else stack.enter_context(file.open("rb"))
-    except OSError as failure:
-        raise UsageError(f"could not read {file}: {failure.strerror}") from failure
-    if is_stdin or not source.seekable():
-        copy = stack.enter_context(tempfile.TemporaryFile(dir=results.parent))  # noqa: SIM115 - on `stack`
-        shutil.copyfileobj(source, copy)
-        copy.seek(0)
-        source = copy
-    return InputFile(source, name, file_format, encoding, output.note, keep_quotes=keep_quotes)
+    return open_input_file(
+        stack, file, FORMATS, file_format, encoding, keep_quotes=keep_quotes, scratch=results.parent
+    )
 
 
 class _Report:

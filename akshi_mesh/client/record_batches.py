@@ -1,0 +1,37 @@
+"""Split many updates into requests, each of which is one transaction."""
+
+import hashlib
+import json
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from akshi_mesh.features.records.operations import UPDATES_MAX, RecordUpdate
+
+REQUEST_BYTES_MAX: Final = 250_000  # the node accepts 256 KiB
+_LATER_KEYS_BYTES: Final = 40  # for the keys `unchanged` and `cleared` themselves
+
+
+def batches_of(updates: Iterable[RecordUpdate]) -> Iterator[list[RecordUpdate]]:
+    """Group `updates` in order, with room to list each field as unchanged afterwards.
+
+    The groups do not depend on what the node has stored, so a retry sends the same ones.
+    """
+    batch: list[RecordUpdate] = []
+    batch_bytes = 0
+    for update in updates:
+        size_bytes = len(json.dumps([update, *update["fields"]])) + _LATER_KEYS_BYTES
+        if batch and (len(batch) == UPDATES_MAX or batch_bytes + size_bytes > REQUEST_BYTES_MAX):
+            yield batch
+            batch = []
+            batch_bytes = 0
+        batch.append(update)
+        batch_bytes += size_bytes
+    if batch:
+        yield batch
+
+
+def batch_key(idempotency_key: str | None, number: int) -> str | None:
+    """Return the idempotency key of one batch. The first has the caller's own."""
+    if idempotency_key is None or number == 0:
+        return idempotency_key
+    return hashlib.sha256(f"{number} {idempotency_key}".encode()).hexdigest()

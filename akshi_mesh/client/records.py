@@ -1,0 +1,341 @@
+"""The records of a journal. `AsyncRecords` has the logic, and `Records` runs it by blocking.
+
+Every command loads the client, so import this module only in the functions that need it.
+"""
+
+import builtins
+from collections.abc import Generator, Iterator, Mapping
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from akshi_mesh.api.errors import RecordConflict
+from akshi_mesh.api.operation import Operation
+from akshi_mesh.client.errors import InvalidRecord, PartlyWritten
+from akshi_mesh.client.record_batches import batch_key, batches_of
+from akshi_mesh.client.record_streams import (
+    ChangeStream,
+    RecordChange,
+    blocking_changes,
+    fitting,
+    report,
+    typed,
+)
+from akshi_mesh.client.requests import P, RequestSender, ResultT, run_blocking
+from akshi_mesh.client.streams import EventStream
+from akshi_mesh.errors import Error, UsageError
+from akshi_mesh.features.records import operations
+from akshi_mesh.features.records.operations import RecordUpdate, WriteInfo
+
+if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
+    from akshi_schema.plain import Mismatch
+    from akshi_schema.records import (
+        Record,
+        RecordList,
+        RecordPatch,
+        RecordWrite,
+        codec_of,
+        from_info,
+        value_with_files,
+    )
+else:
+    from sandbox.sdk.python.akshi_schema.plain import Mismatch
+    from sandbox.sdk.python.akshi_schema.records import (
+        Record,
+        RecordList,
+        RecordPatch,
+        RecordWrite,
+        codec_of,
+        from_info,
+        value_with_files,
+    )
+
+T = TypeVar("T")
+
+
+class AsyncRecords(Generic[T]):
+    """The records of one journal, from `AsyncClient.records`.
+
+    If this node may be missing changes, or peers refuse its own, calls issue a `RuntimeWarning`.
+    """
+
+    journal: str
+
+    def __init__(self, requests: RequestSender, journal: str, cls: type[T] | None) -> None:
+        self.journal = journal
+        self._requests = requests
+        self._codec = codec_of(cls)
+
+    async def get(self, record_id: str, *, version: str | None = None) -> Record[T] | None:
+        """Return a record, now or as `version` showed it, or None if it is missing or deleted.
+
+        Raises:
+            InvalidRecord: It does not fit the class. `list` and `watch` warn and skip it instead.
+        """
+        found = await self._call(operations.get, self.journal, record_id, version=version)
+        report(self.journal, found["notes"])
+        return None if found["record"] is None else typed(self._codec, found["record"])
+
+    async def list(
+        self,
+        *,
+        where: Mapping[str, object] | None = None,
+        order_by: str = "",
+        conflicts: bool = False,
+        unsynced: str | None = None,
+        limit: int | None = None,
+    ) -> RecordList[T]:
+        """Return all matching records, or the first `limit`.
+
+        Args:
+            where: The values that fields must equal.
+            order_by: A field, or ``-field`` to descend. It compares the stored JSON values.
+            conflicts: Only records with a conflict.
+            unsynced: Only records with changes from this node that have not reached this peer.
+            limit: The most records to return.
+        """
+        with _converting(f"could not list {self.journal!r}"):
+            conditions, matches = self._codec.where(where or {})
+            order_by = self._codec.stored_name(order_by)
+        query: dict[str, Any] = {"order_by": order_by, "conflicts": conflicts, "unsynced": unsynced}
+        query["limit"] = min(limit or operations.PAGE_MAX, operations.PAGE_MAX)
+        records = RecordList[T]()
+        found: dict[str, Record[T]] = {}  # an edit can move a record to a later page
+        while True:
+            page = await self._call(operations.list_, self.journal, where=conditions, **query)
+            records.position = records.position or page["position"]
+            report(self.journal, page["notes"])
+            for info in page["records"]:
+                found.pop(info["id"], None)
+                record = fitting(self._codec, info)
+                if record is not None and matches(record):
+                    found[record.id] = record
+            if page["after"] is None or (limit is not None and len(found) >= limit):
+                records += list(found.values())[:limit]
+                return records
+            query |= {"after": page["after"], "limit": operations.PAGE_MAX}
+
+    async def history(self, record_id: str) -> builtins.list[RecordPatch]:
+        """Return the writes of a record that have not been erased, in order of arrival."""
+        patches: list[RecordPatch] = []
+        after = None
+        while True:
+            page = await self._call(operations.history, self.journal, record_id, after=after)
+            report(self.journal, page["notes"])
+            patches += map(self._codec.patch, page["patches"])
+            after = page["after"]
+            if after is None:
+                return patches
+
+    def watch(self, *, after: str = "", wait: bool = True) -> ChangeStream[T]:
+        """Yield every record, and then each change. It reconnects like `AsyncClient.follow`.
+
+        Args:
+            after: Skip to the `position` of a list or a change, or to ``now``.
+            wait: If false, end after the changes that the node has now.
+
+        Raises:
+            PositionLost: The node does not know the position, for example after a restore.
+        """
+        passed = operations.watch.bind(self.journal, after=after, wait=wait)
+        batches: EventStream[Any] = EventStream(self._requests, operations.watch, passed)
+        return ChangeStream(batches, self.journal, self._codec, after)
+
+    async def update(
+        self,
+        record_id: str,
+        fields: T | Mapping[str, object],
+        *,
+        version: str | None = None,
+        force: bool = False,
+        idempotency_key: str | None = None,
+    ) -> RecordWrite:
+        """Create a record, or write those of `fields` that have changed.
+
+        Args:
+            record_id: Use a random ID for a new record.
+            fields: A mapping, such as a form, or an instance of the class.
+            version: The version that the user saw, or "" if there was no record.
+            force: Write every given field, to resolve a conflict or restore a deleted record.
+            idempotency_key: A repeat with the same key returns the first call's result.
+
+        Raises:
+            RecordConflict: A field was written since `version` or is in conflict, or the record
+                is deleted.
+            InvalidRecord: The fields do not fit the class, or have no JSON form.
+        """
+        update = await self._encoded(record_id, fields, version, force=force)
+        await self._compare(update, fields)
+        arguments: dict[str, Any] = {**update, "idempotency_key": idempotency_key}
+        info = await self._call(operations.update, self.journal, arguments.pop("id"), **arguments)
+        return self._written([info])[0]
+
+    async def update_many(
+        self,
+        updates: Mapping[str, T | Mapping[str, object]],
+        *,
+        versions: Mapping[str, str] | None = None,
+        force: bool = False,
+        idempotency_key: str | None = None,
+        atomic: bool = True,
+    ) -> builtins.list[RecordWrite]:
+        """Update several records, by ID, in one transaction. Peers may receive them one by one.
+
+        A transaction holds 500 updates and about 250 KB. With ``atomic=False``, any number are
+        written in order, in as many transactions as needed.
+
+        Raises:
+            UsageError: They do not fit in one transaction. Nothing was written.
+            PartlyWritten: A transaction other than the first failed.
+        """
+        versions = versions or {}
+        encoded = [
+            await self._encoded(record_id, fields, versions.get(record_id), force=force)
+            for record_id, fields in updates.items()
+        ]
+        batches = list(batches_of(encoded))
+        if atomic and len(batches) > 1:
+            raise UsageError(
+                f"nothing was written: only {len(batches[0]):,} of the {len(encoded):,} updates "
+                "fit in one transaction; pass atomic=False to use several"
+            )
+        for update in encoded:
+            await self._compare(update, updates[update["id"]])
+        infos: list[WriteInfo] = []
+        for number, batch in enumerate(batches):
+            key = batch_key(idempotency_key, number)
+            try:
+                infos += await self._call(
+                    operations.update_many, self.journal, batch, idempotency_key=key
+                )
+            except Error as error:
+                if not infos:
+                    raise
+                raise PartlyWritten(self._written(infos), len(batch), error) from error
+        return self._written(infos)
+
+    async def delete(
+        self, record_id: str, *, version: str | None = None, idempotency_key: str | None = None
+    ) -> RecordWrite:
+        """Hide a record, but keep its history. Raises `RecordConflict` if `version` is stale."""
+        options = {"version": version, "idempotency_key": idempotency_key}
+        info = await self._call(operations.delete, self.journal, record_id, **options)
+        return self._written([info])[0]
+
+    async def _encoded(
+        self, record_id: str, fields: object, version: str | None, *, force: bool
+    ) -> RecordUpdate:
+        with _converting(f"could not update record {record_id!r}"):
+            encoded = self._codec.encode(fields)
+        return {"id": record_id, "fields": encoded, "version": version, "force": force}
+
+    async def _compare(self, update: RecordUpdate, given: object) -> None:
+        """Add to a typed update which of its fields differ only as JSON from what was shown."""
+        if self._codec.kind is None:
+            return
+        shown = None
+        if update["version"] != "":
+            try:
+                found = await self._call(
+                    operations.get, self.journal, update["id"], version=update["version"]
+                )
+            except RecordConflict:
+                # The version is gone. The node will refuse the update too, unless it is a retry.
+                return
+            shown = None if found["record"] is None else value_with_files(found["record"])
+        with _converting(f"could not update record {update['id']!r}"):
+            update["unchanged"] = self._codec.unchanged(given, update["fields"], shown)
+        changed = update["fields"].keys() - update["unchanged"]
+        update["cleared"] = sorted(name for name in changed if update["fields"][name] is None)
+
+    def _written(self, infos: builtins.list[WriteInfo]) -> builtins.list[RecordWrite]:
+        report(self.journal, (note for info in infos for note in info["notes"]))
+        return [from_info(RecordWrite, info) for info in infos]
+
+    async def _call(
+        self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
+    ) -> ResultT:
+        result: ResultT = await self._requests.call(operation, operation.bind(*args, **kwargs))
+        return result
+
+
+class Records(Generic[T]):
+    """The records of one journal, from `Client.records`."""
+
+    journal: str
+
+    def __init__(self, records: AsyncRecords[T]) -> None:
+        self.journal = records.journal
+        self._records = records
+
+    def get(self, record_id: str, *, version: str | None = None) -> Record[T] | None:
+        """Return a record, or None. See `AsyncRecords.get`."""
+        return run_blocking(self._records.get(record_id, version=version))
+
+    def list(
+        self,
+        *,
+        where: Mapping[str, object] | None = None,
+        order_by: str = "",
+        conflicts: bool = False,
+        unsynced: str | None = None,
+        limit: int | None = None,
+    ) -> RecordList[T]:
+        """Return the matching records. See `AsyncRecords.list`."""
+        listing = self._records.list(
+            where=where, order_by=order_by, conflicts=conflicts, unsynced=unsynced, limit=limit
+        )
+        return run_blocking(listing)
+
+    def history(self, record_id: str) -> builtins.list[RecordPatch]:
+        """Return the writes of a record. See `AsyncRecords.history`."""
+        return run_blocking(self._records.history(record_id))
+
+    def watch(
+        self, *, after: str = "", wait: bool = True
+    ) -> Generator[RecordChange[T], None, None]:
+        """Yield every record, and then each change. See `AsyncRecords.watch`."""
+        stream = self._records.watch(after=after, wait=wait)
+        return blocking_changes(run_blocking(stream.__aenter__()))
+
+    def update(
+        self,
+        record_id: str,
+        fields: T | Mapping[str, object],
+        *,
+        version: str | None = None,
+        force: bool = False,
+        idempotency_key: str | None = None,
+    ) -> RecordWrite:
+        """Create a record, or write the fields that have changed. See `AsyncRecords.update`."""
+        options = {"version": version, "idempotency_key": idempotency_key}
+        return run_blocking(self._records.update(record_id, fields, force=force, **options))
+
+    def update_many(
+        self,
+        updates: Mapping[str, T | Mapping[str, object]],
+        *,
+        versions: Mapping[str, str] | None = None,
+        force: bool = False,
+        idempotency_key: str | None = None,
+        atomic: bool = True,
+    ) -> builtins.list[RecordWrite]:
+        """Update several records in one transaction. See `AsyncRecords.update_many`."""
+        writing = self._records.update_many(
+            updates, versions=versions, force=force, idempotency_key=idempotency_key, atomic=atomic
+        )
+        return run_blocking(writing)
+
+    def delete(
+        self, record_id: str, *, version: str | None = None, idempotency_key: str | None = None
+    ) -> RecordWrite:
+        """Hide a record, but keep its history. See `AsyncRecords.delete`."""
+        options = {"version": version, "idempotency_key": idempotency_key}
+        return run_blocking(self._records.delete(record_id, **options))
+
+
+@contextmanager
+def _converting(failure: str) -> Iterator[None]:
+    try:
+        yield
+    except Mismatch as mismatch:
+        raise InvalidRecord(f"{failure}: {mismatch}") from mismatch

@@ -1,0 +1,261 @@
+"""`records list|get|history|watch|update|update-many|delete`: the commands for records."""
+
+import json
+import warnings
+from collections.abc import Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Annotated, Any, Literal
+
+from akshi_mesh.api.errors import NotFound
+from akshi_mesh.cli import output
+from akshi_mesh.cli.groups import CommandGroup
+from akshi_mesh.cli.parameters import Argument, Option
+from akshi_mesh.cli.session import Session, command
+from akshi_mesh.cli.shortened import note_shortened, same_command
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.journal.operations import Note
+from akshi_mesh.features.records import operations
+from akshi_mesh.features.records.inputs import parse_fields, read_updates
+from akshi_mesh.features.records.operations import PatchInfo, RecordInfo, WriteInfo
+
+Journal = Annotated[str, Argument("JOURNAL")]
+RecordId = Annotated[str, Argument("ID")]
+Version = Annotated[str | None, Option(metavar="VERSION", help="A version that `get` printed.")]
+Force = Annotated[bool, Option(help="Write every field, to resolve a conflict or undo a delete.")]
+Key = Annotated[str | None, Option(metavar="KEY", help="Write only once, if this is repeated.")]
+Fields = Annotated[
+    list[str] | None,
+    Argument("FIELD", help="NAME=TEXT, NAME:=JSON, a JSON object, or - to read one."),
+]
+Where = Annotated[list[str] | None, Option(metavar="FIELD", help="NAME=TEXT or NAME:=JSON.")]
+Types = Annotated[
+    list[str] | None,
+    Option("--type", metavar="COLUMN=TYPE", help="integer, number, boolean, array or object."),
+]
+
+
+def register(app: CommandGroup) -> None:
+    command(app, "list")(list_)
+    command(app, "get")(get)
+    command(app, "history")(history)
+    command(app, "watch")(watch)
+    command(app, "update")(update)
+    command(app, "update-many")(update_many)
+    command(app, "delete")(delete)
+
+
+def list_(
+    session: Session,
+    journal: Journal,
+    *,
+    where: Where = None,
+    order_by: Annotated[str, Option(metavar="NAME", help="Sort by a field; -NAME descends.")] = "",
+    conflicts: Annotated[bool, Option(help="Only show records with a conflict.")] = False,
+    unsynced: Annotated[
+        str | None, Option(metavar="PEER", help="Only show changes that it lacks.")
+    ] = None,
+    limit: Annotated[int | None, Option("-n", "--limit", min=1, help="Default: all.")] = None,
+) -> None:
+    """List a journal's records.
+
+    Example: akshi-node records list orders --where status=open --order-by due
+    """
+    query: dict[str, Any] = {"order_by": order_by, "conflicts": conflicts, "unsynced": unsynced}
+    fetch = partial(session.call, operations.list_, journal, where=parse_fields(where), **query)
+    records: list[RecordInfo] = []
+    notes: list[Note] = []
+    after = None
+    while limit is None or len(records) <= limit:
+        page = fetch(after=after, limit=operations.PAGE_MAX)
+        records += page["records"]
+        notes += page["notes"]
+        after = page["after"]
+        if after is None:
+            break
+    matching = "matching " if where or conflicts or unsynced else ""
+    session.rows(records[:limit], _row, empty=f"journal {journal!r} has no {matching}records here")
+    print_notes(notes)
+    if limit is not None and len(records) > limit:
+        note_shortened(limit, "record", same_command(limit=None))
+
+
+def get(
+    session: Session, journal: Journal, record_id: RecordId, *, version: Version = None
+) -> None:
+    """Print a record, with each value of a field in conflict.
+
+    Example: akshi-node records get orders 17
+    """
+    found = session.call(operations.get, journal, record_id, version=version)
+    print_notes(found["notes"])
+    record = found["record"]
+    if record is None:
+        raise NotFound(f"journal {journal!r} has no record {record_id!r} here, or it is deleted")
+    if session.as_json:
+        output.print_json(record)
+        return
+    cells = {name: _json(value) for name, value in record["value"].items()}
+    for name, rivals in record["conflicts"].items():
+        values = (f"{_json(rival['value'])} by {rival['writer']}" for rival in rivals)
+        cells[name] = f"conflict: {', '.join(values)}"
+    output.print_lines(f"{record['id']}: version {record['version']}")
+    output.print_table(((_name(name), cell) for name, cell in cells.items()), indent="  ")
+
+
+def history(session: Session, journal: Journal, record_id: RecordId) -> None:
+    """Print who has written each value of a record.
+
+    Example: akshi-node records history orders 17
+    """
+    pages = [session.call(operations.history, journal, record_id)]
+    while after := pages[-1]["after"]:
+        pages.append(session.call(operations.history, journal, record_id, after=after))
+    patches = [patch for page in pages for patch in page["patches"]]
+    session.rows(patches, _patch_row, empty=f"record {record_id!r} has no history here")
+    print_notes([note for page in pages for note in page["notes"]])
+
+
+def watch(
+    session: Session,
+    journal: Journal,
+    *,
+    after: Annotated[str, Option(metavar="POSITION", help="A position from --json, or now.")] = "",
+    no_wait: Annotated[bool, Option("--no-wait", help="Exit after the last change.")] = False,
+) -> None:
+    """Print every record, and then each one that changes.
+
+    Example: akshi-node records watch orders --no-wait
+    """
+    from akshi_mesh.client import connect
+
+    session.node()  # waits for a node that is starting
+    with connect(home=session.home.path) as node:  # this client reconnects after a restart
+        for batch in node.call(operations.watch, journal, after=after, wait=not no_wait):
+            for change in batch.changes:
+                row = (
+                    _row(change["record"])
+                    if change["record"]
+                    else (_name(change["id"]), "(deleted)")
+                )
+                session.answer(change, text="  ".join(row))
+            print_notes(batch.notes)
+
+
+def update(
+    session: Session,
+    journal: Journal,
+    record_id: RecordId,
+    fields: Fields = None,
+    *,
+    version: Version = None,
+    force: Force = False,
+    idempotency_key: Key = None,
+) -> None:
+    """Create a record, or change some of its fields.
+
+    Example: akshi-node records update orders 17 status=done hours:=2.5
+    """
+    if not fields and not force:
+        raise UsageError("no fields were given", hint="add one as NAME=TEXT or NAME:=JSON")
+    values = parse_fields(fields)
+    options: dict[str, Any] = {"version": version, "idempotency_key": idempotency_key}
+    write = session.call(operations.update, journal, record_id, values, force=force, **options)
+    _print_write(session, write, f"wrote {', '.join(write['fields']) or 'the record'}")
+
+
+def update_many(
+    session: Session,
+    journal: Journal,
+    file: Annotated[Path, Argument("FILE", help="A .csv or .jsonl file, or - for standard input.")],
+    *,
+    id_field: Annotated[
+        str, Option("--id", metavar="NAME", help="The column with the IDs.")
+    ] = "id",
+    types: Types = None,
+    file_format: Annotated[
+        Literal["jsonl", "csv"] | None, Option("--format", help="Default: by its extension.")
+    ] = None,
+    encoding: Annotated[str | None, Option(metavar="NAME", help="Such as cp1252.")] = None,
+    keep_quotes: Annotated[bool, Option(help="Treat double quotes in cells as text.")] = False,
+    force: Force = False,
+    idempotency_key: Key = None,
+) -> None:
+    """Create or update one record for each row of a file.
+
+    Cells are text unless --type names their column, and an empty cell clears its field. The whole
+    file is checked first, and then written in order, up to 500 records per transaction.
+
+    Example: akshi-node records update-many orders orders.csv --type hours=number
+    """
+    updates = read_updates(file, file_format, encoding, id_field, types, keep_quotes=keep_quotes)
+    records = session.node().records(journal)
+    with (
+        warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as notes,
+        output.progress("writing"),
+    ):
+        writes = records.update_many(
+            updates, force=force, idempotency_key=idempotency_key, atomic=False
+        )
+    written = sum(1 for write in writes if write.places and not write.is_repeat)
+    unchanged = len(writes) - written
+    text = f"{journal}: {output.plural(written, 'record')} written, {unchanged} unchanged"
+    session.answer({"journal": journal, "written": written, "unchanged": unchanged}, text=text)
+    for note in notes:
+        output.note(str(note.message))
+
+
+def delete(
+    session: Session,
+    journal: Journal,
+    record_id: RecordId,
+    *,
+    version: Version = None,
+    idempotency_key: Key = None,
+) -> None:
+    """Hide a record. Its values stay in its history.
+
+    Example: akshi-node records delete orders 17
+    """
+    options = {"version": version, "idempotency_key": idempotency_key}
+    _print_write(session, session.call(operations.delete, journal, record_id, **options), "deleted")
+
+
+def print_notes(notes: Sequence[Note]) -> None:
+    for text, hint in dict.fromkeys((note["text"], note["hint"]) for note in notes):
+        output.note(text)
+        if hint:
+            output.hint(hint)
+
+
+def _print_write(session: Session, write: WriteInfo, outcome: str) -> None:
+    if write["is_repeat"]:
+        outcome = "already written" + (", and erased since" if write["is_erased"] else "")
+    elif not write["places"]:
+        outcome = "nothing changed"
+    session.answer(write, text=f"{write['id']}: {outcome}")
+    print_notes(write["notes"])
+
+
+def _row(record: RecordInfo) -> Sequence[str]:
+    contested = ", ".join(map(_name, record["conflicts"]))
+    mark = f"(conflict: {contested}) " if contested else ""
+    return _name(record["id"]), mark + _pairs(record["value"])
+
+
+def _patch_row(patch: PatchInfo) -> Sequence[str]:
+    change = "(deleted)" if patch["is_delete"] else _pairs(patch["values"])
+    return output.when(patch["at_ms"]), patch["writer"], change
+
+
+def _pairs(values: Mapping[str, Any]) -> str:
+    return " ".join(f"{_name(name)}={_json(value)}" for name, value in values.items())
+
+
+def _name(name: str) -> str:
+    """Quote an ID or a field's name if a peer could make it look like another part of the line."""
+    return name if all(char.isalnum() or char in "_-./@" for char in name) else _json(name)
+
+
+def _json(value: object) -> str:
+    return json.dumps(value, ensure_ascii=False)
