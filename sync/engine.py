@@ -496,6 +496,7 @@ class SyncEngine:
                 all_writers=Feature.ALL_WRITERS.wire_name in event.hello.features,
                 record_erasures=Feature.RECORD_ERASURES.wire_name in event.hello.features,
                 erasures=Feature.JOURNAL_ERASURES.wire_name in event.hello.features,
+                held=Feature.JOURNAL_DELIVERY.wire_name in event.hello.features,
                 mutual=event.hello.reads_mutual,
             )
             self.after_commit(self.journals.handle(supports, now))

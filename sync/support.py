@@ -38,6 +38,7 @@ class Feature(Enum):
     AGENT_ENTRIES = ("agent-entries", "exchange the journal entries of agents")
     ALL_WRITERS = ("all-writers", "relay the journal entries of all writers")
     DEVICE_JOURNALS = ("device-journals", "join a journal that all your devices share")
+    JOURNAL_DELIVERY = ("journal-delivery", "report which journal entries it has stored")
     JOURNAL_ERASURES = ("journal-erasures", "erase a journal entry")
     JOURNAL_HOLES = ("journal-holes", "catch up with a journal whose old entries are removed")
     JOURNAL_RANGES = ("journal-ranges", "store journal entries from more than 4,096 runs of a node")

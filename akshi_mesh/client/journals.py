@@ -3,11 +3,11 @@
 Every command loads this module, so each method imports the operations only when it is called.
 """
 
+import math
 import warnings
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator
 from contextlib import closing
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, Self
 
@@ -62,6 +62,14 @@ class JournalMixin:
 
         opening = open_file(self._requests, entry, index, wait_s, on_progress)
         return FileDownload(run_blocking(opening))
+
+    def wait_synced(
+        self, subject: object, /, peer: str, *, wait_s: float = math.inf, files: bool = True
+    ) -> bool:
+        """Return whether `subject` has reached `peer`. See `AsyncClient.wait_synced`."""
+        from akshi_mesh.client.delivery import wait_synced
+
+        return run_blocking(wait_synced(self._requests, subject, peer, wait_s, files=files))
 
     def erase(self, journal: str, *entries: str) -> "ErasureReport":
         """Permanently erase entries of a journal. See `AsyncClient.erase`."""
@@ -129,7 +137,8 @@ class AsyncJournalMixin:
         """Write an entry to a journal as the node, and return it.
 
         It can have up to 16 `files` of 1 GiB each. `on_progress` is called with a `FileProgress`.
-        With an `idempotency_key`, the call is retried while the node restarts.
+        With an `idempotency_key`, the call is retried while the node restarts, and a repeat returns
+        the same entry. If that entry was deleted since, `is_erased` is set.
 
         Raises:
             NoNode: The node could not be reached. The entry may have been written anyway.
@@ -154,6 +163,24 @@ class AsyncJournalMixin:
         from akshi_mesh.client.downloads import open_file
 
         return await open_file(self._requests, entry, index, wait_s, on_progress)
+
+    async def wait_synced(
+        self, subject: object, /, peer: str, *, wait_s: float = math.inf, files: bool = True
+    ) -> bool:
+        """Return whether what this node wrote is on the disk of a direct peer.
+
+        Args:
+            subject: A write, an entry or a record.
+            peer: A node's name or DID, or ``@TAG`` for any of the journal's keepers.
+            wait_s: How long to wait, even if the peer is offline. 0 only asks.
+            files: Whether the attached files must have arrived too.
+
+        Raises:
+            Denied: The journal is not shared with the peer, or the peer refuses this node.
+        """
+        from akshi_mesh.client.delivery import wait_synced
+
+        return await wait_synced(self._requests, subject, peer, wait_s, files=files)
 
     async def erase(self, journal: str, *entries: str) -> "ErasureReport":
         """Permanently erase up to 256 entries, each named by its `id` or `place`.
@@ -237,9 +264,7 @@ async def _append(
     from akshi_mesh.features.journal import operations
 
     async def write(**more: object) -> "AppendedEntry":
-        call = partial(requests.call, operations.append, passed | more)
-        is_repeatable = passed["idempotency_key"] is not None
-        entry: AppendedEntry = await (requests.with_retries(call) if is_repeatable else call())
+        entry: AppendedEntry = await requests.call(operations.append, passed | more)
         return entry
 
     if not files:

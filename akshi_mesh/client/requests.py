@@ -78,6 +78,11 @@ class RequestSender:
         return self._waits
 
     async def call(self, operation: Operation[..., Any], passed: Mapping[str, Any]) -> Any:
+        if passed.get("idempotency_key") is None:
+            return await self._call_once(operation, passed)
+        return await self.with_retries(partial(self._call_once, operation, passed))
+
+    async def _call_once(self, operation: Operation[..., Any], passed: Mapping[str, Any]) -> Any:
         async with self.waits.place():
             connection = await self.open(operation, passed)
             try:

@@ -24,9 +24,11 @@ from sync.errors import JournalError
 from sync.hook import Hook
 from sync.journal import messages
 from sync.journal.confirmations import ErasureConfirmations
+from sync.journal.delivered import DeliveredLogs
 from sync.journal.entry import (
     ERASURES,
     NONCE_BYTES,
+    Checkpoint,
     Entry,
     EntryPlace,
     base_journal,
@@ -56,6 +58,7 @@ from sync.journal.reconciler import JournalReconciler
 from sync.journal.retention import JournalRetention
 from sync.journal.sharing import CHANGED_MAX, JournalLink, LinkBudget, Sharing
 from sync.journal.store import JournalStore
+from sync.journal.tables.writes import note_returned
 from sync.journal.transfer import EntryTransfer
 from sync.journal.wants import Wants
 from sync.journal.writer import JournalWriter
@@ -100,6 +103,8 @@ class JournalEngine(JournalWriter):
         self._now = now  # of the latest event
         self._step_at = now.mono_s
         receiver = EntryReceiver(store, admission, quotas, self.patches, network=network)
+        self.delivered = DeliveredLogs(store, self._sharing, me)
+        self._network = network
         self.retention = JournalRetention(store, quotas)
         self.peers = JournalPeers(store, self._sharing, policy)
         # Returns the journals to announce to a peer as shared with all own devices.
@@ -204,6 +209,7 @@ class JournalEngine(JournalWriter):
                 self.store.tombstones.index(log, entries.start, entries.entries)
             else:
                 self.retention.unsynced.written(log, entries.start)
+                self.delivered.note_growth(log)
             if any(journal in link.mine for link in self._sharing.links.values()):
                 self._deadline = None
                 effects += self._sharing.spread(log, entries, now.mono_s)
@@ -329,6 +335,7 @@ class JournalEngine(JournalWriter):
         link.reads_ranges = supports.ranges
         link.reads_erasures = supports.erasures
         link.erases_records = supports.record_erasures
+        link.reads_held = supports.held
         link.reads_members = supports.members
         link.reads_mutual = supports.mutual
         if supports.windows:
@@ -344,6 +351,7 @@ class JournalEngine(JournalWriter):
     def _policy_changed(self) -> list[Effect]:
         self._wants.clear_skips()  # an author may now fall under a different quota
         self.patches.is_due |= self.patches.has_work()
+        self.delivered.on_change()
         effects: list[Effect] = []
         for link in self._sharing.links.values():
             link.mine = self._sharing.names(link.peer, link.theirs or ())
@@ -364,6 +372,29 @@ class JournalEngine(JournalWriter):
             message = messages.parse(body)
         except JournalError as failure:
             return [Misbehaved(peer, str(failure))]
+        return self._dispatch(link, message, now)
+
+    def _on_entries(
+        self, link: JournalLink, message: messages.Entries, now: Moment
+    ) -> list[Effect]:
+        link.progress.received(message.log, message.end, now.wall_ms)
+        effects = self._transfer.on_entries(link, message, now)
+        effects += self._transfer.fill_hole(link, message, now)
+        if not any(isinstance(effect, EntriesAppended) for effect in effects):
+            return effects
+        if log := self.delivered.own_log(message.log):  # it returns after a restore
+            self.delivered.note_growth(log)
+            note_returned(self.store.database, log.name, message.entries)
+        return effects + self.delivered.report_arrival(message.log)
+
+    def _on_leaf(self, link: JournalLink, leaf: messages.Leaf, now: Moment) -> list[Effect]:
+        effects = self._reconciler.on_leaf(link, leaf, now)
+        if link.asked_held and not effects:  # so the checkpoint is valid
+            signed = Checkpoint.open(leaf.checkpoint, network=self._network)
+            self.delivered.note_leaf(link, signed.log.id, (leaf.index, signed.size))
+        return effects
+
+    def _dispatch(self, link: JournalLink, message: messages.Message, now: Moment) -> list[Effect]:
         match message:
             case messages.Names(names, only_own, for_devices, all_writers):
                 if link.for_devices != frozenset(for_devices):
@@ -378,6 +409,7 @@ class JournalEngine(JournalWriter):
                 effects = self._reconciler.on_digest(link, message, now)
                 self.retention.unsynced.confirm(link.shared, link.progress.size_of)
                 self.confirmations.note_sharing(link)
+                effects += self.delivered.save_progress(link)
                 effects += self._transfer.follow_up_erasures(link)
                 return effects + self._transfer.ask_for_holes(link)
             case messages.Have():
@@ -385,18 +417,24 @@ class JournalEngine(JournalWriter):
             case messages.Want():
                 if not message.is_withheld:
                     link.progress.confirm(message.log, message.start, now.wall_ms)
-                return self._transfer.on_want(link, message)
-            case messages.Entries():
-                link.progress.received(message.log, message.end, now.wall_ms)
-                return self._transfer.on_entries(link, message, now) + self._transfer.fill_hole(
-                    link, message, now
+                return self._transfer.on_want(link, message) + self.delivered.note_want(
+                    link, message
                 )
+            case messages.Entries():
+                return self._on_entries(link, message, now)
             case messages.Probe(log_id, index):
                 return self._reconciler.on_probe(link, log_id, index)
             case messages.Leaf():
-                return self._reconciler.on_leaf(link, message, now)
+                return self._on_leaf(link, message, now)
             case messages.Refuse():
                 link.note_refusal(message)
+                self.delivered.on_change()
+                return []
+            case messages.AskHeld():
+                return self.delivered.answer(link, message)
+            case messages.Held():
+                self.delivered.note_held(link, message, now.wall_ms)
+                self.retention.unsynced.confirm(link.shared, link.progress.size_of)
                 return []
             case messages.AskApplied(log_id):
                 return self.confirmations.answer(link, log_id) if link.may_look(1) else []

@@ -13,6 +13,7 @@ Each message is a CBOR map with one valid encoding:
 
 With many logs, `AskRange` and `RangeReply` take the place of `Have` (see `ranges.py`).
 `AskApplied` and `ErasuresApplied` confirm erasures (see `confirmations.py`).
+`AskHeld` and `Held` confirm entries (see `delivered.py`).
 
 Each message may be lost, repeated or delayed without harm. Spec: docs/spec/journal.md.
 """
@@ -46,6 +47,7 @@ TAG_BYTES: Final = 8
 SIZE_BYTES: Final = 8
 ROW_BYTES: Final = LOG_ID_BYTES + SIZE_BYTES + TAG_BYTES
 ROWS_MAX: Final = 1_000  # rows per message
+GAPS_MAX: Final = 64  # reported per log; the last one covers any others
 RANGE_PARTS: Final = 16  # one for each value of the next hex digit of a log ID
 RANGE_DEPTH_MAX: Final = 8  # enough for billions of logs
 RANGE_ROWS_MAX: Final = 256  # 8 KB
@@ -291,6 +293,28 @@ class ErasuresApplied(Record):
     applied: Annotated[Size, 3]
 
 
+@dataclass(frozen=True, slots=True)
+class AskHeld(Record):
+    """A request for `Held`, now and once the receiver has `size` entries of the sender's log."""
+
+    log: Annotated[LogId, 1]
+    size: Annotated[Size, 2]
+
+
+@dataclass(frozen=True, slots=True)
+class Held(Record):
+    """The sender has the entries from `removed` to `size` on disk, except for `gaps`."""
+
+    log: Annotated[LogId, 1]
+    size: Annotated[Size, 2]
+    removed: Annotated[Size, 3]
+    gaps: Annotated[tuple[Size, ...], 4, Length(0, 2 * GAPS_MAX)]  # the start and end of each
+
+    def check(self) -> None:
+        if len(self.gaps) % 2:
+            raise JournalError("each gap in a log must have a start and an end")
+
+
 Message: TypeAlias = (
     Names
     | Digest
@@ -304,6 +328,8 @@ Message: TypeAlias = (
     | RangeReply
     | AskApplied
     | ErasuresApplied
+    | AskHeld
+    | Held
 )
 # A message type's position in that union is its wire code.
 _KINDS: Final[tuple[type[Message], ...]] = get_args(Message)
@@ -372,6 +398,7 @@ class PeerSupports:
     all_writers: bool = False
     erasures: bool = False
     record_erasures: bool = False
+    held: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,7 +37,13 @@ class JournalPeers:
         """Remember what the peer had confirmed when `link` closed."""
         if link.progress.compared_ms is not None:
             self.former[link.peer] = replace(
-                link, known={}, pushed={}, answered={}, announced=set()
+                link,
+                known={},
+                pushed={},
+                undelivered=None,
+                asked_held={},
+                answered={},
+                announced=set(),
             )
             if len(self.former) > FORMER_LINKS_MAX:
                 del self.former[next(iter(self.former))]
@@ -128,6 +134,16 @@ class JournalPeers:
         """Return the connected peers that refuse `journal` entries of this node or its agents."""
         links = self._sharing.links.values()
         return [link.peer for link in links if self._sharing.is_refused(link, journal)]
+
+    def may_sync(self, peer: bytes, journal: str) -> bool:
+        return self._policy.may_sync(peer, journal)
+
+    def declines(self, peer: bytes, journal: str) -> bool:
+        """Return whether a connected `peer` knows of `journal`, and has not accepted it."""
+        link = self._sharing.links.get(peer)
+        if link is None or link.undelivered is None:
+            return False
+        return journal in link.mine and journal not in link.journals
 
     def accepting(self, journal: str) -> list[bytes]:
         """Return the connected peers that sync `journal`, and accept this node's entries."""

@@ -64,6 +64,7 @@ class JournalReconciler:
     def on_names(self, link: JournalLink, names: tuple[str, ...]) -> list[Effect]:
         first = link.theirs is None
         link.theirs = frozenset(names)
+        link.undelivered = None
         link.names_owed = not link.may_look(link.rows + len(names))
         if link.names_owed:
             return []

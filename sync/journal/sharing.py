@@ -88,6 +88,7 @@ class Sharing:
         """
         link.refusals_sent.clear()
         link.asked.clear()
+        link.undelivered = None
         link.former_writers = dict.fromkeys(link.former_writers, True)
         only_own = tuple(name for name in link.mine if self._members.is_write_only(link.peer, name))
         link.only_mine = frozenset(only_own)
@@ -402,6 +403,7 @@ class LinkBudget:
     began_at: float
     served: dict[tuple[bytes, int], int] = field(default_factory=dict)  # requests, by batch
     probes: int = 0  # leaves that the peer has asked for
+    held_answers: int = 0
     looked: int = 0  # rows read or compared
     examined: int = 0  # the same, for ranges of logs
     names_answered: bool = False
@@ -476,6 +478,12 @@ class JournalLink:
     # The unerased entries that were skipped with them, by log and by the end of the skip.
     omitted: dict[tuple[LogName, int], int] = field(default_factory=dict)
     recorded: set[str] = field(default_factory=set)  # see `ErasureConfirmations.note_sharing`
+
+    reads_held: bool = False  # supports `AskHeld`
+    # Own logs that it may lack, and their last examined size. None until a digest follows `Names`.
+    undelivered: dict[bytes, int] | None = None
+    asked_held: dict[bytes, tuple[int, int]] = field(default_factory=dict)  # our last questions
+    awaited: dict[bytes, tuple[int, object]] = field(default_factory=dict)  # its open questions
 
     answered: dict[bytes, int] = field(default_factory=dict)  # log -> end of our last response
 

@@ -250,6 +250,7 @@ class EntryTransfer:
             return []
         match self.receiver.fill(message, log, link.source()):
             case Stored(filled):
+                self.store.database.require_flush()  # `Held` may confirm them
                 effects: list[Effect] = [EntriesAppended(log.name.journal)]
                 if message.end < filled.whole_from:
                     effects.append(link.send_effect(messages.Want(log.id, message.end)))
@@ -267,6 +268,7 @@ class EntryTransfer:
     def _supply(self, link: JournalLink, message: messages.Entries, log: Log) -> list[Effect]:
         outcome = self.receiver.supply(message, log, link.source())
         if isinstance(outcome, Stored):
+            self.store.database.require_flush()
             return [EntriesAppended(log.name.journal), *self._next_withheld(link, 1)]
         return [] if outcome is None else [EntryNotKept(link.peer, outcome.why)]
 

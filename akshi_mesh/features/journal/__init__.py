@@ -1,7 +1,9 @@
 """Write, read and share signed entries.
 
 Each author has its own log within a journal, and `sync/journal` replicates the logs between the
-nodes that share it. Start with `service.py`, which writes journals, and `sharing.py`.
+nodes that share it. Start with `service.py` and `sharing.py`.
+
+`writes.py` writes entries, `idempotency.py` drops repeats, and `delivery.py` awaits their arrival.
 
 `reader.py` reads and verifies them, and `notes.py` explains missing entries. `search.py` provides
 keyword search, and semantic search with `embeddings.py`. `keepers.py` connects to the fleet members

@@ -1,20 +1,27 @@
-"""Split the lines of standard input into batches for `journal append --lines`."""
+"""Split the lines of standard input into batches, and send them, for `journal append --lines`."""
 
 import json
+import os
 import select
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from typing import BinaryIO, Final
 
+from akshi_mesh.api.errors import OLDER_NODE, BadRequest, Unavailable
 from akshi_mesh.cli import output
 from akshi_mesh.cli.lines import LineEnd, numbered_lines
+from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.journal.operations import APPENDED_MAX
+from akshi_mesh.features.journal.operations import APPENDED_MAX, append_batch
 
 LINE_BYTES_MAX: Final = 16_000  # leaves room for the other fields of a 16 KiB entry
 # One more line adds at most 96 KB of JSON (6 bytes per control character), so a full batch stays
 # below the API's request limit of 256 KiB.
 FULL_JSON_BYTES: Final = 128 * 1024
+RESTART_S: Final = 60.0  # how long to wait for a node that has gone away
+AGAIN_S: Final = 0.5
 _TOO_LONG: Final = f"an entry holds at most {LINE_BYTES_MAX:,} bytes"
 
 
@@ -25,6 +32,41 @@ class LineBatch:
     texts: list[str] = field(default_factory=list)
     last_line: int = 0  # the number of the input line that the last text came from
     json_bytes: int = 0  # the size of the texts as JSON strings
+
+
+class BatchSender:
+    """Appends each batch exactly once, even if the node restarts."""
+
+    def __init__(self, session: Session, journal: str, tag: str) -> None:
+        self._call = partial(session.call, append_batch, journal, tag=tag)
+        self._has_run = session.home.is_held()  # a node that never ran is not worth waiting for
+        self._finished_key: str | None = None  # so that a long pipe stores only one key
+
+    def send(self, texts: list[str]) -> None:
+        key = os.urandom(16).hex()
+        try:
+            self._send_with(key, texts)
+        except BadRequest as refusal:
+            if not str(refusal).startswith(OLDER_NODE):
+                raise
+            self._call(texts)
+        self._finished_key = key
+        self._has_run = True
+
+    def _send_with(self, key: str, texts: list[str]) -> None:
+        end_s = None
+        while True:
+            try:
+                self._call(texts, idempotency_key=key, finished_key=self._finished_key)
+            except Unavailable:
+                if not self._has_run or (end_s and time.monotonic() > end_s):
+                    raise
+                if end_s is None:
+                    end_s = time.monotonic() + RESTART_S
+                    output.note(f"the node does not answer; retrying for {RESTART_S:g} s")
+                time.sleep(AGAIN_S)
+            else:
+                return
 
 
 def batches_of(stream: BinaryIO, line_end: LineEnd = "auto") -> Iterator[LineBatch]:

@@ -34,7 +34,7 @@ from akshi_mesh.cli.transfers import (
 )
 from akshi_mesh.errors import OperatorError, Refused, UsageError
 from akshi_mesh.features.journal import operations
-from akshi_mesh.features.journal.batches import batches_of
+from akshi_mesh.features.journal.batches import BatchSender, batches_of
 from akshi_mesh.features.journal.erase_command import erase
 from akshi_mesh.features.journal.operations import (
     EntryInfo,
@@ -54,10 +54,11 @@ Limit = Annotated[int, Option("-n", "--limit", min=1, max=1_000, help="Maximum n
 def register(app: CommandGroup) -> None:
     app.headings = {
         "Entries": "append read save follow search list writers erase",
-        "Sharing": "share accept unshare",
+        "Sharing": "share accept unshare wait-synced",
         "Maintenance": "verify refetch acknowledge proof remove",
     }
     command(app, "append")(append)
+    command(app, "wait-synced")(wait_synced)
     command(app, "read")(read)
     command(app, "save")(save)
     command(app, "follow")(follow)
@@ -92,6 +93,7 @@ def append(
             "--file", metavar="PATH", help="Attach a file, or - for standard input. Repeatable."
         ),
     ] = None,
+    idempotency_key: operations.IdempotencyKey = None,
 ) -> None:
     """Write one entry as this node, or one for each line of input.
 
@@ -100,31 +102,43 @@ def append(
     if line_end != "auto" and not lines:
         hint = same_command(lines=True) if text == "-" else same_command(line_end=None)
         raise UsageError("--line-end applies only to --lines", hint=hint)
+    if files and (lines or [text, *files].count("-") > 1):
+        raise UsageError("--file cannot be combined with --lines, and only one - can be given")
+    if lines:
+        if text != "-":
+            raise UsageError("--lines reads standard input, so TEXT must be -")
+        if idempotency_key is not None:
+            raise UsageError("--idempotency-key applies to one entry; --lines chooses its own keys")
+        _append_lines(session, journal, tag, line_end)
+        return
+    text = given_text(text)
     if files:
-        if lines or [text, *files].count("-") > 1:
-            raise UsageError("--file cannot be combined with --lines, and only one - can be given")
-        text = given_text(text)
         with transfer_progress() as show:
             entry = session.node().append(
-                journal, text, tag=tag, files=map(file_at, files), on_progress=show
+                journal,
+                text,
+                tag=tag,
+                idempotency_key=idempotency_key,
+                files=map(file_at, files),
+                on_progress=show,
             )
-        session.answer(entry, text=entry["id"])
-    elif not lines:
-        entry = session.call(operations.append, journal, given_text(text), tag=tag)
-        session.answer(entry, text=entry["id"])
-    elif text == "-":
-        _append_lines(session, journal, tag, line_end)
     else:
-        raise UsageError("--lines reads standard input, so TEXT must be -")
+        entry = session.call(
+            operations.append, journal, text, tag=tag, idempotency_key=idempotency_key
+        )
+    session.answer(entry, text=entry["id"] or entry["place"])
+    if entry.get("is_erased"):
+        output.note("nothing was written: the entry with this key was erased or trimmed")
 
 
 def _append_lines(session: Session, journal: str, tag: str, line_end: LineEnd) -> None:
     """Append standard input in batches. After a failure, say how much of it was written."""
     entries = 0
     last_line = 0
+    sender = BatchSender(session, journal, tag)
     try:
         for batch in batches_of(sys.stdin.buffer, line_end):
-            session.call(operations.append_batch, journal, batch.texts, tag=tag)
+            sender.send(batch.texts)
             entries += len(batch.texts)
             last_line = batch.last_line
     except BaseException:

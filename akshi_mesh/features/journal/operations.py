@@ -457,6 +457,23 @@ async def append_batch(
     return {"journal": journal, "ids": written.ids, "places": list(map(str, written.places))}
 
 
+@operations.reads(for_clients=True)
+async def wait_synced(
+    journals: "JournalService",
+    caller: Caller,
+    journal: str,
+    places: Sequence[str],
+    peer: str,
+    *,
+    wait_s: float = 0.0,
+    files: bool = True,
+) -> bool:
+    """Return whether entries that this node wrote are on a peer's disk, waiting up to `wait_s`."""
+    caller.check_journal(journal)
+    own = journals.delivery.own_places(journal, places)
+    return await journals.delivery.wait(journal, own, peer, wait_s=wait_s, files=files)
+
+
 @operations.reads(offline=True, for_clients=True)
 async def read(
     journals: "JournalService",

@@ -52,6 +52,7 @@ from sync.tag_index import TagIndex
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
     from akshi_mesh.context.stopped_node import StoppedNode
+    from akshi_mesh.features.journal.delivery import JournalDelivery
     from akshi_mesh.features.journal.erasing import JournalEraser
     from akshi_mesh.features.journal.following import JournalFollowers
     from akshi_mesh.features.journal.gaps import JournalGaps
@@ -121,6 +122,7 @@ class JournalService:
     sharing: JournalSharing = field(init=False)  # only set on a running node
     eraser: "JournalEraser" = field(init=False)  # only set on a running node
     append_files: "Callable[..., Written]" = field(init=False)  # see `FileUploads.append`
+    build_delivery: "Callable[[], JournalDelivery]" = field(init=False)  # likewise
     _last_search: tuple[object, SearchResult] = field(
         default=(None, SearchResult([], 0)), init=False
     )
@@ -271,6 +273,10 @@ class JournalService:
         return JournalWrites(
             self.database, self.mesh, lambda: self.clock(), self.quota_mb, self.started_s
         )
+
+    @cached_property
+    def delivery(self) -> "JournalDelivery":
+        return self.build_delivery()
 
     def append(
         self,
@@ -513,6 +519,7 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
     service.eraser = JournalEraser(node.mesh, node.trust, node.home.database_path, service.ask)
     node.warnings.append(service.eraser.warnings)
     service.append_files = lambda *args, **kwargs: node.files.uploads.append(*args, **kwargs)
+    service.build_delivery = partial(_build_delivery, node, policy)
     _build_followers(node, service)
     _build_sharing(node, service, keepers)
     node.warnings.append(lambda: quota_warnings(node.database, service.quota_mb, node.name_of))
@@ -527,6 +534,12 @@ def _author_name(node: "NodeContext", public_key: bytes) -> str:
         if key.public_key == public_key:
             return f"self/{name}"
     return "self" if public_key == node.me else node.trust.store.name_of(public_key)
+
+
+def _build_delivery(node: "NodeContext", policy: "KeeperPolicy") -> "JournalDelivery":
+    from akshi_mesh.features.journal.delivery import JournalDelivery
+
+    return JournalDelivery(node.mesh, node.trust, node.links, policy.tags)
 
 
 def _build_followers(node: "NodeContext", service: JournalService) -> None:

@@ -3,7 +3,12 @@
 No name starts with `journal_`, because a repair must copy these tables row by row.
 """
 
+from collections.abc import Iterable
 from typing import Final
+
+from identity.keys import Did
+from sync.journal.entry import LogName
+from sync.sql import SqlConnection
 
 WRITES_SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS idempotency_keys (
@@ -30,3 +35,10 @@ WRITES_SCHEMA: Final = (
         gaps TEXT NOT NULL, doubted_from INTEGER, PRIMARY KEY (peer, log)
     ) STRICT, WITHOUT ROWID""",
 )
+
+
+def note_returned(database: SqlConnection, log: LogName, entries: Iterable[bytes]) -> None:
+    """Mark the journal if a peer has returned entries that this node signed for an API client."""
+    originator = f"{Did(log.author)}/client.".encode()
+    if any(originator in data for data in entries):
+        database.execute("INSERT OR IGNORE INTO client_journals VALUES (?)", (log.journal,))

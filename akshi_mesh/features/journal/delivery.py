@@ -1,0 +1,156 @@
+"""Tell a caller whether this node's entries are on a peer's disk, and wait until they are."""
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
+from akshi_mesh.context.trusted_nodes import TrustedNodes
+from akshi_mesh.process.machine_clock import now
+from sandbox.formats.hints import run_on
+from sandbox.pacing.signal import Signal
+from sync.errors import StorageUnavailable
+from sync.hook import Hook
+from sync.journal.delivered import Span
+from sync.journal.entry import EntryPlace, check_name
+
+if TYPE_CHECKING:
+    from akshi_mesh.transport.links import Links
+    from sync.engine import SyncEngine
+
+AGAIN_S: Final = 1.0  # until a question counts as lost; it doubles
+AGAIN_MAX_S: Final = 60.0
+
+
+class JournalDelivery:
+    """Answers for one peer, or as ``@TAG`` for any keeper that `keeper_tags` allows."""
+
+    def __init__(
+        self,
+        mesh: "SyncEngine",
+        trust: TrustedNodes,
+        links: "Links",
+        keeper_tags: Callable[[str], Collection[str]],
+    ) -> None:
+        self._mesh = mesh
+        self._logs = mesh.journals.delivered
+        self._trust = trust
+        self._links = links
+        self._keeper_tags = keeper_tags
+        self.changed = Signal()  # makes the waiters check again
+        # Returns whether a peer has the files of these entries. Raises if it will not fetch them.
+        self.has_files: Hook[[str, Sequence[EntryPlace], bytes], bool] = Hook(lambda *_: True)
+        self._logs.on_change.fill(self.changed.notify)
+
+    def own_places(self, journal: str, texts: Sequence[str]) -> list[EntryPlace]:
+        """Parse places, each of which must name an entry that this node wrote in `journal`."""
+        places = list(map(EntryPlace.parse, texts))
+        for log_id, seq in dict(sorted(places)).items():
+            place = EntryPlace(log_id, seq)
+            log = self._mesh.journals.store.shared_log(log_id, frozenset([journal]))
+            if log is None or seq >= log.size:
+                raise NotFound(f"journal {journal[:64]!r} has no entry {place}")
+            if self._logs.own_log(log_id) is None:
+                raise BadRequest(f"another node wrote {place}; ask that node about its delivery")
+        return places
+
+    def undelivered(self, journal: str, peer: str) -> list[tuple[bytes, int, int]]:
+        """Return (log ID, start, stop) for the own entries that `peer` has not confirmed."""
+        keys = self._peers(journal, peer)
+        first, *others = [self._logs.lacking(key, journal) for key in keys or [b""]]
+        for other in others:
+            first = {log: _common(first[log], other[log]) for log in first if log in other}
+        for key in keys:
+            self._ask(key, first, is_waiting=False)
+        return [(log, *span) for log, spans in first.items() for span in spans]
+
+    async def wait(
+        self,
+        journal: str,
+        places: Sequence[EntryPlace],
+        peer: str,
+        *,
+        wait_s: float,
+        files: bool = True,
+    ) -> bool:
+        """Return whether `peer` has the own entries among `places`, or gets them in `wait_s`.
+
+        Raises Denied if `journal` is not shared with `peer`, or `peer` refuses the entries.
+        """
+        if not wait_s >= 0:
+            raise BadRequest("expected a `wait_s` of 0 or more")
+        own = set(filter(self._logs.own_log, {place.log for place in places}))
+        places = [place for place in places if place.log in own]
+        end_s = trio.current_time() + wait_s
+        pause_s = AGAIN_S
+        again_s = trio.current_time() + pause_s
+        while True:
+            changed = self.changed.watch()
+            keys = self._peers(journal, peer)
+            missing = places
+            for key in keys:
+                if not files or self.has_files(journal, missing, key):
+                    missing = self._missing(key, missing)
+            if not missing:
+                return True
+            refusals = [refusal for key in keys if (refusal := self._refusal(journal, key))]
+            if refusals and len(refusals) == len(keys):
+                raise refusals[0]
+            is_overdue = trio.current_time() >= again_s
+            if is_overdue:
+                pause_s = min(2 * pause_s, AGAIN_MAX_S)
+                again_s = trio.current_time() + pause_s
+            for key in keys:
+                logs = {place.log for place in self._missing(key, missing)}
+                self._ask(key, logs, is_waiting=wait_s > 0, again=is_overdue and bool(logs))
+            if trio.current_time() >= end_s:
+                return False
+            if not peer.startswith("@"):  # `keepers.py` chooses among several
+                self._links.need(keys[0])
+            with trio.move_on_at(min(end_s, again_s)):
+                await changed.wait()
+
+    def _missing(self, key: bytes, places: Sequence[EntryPlace]) -> list[EntryPlace]:
+        copies = {log: self._logs.copy_of(key, log) for log in {place.log for place in places}}
+        return [place for place in places if not copies[place.log].has(place.seq)]
+
+    def _ask(
+        self, key: bytes, logs: Iterable[bytes], *, is_waiting: bool, again: bool = False
+    ) -> None:
+        engine = self._mesh.journals
+        if engine.metering.is_quiet(key) and not is_waiting:
+            return
+        effects = self._logs.ask(key, logs, again=again)
+        if again:  # the entries themselves may have been lost
+            effects += engine.ask_progress(key, now())
+        if effects:
+            with suppress(StorageUnavailable), self._mesh.transaction():
+                self._mesh.after_commit(effects)
+
+    def _peers(self, journal: str, peer: str) -> Sequence[bytes]:
+        check_name(journal)
+        if peer.startswith("@"):
+            if peer[1:] in self._keeper_tags(journal):
+                return self._trust.tagged(peer[1:])
+        elif self._mesh.journals.peers.may_sync(key := self._trust.find(peer), journal):
+            return [key]
+        why = f"journal {journal!r} is not shared with {peer[:80]}"
+        raise Denied(why, hint=f"akshi-node journal share {journal} --with {peer[:80]}")
+
+    def _refusal(self, journal: str, key: bytes) -> Denied | None:
+        peers = self._mesh.journals.peers
+        name = self._trust.name_of(key)
+        if peers.declines(key, journal):
+            hint = f"{run_on(name)} akshi-node journal accept {journal}"
+            return Denied(f"{name} has not accepted the journal {journal!r}", hint=hint)
+        if key in peers.refusing(journal):
+            why = f"{name} refuses this node's entries in {journal!r}"
+            return Denied(why, hint="akshi-node peers")
+        return None
+
+
+def _common(first: list[Span], second: list[Span]) -> list[Span]:
+    overlaps = ((max(a[0], b[0]), min(a[1], b[1])) for a in first for b in second)
+    return [(start, stop) for start, stop in overlaps if start < stop]
