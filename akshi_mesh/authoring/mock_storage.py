@@ -12,7 +12,7 @@ import threading
 import time
 import weakref
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -87,6 +87,10 @@ class MockStorage:
         entry.originator = author
         entry.commit(author, _now_ms() if at_ms is None else at_ms)
         return entry.id
+
+    def reports(self, places: Iterable[str]) -> list[_MockEntry]:
+        """Return a batch for `task.erasures`."""
+        return [_MockEntry("", "", "", None, place=place) for place in places]
 
     def unhandled(self, journal: str) -> list[_MockEntry]:
         """Return the entries that a consumer of `journal` would get next."""

@@ -106,14 +106,18 @@ class JournalMixin:
         tag: str = "*",
         wait: bool = True,
         on_removed: OnRemoved | None = None,
+        erasures: bool = False,
     ) -> "Iterator[FeedEntry]":
         """Yield a journal's entries as they arrive. See `AsyncClient.follow`."""
         from akshi_mesh.features.journal import operations
 
+        newer = {"erasures": True} if erasures else {}  # an older node rejects the argument
         if after == "now":  # this means the time of the call, not of the first iteration
-            with closing(self.call(operations.follow, journal, after=after, wait=False)) as present:
+            with closing(
+                self.call(operations.follow, journal, after=after, wait=False, **newer)
+            ) as present:
                 after = next(present).cursor
-        batches = self.call(operations.follow, journal, after=after, tag=tag, wait=wait)
+        batches = self.call(operations.follow, journal, after=after, tag=tag, wait=wait, **newer)
         return _all_entries(batches, journal, on_removed)
 
 
@@ -233,6 +237,7 @@ class AsyncJournalMixin:
         tag: str = "*",
         wait: bool = True,
         on_removed: OnRemoved | None = None,
+        erasures: bool = False,
     ) -> "EntryStream":
         """Yield all of a journal's entries in the order of their arrival, and wait for more.
 
@@ -247,6 +252,8 @@ class AsyncJournalMixin:
             wait: If false, end after the entries that the node has now.
             on_removed: Called with the number of entries that the node removed before you read
                 them. The default is to issue a `RuntimeWarning`.
+            erasures: Also yield an item with `is_erased` and the `place` of each erased entry,
+                whatever its tag, and even if you have not read it.
 
         Raises:
             PositionLost: The node does not know the position, for example after a restore.
@@ -254,7 +261,8 @@ class AsyncJournalMixin:
         """
         from akshi_mesh.features.journal import operations
 
-        batches = self.events(operations.follow, journal, after=after, tag=tag, wait=wait)
+        newer = {"erasures": True} if erasures else {}  # an older node rejects the argument
+        batches = self.events(operations.follow, journal, after=after, tag=tag, wait=wait, **newer)
         return EntryStream(batches, journal, on_removed, is_from_now=after == "now")
 
 

@@ -18,7 +18,7 @@ from itertools import islice
 from typing import Any, Final, Literal, NamedTuple
 
 from sync.journal.entry import EntryPlace
-from sync.journal.tables.handled import EntryRange, HandledTable
+from sync.journal.tables.handled import REPORTS, EntryRange, HandledTable
 from sync.journal.tables.set_aside import SET_ASIDE_MAX, SetAsideTable
 from sync.sql import SqlConnection
 
@@ -96,6 +96,7 @@ class JournalConsumers:
         self.errors: dict[str, str] = {}  # the failure code of each consumer's latest task
         self.received: set[bytes] = set()  # the tasks whose current attempt has got its entries
         self.appending: set[str] = set()  # the consumers whose last batch appended to a journal
+        self.wants_erasures: dict[str, bool] = {}  # the option of each consumer
         self._tasks: set[bytes] | None = None  # saves a query for each task of other kinds
 
     def all(self) -> list[Consumer]:
@@ -143,7 +144,14 @@ class JournalConsumers:
 
     def waiting(self, consumer: Consumer) -> int:
         """Return the backlog, plus up to one batch of entries that are being retried."""
-        return self.handled.backlog(consumer.name) + len(self.aside.due(consumer.name))
+        return self.backlog(consumer) + len(self.aside.due(consumer.name))
+
+    def backlog(self, consumer: Consumer) -> int:
+        return self.handled.backlog(consumer.name) + count_of(self._erasures(consumer))
+
+    def _erasures(self, consumer: Consumer) -> list[EntryRange]:
+        is_wanted = self.wants_erasures.get(consumer.name)
+        return list(self.handled.unhandled(consumer.name, REPORTS)) if is_wanted else []
 
     def next_batch(
         self, consumer: Consumer, *, with_agents: bool = True, entries_max: int = ENTRIES_MAX
@@ -152,6 +160,8 @@ class JournalConsumers:
         if consumer.suspects:
             half = (count_of(consumer.suspects) + 1) // 2
             return NextBatch(slice_of(consumer.suspects, 0, min(half, entries_max)))
+        if erasures := slice_of(self._erasures(consumer), 0, entries_max):
+            return NextBatch(erasures, count_of(erasures) == entries_max)
         if due := self.aside.due(consumer.name, entries_max):
             return NextBatch(due, len(due) == entries_max)
         logs = self.handled.pending(consumer.name, with_agents=with_agents, limit=RANGES_MAX)
@@ -265,6 +275,8 @@ class JournalConsumers:
         """Return whether a task failed only because of its single entry, and there is space."""
         if cause != "entry" or consumer.changes or count_of(consumer.batch) != 1:
             return False
+        if consumer.batch[0].log == REPORTS:
+            return False
         is_retried = self.aside.is_due(consumer.name, consumer.batch[0])
         return (is_retried or not self.is_full(consumer)) and not self.has_lost_entries(consumer)
 
@@ -291,6 +303,8 @@ class JournalConsumers:
     def recheck(self, consumer: Consumer) -> Consumer:
         """Drop the suspects that were handled or removed. With the last one, the failure ends."""
         suspects = self.remaining(consumer, consumer.suspects)
+        if self.wants_erasures.get(consumer.name) is False:
+            suspects = [part for part in suspects if part.log != REPORTS]
         if suspects == list(consumer.suspects):
             return consumer
         if not suspects:

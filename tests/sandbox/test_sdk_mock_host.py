@@ -279,3 +279,9 @@ def test_files_are_attached(akshi, testing, tmp_path, size):
 
     assert testing.request(akshi.agent(answer), None, files=[path]) == size
     assert testing.ask(akshi.agent(answer), files=str(path)) == str(size)
+
+
+def test_consumer_gets_erasures_in_place_of_entries(testing, akshi):
+    testing.host(journal=True).append("log", "new", "text")
+    agent = akshi.agent(lambda task: str([task.entries, task.erasures]))
+    assert testing.ask(agent, entries_of="log", erasures=["ab:1"]) == "[[], ['ab:1']]"

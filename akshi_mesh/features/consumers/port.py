@@ -15,7 +15,7 @@ from sync.journal.consumers import count_of, slice_of
 from sync.journal.content import FILES_MARK, PATCH_MARK, content_of
 from sync.journal.engine import JournalEngine
 from sync.journal.entry import EntryPlace, wall_of
-from sync.journal.tables.handled import EntryRange
+from sync.journal.tables.handled import REPORTS, EntryRange
 
 PAGE_ENTRIES_MAX: Final = 1_024  # takes about 10 ms
 PAGE_BYTES_MAX: Final = 512 << 10  # leaves room for ordinary escapes in a host call's result
@@ -27,6 +27,7 @@ class ConsumerAdapter:
     def __init__(self, journals: JournalEngine, outcomes: BatchOutcomes | None = None) -> None:
         self._outcomes = outcomes or BatchOutcomes(journals.consumers)
         self._consumers = journals.consumers
+        self._reports = journals.store.tombstones.reports
 
     def page(self, task_id: bytes, journal: str, start: int, *, is_bare: bool = False) -> str:
         consumer = self._consumers.of_task(task_id)
@@ -36,6 +37,13 @@ class ConsumerAdapter:
         ranges = slice_of(consumer.batch, start, PAGE_ENTRIES_MAX)
         if self._consumers.remaining(consumer, ranges) != ranges:
             raise ActFailed(FaultCode.UNAVAILABLE, "some of this task's entries were removed")
+        if ranges and ranges[0].log == REPORTS:
+            erased = self._reports.read(journal, ranges[0].start, count_of(ranges)).values()
+            end = start + count_of(ranges)
+            page = {"place": list(map(str, erased)), "text": []}
+            return page_response(
+                page, end if end < count_of(consumer.batch) else None, is_bare=is_bare
+            )
         authors, entries = self._read(ranges)
         if not entries:
             raise ActFailed(FaultCode.INVALID, f"this task has no entry at {start}")

@@ -12,6 +12,7 @@ from sandbox.call_report import MONEY
 from sandbox.formats.plain_text import truncate
 from sync.journal.consumers import Consumer, count_of, slice_of
 from sync.journal.entry import Entry
+from sync.journal.tables.handled import REPORTS
 from sync.tasks.views import TaskView
 
 REASON_CHARS_MAX: Final = 300
@@ -49,7 +50,7 @@ class ConsumerReports:
         return replace(
             info,
             journal=consumer.journal,
-            backlog=self._consumers.handled.backlog(consumer.name),
+            backlog=self._consumers.backlog(consumer),
             problem=self.problem(consumer),
             waits_for=self.waits_for(consumer),
             set_aside=self._consumers.aside.count(consumer.name),
@@ -162,7 +163,7 @@ class ConsumerReports:
         return ""
 
     def _backlog(self, consumer: Consumer) -> str:
-        return f"backlog {self._consumers.handled.backlog(consumer.name):,}"
+        return f"backlog {self._consumers.backlog(consumer):,}"
 
     def _suspects(self, consumer: Consumer) -> str:
         count = count_of(consumer.suspects)
@@ -174,6 +175,8 @@ class ConsumerReports:
 
     def _suspect(self, consumer: Consumer, index: int) -> str:
         (part,) = slice_of(consumer.suspects, index, 1)
+        if part.log == REPORTS:
+            return "an item of task.erasures"
         store = self._journals.store
         log = store.log(part.log)
         entries = list(self._consumers.read(part))

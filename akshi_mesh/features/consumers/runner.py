@@ -23,6 +23,7 @@ from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable, SubmitRefused
 from sync.journal.consumers import ENTRIES_MAX, Consumer, NextBatch, count_of
+from sync.journal.tables.handled import REPORTS
 
 RETRIES: Final = Backoff(5.0, 3_600.0, jitter=0)
 RECHECK_S: Final = 5.0  # for changes that cause no event, such as new code or free disk space
@@ -138,6 +139,7 @@ class ConsumerRunner:
         """Return a schedule's consumer, after creating it or recording that its task has failed."""
         schedule = self.configured.schedules[schedule_id]
         name = consumer_name(schedule_id, schedule)
+        self._consumers.wants_erasures[name] = schedule.erasures
         with self._mesh.transaction():
             consumer = self._consumers.get(name)
             if consumer is None:
@@ -241,7 +243,9 @@ class ConsumerRunner:
             if not batch.ranges:
                 wait_s = pace.agents_at_s - now_s if is_paused else math.inf
                 return 0.0 if batch.is_full else wait_s
-            task_id = self.configured.start_batch(consumer.schedule, count_of(batch.ranges))
+            task_id = self.configured.start_batch(
+                consumer.schedule, count_of(batch.ranges), is_erased=batch.ranges[0].log == REPORTS
+            )
             self.outcomes.begin(consumer, task_id, batch, code)
         pace.money_left = self.outcomes.money_left(consumer)
         self._set_pauses(consumer, batch, is_cut=count_of(batch.ranges) == size < ENTRIES_MAX)

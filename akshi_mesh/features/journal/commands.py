@@ -364,6 +364,7 @@ def follow(
     ] = "",
     tag: Tag = "*",
     no_wait: Annotated[bool, Option("--no-wait", help="Exit after the last entry.")] = False,
+    erasures: Annotated[bool, Option("--erasures", help="Also report erased entries.")] = False,
     ids: Ids = False,
 ) -> None:
     """Print all entries in order of arrival, and wait for more.
@@ -376,14 +377,17 @@ def follow(
 
     session.node()  # waits for a node that is starting
     position = after
+    newer = {"erasures": True} if erasures else {}  # an older node rejects the argument
     try:
         with connect(home=session.home.path) as node:  # this client reconnects after a restart
-            batches = node.call(operations.follow, journal, after=after, tag=tag, wait=not no_wait)
+            batches = node.call(
+                operations.follow, journal, after=after, tag=tag, wait=not no_wait, **newer
+            )
             for batch in batches:
                 if batch.removed:
                     removed = output.plural(batch.removed, "entry")
                     output.note(f"skipping {removed} that this node has removed")
-                if batch.erased:
+                if batch.erased and not erasures:
                     output.note(f"omitting {output.plural(batch.erased, 'erased entry')}")
                 page = EntryPage(entries=[*batch.entries], after=None, notes=batch.notes)
                 _print(session, page, ids=ids)
@@ -473,6 +477,8 @@ def _print(session: Session, page: EntryPage, *, empty: str = "", ids: bool) -> 
 
 def _entry_row(entry: EntryInfo, *, ids: bool) -> Sequence[str]:
     files = enumerate(entry.get("files", ()))  # missing if the node still runs an older release
+    if not entry["id"]:  # a report from `follow --erasures`
+        return ("erased", entry["place"])
     return (
         *((entry["id"],) if ids else ()),
         output.when(entry["at_ms"]),

@@ -111,9 +111,13 @@ class EntryPage(TypedDict):
 
 
 class FeedEntry(EntryInfo):
-    """A journal entry in the feed. Pass its `position` as `after` to continue with the next one."""
+    """A journal entry in the feed. Pass its `position` as `after` to continue with the next one.
+
+    With `erasures`, an item that `is_erased` reports a `place`. Its text and author are empty.
+    """
 
     position: str
+    is_erased: NotRequired[bool]
 
 
 @dataclass(frozen=True, slots=True)
@@ -526,14 +530,18 @@ async def follow(
     after: str = "",
     tag: str = "*",
     wait: bool = True,
+    erasures: bool = False,
 ) -> AsyncIterator[FeedBatch]:
     """Stream a journal's entries in the order of their arrival, after the position `after`.
 
     With ``now`` as the position, the first batch is empty, and its cursor is the present position.
+    `erasures` also reports the place of each erased entry, whatever its tag.
     """
     caller.check_journal(journal)
     assert journals.followers is not None, "the node runs"
-    return journals.followers.follow(journal, after=after, tag=_pattern(tag), wait=wait)
+    return journals.followers.follow(
+        journal, after=after, tag=_pattern(tag), wait=wait, erasures=erasures
+    )
 
 
 @operations.reads(offline=True, for_clients=True)

@@ -53,14 +53,16 @@ class ScheduleConfig:
     from_now: bool = False
     on_failure: Literal["stop", "set-aside"] = "stop"
     batch: int | None = None
+    erasures: bool = False
 
     def __post_init__(self) -> None:
         if sum(rule is not None for rule in (self.every, self.cron, self.on_journal)) > 1:
             raise WrongValue(why=ONE_RULE)
         if self.entries and (self.every or self.cron):
             raise WrongValue("entries", why='entries needs a journal: on_journal = "NAME"')
-        if self.from_now and not self.entries:
-            raise WrongValue("from_now", why="from_now only applies with entries = true")
+        if (self.from_now or self.erasures) and not self.entries:
+            key = "from_now" if self.from_now else "erasures"
+            raise WrongValue(key, why=f"{key} only applies with entries = true")
         if not self.entries and (self.batch is not None or self.on_failure != "stop"):
             key = "on_failure" if self.batch is None else "batch"
             raise WrongValue(key, why=f"{key} only applies with entries = true")

@@ -101,12 +101,13 @@ class ConfiguredSchedules:
         entries = self._new_entries(schedule_id)
         self._start(self._run_of(schedule_id, sum(entries.values())), entries)
 
-    def start_batch(self, schedule_id: str, count: int) -> bytes:
+    def start_batch(self, schedule_id: str, count: int, *, is_erased: bool = False) -> bytes:
         """Start a consumer's task for `count` entries, and return its ID."""
         schedule = self.schedules[schedule_id]
         self._current_state(schedule_id)
-        metadata: dict[str, object] = {"entries_of": schedule.on_journal}
-        run = replace(self._run_of(schedule_id, count), metadata=metadata)
+        key = "erasures_of" if is_erased else "entries_of"
+        run = self._run_of(schedule_id, count, "erased" if is_erased else "new")
+        run = replace(run, metadata={key: schedule.on_journal})
         if schedule.wait_for_model:
             run = replace(run, wait_until_ms=self.clock.now_ms() + MODEL_WAIT_MS)
         task_id = self._start(run, entries={})
@@ -169,12 +170,12 @@ class ConfiguredSchedules:
         self._paused_until_s[schedule_id] = now_s + JOURNAL_PAUSE_S
         return JOURNAL_PAUSE_S
 
-    def _run_of(self, schedule_id: str, count: int) -> NewRun:
+    def _run_of(self, schedule_id: str, count: int, kind: str = "new") -> NewRun:
         """Return a schedule's task. `count` is the number of new journal entries."""
         schedule = self.schedules[schedule_id]
         text = schedule.text
         if schedule.on_journal is not None:
-            news = "1 new entry" if count == 1 else f"{count} new entries"
+            news = f"1 {kind} entry" if count == 1 else f"{count} {kind} entries"
             text = f"{text}\n\n{news} in journal {schedule.on_journal}"
         conversation = None
         if name := schedule.conversation:

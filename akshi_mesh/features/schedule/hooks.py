@@ -26,9 +26,12 @@ def _pass_over_due_tasks(database: Database) -> list[str]:
 
 def _hold_consumers(database: Database, incomplete: frozenset[str]) -> str:
     from akshi_mesh.features.schedule.restore import hold_consumers, note_lost_consumers
+    from sync.journal.tables.handled import REPORTS
 
     if "consumers" in incomplete:
         note_lost_consumers(database)
+    if "erasure_reports" in incomplete:  # their numbers may be used again, so repeat them all
+        database.execute("DELETE FROM consumer_handled WHERE log = ?", (REPORTS,))
     # Without its task, a batch that the agent's database has committed cannot be recovered.
     is_in_doubt = incomplete & {"consumers", "consumer_handled", "tasks_received"}
     return "; ".join(hold_consumers(database)) if is_in_doubt else ""

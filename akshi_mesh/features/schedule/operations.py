@@ -252,6 +252,7 @@ async def add(
     from_now: Annotated[bool, "With --entries, leave out the entries that are here now."] = False,
     on_failure: OnFailure = None,
     batch: BatchSize = None,
+    erasures: Annotated[bool, "With --entries, report erased entries in task.erasures."] = False,
 ) -> ScheduleInfo:
     """Send an agent a prompt on a schedule, or set a reminder.
 
@@ -279,6 +280,7 @@ async def add(
         from_now=from_now,
         on_failure=on_failure,
         batch=batch,
+        erasures=erasures,
     )
     return await schedule.add(agent, options, device=device)
 
@@ -292,12 +294,14 @@ async def change(
     notify: Annotated[Notify | None, "Which runs send you a notification."] = None,
     on_failure: OnFailure = None,
     batch: BatchSize = None,
+    erasures: Annotated[bool, "Start to report erased entries in task.erasures."] = False,
 ) -> ScheduleInfo:
     """Change a schedule's options. A consumer keeps its progress.
 
     Example: akshi-node schedule change monitor --on-failure set-aside
     """
     values = {"text": text, "notify": notify, "on_failure": on_failure, "batch": batch}
+    values["erasures"] = erasures or None
     given = {key: value for key, value in values.items() if value is not None}
     return await schedule.change_options(agent, given)
 

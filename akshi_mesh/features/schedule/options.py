@@ -43,6 +43,7 @@ class AddOptions:
     from_now: bool = False
     on_failure: str | None = None
     batch: int | None = None
+    erasures: bool = False
     now_ms: int = field(default_factory=wall_ms)
 
     def __post_init__(self) -> None:
@@ -87,6 +88,8 @@ class AddOptions:
             raise UsageError("--entries needs --on-journal")
         if self.from_now and not self.entries:
             raise UsageError("--from-now only applies with --entries")
+        if self.erasures and not self.entries:
+            raise UsageError("--erasures only applies with --entries")
         if (self.on_failure or self.batch) and not self.entries:
             raise UsageError(NEEDS_ENTRIES)
         if self.watch and self.at is not None:

@@ -400,6 +400,7 @@ def ask(
     context_id: str | None = None,
     metadata: Mapping[str, Any] | None = None,
     entries_of: str | None = None,
+    erasures: Sequence[str] = (),
     files: Iterable[Path | str] = (),
 ) -> str:
     """Send a message to an agent, and return the text of its answer.
@@ -416,6 +417,7 @@ def ask(
         metadata: The message's metadata.
         entries_of: A journal whose unhandled entries the agent gets in `task.entries`, as a
             consumer does. Add them with `Host.append`. A failed task leaves them unhandled.
+        erasures: With `entries_of`, the places to report in `task.erasures` instead.
         files: The paths of files for `task.files`, relative to the working directory.
 
     Raises:
@@ -427,7 +429,10 @@ def ask(
     if isinstance(_HOST, Host):
         _HOST.begin(history, replies)
     batch = []
-    if entries_of is not None:
+    if entries_of is not None and erasures:
+        batch = _HOST._journals().reports(erasures)
+        metadata = {**(metadata or {}), "erasures_of": entries_of}
+    elif entries_of is not None:
         batch = _HOST._journals().unhandled(entries_of)
         metadata = {**(metadata or {}), "entries_of": entries_of}
     parts = [{"text": text}, *_file_parts(files)]

@@ -173,6 +173,12 @@ class Task(_WithParts):
         name = self.metadata.get("entries_of")
         return list(_current()._entries(name)) if name else []
 
+    @cached_property
+    def erasures(self) -> list[str]:
+        """The places of erased entries, if a schedule with `--erasures` started this task."""
+        name = self.metadata.get("erasures_of")
+        return list(_current()._erasures(name)) if name else []
+
     def ask(self, question: str | Parts, *, timeout: float | None = None) -> Message:
         """Ask the sender a question, and return the reply. The task can wait for days.
 

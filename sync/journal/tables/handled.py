@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 from itertools import groupby
 from typing import Final, NamedTuple
 
+from sync.journal.tables.reports import ErasureReports
 from sync.sql import SqlConnection
 
 _ENQUEUE: Final = (
@@ -52,6 +53,8 @@ _PENDING_PREDECESSOR: Final = (
     " ON (b.author, b.epoch, b.journal) = (l.author, l.previous_epoch, l.journal)"
     " CROSS JOIN consumer_pending p ON p.consumer = ? AND p.log = b.key WHERE l.key = ?"
 )
+# Stands for a log in a consumer's ranges, which then count the journal's `ErasureReports`.
+REPORTS: Final = bytes(16)
 CHAIN_MAX: Final = 4_096  # predecessors to follow, with one query each; a writer chooses how many
 
 
@@ -82,6 +85,7 @@ class HandledTable:
         sql = f"SELECT consumer, log, 0, size FROM {_PENDING} WHERE consumer = ?"
         self._db.execute(f"REPLACE INTO consumer_handled {sql}", (consumer,))
         self._db.execute("DELETE FROM consumer_pending WHERE consumer = ?", (consumer,))
+        self.add(consumer, self._unreported(consumer))
 
     def add(self, consumer: str, ranges: Iterable[EntryRange]) -> None:
         """Mark entries as handled, merging ranges that only erased entries separate."""
@@ -141,6 +145,9 @@ class HandledTable:
 
     def unhandled(self, consumer: str, log: bytes) -> Iterator[EntryRange]:
         """Yield a log's entries that are stored, visible and not handled, in order."""
+        if log == REPORTS:
+            yield from self._unreported(consumer)
+            return
         sql = "SELECT id, visible FROM journal_logs WHERE key = ?"
         row, visible = self._db.row(sql, (log,)) or (0, 0)
         excluded = self._db.rows(
@@ -153,6 +160,13 @@ class HandledTable:
             if first < min(start, visible):
                 yield from self._stored(row, EntryRange(log, first, min(start, visible)))
             first = max(first, stop)
+
+    def _unreported(self, consumer: str) -> Iterator[EntryRange]:
+        journal = self._db.value("SELECT journal FROM consumers WHERE name = ?", (consumer,))
+        sql = "SELECT coalesce(max(stop), 0) FROM consumer_handled WHERE consumer = ? AND log = ?"
+        start = self._db.value(sql, (consumer, REPORTS))
+        if start < (stop := ErasureReports(self._db).count(journal)):
+            yield EntryRange(REPORTS, start, stop)
 
     def _stored(self, row: int, part: EntryRange) -> Iterator[EntryRange]:
         """Split `part` at its tombstones, without visiting each of them."""

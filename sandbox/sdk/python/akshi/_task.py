@@ -97,6 +97,17 @@ class task:
             start = page["next"]
 
     @staticmethod
+    def _erasures(name: str) -> Iterator[str]:
+        start = 0
+        while start is not None:
+            body = json.dumps({"journal": name, "start": start, "bare": True})
+            request = {"url": f"{_JOURNALS}/entries", "method": "POST", "body": body}
+            line, _, _ = runtime.call(_http_fetch.fetch, json.dumps(request)).partition("\n")
+            page = json.loads(line)
+            yield from page["place"]
+            start = page["next"]
+
+    @staticmethod
     def history(limit: int = 100) -> list[Message]:
         """Return the last `limit` messages that precede this task, oldest first."""
         return list(map(Message.read, json.loads(runtime.call(_task.history, limit))))

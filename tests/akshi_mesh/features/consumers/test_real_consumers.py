@@ -577,3 +577,36 @@ def test_batch_that_0_9_started_continues():
             node.must("approvals", "approve", request_for(node, "second"), "--yes")
             wait_until(lambda: info(node, "old").backlog == 0, "an empty backlog")
             assert bodies == ["second"]
+
+
+MIRROR = """import akshi
+
+def answer(task):
+    akshi.database.execute("CREATE TABLE IF NOT EXISTS copies (place, level)")
+    for entry in task.entries:
+        akshi.database.execute("INSERT INTO copies VALUES (?, ?)", entry.place, int(entry.text))
+    for place in task.erasures:
+        [[level]] = akshi.database.query("SELECT level FROM copies WHERE place = ?", place).rows
+        assert level != 2
+        akshi.database.execute("DELETE FROM copies WHERE place = ?", place)
+    return str([level for (level,) in akshi.database.query("SELECT level FROM copies").rows])
+"""
+
+
+def test_consumer_with_erasures_gets_each_place_once_and_stops_at_a_failure(base):
+    add_consumer(base, "mirror", MIRROR)
+    ids = append(base, "mirror", 1, 2, 3, 4, 5)
+    assert caught_up(base, "mirror") == [1, 2, 3, 4, 5]
+    base.process.client.erase("mirror-in", ids[0])
+    assert caught_up(base, "mirror") == [1, 2, 3, 4, 5]
+    base.must("schedule", "change", "mirror", "--erasures", "--on-failure", "set-aside")
+    assert caught_up(base, "mirror") == [2, 3, 4, 5]
+    base.process.client.erase("mirror-in", *ids[1:4])
+    assert "task.erasures" in problem(base, "mirror")
+    base.must("schedule", "run", "mirror", "--skip")
+    assert caught_up(base, "mirror") == [2, 5]
+    items = list(base.process.client.follow("mirror-in", erasures=True, wait=False))
+    assert [item["is_erased"] for item in items] == [True] * 4 + [False]
+    shown = base.must("journal", "follow", "mirror-in", "--erasures", "--no-wait").out
+    assert shown.split()[:2] == ["erased", items[0]["place"]]
+    base.must("schedule", "remove", "mirror")

@@ -13,6 +13,7 @@ from akshi_mesh.transport.demand import IDLE_S
 from sync.clock import Moment
 from sync.errors import UnknownPosition
 from sync.journal import view
+from sync.journal.entry import EntryPlace
 from tests.akshi_mesh.features.journal.world import journal_with
 from tests.sync.engine_node import NOW
 
@@ -107,3 +108,28 @@ async def test_since_includes_its_own_millisecond(service, name):
 async def test_read_above_page_limit_returns_cursor(service):
     service.append_batch("notes", ["more"] * operations.PAGE_MAX, tag="")
     assert (await call(operations.read, service, limit=5_000))["after"] is not None
+
+
+async def test_follow_reports_each_erasure_once_whatever_the_tag(service, autojump_clock):
+    async def follow(after, *, erasures=True, tag="*"):
+        options = {"after": after, "erasures": erasures, "tag": tag, "wait": False}
+        batches = [batch async for batch in await call(operations.follow, service, **options)]
+        assert not any(batch.removed for batch in batches)
+        items = [item for batch in batches for item in batch.entries]
+        return items, batches[-1].cursor if batches else after
+
+    service.append_batch("notes", ["secret"] * 149, tag="")
+    read, position = await follow("")
+    places = [entry["place"] for entry in read if not entry["is_erased"]]
+    with service.mesh.transaction():
+        service.mesh.journals.erase("notes", list(map(EntryPlace.parse, places)), NOW)
+    reports, end = await follow(position, tag="other")
+    assert [item["place"] for item in reports if item["is_erased"]] == places
+    assert reports[0].keys() == read[0].keys()
+    assert (await follow(reports[119]["position"]))[0] == reports[120:]
+    assert (await follow(f"{position}.{'0' * 16}"))[0] == reports  # as after a restore
+    assert await follow("now") == ([], end)
+    assert (await follow(reports[0]["position"], erasures=False))[0] == []
+    service.append("notes", "new", tag="")
+    (new,), _ = await follow(end)
+    assert (await follow(new["position"]))[0] == []
