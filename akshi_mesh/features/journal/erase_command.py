@@ -41,7 +41,7 @@ def erase(
     if peer is not None:
         count = session.call(operations.waiting_erasures, journal, peer)
         if not yes:
-            _confirm(f"permanently erase {output.plural(count, 'entry')} that {peer} wrote?")
+            confirm_erasure(f"permanently erase {output.plural(count, 'entry')} for {peer}?")
         count = session.call(operations.approve_erasures, journal, peer, count)
         text = f"{journal}: {output.plural(count, 'entry')} erased"
         session.answer({"journal": journal, "entries": count}, text=text)
@@ -51,11 +51,11 @@ def erase(
     if new and not yes:
         for target in new:
             output.note(_preview(target))
-        _confirm(f"permanently erase {output.plural(len(new), 'entry')} from {journal}?")
+        confirm_erasure(f"permanently erase {output.plural(len(new), 'entry')} from {journal}?")
     _show(session, session.call(operations.erase, journal, [target.place for target in targets]))
 
 
-def _confirm(question: str) -> None:
+def confirm_erasure(question: str) -> None:
     if not (sys.stdin.isatty() and click.confirm(question, err=True)):
         why = "nothing was erased, because the erasure was not confirmed"
         raise Refused(why, hint="to erase without a question, add --yes")

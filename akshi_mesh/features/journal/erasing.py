@@ -71,13 +71,15 @@ class JournalEraser:
             ErasedEntry(str(place), entry, place in own, erasures.is_erased(journal, place))
             for place, entry in zip(places, stored, strict=True)
         ]
+        is_erased = all(entry.is_erased for entry in entries)
+        peers = self.peers(journal, own) if is_erased else []
+        former = await self.former_peers(journal, peers) if own and is_erased else ()
+        return ErasureReport(journal, entries, peers, self.old_copies(), former)
+
+    def old_copies(self) -> list[str]:
         path = self.database_path
         patterns = (f"{path.name}.format-*", f"{path.name}.damaged-*")
-        copies = sorted(str(copy) for pattern in patterns for copy in path.parent.glob(pattern))
-        is_erased = all(entry.is_erased for entry in entries)
-        peers = self._peers(journal, own) if is_erased else []
-        former = await self._former_peers(journal, peers) if own and is_erased else ()
-        return ErasureReport(journal, entries, peers, copies, former)
+        return sorted(str(copy) for pattern in patterns for copy in path.parent.glob(pattern))
 
     async def erase(self, journal: str, names: Sequence[str]) -> ErasureReport:
         """Erase all of the entries or none, and wait briefly for the connected peers."""
@@ -93,7 +95,7 @@ class JournalEraser:
             log.info("journal.erased", journal=journal, entries=count)
         own = [EntryPlace.parse(target.place) for target in targets if target.everywhere]
         with trio.move_on_after(CONFIRM_S):
-            while any(peer.state == "pending" for peer in self._peers(journal, own)):  # noqa: ASYNC110 - confirmations have no event
+            while any(peer.state == "pending" for peer in self.peers(journal, own)):  # noqa: ASYNC110 - confirmations have no event
                 await trio.sleep(CHECK_S)
         return await self.report(journal, [target.place for target in targets])
 
@@ -122,7 +124,9 @@ class JournalEraser:
             raise BadRequest(f"over {ERASED_MAX} entries have these IDs; pass LOG:INDEX instead")
         return places
 
-    def _peers(self, journal: str, own: Sequence[EntryPlace]) -> list[ErasurePeer]:
+    def peers(
+        self, journal: str, own: Sequence[EntryPlace], needed: Feature = Feature.JOURNAL_ERASURES
+    ) -> list[ErasurePeer]:
         """Return the state of the erasures of `own` on each peer that shares `journal`."""
         if not own:
             return []
@@ -139,16 +143,17 @@ class JournalEraser:
         found = []
         for peer in sorted(sharing.union(answers), key=self.trust.name_of):
             state: ErasureState = "offline"
-            if peer in answers:
+            is_older = self.mesh.support.lacks(peer, needed)
+            if answers.get(peer) or (peer in answers and not is_older):
                 state = "confirmed" if answers[peer] else "deferred"
-            elif self.mesh.support.lacks(peer, Feature.JOURNAL_ERASURES):
+            elif is_older:
                 state = "stalled" if peer in stalled else "unsupported"
             elif peer in linked:
                 state = "pending" if journal in peers.shared_with(peer) else "unshared"
             found.append(ErasurePeer(self.trust.name_of(peer), state, _DETAILS[state]))
         return found
 
-    async def _former_peers(self, journal: str, current: Sequence[ErasurePeer]) -> tuple[str, ...]:
+    async def former_peers(self, journal: str, current: Sequence[ErasurePeer]) -> tuple[str, ...]:
         """Name the nodes that once synced `journal` with this one, except the `current` peers."""
         nodes = self._engine.confirmations.ever_shared(journal)
         # Release 0.9 kept no such record, so add the writers that have ever connected.

@@ -83,6 +83,26 @@ class WriteInfo(TypedDict):
     notes: list[Note]
 
 
+class KeepingPeer(TypedDict):
+    """A peer that may still have erased values. `state` is an `ErasureState`, or ``former``."""
+
+    name: str
+    state: str
+    reason: str
+
+
+class RecordErasure(TypedDict):
+    """How far an erasure has come. `erased` counts this call's patches; `confirmed` has peers."""
+
+    id: str
+    journal: str
+    field: str | None
+    erased: int
+    confirmed: list[str]
+    keeping: list[KeepingPeer]
+    notes: list[Note]
+
+
 class PatchInfo(TypedDict):
     """One signed change of a record."""
 
@@ -269,3 +289,13 @@ async def wait_synced(
     caller.check_journal_write(journal)
     places = await records.own_places(journal, record_id)
     return await records.journals.delivery.wait(journal, places, peer, wait_s=wait_s, files=files)
+
+
+@operations.changes(timeout_s=PATIENT_S)
+async def erase(
+    records: "RecordService", journal: str, record_id: str, *, field: str | None = None
+) -> RecordErasure:
+    """Permanently erase a record, whose ID cannot be used again, or only the files of `field`."""
+    from akshi_mesh.features.records.erasing import RecordEraser
+
+    return await RecordEraser(records, journal, record_id).erase(field)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final, cast
 
+import structlog
 import trio
 
 from akshi_mesh.api.errors import ControlError, Denied
@@ -17,7 +18,7 @@ from akshi_mesh.features.journal.record_use import (
     keep_warnings,
     note_use,
 )
-from sync.errors import JournalError
+from sync.errors import JournalError, RecordRefused
 from sync.journal.entry import EntryPlace, check_name
 from sync.journal.view import JournalView
 from sync.records.schema import INDEX_TABLES, RECORDS_SCHEMA
@@ -33,6 +34,9 @@ if TYPE_CHECKING:
     from sync.records.index import RecordIndex, ResultT, Steps
     from sync.records.merge import MergedRecord, PlacedPatch
 
+log = structlog.get_logger()
+
+LATE_PAUSE_S: Final = 3_600.0
 TABLES: Final = RECORDS_SCHEMA
 TURN_S: Final = 0.005  # how long the index works before other tasks run
 TURN_MAX_S: Final = 0.04  # the same while entries keep arriving, so that it overtakes them
@@ -142,6 +146,9 @@ class RecordService:
 
     def check_writable(self, journal: str, record_id: str, merged: MergedRecord) -> None:
         """Raise an error if the record `merged`, which is current, may not be written."""
+        mesh = self.journals.mesh
+        if mesh and mesh.journals.patches.is_retired(journal, record_id):
+            raise RecordRefused(record_id, "erased")
         index = self.index(journal)
         if merged.fields or index.has_patches():
             return
@@ -158,7 +165,25 @@ class RecordService:
         self.writer.commit_values(journal, record_id, merged, values)
 
 
+def _report_late_patches(node: NodeContext) -> None:
+    """Tell the owner when an edit of an erased record is discarded, at most hourly per journal."""
+    quiet_until_s: dict[str, float] = {}
+    latest: dict[str, str] = {}
+
+    def report(journal: str, record_id: str) -> None:
+        log.warning("records.late_edit", journal=journal, record=record_id)
+        text = f"erased a late edit of an erased record in the journal {journal!r}"
+        latest[journal] = f"{text}, most recently of {record_id!r}"
+        if time.monotonic() >= quiet_until_s.get(journal, 0):
+            quiet_until_s[journal] = time.monotonic() + LATE_PAUSE_S
+            node.notify.announce_problem("records", text)
+
+    node.mesh.journals.patches.on_late.fill(report)
+    node.warnings.append(latest.values)
+
+
 def build(node: NodeContext) -> RecordService:
+    _report_late_patches(node)
     node.hooks.on_journal_removed.append(node.router.changed)  # wakes `watch`
     node.mesh.journals.retention.on_trim.fill(partial(count_trimmed, node.database))
     node.warnings.append(lambda: keep_warnings(node.database, node.config.journals))
