@@ -24,7 +24,7 @@ from akshi_mesh.client.requests import P, RequestSender, ResultT, run_blocking
 from akshi_mesh.client.streams import EventStream
 from akshi_mesh.errors import Error, UsageError
 from akshi_mesh.features.records import operations
-from akshi_mesh.features.records.operations import RecordUpdate, WriteInfo
+from akshi_mesh.features.records.operations import RecordErasure, RecordUpdate, WriteInfo
 
 if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     from akshi_schema.plain import Mismatch
@@ -213,6 +213,16 @@ class AsyncRecords(Generic[T]):
                 raise PartlyWritten(self._written(infos), len(batch), error) from error
         return self._written(infos)
 
+    async def erase(self, record_id: str, *, field: str | None = None) -> RecordErasure:
+        """Permanently erase a record, or only the files of `field`. Only the node's owner may.
+
+        An erased record's ID cannot be used again. The result is a dict, whose `confirmed` and
+        `keeping` list the direct peers. Call this again for their current state.
+        """
+        erasure = await self._call(operations.erase, self.journal, record_id, field=field)
+        report(self.journal, erasure["notes"])
+        return erasure
+
     async def delete(
         self, record_id: str, *, version: str | None = None, idempotency_key: str | None = None
     ) -> RecordWrite:
@@ -324,6 +334,10 @@ class Records(Generic[T]):
             updates, versions=versions, force=force, idempotency_key=idempotency_key, atomic=atomic
         )
         return run_blocking(writing)
+
+    def erase(self, record_id: str, *, field: str | None = None) -> RecordErasure:
+        """Permanently erase a record, or the files of `field`. See `AsyncRecords.erase`."""
+        return run_blocking(self._records.erase(record_id, field=field))
 
     def delete(
         self, record_id: str, *, version: str | None = None, idempotency_key: str | None = None

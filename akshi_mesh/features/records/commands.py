@@ -1,4 +1,4 @@
-"""`records list|get|history|watch|update|update-many|delete`: the commands for records."""
+"""`records list|get|history|watch|update|update-many|delete|erase`: the commands for records."""
 
 import json
 import warnings
@@ -14,6 +14,7 @@ from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.cli.shortened import note_shortened, same_command
 from akshi_mesh.errors import UsageError
+from akshi_mesh.features.journal.erase_command import confirm_erasure
 from akshi_mesh.features.journal.operations import Note
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.inputs import parse_fields, read_updates
@@ -43,6 +44,7 @@ def register(app: CommandGroup) -> None:
     command(app, "update")(update)
     command(app, "update-many")(update_many)
     command(app, "delete")(delete)
+    command(app, "erase")(erase)
 
 
 def list_(
@@ -219,6 +221,34 @@ def delete(
     """
     options = {"version": version, "idempotency_key": idempotency_key}
     _print_write(session, session.call(operations.delete, journal, record_id, **options), "deleted")
+
+
+def erase(
+    session: Session,
+    journal: Journal,
+    record_id: RecordId,
+    *,
+    field: Annotated[
+        str | None, Option(metavar="NAME", help="Erase only this field's files.")
+    ] = None,
+    yes: Annotated[bool, Option("--yes", help="Do not ask for confirmation.")] = False,
+) -> None:
+    """Erase a record, here and on the peers that allow it.
+
+    Its ID cannot be used again. Repeat the command to see which peers have confirmed.
+
+    Example: akshi-node records erase orders 17
+    """
+    if not yes:
+        part = "" if field is None else f"the files in {field!r} of "
+        confirm_erasure(f"permanently erase {part}record {record_id!r} from {journal}?")
+    report = session.call(operations.erase, journal, record_id, field=field)
+    lines = [f"{journal}: {output.plural(report['erased'], 'edit')} of {record_id!r} erased here"]
+    lines += [f"{name}: confirmed" for name in report["confirmed"]]
+    lines += [f"{peer['name']}: {peer['reason']}" for peer in report["keeping"]]
+    session.answer(report, text=lines)
+    print_notes(report["notes"])
+    output.note("backups, task results, agents' databases and indirect peers may keep copies")
 
 
 def print_notes(notes: Sequence[Note]) -> None:

@@ -13,6 +13,7 @@ import trio
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.features.journal.erasing import CONFIRM_S
 from akshi_mesh.features.journal.operations import ErasurePeer, Note
+from akshi_mesh.features.records.notes import read_notes
 from akshi_mesh.features.records.operations import KeepingPeer, RecordErasure
 from identity.keys import Did
 from sync.errors import JournalError, RecordRefused
@@ -66,7 +67,7 @@ class RecordEraser:
         former = await self._entries.former_peers(self.journal, peers) if places else ()
         keeping += [{"name": name, "state": "former", "reason": _FORMER} for name in former]
         # This node cannot erase the patches that it lacks, so say why it may lack some.
-        notes += await journals.ask(lambda reader: reader.notes(self.journal))
+        notes += read_notes(self.records, *self._key)
         return {
             "id": self.record_id,
             "journal": self.journal,

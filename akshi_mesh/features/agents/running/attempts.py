@@ -62,7 +62,7 @@ _IN_DOUBT = (
     "the agent's database could not be read at startup, and may already have these entries;"
     " restart the node to check again"
 )
-_UNREAD = "the agent ended without reading `task.entries`, so the entries were not handled"
+_UNREAD = "the agent ended without reading `task.entries` or `task.erasures`, so none was handled"
 
 
 @dataclass(eq=False, repr=False)
