@@ -140,6 +140,7 @@ nav:
           - Gateways: docs/reference/gateways.md
           - Pass-through requests: docs/reference/passed-requests.md
           - Mesh: docs/reference/mesh.md
+          - Records: docs/reference/records.md
           - Fleets: docs/reference/fleets.md
           - Packages: docs/reference/packages.md
           - Node: docs/reference/node.md
@@ -170,6 +171,7 @@ nav:
           - docs/spec/tasks.md
           - docs/spec/journal.md
           - docs/spec/erasures.md
+          - docs/spec/records.md
           - docs/spec/files.md
           - docs/spec/agent-abi.md
           - docs/spec/runner.md
