@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from akshi_mesh.api.findings import failed, passed, warned
 from akshi_mesh.api.shapes import Finding
 from akshi_mesh.features.files.folder import DAMAGED, FileFolder, sizes_in
-from akshi_mesh.features.journal.shares import shares_by_journal
+from akshi_mesh.features.journal.shares import OWN_DEVICES, shares_by_journal
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.errors import IdentityError
@@ -72,7 +72,9 @@ def files_to_back_up(
         shares = shares_by_journal(trust, (), scopes=scopes, now_ms=wall_ms(), name_of=bytes.hex)
         sql = "SELECT peer, journal FROM journal_file_peers WHERE mode & 3 = 3"
         for peer, journal in () if everything else database.rows(sql):
-            if any(share["name"] == peer.hex() for share in shares.get(journal, ())):
+            entry = trust.lookup(peer, wall_ms())
+            names = {peer.hex(), OWN_DEVICES} if entry and entry.approves else {peer.hex()}
+            if any(share["name"] in names for share in shares.get(journal, ())):
                 rows = database.rows(
                     "SELECT id FROM journal_file_holders CROSS JOIN journal_files ON id = file"
                     " WHERE peer = ? AND journal = ?",

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest, NotFound
+from akshi_mesh.api.errors import BadRequest, Damaged, NotFound
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.features.files.folder import IncomingFile, SecretScan
 from akshi_mesh.features.files.reading import OpenedFile
@@ -105,10 +105,22 @@ class FileUploads:
 
         opened = await self._open_file(journal, place, index, wait_s=COPY_WAIT_S)
         async with opened, aclosing(chunks()) as stream:
-            return await self.receive(owner, journal, stream, size_bytes=opened.file.size_bytes)
+            upload = await self.receive(owner, journal, stream, size_bytes=opened.file.size_bytes)
+        if upload.sha256 != opened.file.sha256:
+            self.discard([upload.id])
+            raise Damaged(
+                f"the file {opened.file.name!r} is damaged", hint="akshi-node fsck --hashes"
+            )
+        return upload
 
     def describe(self, owner: str, journal: str, source: FileSource) -> EntryFile:
         """Return what an entry says about an upload. Raises NotFound unless it is `owner`'s."""
+        given: object = source  # the API server does not look inside a `FileSource`
+        match given:
+            case {"upload": str(name), "name": str(), "media_type": str()} if name.isascii():
+                pass
+            case _:
+                raise BadRequest("each file needs the strings 'upload', 'name' and 'media_type'")
         found = self._db.row(
             "SELECT size_bytes, sha256 FROM file_uploads WHERE (id, sponsor, journal) = (?, ?, ?)"
             " UNION ALL SELECT size_bytes, sha256 FROM journal_files"

@@ -11,6 +11,7 @@ from akshi_mesh.api.encoding import decode
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import OWNER, Caller
 from akshi_mesh.features.journal.writes import NewEntry, Written
+from akshi_mesh.features.records.attaching import PatchFiles
 from akshi_mesh.features.records.notes import write_notes
 from akshi_mesh.features.records.operations import UPDATES_MAX, RecordUpdate, WriteInfo
 from sync.errors import RecordRefused, StorageUnavailable
@@ -52,16 +53,21 @@ class RecordWriter:
                 f"the batch has {len(updates):,} updates; at most {UPDATES_MAX} are allowed"
             )
         requests: dict[str, WriteRequest] = {}
-        for request in map(_request, updates):
+        files = PatchFiles(self.records.node, caller, journal)
+        for update in updates:
+            request = files.add(_request(update), update.get("files") or {})
             if requests.setdefault(request.id, request) is not request:
                 raise BadRequest(f"the batch updates record {request.id!r} twice; combine them")
-        return await self._write(caller, journal, list(requests.values()), key)
+        writes = await self._write(caller, journal, list(requests.values()), key, files)
+        files.discard_unused()
+        return writes
 
     async def delete(
         self, caller: Caller, journal: str, record_id: str, version: str | None, key: str | None
     ) -> WriteInfo:
         request = WriteRequest(check_id(record_id), None, version)
-        (write,) = await self._write(caller, journal, [request], key)
+        files = PatchFiles(self.records.node, caller, journal)
+        (write,) = await self._write(caller, journal, [request], key, files)
         return write
 
     def commit_values(
@@ -77,7 +83,12 @@ class RecordWriter:
         )
 
     async def _write(
-        self, caller: Caller, journal: str, requests: Sequence[WriteRequest], key: str | None
+        self,
+        caller: Caller,
+        journal: str,
+        requests: Sequence[WriteRequest],
+        key: str | None,
+        files: PatchFiles,
     ) -> list[WriteInfo]:
         content = [
             (request.id, request.values, request.version, request.force) for request in requests
@@ -89,10 +100,14 @@ class RecordWriter:
         if (written := repeated()) is None:
             try:
                 planned = await self._plan(journal, requests)
+                while await files.copy_written_back(planned):
+                    planned = await self._plan(journal, requests)
             except RecordRefused:
                 if repeated() is None:  # or else a concurrent call has made this very write
                     raise
-            written = self._commit(caller, journal, planned, key, content)
+            written = repeated() or self._commit(
+                caller, journal, planned, key, content, files=files
+            )
         ids = [request.id for request in requests]
         if written.is_repeat:
             writes = await self.records.drive(journal, self._repeats(journal, ids, written))
@@ -124,9 +139,13 @@ class RecordWriter:
         planned: Sequence[PlannedWrite],
         key: str | None,
         content: object,
+        *,
+        files: PatchFiles,
     ) -> Written:
         entries = [
-            NewEntry(plan.id, str(patch), PATCH_MARK) for plan in planned for patch in plan.patches
+            NewEntry(plan.id, str(patch), PATCH_MARK, files.nonce_of(plan.id, patch))
+            for plan in planned
+            for patch in plan.patches
         ]
         if key is None:
             return self._writes.commit(caller, journal, entries)

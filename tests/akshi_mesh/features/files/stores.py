@@ -1,9 +1,10 @@
-"""File services on the journal engines of an in-memory mesh."""
+"""File services on the engines of an in-memory mesh, and helpers for real nodes."""
 
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 
 import trio
 
+from akshi_mesh.client import File
 from akshi_mesh.features.files.service import FileService
 from akshi_mesh.features.files.state import FileState
 from sandbox.rules.secrets import Search
@@ -87,3 +88,22 @@ class Filer:
     async def on_disk(self):
         await self.files.sweeper.purge()
         return sorted(path.read_bytes() for path in self.path.rglob("*") if path.is_file())
+
+
+def attach(node, journal, data):
+    return node.process.client.append(journal, "", files=[File(data)])
+
+
+def read_back(node, entry, **options):
+    with node.process.client.open(entry, **options) as file:
+        return file.read()
+
+
+def paths_with(node, data):
+    """Return the files in a real node's folder that have this content."""
+    paths = []
+    for path in node.process.home.files_path.rglob("*"):
+        with suppress(FileNotFoundError, IsADirectoryError):
+            if path.read_bytes() == data:
+                paths.append(path)
+    return paths
