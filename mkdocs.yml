@@ -141,6 +141,7 @@ nav:
           - Pass-through requests: docs/reference/passed-requests.md
           - Mesh: docs/reference/mesh.md
           - Records: docs/reference/records.md
+          - Files: docs/reference/files.md
           - Fleets: docs/reference/fleets.md
           - Packages: docs/reference/packages.md
           - Node: docs/reference/node.md
