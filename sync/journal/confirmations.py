@@ -9,10 +9,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
-from sync.journal.entry import EntryPlace, base_journal, is_erasures
+from sync.journal.entry import BATCH_ENTRIES_MAX, EntryPlace, base_journal, is_erasures
 from sync.journal.messages import AskApplied, Effect, ErasuresApplied
 from sync.journal.sharing import JournalLink
 from sync.journal.store import JournalStore
+from sync.journal.tables.rows import Log
 
 ASKED_MAX: Final = 32  # erasure logs per reconciliation
 
@@ -74,16 +75,22 @@ class ErasureConfirmations:
             " WHERE source = ?1 AND source_seq < ?2 AND unapplied IS NOT NULL",
             (log.id, log.size),
         )
-        # Without the permission, another author's patch would be stored whenever it arrives.
-        applied = self.store.database.value(
-            "SELECT coalesce(min(source_seq), ?2) FROM erasures e INDEXED BY erasures_undecided"
-            " LEFT JOIN journal_logs l ON l.key = e.log"
-            " LEFT JOIN journal_attestations a ON a.author = l.author"
-            " WHERE record IS NOT NULL AND is_granted IS NULL AND source = ?1 AND source_seq < ?2"
-            " AND e.journal = ?3 AND eraser = ?4 AND coalesce(a.node, l.author) IS NOT eraser",
-            (log.id, applied, base_journal(log.name.journal), link.peer),
-        )
+        applied = min(applied, self._first_ungranted(log))
         return [link.send_effect(ErasuresApplied(log.id, log.size, applied))]
+
+    def _first_ungranted(self, source: Log) -> int:
+        """Return the first erasure that lacks `eraser:NAME`, so that its patch could be stored."""
+        database = self.store.database
+        undecided = "WHERE record IS NOT NULL AND is_granted IS NULL AND source = ?1"
+        first = f"SELECT coalesce(min(source_seq), ?2) FROM erasures {undecided}"  # noqa: S608
+        start = database.value(first, (source.id, source.size))
+        database.execute(  # the signer's own patches need no permission
+            f"UPDATE erasures SET is_granted = false {undecided}"  # noqa: S608
+            " AND source_seq < ?2 AND unapplied IS NULL AND eraser = (SELECT coalesce(node, author)"
+            " FROM journal_logs LEFT JOIN journal_attestations USING (author) WHERE key = log)",
+            (source.id, start + BATCH_ENTRIES_MAX),
+        )
+        return int(database.value(first, (source.id, source.size)))
 
     def note(self, link: JournalLink, answer: ErasuresApplied) -> None:
         log = self.store.shared_log(answer.log, link.shared)

@@ -81,7 +81,12 @@ class PatchErasures:
 
     def step(self, now_ms: int) -> str | None:
         """Do a bounded part of the remaining work. Return its journal, or None if there is none."""
-        for journal, eraser in self._db.rows(f"SELECT DISTINCT journal, eraser {_UNDECIDED}"):
+        # Seek from signer to signer, because one without the permission can leave many rows.
+        sql = f"SELECT journal, eraser {_UNDECIDED} AND (journal, eraser) >= (?, ?) ORDER BY 1, 2"
+        after = ("", b"")
+        while found := self._db.row(f"{sql} LIMIT 1", after):
+            journal, eraser = found
+            after = (journal, eraser + b"\0")
             if self._grant(journal, eraser, now_ms):
                 return str(journal)
         return self._withdraw() or self._sweep()
@@ -178,7 +183,7 @@ class PatchErasures:
     def receive(self, source: Log, start: int, entries: Sequence[bytes], now_ms: int) -> None:
         """Act on what a peer has added to an erasure log at the index `start`."""
         places = self._store.tombstones.index(source, start, entries)
-        self._grant(base_journal(source.name.journal), source.name.author, now_ms)
+        self.is_due |= self._grant(base_journal(source.name.journal), source.name.author, now_ms)
         self.erasures.receive(source, places, now_ms)
         if source.name.author == self._me:  # this node was restored
             self._drop_staged()

@@ -66,6 +66,8 @@ ERASURES_SCHEMA: Final = (
     " WHERE record IS NOT NULL",
     "CREATE INDEX IF NOT EXISTS erasures_undecided ON erasures (journal, eraser)"
     " WHERE record IS NOT NULL AND is_granted IS NULL",
+    "CREATE INDEX IF NOT EXISTS erasures_ungranted ON erasures (source, source_seq)"
+    " WHERE record IS NOT NULL AND is_granted IS NULL",
     RETIRED_SCHEMA,
     "CREATE INDEX IF NOT EXISTS retired_unswept ON retired_records (eraser, sweep_at)"
     " WHERE sweep_at IS NOT NULL",

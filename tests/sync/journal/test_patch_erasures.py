@@ -295,3 +295,11 @@ def test_mutated_patch_is_erasable_unless_it_is_a_delete():
         if patch := Patch.parse(text):
             assert (found is None) == patch.is_delete
         assert found == "17" or "_deleted" in text
+
+
+def test_peer_without_the_permission_confirms_the_erasure_of_the_signers_own_patch(mesh):
+    mesh.permitted.clear()
+    mesh.patch(mesh.office, SECRET)
+    mesh.retire()
+    mesh.link(mesh.office, mesh.ben)
+    assert mesh.confirmations() == {mesh.ann.id: True, mesh.ben.id: True}

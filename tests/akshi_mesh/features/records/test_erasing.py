@@ -1,0 +1,50 @@
+"""`records erase` of a record that a writer has made unusable, and the notice of late edits."""
+
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+import trio
+
+from akshi_mesh.features.journal.erasing import JournalEraser
+from akshi_mesh.features.records import operations, service
+from sync.errors import RecordRefused
+from sync.records.patch import RANK_MAX, FieldValue, Patch
+from tests.akshi_mesh.features.records.desk import Desk
+
+UNUSABLE = {
+    "last rank": [Patch(RANK_MAX, {"name": FieldValue.of("Ada")}, {})],
+    "oversized": [Patch(n, {f"f{n}": FieldValue.of("x" * 14_000)}, {}) for n in range(1, 100)],
+    "malformed": ["Ada"],
+}
+
+
+@pytest.mark.parametrize("kind", UNUSABLE)
+async def test_record_that_takes_no_delete_is_still_erased_for_good(kind, nursery):
+    async def keep_waking():
+        while True:
+            await trio.sleep(0.001)
+            with mesh.transaction():
+                desk.engine.wake(desk.journals.clock())
+
+    desk = Desk()
+    mesh = desk.journals.mesh
+    desk.journals.eraser = JournalEraser(mesh, Mock(store=()), Path("node.db"), desk.journals.ask)
+    places = desk.sign("17", *map(str, UNUSABLE[kind]))
+    nursery.start_soon(keep_waking)
+    report = await operations.erase.function(desk.records, "notes", "17")
+    assert report["erased"] == len(places)
+    assert await desk.value("17") is None
+    with pytest.raises(RecordRefused) as refusal:
+        await desk.update("17", {"name": "again"}, force=True)
+    assert refusal.value.reason == "erased"
+
+
+def test_late_edits_notify_the_owner_once_and_name_the_id_only_in_status():
+    node = Mock(mesh=Desk().journals.mesh, warnings=[])
+    service._report_late_patches(node)
+    for record_id in ("first", "second"):
+        node.mesh.journals.patches.on_late("notes", record_id)
+    (notice,) = node.notify.announce_problem.call_args_list
+    assert "first" not in str(notice)
+    assert "second" in "".join(node.warnings[0]())
