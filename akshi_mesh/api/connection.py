@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
 from akshi_mesh.api.errors import Unavailable
-from akshi_mesh.api.raw import RawBody
+from akshi_mesh.api.raw import CHUNK_BYTES, RawBody
 from akshi_mesh.errors import UsageError
 from akshi_mesh.http.messages import END, End, Head, MalformedHttp, MessageReader
 from sandbox.formats.hints import RunOn
@@ -211,6 +211,7 @@ class LocalNode:
         connected = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
             connected.settimeout(CONNECT_S)
+            connected.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, CHUNK_BYTES)  # for uploads
             connected.connect(str(self._path))
             if sys.platform == "linux":  # Other systems rely on the directory's permissions alone.
                 credentials = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)

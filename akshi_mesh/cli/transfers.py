@@ -3,7 +3,7 @@
 import math
 import sys
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -13,7 +13,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
 
 if TYPE_CHECKING:
-    from akshi_mesh.client import File, FileProgress, OnProgress
+    from akshi_mesh.client import File, FileProgress, OnProgress, ResultT
 
 REDRAW_S: Final = 0.1
 Destination = Annotated[
@@ -48,6 +48,22 @@ def transfer_progress() -> "Iterator[OnProgress]":
 
     with output.progress("file") as advance:
         yield show
+
+
+def write_with_files(
+    session: Session, journal: str, paths: Mapping[str, str], write: "Callable[..., ResultT]"
+) -> "ResultT":
+    """Upload the file for each field, and pass the uploads to `write` as `files`."""
+    from akshi_mesh.client.requests import run_blocking
+    from akshi_mesh.client.uploads import uploaded
+
+    async def upload_and_write() -> "ResultT":
+        files = list(map(file_at, paths.values()))
+        async with uploaded(session.node()._requests, journal, files, show) as sources:
+            return write(files=dict(zip(paths, sources, strict=True)))
+
+    with transfer_progress() as show:
+        return run_blocking(upload_and_write())
 
 
 def save_file(session: Session, entry: Any, index: int, destination: str) -> None:

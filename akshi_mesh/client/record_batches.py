@@ -5,6 +5,7 @@ import json
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from akshi_mesh.client.uploads import File, description_of
 from akshi_mesh.features.records.operations import UPDATES_MAX, RecordUpdate
 
 REQUEST_BYTES_MAX: Final = 250_000  # the node accepts 256 KiB
@@ -19,7 +20,8 @@ def batches_of(updates: Iterable[RecordUpdate]) -> Iterator[list[RecordUpdate]]:
     batch: list[RecordUpdate] = []
     batch_bytes = 0
     for update in updates:
-        size_bytes = len(json.dumps([update, *update["fields"]])) + _LATER_KEYS_BYTES
+        text = json.dumps([update, *update["fields"]], default=_as_uploaded)
+        size_bytes = len(text) + _LATER_KEYS_BYTES
         if batch and (len(batch) == UPDATES_MAX or batch_bytes + size_bytes > REQUEST_BYTES_MAX):
             yield batch
             batch = []
@@ -28,6 +30,11 @@ def batches_of(updates: Iterable[RecordUpdate]) -> Iterator[list[RecordUpdate]]:
         batch_bytes += size_bytes
     if batch:
         yield batch
+
+
+def _as_uploaded(file: File) -> object:
+    """Return JSON that is at least as long as what the request will say about `file`."""
+    return description_of(file) | {"sha256": "0" * 64}
 
 
 def batch_key(idempotency_key: str | None, number: int) -> str | None:

@@ -8,10 +8,13 @@ from collections.abc import Generator, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from akshi_mesh.api.errors import RecordConflict
+from akshi_mesh.api.errors import NotFound, RecordConflict
 from akshi_mesh.api.operation import Operation
+from akshi_mesh.client.downloads import AsyncFileDownload, FileDownload, open_file
 from akshi_mesh.client.errors import InvalidRecord, PartlyWritten
+from akshi_mesh.client.files import FETCH_WAIT_S, OnProgress
 from akshi_mesh.client.record_batches import batch_key, batches_of
+from akshi_mesh.client.record_files import files_uploaded, files_written_back, keep_own_files
 from akshi_mesh.client.record_streams import (
     ChangeStream,
     RecordChange,
@@ -22,6 +25,7 @@ from akshi_mesh.client.record_streams import (
 )
 from akshi_mesh.client.requests import P, RequestSender, ResultT, run_blocking
 from akshi_mesh.client.streams import EventStream
+from akshi_mesh.client.uploads import description_of
 from akshi_mesh.errors import Error, UsageError
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.operations import RecordErasure, RecordUpdate, WriteInfo
@@ -75,6 +79,24 @@ class AsyncRecords(Generic[T]):
         report(self.journal, found["notes"])
         return None if found["record"] is None else typed(self._codec, found["record"])
 
+    async def open(
+        self,
+        record_id: str,
+        field: str,
+        *,
+        wait_s: float = FETCH_WAIT_S,
+        on_progress: OnProgress | None = None,
+    ) -> AsyncFileDownload:
+        """Open the file in a field, as `AsyncClient.open` does, or raise `NotFound`."""
+        with _converting(f"could not open a file of record {record_id!r}"):
+            name = self._codec.stored_name(field)
+        found = await self._call(operations.get, self.journal, record_id)
+        report(self.journal, found["notes"])
+        if found["record"] is None or name not in found["record"]["files"]:
+            raise NotFound(f"{self.journal!r} has no record {record_id!r} with a file in {field!r}")
+        file = value_with_files(found["record"])[name]
+        return await open_file(self._requests, file, 0, wait_s, on_progress)
+
     async def list(
         self,
         *,
@@ -121,7 +143,7 @@ class AsyncRecords(Generic[T]):
         while True:
             page = await self._call(operations.history, self.journal, record_id, after=after)
             report(self.journal, page["notes"])
-            patches += map(self._codec.patch, page["patches"])
+            patches += (self._codec.patch(info, self.journal) for info in page["patches"])
             after = page["after"]
             if after is None:
                 return patches
@@ -148,6 +170,7 @@ class AsyncRecords(Generic[T]):
         version: str | None = None,
         force: bool = False,
         idempotency_key: str | None = None,
+        on_progress: OnProgress | None = None,
     ) -> RecordWrite:
         """Create a record, or write those of `fields` that have changed.
 
@@ -157,6 +180,7 @@ class AsyncRecords(Generic[T]):
             version: The version that the user saw, or "" if there was no record.
             force: Write every given field, to resolve a conflict or restore a deleted record.
             idempotency_key: A repeat with the same key returns the first call's result.
+            on_progress: Called with a `FileProgress` while `File` values are uploaded.
 
         Raises:
             RecordConflict: A field was written since `version` or is in conflict, or the record
@@ -165,8 +189,11 @@ class AsyncRecords(Generic[T]):
         """
         update = await self._encoded(record_id, fields, version, force=force)
         await self._compare(update, fields)
-        arguments: dict[str, Any] = {**update, "idempotency_key": idempotency_key}
-        info = await self._call(operations.update, self.journal, arguments.pop("id"), **arguments)
+        async with files_uploaded(self._requests, self.journal, [update], on_progress):
+            arguments: dict[str, Any] = {**update, "idempotency_key": idempotency_key}
+            info = await self._call(
+                operations.update, self.journal, arguments.pop("id"), **arguments
+            )
         return self._written([info])[0]
 
     async def update_many(
@@ -177,6 +204,7 @@ class AsyncRecords(Generic[T]):
         force: bool = False,
         idempotency_key: str | None = None,
         atomic: bool = True,
+        on_progress: OnProgress | None = None,
     ) -> builtins.list[RecordWrite]:
         """Update several records, by ID, in one transaction. Peers may receive them one by one.
 
@@ -204,9 +232,10 @@ class AsyncRecords(Generic[T]):
         for number, batch in enumerate(batches):
             key = batch_key(idempotency_key, number)
             try:
-                infos += await self._call(
-                    operations.update_many, self.journal, batch, idempotency_key=key
-                )
+                async with files_uploaded(self._requests, self.journal, batch, on_progress):
+                    infos += await self._call(
+                        operations.update_many, self.journal, batch, idempotency_key=key
+                    )
             except Error as error:
                 if not infos:
                     raise
@@ -240,7 +269,7 @@ class AsyncRecords(Generic[T]):
 
     async def _compare(self, update: RecordUpdate, given: object) -> None:
         """Add to a typed update which of its fields differ only as JSON from what was shown."""
-        if self._codec.kind is None:
+        if self._codec.kind is None and not files_written_back(update):
             return
         shown = None
         if update["version"] != "":
@@ -250,12 +279,16 @@ class AsyncRecords(Generic[T]):
                 )
             except RecordConflict:
                 # The version is gone. The node will refuse the update too, unless it is a retry.
+                for name in files_written_back(update):
+                    update["fields"][name] = description_of(update["fields"][name])
                 return
             shown = None if found["record"] is None else value_with_files(found["record"])
-        with _converting(f"could not update record {update['id']!r}"):
-            update["unchanged"] = self._codec.unchanged(given, update["fields"], shown)
-        changed = update["fields"].keys() - update["unchanged"]
-        update["cleared"] = sorted(name for name in changed if update["fields"][name] is None)
+        if self._codec.kind is not None:
+            with _converting(f"could not update record {update['id']!r}"):
+                update["unchanged"] = self._codec.unchanged(given, update["fields"], shown)
+            changed = update["fields"].keys() - update["unchanged"]
+            update["cleared"] = sorted(name for name in changed if update["fields"][name] is None)
+        keep_own_files(update, shown or {})
 
     def _written(self, infos: builtins.list[WriteInfo]) -> builtins.list[RecordWrite]:
         report(self.journal, (note for info in infos for note in info["notes"]))
@@ -280,6 +313,18 @@ class Records(Generic[T]):
     def get(self, record_id: str, *, version: str | None = None) -> Record[T] | None:
         """Return a record, or None. See `AsyncRecords.get`."""
         return run_blocking(self._records.get(record_id, version=version))
+
+    def open(
+        self,
+        record_id: str,
+        field: str,
+        *,
+        wait_s: float = FETCH_WAIT_S,
+        on_progress: OnProgress | None = None,
+    ) -> FileDownload:
+        """Open the file in a field. See `AsyncRecords.open`."""
+        opening = self._records.open(record_id, field, wait_s=wait_s, on_progress=on_progress)
+        return FileDownload(run_blocking(opening))
 
     def list(
         self,
@@ -315,10 +360,13 @@ class Records(Generic[T]):
         version: str | None = None,
         force: bool = False,
         idempotency_key: str | None = None,
+        on_progress: OnProgress | None = None,
     ) -> RecordWrite:
         """Create a record, or write the fields that have changed. See `AsyncRecords.update`."""
         options = {"version": version, "idempotency_key": idempotency_key}
-        return run_blocking(self._records.update(record_id, fields, force=force, **options))
+        return run_blocking(
+            self._records.update(record_id, fields, force=force, on_progress=on_progress, **options)
+        )
 
     def update_many(
         self,
@@ -328,10 +376,16 @@ class Records(Generic[T]):
         force: bool = False,
         idempotency_key: str | None = None,
         atomic: bool = True,
+        on_progress: OnProgress | None = None,
     ) -> builtins.list[RecordWrite]:
         """Update several records in one transaction. See `AsyncRecords.update_many`."""
         writing = self._records.update_many(
-            updates, versions=versions, force=force, idempotency_key=idempotency_key, atomic=atomic
+            updates,
+            versions=versions,
+            force=force,
+            idempotency_key=idempotency_key,
+            atomic=atomic,
+            on_progress=on_progress,
         )
         return run_blocking(writing)
 

@@ -18,14 +18,14 @@ from akshi_mesh.client.requests import RequestSender, ResultT
 from akshi_mesh.errors import Error, UsageError
 
 if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
-    from akshi_schema.files import File, is_file
+    from akshi_schema.files import File, description_of, is_file
 
     from akshi_mesh.features.files.operations import UploadInfo
     from akshi_mesh.features.journal.operations import FileSource
 else:
-    from sandbox.sdk.python.akshi_schema.files import File, is_file
+    from sandbox.sdk.python.akshi_schema.files import File, description_of, is_file
 
-__all__ = ("File", "files_in", "upload_body", "uploaded")
+__all__ = ("File", "description_of", "files_in", "is_file", "upload_body", "uploaded")
 
 
 def files_in(given: Any) -> list[File]:

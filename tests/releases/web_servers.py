@@ -35,17 +35,19 @@ http {{
     access_log off;
     {temporary_paths}
     gzip on;
-    server {{ listen 127.0.0.1:{port}; root {folder}; }}
+    server {{ listen 127.0.0.1:{port}; root {folder}; {locations} }}
 }}
 """
 
 
-def _command(name, folder, port):
+def _command(name, folder, port, locations):
     file = folder / "server.conf"
     if name == "nginx":
         kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
         paths = " ".join(f"{kind}_temp_path {folder}/{kind};" for kind in kinds)
-        file.write_text(_NGINX.format(folder=folder, port=port, temporary_paths=paths))
+        file.write_text(
+            _NGINX.format(folder=folder, port=port, temporary_paths=paths, locations=locations)
+        )
         return [PROGRAMS[name], "-e", "stderr", "-c", file]
     modules = "".join(
         f"LoadModule {module}_module /usr/lib/apache2/modules/mod_{module}.so\n"
@@ -62,7 +64,7 @@ def _is_listening(port):
 
 
 @contextmanager
-def web_server(name):
+def web_server(name, locations=""):
     """Yield the origin of a server that has `PAGE` at /page.html."""
     if not PROGRAMS[name].exists():
         pytest.skip(f"needs {name}: make tools")
@@ -76,7 +78,9 @@ def web_server(name):
         folder.chmod(0o755)
         page.chmod(0o644)
         # Apache signals its whole process group when it stops.
-        with subprocess.Popen(_command(name, folder, port), start_new_session=True) as server:
+        with subprocess.Popen(
+            _command(name, folder, port, locations), start_new_session=True
+        ) as server:
             try:
                 wait_for(lambda: server.poll() is not None or _is_listening(port))
                 assert server.poll() is None, f"{name} did not start"

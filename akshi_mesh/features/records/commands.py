@@ -13,11 +13,12 @@ from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.cli.shortened import note_shortened, same_command
+from akshi_mesh.cli.transfers import Destination, save_file, write_with_files
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.journal.erase_command import confirm_erasure
 from akshi_mesh.features.journal.operations import Note
 from akshi_mesh.features.records import operations
-from akshi_mesh.features.records.inputs import parse_fields, read_updates
+from akshi_mesh.features.records.inputs import parse_fields, parse_files, read_updates
 from akshi_mesh.features.records.operations import PatchInfo, RecordInfo, WriteInfo
 
 Journal = Annotated[str, Argument("JOURNAL")]
@@ -39,6 +40,7 @@ Types = Annotated[
 def register(app: CommandGroup) -> None:
     command(app, "list")(list_)
     command(app, "get")(get)
+    command(app, "save")(save)
     command(app, "history")(history)
     command(app, "watch")(watch)
     command(app, "update")(update)
@@ -105,6 +107,27 @@ def get(
     output.print_table(((_name(name), cell) for name, cell in cells.items()), indent="  ")
 
 
+def save(
+    session: Session,
+    journal: Journal,
+    record_id: RecordId,
+    field: Annotated[str, Argument("NAME")],
+    *,
+    destination: Destination,
+) -> None:
+    """Save the file in a field.
+
+    Example: akshi-node records save orders 17 photo --output roof.jpg
+    """
+    found = session.call(operations.get, journal, record_id)
+    print_notes(found["notes"])
+    record = found["record"]
+    if record is None or field not in record["files"]:
+        raise NotFound(f"{journal!r} has no record {record_id!r} with a file in {field!r}")
+    entry = {"journal": journal, "place": record["files"][field], "files": [record["value"][field]]}
+    save_file(session, entry, 0, destination)
+
+
 def history(session: Session, journal: Journal, record_id: RecordId) -> None:
     """Print who has written each value of a record.
 
@@ -150,6 +173,9 @@ def update(
     record_id: RecordId,
     fields: Fields = None,
     *,
+    files: Annotated[
+        list[str] | None, Option("--file", metavar="NAME=PATH", help="Attach a file. Repeatable.")
+    ] = None,
     version: Version = None,
     force: Force = False,
     idempotency_key: Key = None,
@@ -158,11 +184,18 @@ def update(
 
     Example: akshi-node records update orders 17 status=done hours:=2.5
     """
-    if not fields and not force:
+    if not (fields or files or force):
         raise UsageError("no fields were given", hint="add one as NAME=TEXT or NAME:=JSON")
     values = parse_fields(fields)
     options: dict[str, Any] = {"version": version, "idempotency_key": idempotency_key}
-    write = session.call(operations.update, journal, record_id, values, force=force, **options)
+    send = partial(
+        session.call, operations.update, journal, record_id, values, force=force, **options
+    )
+    if files:
+        paths = parse_files(files, values, is_stdin_used="-" in (fields or ()))
+        write = write_with_files(session, journal, paths, send)
+    else:
+        write = send()
     _print_write(session, write, f"wrote {', '.join(write['fields']) or 'the record'}")
 
 

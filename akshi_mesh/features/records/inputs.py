@@ -118,3 +118,18 @@ def _split(row: object, id_field: str) -> tuple[str, Json]:
         row = row["value"]
     row.pop("", None)  # pandas and R write their row numbers in a column without a name
     return check_id(str(record_id)), row
+
+
+def parse_files(words: list[str], fields: dict[str, Any], *, is_stdin_used: bool) -> dict[str, str]:
+    """Return the path for each field, from the values of --file."""
+    paths: dict[str, str] = {}
+    for word in words:
+        name, _, path = word.partition("=")
+        if not (name and path):
+            raise UsageError(f"invalid --file {word!r}: expected NAME=PATH")
+        if name in paths or name in fields:
+            raise UsageError(f"the field {name!r} was given twice")
+        if path == "-" and (is_stdin_used or path in paths.values()):
+            raise UsageError("only one - can be given, because it reads standard input")
+        paths[name] = path
+    return paths

@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import tempfile
 import zipfile
+from dataclasses import asdict, dataclass
 from types import SimpleNamespace
 
 import anyio
@@ -15,7 +16,12 @@ import pytest
 
 from akshi_mesh import client
 from akshi_mesh.client import File, connect
+from akshi_mesh.features.blob import operations as blobs
+from akshi_mesh.features.files import operations
+from identity.blobs import blob_at
 from tests.promises import world
+from tests.releases.nodes import Node, python_of
+from tests.releases.web_servers import web_server
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -25,7 +31,9 @@ DATA = random.Random(2).randbytes(5_000_003)
 @pytest.fixture(scope="module")
 def ada():
     with world.directory() as parent:
-        ada = world.node(parent, "ada", "[clients]\nport = 0\n[quota]\nfiles_mb = 200\n")
+        (parent / "mirror.py").write_text("def answer(task):\n    return task.parts\n")
+        settings = "[clients]\nport = 0\n[quota]\nfiles_mb = 200\n"
+        ada = world.node(parent, "ada", settings + world.agent("mirror", parent / "mirror.py"))
         with world.running(ada):
             yield ada
 
@@ -128,8 +136,6 @@ def test_full_quota_is_reported_and_frees_the_other_uploads(ada, node, tmp_path)
 
 
 def test_token_is_limited_to_its_journals_and_uploads(ada, node):
-    from akshi_mesh.features.files import operations
-
     private = node.append("private", "", files=[File(b"x")])
     readable = node.append("readable", "", files=[File(b"y")])
     with connect(**token_for(ada, "app", "journal:readable", "journal-write:own")) as app:
@@ -176,3 +182,102 @@ def test_commands_attach_show_and_save(ada, photo):
     assert "hi [file 0: roof.jpg (" in ada.must("journal", "read", "cli").out
     ada.must("journal", "save", "cli", entry["id"], "--output", str(photo.with_name("copy")))
     assert photo.with_name("copy").read_bytes() == DATA
+
+
+def test_records_commands_attach_and_save(ada, photo):
+    update = ("records", "update", "typed-in", "1", "--file")
+    assert ada.type(*update, f"photo={photo}", "--file", "log=-", stdin=b"piped").code == 0
+    for field, content in {"log": b"piped", "photo": DATA}.items():
+        ada.must("records", "save", "typed-in", "1", field, "--output", str(photo))
+        assert photo.read_bytes() == content
+    for wrong in (["photo"], [f"a={photo}", "a=1"], ["a=-", "--file", "b=-"], ["a=missing"]):
+        assert ada.type(*update, *wrong).code == 2
+
+
+@dataclass
+class Order:
+    note: str = ""
+    photo: File | None = None
+
+
+@pytest.mark.parametrize("cls", [None, Order])
+def test_file_that_was_read_can_be_written_anywhere(node, cls):
+    orders = node.records(f"orders-{bool(cls):d}", cls)
+    orders.update("1", {"note": "a", "photo": File(b"roof")})
+    value = orders.get("1").value
+    seen = []
+    for same in (value, asdict(value) if cls else value):
+        assert orders.update("1", same, on_progress=seen.append).fields == []
+    assert seen == []  # nothing was copied
+    for other in (orders, node.records(f"archive-{bool(cls):d}", cls)):
+        assert not other.update("2", value, idempotency_key="copy").is_repeat
+        assert other.update("2", value, idempotency_key="copy").is_repeat
+    assert "photo" in orders.update("1", value, force=True).fields
+    orders.update_many({"1": {"photo": File(b"wall")}, "3": {"photo": File(b"door")}})
+    orders.update("1", next(patch for patch in orders.history("1") if patch.is_file).values)
+    assert [orders.open(key, "photo").read() for key in "13"] == [b"roof", b"door"]
+    orders.erase("1")
+    assert other.open("2", "photo").read() == orders.open("2", "photo").read() == b"roof"
+    with pytest.raises(client.NotFound):
+        orders.open("2", "note")
+
+
+def test_secret_that_is_added_later_is_refused(ada, node, photo):
+    secret = b"q7Zk2VxN9fLp4RtB8wYc3HjM6sDg1AeU5"
+    content = bytes((192 << 10) - 9) + secret  # it spans two steps of the scan
+    photo.write_bytes(content)
+    entry = node.append("secret", "", files=[photo])
+    with connect(**token_for(ada, "sender", "a2a:mirror", "journal:secret")) as app:
+        task = app.send("self/mirror", "x", files=[photo])
+        assert task.files()[0].content == content
+        cid = blob_at(client.parts_of(task.info())[1]["url"]).cid
+        assert app.call(blobs.download, task.id, cid) == content
+        with (
+            connect(**token_for(ada, "other", "a2a:mirror")) as other,
+            pytest.raises(client.NotFound),
+        ):
+            other.call(blobs.download, task.id, cid)
+        options = ("--endpoint", "a.example", "--agent", "mirror", "--key", "file")
+        stored = ada.type("secrets", "set", "KEY", *options, stdin=secret)
+        assert stored.code == 0, stored
+        for refused in (task.files, lambda: app.open(entry), lambda: app.upload(content + DATA)):
+            with pytest.raises(client.ControlError, match="secret"):
+                refused()
+    assert node.open(entry).read() == content
+
+
+@pytest.mark.job("night")
+def test_files_cross_nginx(ada, photo):
+    direct = token_for(ada, "proxied", "journal-write:own", "a2a:mirror")
+    settings = {
+        "default": "",
+        "large": "client_max_body_size 1g;",
+        "streamed": "client_max_body_size 1g; proxy_request_buffering off; proxy_http_version 1.1;",
+    }
+    locations = (
+        f"location /{name}/ {{ proxy_pass {direct['url']}/; {more} }}"
+        for name, more in settings.items()
+    )
+    with web_server("nginx", " ".join(locations)) as origin:
+        with connect(f"{origin}/default", token=direct["token"]) as app:
+            with pytest.raises(client.Error, match="413"):
+                app.append("own", "", files=[photo])
+            assert app.send("self/mirror", "x", files=[photo]).files()[0].content == DATA
+        for name in ("large", "streamed"):
+            with connect(f"{origin}/{name}", token=direct["token"]) as app:
+                piped = File(SimpleNamespace(read=io.BytesIO(DATA).read))
+                entry = app.append("own", "", files=[photo, piped])
+                assert app.open(entry, 0).read() == app.open(entry, 1).read() == DATA
+                with pytest.raises(client.Denied):
+                    app.append("private", "", files=[photo])
+
+
+@pytest.mark.job("night")
+def test_attachments_reach_a_node_of_release_0_9(ada, photo):
+    old = Node(ada.home.with_name("old"), python_of("0007e003"))
+    old.command("init")
+    old.command("agents", "add", str(ada.home.with_name("mirror.py")))
+    with old.running(), connect(home=old.home) as node:
+        assert node.send("self/mirror", "x", files=[photo]).files()[0].content == DATA
+        with pytest.raises(client.NotFound, match="older release"):
+            node.append("notes", "", files=[photo])

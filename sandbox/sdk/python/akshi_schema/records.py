@@ -138,9 +138,12 @@ class RecordCodec:
             Record, info, value=self._value(value_with_files(info)), conflicts=conflicts
         )
 
-    def patch(self, info: Mapping[str, Any]) -> RecordPatch:
+    def patch(self, info: Mapping[str, Any], journal: str = "") -> RecordPatch:
         """Convert the API's `PatchInfo`."""
-        return from_info(RecordPatch, info, values=self._each_typed(info["values"]))
+        values = info["values"]
+        if info["is_file"]:
+            values = {name: StoredFile(values[name], journal, info["place"]) for name in values}
+        return from_info(RecordPatch, info, values=self._each_typed(values))
 
     def stored_name(self, name: str) -> str:
         """Return the name under which a field is stored. A leading "-" of `order_by` stays."""
