@@ -97,6 +97,7 @@ if TYPE_CHECKING:
         ErasureReport,
         ErasureState,
         FeedEntry,
+        FileInfo,
     )
     from akshi_mesh.features.task.operations import TaskInfo, TaskQuestion
     from akshi_mesh.process.home import Home as Home  # not in `__all__`, as it fails on Windows
@@ -147,6 +148,7 @@ __all__ = (
     "FeedEntry",
     "File",
     "FileDownload",
+    "FileInfo",
     "FileNotAvailable",
     "FileProgress",
     "Files",

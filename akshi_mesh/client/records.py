@@ -6,6 +6,7 @@ Every command loads the client, so import this module only in the functions that
 import builtins
 from collections.abc import Generator, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from akshi_mesh.api.errors import NotFound, RecordConflict
@@ -297,7 +298,9 @@ class AsyncRecords(Generic[T]):
     async def _call(
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
-        result: ResultT = await self._requests.call(operation, operation.bind(*args, **kwargs))
+        call = partial(self._requests.call, operation, operation.bind(*args, **kwargs))
+        has_key = kwargs.get("idempotency_key") is not None
+        result: ResultT = await (self._requests.with_retries(call) if has_key else call())
         return result
 
 

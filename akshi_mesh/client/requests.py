@@ -1,5 +1,6 @@
 """Send the HTTP requests of the two Python clients."""
 
+import io
 import json
 import math
 import os
@@ -10,7 +11,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, ParamSpec, Self, TypeVar, cast
 
 from akshi_mesh.api.connection import CONNECT_S, LocalNode, NodeConnection, NoNode, Place, Waits
 from akshi_mesh.api.encoding import decode, plain
@@ -30,7 +31,7 @@ from akshi_mesh.api.errors import (
     RecordConflict,
 )
 from akshi_mesh.api.operation import Operation
-from akshi_mesh.api.raw import OCTETS, RawBody, RawResult
+from akshi_mesh.api.raw import CHUNK_BYTES, OCTETS, RawBody, RawResult
 from akshi_mesh.client.errors import BodyTooLarge, InvalidResult, NodeBug
 from akshi_mesh.client.parts import parts_of
 from akshi_mesh.compat.aliases import BARE_EVENTS
@@ -114,11 +115,9 @@ class RequestSender:
 
         url = ""
         if len(data) > PIECE_BYTES:
-            from akshi_mesh.client.uploads import File, upload_body
-
             # An older node lacks the route, and a proxy may allow only small requests.
             with suppress(NotFound, BodyTooLarge):
-                url = await upload_body(self, upload, {}, File(data, media_type=OCTETS))
+                url = await self.call(upload, upload.bind(RawBody(_Slices(data), len(data))))
         if not url:
             key = int.from_bytes(os.urandom(6))
             for at in range(0, len(data), PIECE_BYTES):
@@ -346,6 +345,22 @@ class RequestSender:
             release()
         while self._idle:
             self._idle.pop().close()
+
+
+class _Slices:
+    """The chunks of `data`. Each iteration begins at its start, so a request can be repeated."""
+
+    def __init__(self, data: bytes) -> None:
+        self._stream = io.BytesIO(data)
+
+    def __aiter__(self) -> Self:
+        self._stream.seek(0)
+        return self
+
+    async def __anext__(self) -> bytes:
+        if chunk := self._stream.read(CHUNK_BYTES):
+            return chunk
+        raise StopAsyncIteration
 
 
 def run_blocking(coroutine: Coroutine[Any, Any, ResultT]) -> ResultT:

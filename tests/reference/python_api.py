@@ -157,6 +157,7 @@ def client_blocks() -> Iterator[str]:
     names += ["features/task/operations", "features/journal/operations"]
     paths = [f"akshi_mesh/{name}.py" for name in names]
     paths.append("sandbox/sdk/python/akshi_schema/records.py")
+    paths.append("sandbox/sdk/python/akshi_schema/files.py")
     exported = ast.literal_eval(definitions(parse(paths[0]))["__all__"].value)
     return module_blocks("", [*paths, "sync/tasks/states.py"], (*exported, "Home"))
 
