@@ -32,7 +32,7 @@ from akshi_mesh.cli.transfers import (
     save_file,
     transfer_progress,
 )
-from akshi_mesh.errors import OperatorError, Refused, UsageError
+from akshi_mesh.errors import OperatorError, Refused, Unreachable, UsageError
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.batches import BatchSender, batches_of
 from akshi_mesh.features.journal.erase_command import erase
@@ -172,6 +172,31 @@ def save(
     if found[0].entry is None:
         raise UsageError(f"entry {entry} was erased, or is not on this node")
     save_file(session, found[0].entry, index, destination)
+
+
+def wait_synced(
+    session: Session,
+    journal: Name,
+    entry: Annotated[str, Argument("ENTRY", help="The entry's ID, or its place as LOG:INDEX.")],
+    *,
+    peer: Annotated[str, Option(metavar="PEER", help="A node's name or DID, or @TAG.")],
+    wait: Annotated[float, Option(metavar="SECONDS", min=0, help="With 0, only ask.")] = 60,
+    files: Annotated[bool, Option("--files/--no-files", help="Wait for its files too.")] = True,
+) -> None:
+    """Wait until an entry of this node is on a peer's disk.
+
+    Exits with 4 if it has not arrived in time.
+
+    Example: akshi-node journal wait-synced notes ENTRY --peer bob
+    """
+    places = [entry]
+    if ":" not in entry:
+        found = session.call(operations.erasure, journal, [entry]).entries  # only resolves the ID
+        places = [match.place for match in found if match.everywhere] or [found[0].place]
+    subject = {"journal": journal, "places": places}
+    if not session.node().wait_synced(subject, peer, wait_s=wait, files=files):
+        raise Unreachable(f"{peer} has not confirmed the entry", hint="akshi-node peers")
+    session.answer({**subject, "peer": peer}, text=f"{peer} has the entry")
 
 
 def drop(
