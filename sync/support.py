@@ -48,6 +48,7 @@ class Feature(Enum):
     WIDE_CIRCUITS = ("wide-circuits", "relay large files quickly between two other nodes")
     FRAGMENTS = ("fragments", "receive large messages over a slow link")
     QUESTIONS = ("questions", "reply to an agent's question")
+    FILES = ("files", "store or pass on the files of entries")
     FLEETS = ("fleets", "belong to a fleet, or trust one")
     MEMBER_JOURNALS = ("member-journals", "exchange the journal entries of a fleet's members")
     PIECES = ("pieces", "stream a result")

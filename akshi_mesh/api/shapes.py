@@ -38,6 +38,16 @@ class JournalGap(TypedDict):
     hint: str
 
 
+class PeerFiles(TypedDict):
+    """The files that have yet to cross a link. `is_full` means that the peer has no room."""
+
+    to_send: int
+    to_send_bytes: int
+    to_fetch: int
+    to_fetch_bytes: int
+    is_full: bool
+
+
 class PeerInfo(TypedDict):
     """A trusted or connected peer.
 
@@ -65,6 +75,7 @@ class PeerInfo(TypedDict):
             `compared_ms`. Null if no journal has been compared since this node started.
         unaccepted: Journals that this node offers and the peer has not accepted.
         gaps: What this node has lost, lacks or leaves out of the journals that both share.
+        files: Null if this node has no files.
     """
 
     did: str
@@ -97,6 +108,7 @@ class PeerInfo(TypedDict):
     unaccepted: NotRequired[list[str]]
     refused_journals: NotRequired[list[str]]
     gaps: NotRequired[list[JournalGap]]
+    files: NotRequired[PeerFiles | None]
 
 
 class AgentInfo(TypedDict):

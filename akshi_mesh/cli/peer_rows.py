@@ -53,7 +53,7 @@ def describe_peer(peer: "PeerInfo") -> str:
             hidden = "this node's new entries appear late there"
         state = f"{state}; journals sync, but {hidden}"
     backlog = describe_backlog(peer)
-    if backlog and condition != "up_to_date":
+    if backlog and condition != "up_to_date" and peer.get("compared_ms"):
         backlog = f"{backlog} as of {output.when(peer['compared_ms'] or 0)}"
     parts = [state, backlog] if backlog else [state]
     parts += (gap["text"] for gap in peer.get("gaps", ()))
@@ -65,12 +65,21 @@ def describe_peer(peer: "PeerInfo") -> str:
 
 
 def describe_backlog(peer: "PeerInfo") -> str:
-    """Say how many of this node's journal entries the peer lacks, or return "" if unknown."""
+    """Say which entries and files have yet to cross the link, or return "" if unknown."""
     entries = peer.get("entries_behind")
-    if entries is None:
-        return ""
-    if entries:
-        return f"behind by {output.plural(entries, 'entry')}"
+    parts = [f"behind by {output.plural(entries, 'entry')}"] if entries else []
+    if files := peer.get("files"):
+        for verb, count, size_bytes in (
+            ("send", files["to_send"], files["to_send_bytes"]),
+            ("fetch", files["to_fetch"], files["to_fetch_bytes"]),
+        ):
+            if count:
+                left = output.size(size_bytes)
+                parts.append(f"{output.plural(count, 'file')} to {verb} ({left} left)")
+        if files["is_full"]:
+            parts.append("it has no room for files")
+    if parts or entries is None:
+        return ", ".join(parts)
     return "synced with gaps" if peer.get("gaps") else "up to date"
 
 

@@ -125,6 +125,10 @@ class JournalEngine(JournalWriter):
         self._deadline: float | None = None  # cached, since it is read after every commit
 
     @property
+    def sharing(self) -> Sharing:
+        return self._sharing
+
+    @property
     def deadline(self) -> float:
         """The time on the monotonic clock when `wake` is next due; ``inf`` if never."""
         if self._deadline is None:
@@ -322,6 +326,7 @@ class JournalEngine(JournalWriter):
     def _drop(self, peer: bytes) -> None:
         if link := self._sharing.links.pop(peer, None):
             self.peers.keep_progress(link)
+            self._sharing.on_change(peer)
         self._sharing.tree.forget()
         self._wants.lost(peer)
         self._search.lost(peer)
@@ -331,6 +336,7 @@ class JournalEngine(JournalWriter):
         link = self._sharing.links.get(supports.peer)
         if link is None:
             return []
+        self._sharing.on_change(link.peer)
         link.reads_holes = supports.holes
         link.reads_ranges = supports.ranges
         link.reads_erasures = supports.erasures

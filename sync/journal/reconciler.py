@@ -62,6 +62,7 @@ class JournalReconciler:
         return [link.send_effect(messages.Digest(mine, wants_answer=True))]
 
     def on_names(self, link: JournalLink, names: tuple[str, ...]) -> list[Effect]:
+        self.sharing.on_change(link.peer)
         first = link.theirs is None
         link.theirs = frozenset(names)
         link.undelivered = None

@@ -59,6 +59,8 @@ class Sharing:
         self._members = members
         self._me = me
         self.device_journals: Hook[[bytes], Collection[str]] = Hook(lambda _peer: ())
+        # Called in a transaction when what is shared with a peer may have changed.
+        self.on_change: Hook[[bytes], None] = Hook(lambda _peer: None)
         self.tree = PushTree(me)
         self.admission = Admission(store, policy, members, me=me, network=network)
         self.links: dict[bytes, JournalLink] = {}
@@ -86,6 +88,7 @@ class Sharing:
         The message also makes the peer offer entries again from authors that this node rejected
         earlier. This node's record of the rejections that it sent is therefore cleared.
         """
+        self.on_change(link.peer)
         link.refusals_sent.clear()
         link.asked.clear()
         link.undelivered = None

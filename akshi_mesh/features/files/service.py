@@ -1,7 +1,7 @@
 """The service for the files of entries. It loads its parts when the node first has a file."""
 
 from collections.abc import AsyncIterable, Awaitable, Iterable
-from functools import cached_property
+from functools import cache, cached_property
 from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
@@ -17,10 +17,12 @@ from sync.journal.entry import EntryPlace
 from sync.journal.tables.files import FileRow
 
 if TYPE_CHECKING:
+    from akshi_mesh.api.shapes import PeerFiles
     from akshi_mesh.context.node_context import NodeContext
     from akshi_mesh.features.files.reading import FileReader, OpenedFile
     from akshi_mesh.features.files.store import FileStore
     from akshi_mesh.features.files.sweeper import FileSweeper
+    from akshi_mesh.features.files.transfer.exchange import FileExchange
     from akshi_mesh.features.files.uploads import FileUploads, Upload
 
 TABLES: Final = ()  # they are part of the journals' schema
@@ -45,6 +47,7 @@ class FileService:
         self.table = state.table
         self.changed = Signal()
         self.fetch: Hook[[FileRow], Awaitable[None]] = Hook(_fetch_nothing)
+        self.with_peer: Hook[[bytes], PeerFiles | None] = Hook(lambda _peer: None)
         self._used = trio.Event()
         self.table.observers.append(self._note_change)
 
@@ -94,8 +97,8 @@ class FileService:
     ) -> "OpenedFile":
         """Open a file of an entry. Raises NotFound, FileNotAvailable or FileHasSecret."""
         row = self.table.find(journal, place, index) if index.bit_length() < 64 else None
-        if row is not None and not row.is_held and wait_s > 0:
-            with trio.move_on_after(wait_s):
+        if row is not None and not row.is_held:
+            with trio.move_on_after(wait_s if wait_s > 0 else 0):
                 await self.fetch(row)
             row = self.table.find(journal, place, index)
         if row is None:
@@ -162,4 +165,27 @@ def build(node: "NodeContext") -> FileService:
     node.early_runs.append(service.run)
     node.erasure.steps.insert(0, service.purge)
     node.warnings.append(service.warnings)
+    _add_transfer(node, service)
     return service
+
+
+def _add_transfer(node: "NodeContext", service: FileService) -> None:
+    @cache
+    def exchange() -> "FileExchange":
+        from akshi_mesh.features.files.transfer.exchange import FileExchange
+
+        return FileExchange(node)
+
+    async def run(*, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        task_status.started()
+        await service.wait_used()
+        await exchange().run()
+
+    for name in ("file-list", "file-get"):
+        node.links.streams.serve(
+            name,
+            handle=lambda stream: exchange().sender.serve(stream),
+            check=lambda stream: exchange().sender.check(stream),
+        )
+    service.fetch.fill(lambda row: exchange().reads.fetch(row))
+    node.early_runs.append(run)

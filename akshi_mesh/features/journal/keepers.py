@@ -179,6 +179,7 @@ class Keepers:
     def __post_init__(self) -> None:
         self._changed = Signal()
         self._wakes: dict[str, Signal] = {}  # one per running `_serve` task
+        self._redialed: set[str] = set()  # journals with files that no keeper has
         self._growths = Counter[str]()
         self._synced_at: dict[tuple[str, bytes], int] = {}  # `_growths` at the last sync
         self._failed: set[bytes] = set()  # keepers that are tried last
@@ -214,6 +215,11 @@ class Keepers:
         if journal in self._wakes:
             self._growths[journal] += 1
             self._wakes[journal].notify()
+
+    def redial(self, journal: str) -> None:
+        """Link to a keeper even if it has all entries, so that it can fetch their files."""
+        self._redialed.add(journal)
+        self.grew(journal)
 
     async def fetch(self, journal: str) -> JournalOutOfSync | None:
         """Sync `journal` from a fleet member that stores it. Return the error if that failed."""
@@ -313,9 +319,11 @@ class Keepers:
         """
         written = JournalView(self.database).written_by(journal, self.mesh.me)
         sql = "SELECT entries FROM journal_handed_over WHERE journal = ?"
-        if written == (self.database.value(sql, (journal,)) or 0):
+        handed_over = self.database.value(sql, (journal,)) or 0
+        if written == handed_over and journal not in self._redialed:
             return False
         await self._sync_with_any(journal, self._hand_over_to)
+        self._redialed.discard(journal)
         with self.database.transaction():
             sql = "INSERT OR REPLACE INTO journal_handed_over VALUES (?, ?)"
             self.database.execute(sql, (journal, written))

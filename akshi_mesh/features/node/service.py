@@ -175,6 +175,8 @@ class Peers:
         trip_s = link.round_trip_s if link else None
         cause, why, hint = self._why_down(key, link)
         backlog = self._mesh.journals.peers.backlog(key)
+        files = self._node.files.with_peer(key)
+        behind = (files and files["to_send"]) or backlog.entries
         address = self._address(key, link, trusted)
         sources = self._addresses.sources_of(key, address) if address else set()
         lacks = [feature.wire_name for feature in self._mesh.support.lacking(key)]
@@ -200,7 +202,7 @@ class Peers:
             "upgrade": upgrade_hint(self._name_of(key), RELEASE) if lacks else "",
             "clock_ahead_ms": self._mesh.clocks.ahead_ms(key),
             "device_role": self._node.devices.role_of(key),
-            "condition": condition_of(link, cause=cause, entries_behind=backlog.entries),
+            "condition": condition_of(link, cause=cause, entries_behind=behind),
             "cause": cause,
             "remedy": (link.remedy if link and hint else None) or hint,
             "seen_ms": self._node.directory.last_seen_ms(key),
@@ -209,6 +211,7 @@ class Peers:
             "unaccepted": list(backlog.unaccepted),
             "refused_journals": list(backlog.refused),
             "gaps": self._node.journal.gaps_with(key),
+            "files": files,
         }
 
     def _via(self, link: LinkInfo | None) -> str | None:

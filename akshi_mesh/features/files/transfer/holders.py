@@ -1,0 +1,158 @@
+"""Learn and store which files each peer holds, and how it treats each journal's files."""
+# ruff: noqa: S608 - only constants are interpolated into SQL
+
+import time
+from collections.abc import Sequence
+from typing import Final, NoReturn
+
+import trio
+
+from akshi_mesh.features.files.transfer import protocol
+from akshi_mesh.features.files.transfer.peers import RETRY, FileLink, FilePeers, FileRanges
+from akshi_mesh.features.files.transfer.protocol import CHANGED, ITEMS_MAX, NUMBER_MAX, FileMode
+from akshi_mesh.transport.streams.errors import StreamReset
+from sandbox.pacing.signal import Signal
+from sync.errors import StorageUnavailable
+from sync.journal.tables.files import IS_VISIBLE
+
+PAGE_FILES: Final = 256  # that one digest covers
+PAUSE_S: Final = 0.05  # between comparisons, so that changes share one
+REST_FACTOR: Final = 4  # a peer that keeps announcing changes gets a fifth of the CPU time
+_NUMBER: Final = "seq * 16 + number"
+_IN_RANGE: Final = f"log = ?1 AND seq BETWEEN ?2 / 16 AND ?3 / 16 AND {_NUMBER} BETWEEN ?2 AND ?3"
+_PAGE: Final = (
+    f"SELECT {_NUMBER}, id, sponsor IS NOT NULL, peer IS NOT NULL FROM journal_files"
+    f" LEFT JOIN journal_file_holders ON file = id AND peer = ?4 WHERE {_IN_RANGE}"
+    f" ORDER BY seq, number LIMIT {PAGE_FILES}"
+)
+_HELD: Final = (
+    f"SELECT {_NUMBER} FROM journal_files f WHERE {_IN_RANGE} AND sponsor IS NOT NULL"
+    f" AND {IS_VISIBLE} ORDER BY seq, number LIMIT {protocol.LISTED_MAX}"
+)
+HELD_BY: Final = "EXISTS (SELECT 1 FROM journal_file_holders WHERE file = f.id AND peer = ?)"
+_Item = tuple[bytes, int, int, bytes]
+
+
+class FileHolders:
+    """Asks peers for their lists. `changed` is notified when an answer has news."""
+
+    def __init__(self, peers: FilePeers, changed: Signal) -> None:
+        self.changed = changed
+        self._peers = peers
+        self._db = peers.node.database
+
+    def held_here(self, log: bytes, first: int, last: int) -> list[int]:
+        return [number for (number,) in self._db.rows(_HELD, (log, first, last))]
+
+    def holds(self, peer: bytes, row_id: int) -> bool:
+        return bool(self._peers.table.select(f"id = ? AND {HELD_BY}", (row_id, peer)))
+
+    def forget(self, peer: bytes, row_id: int) -> None:
+        with self._db.transaction():
+            sql = "DELETE FROM journal_file_holders WHERE file = ? AND peer = ?"
+            self._db.execute(sql, (row_id, peer))
+
+    def mode_of(self, peer: bytes, journal: str) -> FileMode:
+        """Return a peer's last mode. Until it has sent one, expect it to fetch files."""
+        sql = "SELECT mode FROM journal_file_peers WHERE peer = ? AND journal = ?"
+        mode = self._db.value(sql, (peer, journal))
+        return FileMode.FETCHES_ALL if mode is None else FileMode(mode)
+
+    def note_mode(self, peer: bytes, journal: str, mode: int) -> None:
+        mode &= sum(FileMode)
+        if mode != self.mode_of(peer, journal):
+            with self._db.transaction():
+                sql = "INSERT OR REPLACE INTO journal_file_peers VALUES (?, ?, ?)"
+                self._db.execute(sql, (peer, journal, mode))
+            self.changed.notify()
+
+    async def follow(self, link: FileLink) -> NoReturn:
+        """Compare lists with one peer whenever either side has changed."""
+        failures = 0
+        while True:
+            await link.list_due.wait()
+            told = link.to_tell
+            link.to_tell = FileRanges()
+            try:
+                for journal, items in (await self._items(link, told)).items():
+                    for start in range(0, len(items) or 1, ITEMS_MAX):
+                        await self._ask(link, journal, items[start : start + ITEMS_MAX])
+                failures = 0
+            except (StreamReset, StorageUnavailable):
+                failures += 1
+                for log, (first, last) in told.items():
+                    link.to_tell.include(log, first, last)
+                link.must_ask_all = True
+                link.list_due.notify()
+            await trio.sleep(RETRY.pause_s(failures) if failures else PAUSE_S)
+
+    async def _items(self, link: FileLink, told: FileRanges) -> dict[str, list[_Item]]:
+        """Return what to send for each journal. A new mode needs no items."""
+        peers = self._peers
+        asked = link.to_ask
+        link.to_ask = FileRanges()
+        if link.must_ask_all:
+            link.must_ask_all = False
+            asked.update((row.log, (0, NUMBER_MAX)) for row in peers.sharing.rows(link.sync))
+        items: dict[str, list[_Item]] = {}
+        for log in {*asked, *told}:
+            await trio.lowlevel.checkpoint()
+            if journal := peers.journal_of(link.peer, log):
+                found = await self._pages(link, journal, log, *asked[log]) if log in asked else []
+                found += [(log, *told[log], CHANGED)] if log in told else []
+                if found:
+                    items.setdefault(journal, []).extend(found)
+        for journal, mode in link.told_modes.items():
+            if mode != peers.mode(journal) and peers.shares(link.peer, journal):
+                items.setdefault(journal, [])
+        return items
+
+    async def _pages(
+        self, link: FileLink, journal: str, log: bytes, first: int, last: int
+    ) -> list[_Item]:
+        items = []
+        while first <= last:
+            started_s = time.thread_time()
+            page = self._db.rows(_PAGE, (log, first, last, link.peer))
+            if page and (self._peers.fetches_all(journal) or any(row[2] for row in page)):
+                believed = [number for number, _, _, is_there in page if is_there]
+                items.append((log, page[0][0], page[-1][0], protocol.digest_of(believed)))
+            if len(page) < PAGE_FILES:
+                break
+            first = page[-1][0] + 1
+            await trio.sleep(REST_FACTOR * (time.thread_time() - started_s))
+        return items
+
+    async def _ask(self, link: FileLink, journal: str, items: Sequence[_Item]) -> None:
+        mode = self._peers.mode(journal)
+        request = {"journal": journal, "mode": mode}
+        streams = self._peers.node.links.streams
+        async with await streams.open(link.peer, "file-list", request) as stream:
+            await stream.send_all(b"".join(protocol.LIST_ITEM.pack(*item) for item in items))
+            await stream.send_eof()
+            self.note_mode(link.peer, journal, ord(await protocol.receive_part(stream, 1)))
+            link.told_modes[journal] = mode
+            for log, first, last, digest in items:
+                if digest != CHANGED:
+                    numbers = await protocol.receive_answer(stream, first, last)
+                    if numbers is not None:
+                        self._store(link, log, first, last, numbers)
+
+    def _store(
+        self, link: FileLink, log: bytes, first: int, last: int, numbers: Sequence[int]
+    ) -> None:
+        if len(numbers) == protocol.LISTED_MAX and numbers[-1] < last:
+            link.to_ask.include(log, numbers[-1] + 1, last)
+            link.list_due.notify()
+            last = numbers[-1]
+        listed = set(numbers)
+        with self._db.transaction():
+            for number, row_id, _, was_there in self._db.rows(_PAGE, (log, first, last, link.peer)):
+                is_there = number in listed and (link.peer, row_id) not in self._peers.wrong
+                if is_there and not was_there:
+                    sql = "INSERT INTO journal_file_holders VALUES (?, ?)"
+                    self._db.execute(sql, (row_id, link.peer))
+                    link.fetch_due.notify()
+                elif was_there and not is_there:
+                    self.forget(link.peer, row_id)
+        self.changed.notify()

@@ -1,0 +1,117 @@
+"""The state that the parts of the transfer share: the linked peers, and what each may have."""
+
+import math
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from akshi_mesh.api.errors import ControlError
+from akshi_mesh.features.files.transfer.protocol import FileMode
+from akshi_mesh.transport.streams.errors import StreamReset
+from sandbox.pacing.backoff import Backoff
+from sandbox.pacing.signal import Signal
+from sync.errors import StorageUnavailable
+from sync.journal.sharing import JournalLink
+from sync.journal.tables.files import FileRow
+
+if TYPE_CHECKING:
+    from akshi_mesh.context.node_context import NodeContext
+    from akshi_mesh.features.files.store import FileStore
+
+FAILURES: Final = (
+    StreamReset,
+    ControlError,
+    StorageUnavailable,
+)  # of the link, the folder or node.db
+RETRY: Final = Backoff(0.5, 3_600.0)  # a peer that keeps failing costs almost no traffic
+READS_MAX: Final = 4  # concurrent reads from one peer, which serves twice as many streams
+
+
+class FileRanges(dict[bytes, tuple[int, int]]):
+    """The first and last file number of one range for each log."""
+
+    def include(self, log: bytes, first: int, last: int) -> None:
+        known = self.get(log, (first, last))
+        self[log] = (min(first, known[0]), max(last, known[1]))
+
+
+@dataclass(eq=False, slots=True)
+class FileProgress:
+    """The file that a stream is carrying."""
+
+    row: FileRow
+    offset: int
+
+
+@dataclass(eq=False)
+class FileLink:
+    """The state of the transfer on one link."""
+
+    sync: JournalLink
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    to_ask: FileRanges = field(default_factory=FileRanges)
+    to_tell: FileRanges = field(default_factory=FileRanges)
+    told_modes: dict[str, FileMode] = field(default_factory=dict)
+    must_ask_all: bool = True
+    list_due: Signal = field(default_factory=Signal)
+    fetch_due: Signal = field(default_factory=Signal)
+    reads: trio.Semaphore = field(default_factory=lambda: trio.Semaphore(READS_MAX))
+    error: str = ""  # why the last background fetch failed
+    bytes_per_s: float = math.inf  # of the last background fetch, if it took long
+
+    @property
+    def peer(self) -> bytes:
+        return self.sync.peer
+
+
+class FilePeers:
+    """Applies the journals' settings and sharing rules to files.
+
+    Attributes:
+        unfit: The smallest file of each log for which there is no room, and why.
+        wrong: The peers that have sent wrong bytes, each with the row ID of the file.
+    """
+
+    def __init__(self, node: "NodeContext") -> None:
+        self.node = node
+        self.store: FileStore = node.files.store
+        self.table = self.store.table
+        self.sharing = node.mesh.journals.sharing
+        self.links: dict[bytes, FileLink] = {}
+        self.unfit: dict[bytes, tuple[FileRow, str]] = {}
+        self.wrong: set[tuple[bytes, int]] = set()
+
+    def mode(self, journal: str) -> FileMode:
+        config = self.node.config
+        table = next((table for table in config.journals if table.name == journal), None)
+        default = "on-demand" if config.mesh.metered else "all"
+        mode = FileMode(0) if table and table.keep else FileMode.KEEPS_ALL
+        if ((table and table.files) or default) == "all":
+            mode |= FileMode.FETCHES_ALL
+        if any(row.journal == journal for row, _ in self.unfit.values()):
+            mode |= FileMode.IS_FULL
+        return mode
+
+    def fetches_all(self, journal: str) -> bool:
+        return FileMode.FETCHES_ALL in self.mode(journal)
+
+    def shares(self, peer: bytes, journal: str) -> bool:
+        link = self.sharing.links.get(peer)
+        may_sync = self.node.mesh.journals.peers.may_sync
+        return bool(link and journal in link.journals and may_sync(peer, journal))
+
+    def journal_of(self, peer: bytes, log_id: bytes) -> str | None:
+        """Return a log's journal, if this node would send the log's entries to `peer`."""
+        link = self.sharing.links.get(peer)
+        log = self.node.mesh.journals.store.log(log_id)
+        return log.name.journal if link and log and self.sharing.is_shared(link, log.name) else None
+
+    def is_missing(self, row: FileRow) -> bool:
+        current = self.table.find(row.journal, row.place, row.number)
+        return current is not None and current.id == row.id and not current.is_held
+
+    def wake(self) -> None:
+        for link in self.links.values():
+            link.list_due.notify()
+            link.fetch_due.notify()
