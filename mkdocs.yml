@@ -62,6 +62,7 @@ nav:
       - Tasks and journals:
           - Typed agents: docs/howto/typed-agents.md
           - Shared journals: docs/howto/journals.md
+          - Offline records: docs/howto/records.md
           - Batches: docs/howto/batches.md
           - Erase an entry: docs/howto/erase-entries.md
           - API clients: docs/howto/clients.md

@@ -9,7 +9,7 @@ import signal
 import socket
 import subprocess
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from unittest.mock import patch
 
@@ -20,6 +20,7 @@ from tests import forks
 from tests.howto.elision import Elision
 from tests.howto.page import File, Page, Step
 from tests.patient import PATIENT
+from tests.promises import world
 from tests.promises.world import long_timeouts
 
 ROOT = Path(__file__).parents[2]
@@ -29,7 +30,7 @@ POLL_S = 0.05
 # These commands change nothing until they succeed, so they can be retried.
 LOOKING = re.compile(
     r"akshi-node (approvals list|task get|task watch|audit tail|journal read|peers|spend show"
-    r"|mcp list|schedule list|status|models add llama)"
+    r"|mcp list|schedule list|status|models add llama|records get)"
 )
 _BEGIN = re.compile(r"mkdir (\w+) && cd \1")
 # Transient messages that a reader rarely sees: an agent is starting, or a link is not up yet.
@@ -193,3 +194,16 @@ class Workbench:
         for home in running_homes(self._directory):
             code, printed = _typed(["stop", "--home", str(home)])
             assert code == 0, printed
+
+
+@contextlib.contextmanager
+def workbench_for(page: Page, monkeypatch) -> Iterator[tuple[Workbench, Path, dict[str, str]]]:
+    """Yield a workbench in a new working directory, that directory, and the real ports."""
+    monkeypatch.setenv("PATH", f"{ROOT / '.venv/bin'}{os.pathsep}{os.environ['PATH']}")
+    ports, reserved = ports_for([page])
+    with world.directory() as directory, contextlib.ExitStack() as stack:
+        for port in reserved:
+            stack.enter_context(port)
+        monkeypatch.chdir(directory)
+        bench = stack.enter_context(contextlib.closing(Workbench(page, directory, ports)))
+        yield bench, directory, ports
