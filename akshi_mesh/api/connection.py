@@ -90,6 +90,9 @@ class NodeConnection:
         if body is not None:
             with suppress(ConnectionError):  # the response may say why the node stopped reading
                 await self._send_body(body)
+        return await self._status()
+
+    async def _status(self) -> int:
         while self._head is None:
             await self._read_head()
         return self._head.status

@@ -16,7 +16,7 @@ from akshi_mesh.cli.shortened import note_shortened, same_command
 from akshi_mesh.cli.transfers import Destination, save_file, write_with_files
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.journal.erase_command import confirm_erasure
-from akshi_mesh.features.journal.operations import Note
+from akshi_mesh.features.journal.operations import FileSource, Note
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.inputs import parse_fields, parse_files, read_updates
 from akshi_mesh.features.records.operations import PatchInfo, RecordInfo, WriteInfo
@@ -188,9 +188,12 @@ def update(
         raise UsageError("no fields were given", hint="add one as NAME=TEXT or NAME:=JSON")
     values = parse_fields(fields)
     options: dict[str, Any] = {"version": version, "idempotency_key": idempotency_key}
-    send = partial(
-        session.call, operations.update, journal, record_id, values, force=force, **options
-    )
+
+    def send(files: dict[str, FileSource] | None = None) -> WriteInfo:
+        return session.call(
+            operations.update, journal, record_id, values, files=files, force=force, **options
+        )
+
     if files:
         paths = parse_files(files, values, is_stdin_used="-" in (fields or ()))
         write = write_with_files(session, journal, paths, send)

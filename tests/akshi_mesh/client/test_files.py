@@ -128,11 +128,12 @@ def test_transfers_outlive_a_restart(ada, node):
 def test_full_quota_is_reported_and_frees_the_other_uploads(ada, node, tmp_path):
     with (huge := tmp_path / "huge").open("wb") as file:
         file.truncate(500 << 20)
-    incoming = ada.home / "files/incoming"
-    before = set(incoming.glob("*"))
+    incoming = ada.home / "entry-files/incoming"
+    node.append("notes", "", files=[File(b"")])
+    before = set(incoming.iterdir())
     with pytest.raises(client.Denied, match="quota"):
         node.append("notes", "", files=[File(b"x"), huge])
-    world.wait_until(lambda: set(incoming.glob("*")) <= before, "the upload to be deleted")
+    world.wait_until(lambda: set(incoming.iterdir()) <= before, "the upload to be deleted")
 
 
 def test_token_is_limited_to_its_journals_and_uploads(ada, node):
