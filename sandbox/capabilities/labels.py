@@ -124,7 +124,7 @@ class LabelPort(Protocol):
 
         A journal that is shared with other nodes is both untrusted and private. An unshared journal
         is private if it has entries by anyone but this node's agents, and also untrusted if any of
-        those entries were not written by this node.
+        those entries were not written by this node. An API client that writes counts as a node.
         """
 
     def private_writers(self, journal: str) -> set[str]:

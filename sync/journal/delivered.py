@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from sync.hook import Hook
 from sync.journal.entry import SIZE_MAX, is_erasures
-from sync.journal.messages import GAPS_MAX, AskHeld, Effect, Held, Probe, Want
+from sync.journal.messages import GAPS_MAX, AskHeld, Effect, HeldEntries, Probe, Want
 from sync.journal.sharing import JournalLink, Sharing
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Log
@@ -45,7 +45,7 @@ class PeerCopy(NamedTuple):
 
 
 class DeliveredLogs:
-    """Handles `AskHeld` and `Held`. Call each method that takes a link in a transaction."""
+    """Handles `AskHeld` and `HeldEntries`. Methods that take a link need a transaction."""
 
     def __init__(self, store: JournalStore, sharing: Sharing, me: bytes) -> None:
         self._store = store
@@ -140,7 +140,7 @@ class DeliveredLogs:
         self._keep(link, log, copy._replace(doubted_from=min(want.start, copy.end)))
         return self.ask(link.peer, [log.id], again=True)
 
-    def note_held(self, link: JournalLink, held: Held, now_ms: int) -> None:
+    def note_held(self, link: JournalLink, held: HeldEntries, now_ms: int) -> None:
         log = self._shared_log(link, held.log)
         if log is None or log.id not in link.asked_held:
             return
@@ -200,10 +200,10 @@ class DeliveredLogs:
             link.awaited[log_id] = (size, state)
         return [] if state == reported else [link.send_effect(held)]
 
-    def _held(self, link: JournalLink, log_id: bytes) -> Held:
+    def _held(self, link: JournalLink, log_id: bytes) -> HeldEntries:
         log = self._store.shared_log(log_id, link.journals)
         if log is None or log.disputed or self._store.authors.node_of(log.name.author) != link.peer:
-            return Held(log_id, 0, 0, ())
+            return HeldEntries(log_id, 0, 0, ())
         gaps = self._db.rows(
             "SELECT max(start, ?2), stop FROM journal_holes WHERE log = ?1 AND stop > ?2"
             " UNION ALL SELECT seq, seq + 1 FROM journal_tombstones INDEXED BY journal_withheld"
@@ -212,7 +212,7 @@ class DeliveredLogs:
         )
         if len(gaps) == GAPS_MAX:
             gaps.append((gaps[-1][0], log.size))
-        return Held(log_id, log.size, log.removed, tuple(chain.from_iterable(_merged(gaps))))
+        return HeldEntries(log_id, log.size, log.removed, tuple(chain.from_iterable(_merged(gaps))))
 
 
 def _copy(size: int | None = 0, gaps: str | None = "", doubted_from: int | None = None) -> PeerCopy:

@@ -438,7 +438,7 @@ class JournalEngine(JournalWriter):
                 return []
             case messages.AskHeld():
                 return self.delivered.answer(link, message)
-            case messages.Held():
+            case messages.HeldEntries():
                 self.delivered.note_held(link, message, now.wall_ms)
                 self.retention.unsynced.confirm(link.shared, link.progress.size_of)
                 return []

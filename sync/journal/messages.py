@@ -13,7 +13,7 @@ Each message is a CBOR map with one valid encoding:
 
 With many logs, `AskRange` and `RangeReply` take the place of `Have` (see `ranges.py`).
 `AskApplied` and `ErasuresApplied` confirm erasures (see `confirmations.py`).
-`AskHeld` and `Held` confirm entries (see `delivered.py`).
+`AskHeld` and `HeldEntries` confirm entries (see `delivered.py`).
 
 Each message may be lost, repeated or delayed without harm. Spec: docs/spec/journal.md.
 """
@@ -295,14 +295,14 @@ class ErasuresApplied(Record):
 
 @dataclass(frozen=True, slots=True)
 class AskHeld(Record):
-    """A request for `Held`, now and once the receiver has `size` entries of the sender's log."""
+    """A request for `HeldEntries`, now and once the receiver has `size` entries of `log`."""
 
     log: Annotated[LogId, 1]
     size: Annotated[Size, 2]
 
 
 @dataclass(frozen=True, slots=True)
-class Held(Record):
+class HeldEntries(Record):
     """The sender has the entries from `removed` to `size` on disk, except for `gaps`."""
 
     log: Annotated[LogId, 1]
@@ -329,7 +329,7 @@ Message: TypeAlias = (
     | AskApplied
     | ErasuresApplied
     | AskHeld
-    | Held
+    | HeldEntries
 )
 # A message type's position in that union is its wire code.
 _KINDS: Final[tuple[type[Message], ...]] = get_args(Message)

@@ -250,7 +250,7 @@ class EntryTransfer:
             return []
         match self.receiver.fill(message, log, link.source()):
             case Stored(filled):
-                self.store.database.require_flush()  # `Held` may confirm them
+                self.store.database.require_flush()  # `HeldEntries` may confirm them
                 effects: list[Effect] = [EntriesAppended(log.name.journal)]
                 if message.end < filled.whole_from:
                     effects.append(link.send_effect(messages.Want(log.id, message.end)))

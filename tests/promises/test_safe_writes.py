@@ -9,7 +9,11 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.client import connect
+from tests.brokers import needs_broker
+from tests.forks import running_fleet
 from tests.promises import world
+from tests.releases import record
+from tests.releases.copies_home import LISTEN
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -117,3 +121,36 @@ def test_pipe_keys_and_delivery_outlive_an_offline_restart(nodes):
         waiting = threads.submit(node.wait_synced, late, peer="office", wait_s=world.WAIT_S)
         office.start(listen=addresses["office"])
         assert waiting.result()
+
+
+@pytest.mark.job("night")
+def test_previous_release_confirms_entries_and_serves_old_calls(tmp_path):
+    new = record.new_node(tmp_path / "new")
+    old = record.new_node(tmp_path / "old", "0007e003")
+    new.command("trust", "add", old.did, "--name", "old", "--allow", "journal:notes")
+    old.command("trust", "add", new.did, "--allow", "journal:notes")
+    with new.running(*LISTEN), old.running(*record.dialling(new)):
+        with connect(home=new.home) as node:
+            for text in "abc":
+                assert node.wait_synced(node.append("notes", text), "old", wait_s=world.WAIT_S)
+        type(new)(old.home).command("journal", "append", "notes", "-", "--lines", typed="d\n")
+        with connect(home=old.home) as node:
+            node.append("notes", "e")
+            with pytest.raises(BadRequest, match="older release"):
+                node.append("notes", "f", idempotency_key="k")
+            assert [entry["text"] for entry in node.read("notes")] == list("abcde")
+
+
+@needs_broker
+@pytest.mark.job("night")
+def test_member_waits_for_a_keeper():
+    members = {"one": ["keeper"], "ann": ["ci"]}
+    with world.directory() as parent, running_fleet(parent, members, registrar="one") as fleet:
+        keeper, member = map(world.Node, (fleet.registrar, *fleet.nodes.values()))
+        keeper.must("trust", "add", "fleet", "--tag", "ci", "--allow", "journal:log")
+        for node in (keeper, member):
+            node.must("journal", "share", "log", "--with", "@keeper")
+        with connect(home=member.home) as client:
+            for peer in ("@keeper", keeper.did):
+                assert client.wait_synced(client.append("log", peer), peer, wait_s=world.WAIT_S)
+                assert peer in keeper.must("journal", "read", "log").out

@@ -377,6 +377,21 @@ def test_a_prompt_that_is_too_long_for_the_model_is_shortened(
         clerk.run("z" * 6_000)
 
 
+def test_entry_of_an_api_client_is_not_remembered(akshi: Any, play: Any) -> None:
+    text = json.dumps({"from": "ann", "task": "earlier", "answer": "yes"})
+    entries = [
+        {"id": "1", "tag": "talk", "text": text, "originator": originator}
+        for originator in ("did:key:z", "did:key:z/client.app")
+    ]
+    model = play(
+        "done",
+        journal__read=lambda *_: json.dumps({"entries": entries, "next": None}),
+        journal__append=lambda *_: json.dumps({"id": "2"}),
+    )
+    akshi.Assistant("You talk.", memory="talk").run(akshi.Task("1", "ann", [{"text": "new"}]))
+    assert json.dumps(model.prompts[0]["messages"][1:]).count("earlier") == 1
+
+
 def test_images_of_a_task_are_shown_to_the_model(akshi: Any, play: Any) -> None:
     model = play("a cat")
     parts = [{"text": "what is it?"}, {"raw": "iVBORw0KGgo=", "mediaType": "image/png"}]

@@ -146,6 +146,9 @@ class ClientsProvider(Protocol):
     def budget(self, agent: str) -> SpendPolicy | None:
         """Return the budget of an API client, such as `client.editor`."""
 
+    def writable_journals(self) -> set[str]:
+        """Return the journals to which an API client may write."""
+
     def token_of(self, hop: str) -> bytes:
         """Return the token hash of `did:key:…/client.NAME`, or b"" for another node's client."""
 

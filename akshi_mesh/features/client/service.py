@@ -284,6 +284,9 @@ class ClientService:
         spend = DailySpend.parse(client.spend)
         return SpendPolicy(Money(spend.micro, spend.currency))
 
+    def writable_journals(self) -> set[str]:
+        return {journal for caller in self._valid() for journal in caller.writable_journals}
+
     def token_of(self, hop: str) -> bytes:
         """Return the token hash of the API client `hop`, or b"" if there is no such client.
 

@@ -1,4 +1,4 @@
-"""The one path by which the API writes entries, for the owner and for API clients."""
+"""Write entries for the owner and for API clients. Every write of the API takes this path."""
 
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
@@ -75,7 +75,7 @@ class JournalWrites:
 
         `request` is JSON data that a repeat must match, and `anchors` are the stored entries whose
         text it has without writing it. `result` is JSON data to return for a repeat; it outlives
-        an erasure, so it must have no text. The caller will not repeat `finished_key` any more.
+        an erasure, so it must have no text. The caller will no longer repeat `finished_key`.
         """
         if earlier := self.repeated(caller, journal, key, request):
             return earlier
@@ -103,7 +103,7 @@ class JournalWrites:
     def _claim(
         self, client: str, originator: str, entries: Sequence[NewEntry], key: str | None
     ) -> int:
-        """Return the size of `entries`, or raise Denied if the client has no room for the write."""
+        """Return the size of `entries`, or raise Denied if the write exceeds a quota."""
         size_bytes = len(entries) * (ENTRY_OVERHEAD_BYTES + _FIELD_BYTES + len(originator))
         size_bytes += sum(len((new.tag + new.text).encode(errors="replace")) for new in entries)
         full = f"of client {client} reached their quota of {self._quota_mb} MiB"

@@ -28,7 +28,7 @@ WRITES_SCHEMA: Final = (
         log BLOB NOT NULL, block INTEGER NOT NULL, client TEXT NOT NULL,
         stop INTEGER NOT NULL, bytes INTEGER NOT NULL, PRIMARY KEY (log, block, client)
     ) STRICT, WITHOUT ROWID""",
-    # The journals in which this node's key has signed an API client's text.
+    # The journals in which this node's key signed an API client's text.
     "CREATE TABLE IF NOT EXISTS client_journals (journal TEXT PRIMARY KEY) STRICT, WITHOUT ROWID",
     """CREATE TABLE IF NOT EXISTS delivered_logs (  -- see `delivered.py`
         peer BLOB NOT NULL, log BLOB NOT NULL, size INTEGER NOT NULL,

@@ -3,7 +3,7 @@
 import pytest
 
 from sync.journal import messages
-from sync.journal.messages import AskHeld, Held, Misbehaved, PeerSupports, Received
+from sync.journal.messages import AskHeld, HeldEntries, Misbehaved, PeerSupports, Received
 from tests.sync.journal_mesh import Mesh
 
 
@@ -170,12 +170,12 @@ def test_peer_cannot_confirm_unwritten_entries_or_ask_about_other_logs():
     mesh.write_all("a")
     mesh.connect_all()
     mesh.ask(bob)
-    mesh.tell(bob, ann, Held(mesh.log, 99, 0, ()))
+    mesh.tell(bob, ann, HeldEntries(mesh.log, 99, 0, ()))
     ann.write("b", mesh.now)
     assert mesh.lacking(bob) == [(1, 2)]
     (answer,) = mesh.tell(cat, bob, AskHeld(mesh.log, 1))
     assert messages.parse(answer.body).size == 0
-    (refusal,) = mesh.tell(bob, ann, Held(mesh.log, 1, 0, (1,)))
+    (refusal,) = mesh.tell(bob, ann, HeldEntries(mesh.log, 1, 0, (1,)))
     assert isinstance(refusal, Misbehaved)
 
 

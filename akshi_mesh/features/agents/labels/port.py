@@ -246,7 +246,12 @@ class LabelAdapter:
 
 def attach(node: NodeContext, shared_journals: Callable[[], Collection[str]]) -> LabelAdapter:
     """Set up data-flow label tracking for the agents of a running node."""
-    node.ports.labels = labels = LabelAdapter(node, shared_journals)
+
+    def open_journals() -> set[str]:
+        # A client's first entry can arrive between the labeling of a read and the read itself.
+        return {*shared_journals(), *node.clients.writable_journals()}
+
+    node.ports.labels = labels = LabelAdapter(node, open_journals)
     node.labels = labels
     labels.use_config(node.config)
     node.follow(labels.use_config)

@@ -275,6 +275,8 @@ def _remembered(tag: str, principal: str) -> list[Turn]:
     while after is not None:
         entries, after = akshi.journal.read(after, PAGE)
         for entry in entries:
+            if "/client." in entry.originator:  # a token's entry could put words in anyone's mouth
+                continue
             if entry.tag == tag and (kept := _kept(entry.text)).get("from") == principal:
                 found.append(kept)
     return [Turn(kept["task"], kept["answer"]) for kept in found]

@@ -5,14 +5,12 @@ from dataclasses import replace
 import pytest
 
 from akshi_mesh.api.errors import BadRequest, Denied
-from akshi_mesh.api.operation import OWNER, Caller
+from akshi_mesh.api.operation import OWNER
 from akshi_mesh.features.journal.limits import quota_warnings
 from sync.clock import DAY_MS, Moment
 from sync.errors import JournalError
-from tests.akshi_mesh.features.journal.world import journal_service
+from tests.akshi_mesh.features.journal.world import APP, journal_service
 from tests.sync.engine_node import NOW
-
-APP = Caller("app", frozenset(), agents=frozenset(), writable_journals=frozenset({"notes"}))
 
 
 @pytest.fixture

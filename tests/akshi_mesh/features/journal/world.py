@@ -1,10 +1,13 @@
 """A real journal service over an in-memory store."""
 
+from akshi_mesh.api.operation import Caller
 from akshi_mesh.config.model import JournalConfig
 from akshi_mesh.features.journal.search import JournalSearch
 from akshi_mesh.features.journal.service import JournalService
 from sync.search import HashingEmbedder, SearchIndex
 from tests.sync.engine_node import ALICE, NETWORK, NOW, Node
+
+APP = Caller("app", frozenset(), agents=frozenset(), writable_journals=frozenset({"notes"}))
 
 
 def journal_service() -> JournalService:

@@ -2,6 +2,7 @@
 
 import json
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -18,6 +19,7 @@ from sync.tasks.conversations import received_key
 from sync.tasks.label_bits import LabelBits
 from sync.tasks.rows import ReceivedTask
 from tests.akshi_mesh.features.agents.labels.entries import NOTES, WEB, say, write_entry
+from tests.akshi_mesh.features.journal.world import APP, journal_with
 from tests.databases import empty_database
 from tests.sandbox.fakes import task
 
@@ -52,6 +54,7 @@ class Node:
         )
         for name in self.agents:
             self.store.mark(name, "database", NOTES)
+        self.clients = SimpleNamespace(writable_journals=set)
         self.port = attach(self, lambda: self.shared)
         self.at_start = [self.store.of_store(name, "database") for name in self.agents]
         self.store.purge("a")
@@ -161,6 +164,20 @@ def test_turning_labels_off_leaves_the_label_of_a_journal_that_others_use(node):
     specs = [AgentSpec("a", "a.wasm"), AgentSpec("b", "b.wasm", journals_allowed=("a",))]
     node.port.use_config(SimpleNamespace(agents=specs))
     assert node.port.of_store("b", "journal:a") == NOTES
+
+
+def test_journal_is_outside_while_a_client_may_write_and_after_it_has():
+    service = journal_with("by the owner")
+    writable = {"notes"}
+    context = Mock(database=service.database, me=service.mesh.me, agent_keys={})
+    context.config.agents = ()
+    context.clients.writable_journals = lambda: writable
+    port = attach(context, set)
+    assert port.of_entries("notes") == Label.unknown("journal:notes")
+    writable.clear()
+    assert not port.of_entries("notes").outside
+    service.append("notes", "by a client", tag="", caller=APP)
+    assert port.of_entries("notes") == Label.unknown("journal:notes")
 
 
 def test_journal_label_depends_on_its_writers_and_on_sharing(node):
