@@ -394,7 +394,7 @@ class Oracle:
         # After either side restored a backup, a short-lived task can expire before it is resent.
         return sender.restores + receiver.restores > 0 and work.order.lives_ms is not None
 
-    def _check_task_effects(self, site: Site, entries: list[stored.Written]) -> None:
+    def _check_task_effects(self, site: Site, entries: list[stored.AuthoredEntry]) -> None:
         by_author: defaultdict[bytes, Counter[str]] = defaultdict(Counter)
         for entry in entries:
             by_author[entry.author][entry.text] += 1
@@ -420,7 +420,7 @@ class Oracle:
                         f"{seen.state}: {seen.reason}",
                     )
 
-    def _check_notes(self, site: Site, entries: list[stored.Written]) -> None:
+    def _check_notes(self, site: Site, entries: list[stored.AuthoredEntry]) -> None:
         times = Counter(entry.text for entry in entries if entry.author == site.me)
         for text, writer in self.notes.items():
             if writer is site:

@@ -13,7 +13,7 @@ LogFact = tuple[str, bytes, bytes, int, int, bytes, int | None]
 
 
 @dataclass(frozen=True, slots=True)
-class Written:
+class AuthoredEntry:
     """A stored journal entry, with its author and the task that wrote it."""
 
     journal: str
@@ -22,7 +22,7 @@ class Written:
     task_id: bytes | None
 
 
-def entries(site: Site, journals: tuple[str, ...] = JOURNALS) -> Iterator[Written]:
+def entries(site: Site, journals: tuple[str, ...] = JOURNALS) -> Iterator[AuthoredEntry]:
     """Yield all visible journal entries on a simulated node, ordered by journal and time."""
     rows = site.disk.execute(
         "SELECT n.name, l.author, e.data FROM journal_entries e"
@@ -32,7 +32,7 @@ def entries(site: Site, journals: tuple[str, ...] = JOURNALS) -> Iterator[Writte
     for journal, author, data in rows:
         if journal in journals:
             entry = Entry.parse(data)
-            yield Written(journal, author, entry.text, entry.task_id)
+            yield AuthoredEntry(journal, author, entry.text, entry.task_id)
 
 
 def readings(site: Site) -> set[str]:
