@@ -31,6 +31,7 @@ from typing import Any, Final, Protocol, Self, TypeVar
 
 from identity.errors import NewerFormat
 from sync.errors import DatabaseDamaged, MalformedQuery, StoreStopped
+from sync.journal.content import PATCH_MARK, content_of
 from sync.journal.entry import NONCE_BYTES, Entry, is_erasures
 from sync.journal.view import JournalView, ViewedEntry
 from sync.storage.database import MEMORY, WAL_BYTES_KEPT, Database, Row
@@ -322,14 +323,14 @@ class SearchIndex:
                     f"CREATE VIRTUAL TABLE IF NOT EXISTS words_{journal}"
                     " USING fts5(tag, text, content='', contentless_delete=1)"
                 )
-            for seq, entry in entries:
+            for seq, tag, text in _searchable(entries):
                 database.execute(
                     f"INSERT INTO words_{journal} (rowid, tag, text) VALUES (?, ?, ?)",  # noqa: S608
-                    (log << _SEQ_BITS | seq, entry.tag, entry.text),
+                    (log << _SEQ_BITS | seq, tag, text),
                 )
-                database.execute(
-                    "INSERT OR IGNORE INTO ids VALUES (?, ?, ?)", (entry.nonce, log, seq)
-                )
+            for seq, data in entries:
+                row = (Entry.nonce_of(data), log, seq)
+                database.execute("INSERT OR IGNORE INTO ids VALUES (?, ?, ?)", row)
             self._note(database, log, known.key, end, known.vectors)
         self._journals.add(journal)
         known.words = end
@@ -349,10 +350,10 @@ class SearchIndex:
             _HASHED if isinstance(self._embedder, HashingEmbedder) else _EMBEDDED,
             lambda *span: database.rows(sql, (journal, log, *span)),
         )
-        texts = [f"{entry.tag} {entry.text}" for _, entry in entries]
-        vectors = self._embedder.embed(texts) if texts else []
+        texts = {seq: f"{tag} {text}" for seq, tag, text in _searchable(entries)}
+        vectors = self._embedder.embed(list(texts.values())) if texts else []
         with database.transaction():
-            for (seq, _), vector in zip(entries, vectors, strict=True):
+            for seq, vector in zip(texts, vectors, strict=True):
                 row = (journal, log, seq, vector)
                 database.execute("INSERT OR REPLACE INTO vectors VALUES (?, ?, ?, ?)", row)
             self._note(database, log, known.key, known.words, end)
@@ -547,7 +548,7 @@ def _number(source: Database, journal: str) -> int:
 
 def _entries(
     source: Database, log: int, seqs: range, limit: int, indexed: Callable[[int, int], list[Row]]
-) -> tuple[list[tuple[int, Entry]], int]:
+) -> tuple[list[tuple[int, bytes]], int]:
     """Return a log's next unindexed entries, and the sequence number to continue from.
 
     `seqs` is the range to scan. `indexed(start, end)` lists the numbers that are already indexed.
@@ -564,7 +565,15 @@ def _entries(
                 end = seq + 1
                 break
     done = {seq for (seq,) in indexed(seqs.start, end)}
-    return [(seq, Entry.parse(data)) for seq, data in rows if seq not in done], end
+    return [(seq, data) for seq, data in rows if seq not in done], end
+
+
+def _searchable(entries: Iterable[tuple[int, bytes]]) -> Iterator[tuple[int, str, str]]:
+    """Yield the index, tag and text of each entry that is not a record's patch."""
+    for seq, data in entries:
+        if not Entry.field_of(data, "originator").endswith(PATCH_MARK):
+            entry = Entry.parse(data)
+            yield seq, entry.tag, content_of(entry.originator, entry.tag, entry.text).text
 
 
 def _end(index: Database, last: str, params: Sequence[Any], part: Part) -> int | None:

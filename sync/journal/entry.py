@@ -214,6 +214,10 @@ class Entry:
         return cls.parse(data).time if time is None else time
 
     @classmethod
+    def nonce_of(cls, data: bytes) -> bytes:
+        return data[13:29] if data[2] == 0x1B else cls.parse(data).nonce
+
+    @classmethod
     def tag_of(cls, data: bytes) -> str:
         return cls.field_of(data, "tag")
 

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from identity.permissions import matches
 from sync.errors import JournalError
+from sync.journal.content import content_of
 from sync.journal.entry import (
     ERASURES,
     LOG_ID_BYTES,
@@ -425,7 +426,7 @@ class JournalView:
                     "seq": seq,
                     "time_ms": wall_of(entry.time),
                     "tag": entry.tag,
-                    "originator": entry.originator,
+                    "originator": content_of(entry.originator, entry.tag, entry.text).originator,
                     "task": None if entry.task_id is None else entry.task_id.hex(),
                     "covered": seq < size,
                     "shown": seq < visible and entry.time <= due_until(now_ms),

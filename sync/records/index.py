@@ -18,7 +18,6 @@ from sync.journal.feed import JournalFeed, Position
 from sync.records.changes import is_id
 from sync.records.merge import RECORD_BYTES_MAX, MergedRecord, PlacedPatch
 from sync.records.patch import Patch
-from sync.records.schema import FORGET
 from sync.sql import SqlConnection
 
 ResultT = TypeVar("ResultT")
@@ -60,14 +59,6 @@ def finish(steps: Steps[ResultT]) -> ResultT:
     except StopIteration as end:
         result: ResultT = end.value
         return result
-
-
-def discard_index(database: SqlConnection) -> None:
-    """Have the next reads rebuild the index of a stopped node. Positions stay valid."""
-    if database.has_table("journal_records"):
-        database.execute("DELETE FROM journal_patches")
-        database.execute("DELETE FROM journal_record_feeds")
-        database.execute(f"UPDATE journal_records SET {FORGET}, floor = 0")  # noqa: S608
 
 
 class RecordIndex:

@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from sync.sql import SqlConnection
+
 FORGET: Final = "value = NULL, state = NULL, merged = 0, malformed = 0, is_oversized = 0, stale = 1"
 _COUNT_REMOVAL: Final = (
     "UPDATE journal_record_feeds SET removals = removals + 1"
@@ -60,3 +62,11 @@ RECORDS_SCHEMA: Final = (
         UPDATE journal_records SET {FORGET}, removals = removals + 1 WHERE number = old.record;
     END""",  # noqa: S608
 )
+
+
+def discard_index(database: SqlConnection) -> None:
+    """Have the next reads rebuild the index of a stopped node. Positions stay valid."""
+    if database.has_table("journal_records"):
+        database.execute("DELETE FROM journal_patches")
+        database.execute("DELETE FROM journal_record_feeds")
+        database.execute(f"UPDATE journal_records SET {FORGET}, floor = 0")  # noqa: S608

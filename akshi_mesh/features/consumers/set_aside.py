@@ -11,6 +11,7 @@ from akshi_mesh.features.schedule.operations import SetAsideEntry
 from identity.keys import Did
 from sync.engine import SyncEngine
 from sync.journal.consumers import Consumer
+from sync.journal.content import content_of
 from sync.journal.entry import Entry, wall_of
 from sync.journal.tables.set_aside import STEP_ENTRIES, AsideRow
 
@@ -49,7 +50,8 @@ class SetAsideEntries:
                 data, why = copy
                 entry = Entry.parse(data)
                 name = self.name_of(self._node_of(row.author))
-                fields = (wall_of(entry.time), entry.tag, entry.text)
+                text = content_of(entry.originator, entry.tag, entry.text).text
+                fields = (wall_of(entry.time), entry.tag, text)
                 entries.append(
                     SetAsideEntry(row.id, str(row.place), name, *fields, why, row.is_due)
                 )

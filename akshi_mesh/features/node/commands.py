@@ -442,7 +442,7 @@ def fsck(
         bool, Option("--repair", help="Repair the node's database, and list what is lost.")
     ] = False,
     compact: Annotated[
-        bool, Option("--compact", help="Shrink the node's database, if it passes the check.")
+        bool, Option("--compact", help="Shrink an intact database, and rebuild its indexes.")
     ] = False,
     recover: Annotated[
         Path | None,

@@ -6,6 +6,8 @@ from pathlib import Path
 from typing import Final
 
 from akshi_mesh.errors import Refused
+from sync.records.schema import discard_index
+from sync.search import forget_index
 from sync.storage.database import Database
 
 # VACUUM writes the data twice: to a temporary file, and from there to the write-ahead log. The
@@ -37,6 +39,12 @@ def compact_store(path: Path) -> tuple[int, int]:
                 f" space, and there are {free_bytes / 1e6:,.1f} MB",
                 hint="free disk space, then: akshi-node fsck --compact",
             )
+        # An index can also hold a stale copy of an erased text. The node rebuilds them all.
+        for index in (path.parent / "cache").glob("search-*.db"):
+            forget_index(index)
+        with database.transaction():
+            discard_index(database)
+        database.empty_log()
         # The temporary file is as large and as private as the database, so it belongs on the same
         # disk, not in memory or /tmp. The directory is a setting of the whole process.
         directory = str(path.parent).replace("'", "''")

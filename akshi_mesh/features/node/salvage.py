@@ -23,6 +23,7 @@ from akshi_mesh.context.home_hooks import home_hooks
 from identity.files import flush_path
 from sync.errors import DatabaseDamaged
 from sync.journal.check import UNREADABLE, JournalCheck, LogCheck, check_journals, salvage_journals
+from sync.records.schema import discard_index
 from sync.storage.database import Database
 
 GARBLED: Final = (*UNREADABLE, apsw.Error)  # disk failures are other `StoreError`s
@@ -72,6 +73,7 @@ def salvage(path: Path, *, network: str, now_ms: int) -> list[Finding]:
                 name for name in tables if name in _PLAIN_TABLES or not name.startswith("journal_")
             ]
             incomplete, journals = _copy_rows(path, fresh, tables, network)
+        discard_index(fresh)  # no signature covers it
         findings = [_describe(fresh, table, incomplete, unverified) for table in tables]
         findings += journals
         findings += [warned("audit", why, "") for why in home_hooks().audit.check(fresh)[:1]]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.api.errors import BadRequest, Unavailable
 from akshi_mesh.features.journal.following import FETCH_S
 from akshi_mesh.features.journal.operations import Note
 from akshi_mesh.features.journal.reader import JournalReader
@@ -161,6 +161,11 @@ class RecordReader:
         checked_values(where)
         ranges = None
         if unsynced is not None:
+            if self._journals.mesh is None:
+                raise Unavailable(
+                    "could not list unsynced records: the node is not running",
+                    hint="akshi-node run --detach",
+                )
             spans: dict[str, list[tuple[int, int]]] = {}
             for log, start, stop in self._journals.delivery.undelivered(journal, unsynced):
                 spans.setdefault(log.hex(), []).append((start, stop))

@@ -7,6 +7,8 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
+import trio
+
 from akshi_mesh.api.encoding import decode
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import OWNER, Caller
@@ -25,6 +27,9 @@ from sync.records.writing import PlannedWrite, WriteRequest, patches_for, plan_w
 if TYPE_CHECKING:
     from akshi_mesh.features.records.service import RecordService
 
+KEEPER_S: Final = (
+    1.0  # a write waits this long for a fleet's keeper, then counts as an offline edit
+)
 _KINDS: Final[Mapping[str, Any]] = {  # the API server does not look inside a `RecordUpdate`
     "id": str,
     "fields": dict[str, Any],
@@ -95,7 +100,9 @@ class RecordWriter:
         ]
         repeated = partial(self._writes.repeated, caller, journal, key, content)
         # A fleet's member has the other members' patches only while it reads the journal.
-        notes = await self.records.journals.fetch_from_keepers(journal)
+        notes = []
+        with trio.move_on_after(KEEPER_S):
+            notes = await self.records.journals.fetch_from_keepers(journal)
         planned: list[PlannedWrite] = []
         if (written := repeated()) is None:
             try:

@@ -10,9 +10,9 @@ from akshi_mesh.api.errors import BadRequest, Denied
 from akshi_mesh.features.records import reading, service
 from sync.clock import Moment
 from sync.errors import JournalError, RecordRefused, UnknownPosition
-from sync.records.index import discard_index
 from sync.records.patch import RANK_MAX
 from sync.records.queries import RecordQuery
+from sync.records.schema import discard_index
 from tests.akshi_mesh.features.records.desk import Desk
 
 

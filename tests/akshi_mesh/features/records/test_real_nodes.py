@@ -1,0 +1,197 @@
+"""Records on real nodes: tokens, retention, restarts, warnings and a hub that runs 0.9."""
+
+from contextlib import closing
+
+import pytest
+
+from akshi_mesh.api.errors import Denied, NotFound, PositionLost, RecordConflict
+from akshi_mesh.client import connect
+from akshi_mesh.features.journal import operations as journals
+from akshi_mesh.features.node import operations as nodes
+from akshi_mesh.features.records import operations as records
+from tests.promises import world
+from tests.promises.journal_erasing import files_with, new_secret
+from tests.promises.world import wait_until
+from tests.releases.nodes import python_of
+
+pytestmark = pytest.mark.slow("processes")
+
+KEEP = '\n[[journals]]\nname = "{}"\nkeep = "1s"\n'
+
+
+@pytest.fixture(scope="module")
+def pair():
+    with world.directory() as parent:
+        office = world.node(parent, "office", "[clients]\nport = 0\n")
+        laptop = world.node(parent, "laptop")
+        with world.running(office, laptop):
+            yield office, laptop
+
+
+def call(node, operation, *args, **kwargs):
+    return node.process.client.call(operation, *args, **kwargs)
+
+
+def get(node, journal, record_id="17"):
+    return call(node, records.get, journal, record_id)["record"]
+
+
+def share(hub, node, journal, *options):
+    line = hub.must("invite", "--name", node.name, "--allow", f"journal:{journal}").out
+    assert node.join(line, "--name", hub.name, *options).code == 0
+
+
+def add_keep(node, journal):
+    config = node.home / "runtime.toml"
+    config.write_text(config.read_text() + KEEP.format(journal))
+    node.must("reload")
+
+
+def test_token_needs_the_permission_for_each_operation(pair):
+    office, _ = pair
+    for journal in ("private", "readable"):
+        call(office, records.update, journal, "17", {"n": 1})
+    rights = ("--allow", "journal:readable", "--allow", "journal-write:own")
+    (added,) = office.must("client", "add", "app", *rights, "--json").objects
+    with connect(url=added["mcp_url"].removesuffix("/mcp"), token=added["token"]) as app:
+        for read, *args in (
+            [records.get, "17"],
+            [records.history, "17"],
+            [records.list_],
+            [records.watch],
+        ):
+            assert next(iter(app.call(read, "readable", *args)))
+            with pytest.raises(NotFound):
+                next(iter(app.call(read, "private", *args)))
+        for write, *args in (
+            [records.update, "17", {"n": 2}],
+            [records.update_many, [{"id": "17", "fields": {"n": 3}}]],
+            [records.delete, "17"],
+        ):
+            app.call(write, "own", *args)
+            for journal in ("private", "readable"):
+                with pytest.raises((Denied, NotFound)):
+                    app.call(write, journal, *args)
+                assert get(office, journal)["value"] == {"n": 1}
+    assert (
+        "client.app" in call(office, records.history, "own", "17")["patches"][0]["originator_name"]
+    )
+    assert office.type("client", "add", "app +1", *rights).code == 2
+
+
+def test_watch_wakes_for_updates_erasures_and_removal(pair):
+    office, _ = pair
+    with closing(call(office, records.watch, "live", after="now")) as batches:
+        assert next(batches).changes == []
+        for number in (1, 2):
+            write = call(office, records.update, "live", "17", {"n": number})
+            assert next(batches).changes[0]["record"]["value"] == {"n": number}
+        call(office, journals.erase, "live", write["places"])
+        assert next(batches).changes[0]["record"]["value"] == {"n": 1}
+        call(office, journals.drop, "live")
+        assert next(batches).changes[0]["record"] is None
+
+
+def test_records_survive_a_stop_and_a_compaction(pair):
+    _, laptop = pair
+    secret = new_secret()
+    for name in "ab":
+        call(laptop, records.update, "kept", name, {"n": name})
+    position = call(laptop, records.list_, "kept")["position"]
+    call(laptop, records.delete, "kept", "a")
+    laptop.process.stop()
+    try:
+        (laptop.home / "cache" / "search-tags-2.db").write_text(secret)
+        laptop.must("fsck", "--compact")
+        assert files_with(laptop, secret) == set()
+        assert [row["id"] for row in laptop.must("records", "list", "kept", "--json").objects] == [
+            "b"
+        ]
+        assert laptop.type("records", "list", "kept", "--unsynced", "office").code == 4
+    finally:
+        laptop.start()
+    (batch,) = call(laptop, records.watch, "kept", after=position, wait=False)
+    assert [(change["id"], change["record"]) for change in batch.changes] == [("a", None)]
+    with pytest.raises(PositionLost):
+        next(call(laptop, records.watch, "other", after=position))
+
+
+def test_keep_applies_only_where_records_were_never_used(pair):
+    office, laptop = pair
+    call(office, records.update, "brief", "17", {"n": 1})
+    add_keep(office, "brief")
+    add_keep(laptop, "brief")
+    share(office, laptop, "brief")
+    with pytest.raises(Denied, match="keep"):
+        get(laptop, "brief")
+    call(office, journals.append, "witness", "expires after the patch")
+    add_keep(office, "witness")
+    wait_until(lambda: not call(office, journals.read, "witness")["entries"], "expiry")
+    wait_until(lambda: "deleted 1 of the patches" in str(call(laptop, nodes.status)), "warning")
+    assert "is ignored" in str(call(office, nodes.status))
+    config = laptop.home / "runtime.toml"
+    config.write_text(config.read_text().replace(KEEP.format("brief"), ""))
+    laptop.must("reload")
+    (note,) = call(laptop, records.get, "brief", "17")["notes"]
+    laptop.must(*note["hint"].split()[1:])
+    wait_until(lambda: get(laptop, "brief") == get(office, "brief") is not None, "refetch")
+
+
+def test_records_cross_a_hub_of_release_0_9():
+    with world.directory() as parent:
+        hub, ann, bob = (world.node(parent, name) for name in ("hub", "ann", "bob"))
+        hub.process.command = (str(python_of("0007e003")), "-P", "-m", "akshi_mesh")
+        with world.running(hub, ann, bob):
+            for node in (ann, bob):
+                call(node, records.update, "orders", "17", {node.name: 1, "by": node.name})
+            share(hub, ann, "orders", "--all-writers")
+            share(hub, bob, "orders")
+            wait_until(lambda: call(bob, records.list_, "orders")["notes"], "refused author")
+            bob.must(*call(bob, records.list_, "orders")["notes"][-1]["hint"].split()[1:])
+            wait_until(
+                lambda: get(ann, "orders")["version"] == get(bob, "orders")["version"], "merge"
+            )
+            order = get(ann, "orders")
+            assert order["value"] == {"ann": 1, "bob": 1, "by": "bob"}
+            assert [value["author"] for value in order["conflicts"]["by"]] == [bob.did, ann.did]
+            with pytest.raises(RecordConflict) as refusal:
+                call(ann, records.update, "orders", "17", {"by": "ann"})
+            assert (refusal.value.reason, refusal.value.fields) == ("conflict", ("by",))
+            call(ann, records.update, "orders", "17", {"by": "ann"}, version=order["version"])
+            assert call(ann, records.wait_synced, "orders", "17", "hub", wait_s=world.WAIT_S)
+            wait_until(lambda: not get(bob, "orders")["conflicts"], "resolution")
+            relayed = call(hub, journals.read, "orders")["entries"][-1]
+            assert relayed["originator"] == f"{ann.did} +1"
+            hub.process.stop()
+            call(ann, records.update, "orders", "18", {})
+            unsynced = call(ann, records.list_, "orders", unsynced="hub")["records"]
+            assert [record["id"] for record in unsynced] == ["18"]
+
+
+@pytest.mark.job("night")
+def test_calls_warn_of_quotas_and_of_a_read_only_share():
+    with world.directory() as parent:
+        ann, bob = (
+            world.node(parent, name, "[quota]\njournal_mb = 1\n") for name in ("ann", "bob")
+        )
+        with world.running(ann, bob):
+            share(ann, bob, "orders")
+
+            def fill(count, expected):
+                for _ in range(count):
+                    write = call(
+                        ann, records.update, "orders", "17", {"n": "x" * 14_000}, force=True
+                    )
+                assert "80%" in str(write["notes"])
+                wait_until(
+                    lambda: expected in str(call(bob, records.list_, "orders")["notes"]), expected
+                )
+
+            fill(65, "80%")
+            fill(15, "reached their quota")
+            call(ann, records.update, "prices", "17", {})
+            ann.must("journal", "share", "prices", "--with", "bob", "--read-only")
+            wait_until(lambda: bob.type("journal", "accept", "prices").code == 0, "offer")
+            wait_until(
+                lambda: "ann refuses" in str(call(bob, records.update, "prices", "18", {})), "note"
+            )
