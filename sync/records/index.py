@@ -9,13 +9,14 @@ Between two steps, anything may happen to the database.
 
 import json
 from collections.abc import Generator, Iterator, Sequence
+from json.encoder import encode_basestring
 from typing import Final, NamedTuple, TypeVar
 
 from sync.errors import RecordRefused
-from sync.journal.content import PATCH_MARK, canonical_json
+from sync.journal.content import PATCH_MARK
 from sync.journal.entry import Entry, EntryPlace
 from sync.journal.feed import JournalFeed, Position
-from sync.records.changes import is_id
+from sync.records.changes import FieldValues, is_id
 from sync.records.merge import RECORD_BYTES_MAX, MergedRecord, PlacedPatch
 from sync.records.patch import Patch
 from sync.sql import SqlConnection
@@ -28,6 +29,10 @@ FOLLOWED_BYTES_MAX: Final = 1 << 20  # per step
 MERGED_BYTES_MAX: Final = 8 << 10  # per step, plus one patch; a patch can set 2,000 fields
 # A merge needs more room than its result, because logs arrive in any order.
 MERGING_BYTES_MAX: Final = 16 * RECORD_BYTES_MAX
+_PROGRESS: Final = """SELECT (SELECT followed FROM journal_record_feeds WHERE journal = ?1),
+    (SELECT max(last) FROM journal_feed_runs
+        WHERE journal = (SELECT id FROM journal_names WHERE name = ?1)),
+    EXISTS (SELECT 1 FROM journal_patches_hidden)"""
 
 
 class RecordRow(NamedTuple):
@@ -49,6 +54,14 @@ class PatchPage(NamedTuple):
     malformed: int
     last: int
     has_more: bool
+
+
+class _Merge(NamedTuple):
+    last: int
+    malformed: int
+    state: str | None = None
+    has_conflicts: bool = False
+    is_oversized: bool = False
 
 
 def finish(steps: Steps[ResultT]) -> ResultT:
@@ -81,6 +94,8 @@ class RecordIndex:
         row = self.row(record_id)
         if row.is_oversized:
             raise RecordRefused(record_id, "oversized")
+        if not row.merged:
+            return MergedRecord()
         return self._state(row) or MergedRecord.of(self.page(record_id).patches)
 
     def _state(self, row: RecordRow) -> MergedRecord | None:
@@ -184,13 +199,16 @@ class RecordIndex:
 
     def follow(self) -> Steps[None]:
         """Assign all visible patches to their records."""
-        while self._drop_hidden() or self._follow_page():
+        while True:
+            ((followed, head, has_hidden),) = self._db.rows(_PROGRESS, (self.journal,))
+            if has_hidden:
+                self._drop_hidden()
+            elif followed == head or not self._follow_page(followed or 0):
+                return
             yield
 
-    def _drop_hidden(self) -> bool:
-        hidden = self._db.row("SELECT log, start FROM journal_patches_hidden LIMIT 1")
-        if hidden is None:
-            return False
+    def _drop_hidden(self) -> None:
+        (hidden,) = self._db.rows("SELECT log, start FROM journal_patches_hidden LIMIT 1")
         self._db.execute(
             "DELETE FROM journal_patches WHERE log = ?1 AND seq IN"
             " (SELECT seq FROM journal_patches WHERE log = ?1 AND seq >= ?2 LIMIT ?3)",
@@ -199,14 +217,10 @@ class RecordIndex:
         if self._db.changes() < ROWS_MAX:
             sql = "DELETE FROM journal_patches_hidden WHERE log = ? AND start = ?"
             self._db.execute(sql, hidden)
-        return True
 
-    def _follow_page(self) -> bool:
+    def _follow_page(self, followed: int) -> bool:
         """Index the next arrivals, and return whether more remain."""
-        sql = "SELECT followed FROM journal_record_feeds WHERE journal = ?"
-        after = Position(b"", self._db.value(sql, (self.journal,)) or 0)
-        if after.number == self.feed.head().number:
-            return False
+        after = Position(b"", followed)
         page = self.feed.read(after, limit=ROWS_MAX, bytes_max=FOLLOWED_BYTES_MAX)
         patches = [
             (Entry.tag_of(arrival.data), arrival.position.number, arrival.log, arrival.seq)
@@ -243,6 +257,11 @@ class RecordIndex:
                 record = MergedRecord()
                 after = malformed = 0
             page = self.page(record_id, after)
+            if not (after or page.has_more) and len(page.patches) == 1:  # nothing to merge
+                (only,) = page.patches
+                values = None if only.patch.is_delete else only.patch.values
+                self._store(row.number, only.version, values, _Merge(page.last, page.malformed))
+                return
             if any(placed.patch.rank <= record.horizon for placed in page.patches):
                 record = None
                 continue
@@ -250,8 +269,7 @@ class RecordIndex:
                 record.add(placed)
             malformed += page.malformed
             if not page.has_more or record.memory_bytes > MERGING_BYTES_MAX:
-                is_single = not after and len(page.patches) <= 1
-                self._store(row.number, record, page.last, malformed, is_single=is_single)
+                self._store_merged(row.number, record, page.last, malformed)
                 return
             after = page.last
             removals = row.removals
@@ -260,29 +278,25 @@ class RecordIndex:
             if row.removals != removals:
                 record = None
 
-    def _store(
-        self, number: int, record: MergedRecord, last: int, malformed: int, *, is_single: bool
-    ) -> None:
-        is_oversized = (
-            record.size_bytes > RECORD_BYTES_MAX or record.memory_bytes > MERGING_BYTES_MAX
-        )
-        if is_oversized:
-            record = MergedRecord()
+    def _store_merged(self, number: int, record: MergedRecord, last: int, malformed: int) -> None:
+        if record.size_bytes > RECORD_BYTES_MAX or record.memory_bytes > MERGING_BYTES_MAX:
+            self._store(number, "", None, _Merge(last, malformed, is_oversized=True))
+            return
         values = {name: write.value for name, write in record.winners().items()}
-        members = ",".join(f"{canonical_json(name)}:{value.text}" for name, value in values.items())
+        merge = _Merge(last, malformed, record.dump(), bool(record.conflicts()))
+        self._store(number, record.version, values if record.is_visible else None, merge)
+
+    def _store(self, number: int, version: str, values: FieldValues | None, merge: _Merge) -> None:
+        fields = sorted(values.items()) if values else []
+        members = ",".join(f"{encode_basestring(name)}:{value.text}" for name, value in fields)
+        text = None if values is None else f"{{{members}}}"
+        has_files = any(value.is_file for _, value in fields)
         self._db.execute(
             "UPDATE journal_records SET stale = 0, change = iif(version = ?1, change,"
             " (SELECT max(change) + 1 FROM journal_records WHERE journal = ?2)), version = ?1,"
-            " merged = ?, malformed = ?, is_oversized = ?, has_conflicts = ?, has_files = ?,"
-            " value = ?, state = ? WHERE number = ?",
-            (
-                *(record.version, self.journal, last, malformed, is_oversized),
-                not is_single and bool(record.conflicts()),
-                any(value.is_file for value in values.values()),
-                f"{{{members}}}" if record.is_visible else None,
-                None if is_single or is_oversized else record.dump(),
-                number,
-            ),
+            " merged = ?, malformed = ?, state = ?, has_conflicts = ?, is_oversized = ?,"
+            " has_files = ?, value = ? WHERE number = ?",
+            (version, self.journal, *merge, has_files, text, number),
         )
 
     def shown(self, record_id: str, version: str) -> Steps[MergedRecord]:

@@ -24,6 +24,11 @@ class PlacedPatch(NamedTuple):
     seq: int
     patch: Patch
 
+    @property
+    def version(self) -> str:
+        """The version of a record whose current writes all come from this patch."""
+        return _digest(f"{self.log}:{self.seq}".encode())
+
 
 class FieldWrite(NamedTuple):
     """One patch's value for one field. The greatest write wins."""
@@ -83,6 +88,7 @@ class MergedRecord:
     size_bytes: int = 0
     _logs: int = 0
     _sum: int = 0
+    _places: dict[str, int] = field(default_factory=dict)  # counts each patch's current writes
 
     @classmethod
     def of(cls, patches: Iterable[PlacedPatch]) -> Self:
@@ -114,8 +120,11 @@ class MergedRecord:
             self._count(name, write, +1)
 
     def _count(self, name: str, write: FieldWrite, sign: int) -> None:
-        place = f"{write.log}:{write.seq}:{write.rank}:{name}".encode()
-        self._sum += sign * int.from_bytes(hashlib.shake_128(place).digest(_SUM_BYTES))
+        place = write.place
+        if count := self._places.pop(place, 0) + sign:
+            self._places[place] = count
+        hashed = hashlib.shake_128(f"{place}:{name}".encode())
+        self._sum += sign * int.from_bytes(hashed.digest(_SUM_BYTES))
         self.size_bytes += sign * size_of(write.value)
 
     @property
@@ -175,8 +184,13 @@ class MergedRecord:
         It omits the values, because they may be erased later. It hashes a running sum, so that
         searching a record's history for a version takes linear time.
         """
-        total = self._sum.to_bytes(_SUM_BYTES + 8)
-        return hashlib.sha256(total).hexdigest()[:32] if self.fields else ""
+        if len(self._places) == 1:
+            return _digest(next(iter(self._places)).encode())
+        return _digest(self._sum.to_bytes(_SUM_BYTES + 8)) if self.fields else ""
+
+
+def _digest(data: bytes) -> str:
+    return hashlib.sha256(data).hexdigest()[:32]
 
 
 def size_of(value: FieldValue) -> int:

@@ -25,6 +25,8 @@ class FieldValue(NamedTuple):
     @classmethod
     def of(cls, value: object) -> Self:
         """Encode an `EntryFile` or JSON data. Raises ValueError, TypeError or RecursionError."""
+        if type(value) is int:  # the JSON encoder is slow to start
+            return cls(str(value))
         if isinstance(value, EntryFile):
             return cls(canonical_json(asdict(value)), is_file=True)
         if isinstance(value, dict | list | tuple) and not _is_shallow(value, DEPTH_MAX):

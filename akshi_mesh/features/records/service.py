@@ -38,7 +38,7 @@ log = structlog.get_logger()
 
 LATE_PAUSE_S: Final = 3_600.0
 TABLES: Final = RECORDS_SCHEMA
-TURN_S: Final = 0.005  # how long the index works before other tasks run
+TURN_S: Final = 0.01  # how long the index works before other tasks run
 TURN_MAX_S: Final = 0.04  # the same while entries keep arriving, so that it overtakes them
 
 

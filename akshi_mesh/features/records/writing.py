@@ -12,6 +12,7 @@ import trio
 from akshi_mesh.api.encoding import decode
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import OWNER, Caller
+from akshi_mesh.features.journal.record_use import has_used_records
 from akshi_mesh.features.journal.writes import NewEntry, Written
 from akshi_mesh.features.records.attaching import PatchFiles
 from akshi_mesh.features.records.notes import write_notes
@@ -120,7 +121,9 @@ class RecordWriter:
             writes = await self.records.drive(journal, self._repeats(journal, ids, written))
         else:
             writes = _results(journal, planned, written)
-            with suppress(StorageUnavailable):  # the write stands, and the next call indexes it
+        # The next call indexes a single write within its own transaction, which costs less.
+        if len(ids) > 1 or not has_used_records(self.records.journals.database, journal):
+            with suppress(StorageUnavailable):  # the write stands
                 await self.records.drive(journal, self.records.index(journal).refresh(ids))
         notes += write_notes(self.records, journal)
         return [{**write, "notes": notes} for write in writes]

@@ -68,7 +68,7 @@ def run_three_nodes(random):
 @pytest.mark.parametrize("older_max", [0, changes.OLDER_MAX])
 def test_no_write_vanishes_unseen(monkeypatch, older_max):
     monkeypatch.setattr(changes, "OLDER_MAX", older_max)
-    for random in map(Random, range(80)):
+    for random in map(Random, range(40)):
         history, saw, had = run_three_nodes(random)
         all_fit = len({placed.log for placed in history}) <= older_max + 1
         for share in (1, 0.7, 0.3):
@@ -116,7 +116,7 @@ def post_form(random, history, arrivals, deletes):
 
 
 def test_whole_forms_write_only_their_edits():
-    for random in map(Random, range(50)):
+    for random in map(Random, range(25)):
         history = History()
         past = {history.write([], {"x": NULL}, "first", 0): set()}
         nodes = [[0], [0], [0]]

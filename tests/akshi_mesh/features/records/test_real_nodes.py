@@ -9,6 +9,8 @@ from akshi_mesh.client import connect
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.node import operations as nodes
 from akshi_mesh.features.records import operations as records
+from tests.brokers import needs_broker
+from tests.forks import running_fleet
 from tests.promises import world
 from tests.promises.journal_erasing import files_with, new_secret
 from tests.promises.world import wait_until
@@ -116,12 +118,14 @@ def test_records_survive_a_stop_and_a_compaction(pair):
         next(call(laptop, records.watch, "other", after=position))
 
 
+@pytest.mark.job("night")
 def test_keep_applies_only_where_records_were_never_used(pair):
     office, laptop = pair
     call(office, records.update, "brief", "17", {"n": 1})
     add_keep(office, "brief")
     add_keep(laptop, "brief")
-    share(office, laptop, "brief")
+    office.trust(laptop, "journal:brief", address=False)
+    laptop.trust(office, "journal:brief")
     with pytest.raises(Denied, match="keep"):
         get(laptop, "brief")
     call(office, journals.append, "witness", "expires after the patch")
@@ -142,15 +146,17 @@ def test_records_cross_a_hub_of_release_0_9():
         hub, ann, bob = (world.node(parent, name) for name in ("hub", "ann", "bob"))
         hub.process.command = (str(python_of("0007e003")), "-P", "-m", "akshi_mesh")
         with world.running(hub, ann, bob):
-            for node in (ann, bob):
-                call(node, records.update, "orders", "17", {node.name: 1, "by": node.name})
             share(hub, ann, "orders", "--all-writers")
             share(hub, bob, "orders")
-            wait_until(lambda: call(bob, records.list_, "orders")["notes"], "refused author")
+            # Bob does not admit Ann yet, so his later write does not see hers.
+            for node in (ann, bob):
+                call(node, records.update, "orders", "17", {node.name: 1, "by": node.name})
+            wait_until(lambda: "--all-writers" in str(call(bob, records.list_, "orders")), "note")
             bob.must(*call(bob, records.list_, "orders")["notes"][-1]["hint"].split()[1:])
             wait_until(
                 lambda: get(ann, "orders")["version"] == get(bob, "orders")["version"], "merge"
             )
+            wait_until(lambda: get(ann, "orders")["conflicts"], "conflict")
             order = get(ann, "orders")
             assert order["value"] == {"ann": 1, "bob": 1, "by": "bob"}
             assert [value["author"] for value in order["conflicts"]["by"]] == [bob.did, ann.did]
@@ -195,3 +201,20 @@ def test_calls_warn_of_quotas_and_of_a_read_only_share():
             wait_until(
                 lambda: "ann refuses" in str(call(bob, records.update, "prices", "18", {})), "note"
             )
+
+
+@needs_broker
+@pytest.mark.job("night")
+def test_member_of_a_fleet_updates_and_watches_the_keepers_records():
+    members = {"one": ["keeper"], "ann": ["ci"]}
+    with world.directory() as parent, running_fleet(parent, members, registrar="one") as fleet:
+        keeper, member = map(world.Node, (fleet.registrar, *fleet.nodes.values()))
+        for node in (keeper, member):
+            node.must("journal", "share", "orders", "--with", "@keeper")
+        keeper.must("trust", "add", "fleet", "--tag", "ci", "--allow", "journal:orders")
+        with closing(call(member, records.watch, "orders", after="now")) as batches:
+            next(batches)
+            call(keeper, records.update, "orders", "17", {"n": 1})
+            assert next(batch for batch in batches if batch.changes).changes[0]["id"] == "17"
+        call(member, records.update, "orders", "17", {"n": 2})
+        wait_until(lambda: get(keeper, "orders")["value"] == {"n": 2}, "the member's update")

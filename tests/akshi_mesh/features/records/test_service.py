@@ -7,9 +7,12 @@ import pytest
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied
+from akshi_mesh.config.model import JournalConfig
+from akshi_mesh.features.journal.record_use import in_effect
 from akshi_mesh.features.records import reading, service
 from sync.clock import Moment
 from sync.errors import JournalError, RecordRefused, UnknownPosition
+from sync.keep import Keep
 from sync.records.patch import RANK_MAX
 from sync.records.queries import RecordQuery
 from sync.records.schema import discard_index
@@ -244,3 +247,18 @@ async def test_steady_arrivals_do_not_starve_a_stale_update(desk, monkeypatch):
         nursery.start_soon(flood)
         assert (await desk.update("a", {"mine": 1}, version=version))["fields"] == ["mine"]
         nursery.cancel_scope.cancel()
+
+
+async def test_keep_refuses_records_unless_they_came_first(desk):
+    limited = [JournalConfig("notes", keep=Keep.parse("1d"))]
+    assert await desk.ids() == []  # finding no records is not a use
+    desk.journals.journals = limited
+    for call in (desk.update("a", {}), desk.get("a"), desk.list_(), desk.watch()):
+        with pytest.raises(Denied, match="keep"):
+            await call
+    assert in_effect(desk.database, limited) == limited
+    desk.journals.journals = []
+    await desk.update("a", {})
+    desk.journals.journals = limited
+    assert await desk.ids() == ["a"]
+    assert in_effect(desk.database, limited)[0].keep is None
