@@ -13,9 +13,9 @@ _LATER_KEYS_BYTES: Final = 40  # for the keys `unchanged` and `cleared` themselv
 
 
 def batches_of(updates: Iterable[RecordUpdate]) -> Iterator[list[RecordUpdate]]:
-    """Group `updates` in order, with room to list each field as unchanged afterwards.
+    """Group `updates` in order, with space to list each field as unchanged afterwards.
 
-    The groups do not depend on what the node has stored, so a retry sends the same ones.
+    The groups do not depend on the stored records, so a retry sends the same ones.
     """
     batch: list[RecordUpdate] = []
     batch_bytes = 0

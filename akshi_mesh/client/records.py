@@ -116,6 +116,8 @@ class AsyncRecords(Generic[T]):
             unsynced: Only records with changes from this node that have not reached this peer.
             limit: The most records to return.
         """
+        if limit is not None and limit < 0:
+            raise UsageError(f"invalid limit {limit}: pass None for all records")
         with _converting(f"could not list {self.journal!r}"):
             conditions, matches = self._codec.where(where or {})
             order_by = self._codec.stored_name(order_by)
@@ -173,7 +175,7 @@ class AsyncRecords(Generic[T]):
         idempotency_key: str | None = None,
         on_progress: OnProgress | None = None,
     ) -> RecordWrite:
-        """Create a record, or write those of `fields` that have changed.
+        """Create a record, or write the fields that have changed.
 
         Args:
             record_id: Use a random ID for a new record.
@@ -188,8 +190,8 @@ class AsyncRecords(Generic[T]):
                 is deleted.
             InvalidRecord: The fields do not fit the class, or have no JSON form.
         """
-        update = await self._encoded(record_id, fields, version, force=force)
-        await self._compare(update, fields)
+        update = self._encoded(record_id, fields, version, force=force)
+        await self._compare(update, fields, idempotency_key)
         async with files_uploaded(self._requests, self.journal, [update], on_progress):
             arguments: dict[str, Any] = {**update, "idempotency_key": idempotency_key}
             info = await self._call(
@@ -216,9 +218,11 @@ class AsyncRecords(Generic[T]):
             UsageError: They do not fit in one transaction. Nothing was written.
             PartlyWritten: A transaction other than the first failed.
         """
+        if not hasattr(updates, "items"):
+            raise TypeError("update_many takes a dict that maps each ID to its fields")
         versions = versions or {}
         encoded = [
-            await self._encoded(record_id, fields, versions.get(record_id), force=force)
+            self._encoded(record_id, fields, versions.get(record_id), force=force)
             for record_id, fields in updates.items()
         ]
         batches = list(batches_of(encoded))
@@ -228,7 +232,7 @@ class AsyncRecords(Generic[T]):
                 "fit in one transaction; pass atomic=False to use several"
             )
         for update in encoded:
-            await self._compare(update, updates[update["id"]])
+            await self._compare(update, updates[update["id"]], idempotency_key)
         infos: list[WriteInfo] = []
         for number, batch in enumerate(batches):
             key = batch_key(idempotency_key, number)
@@ -261,23 +265,24 @@ class AsyncRecords(Generic[T]):
         info = await self._call(operations.delete, self.journal, record_id, **options)
         return self._written([info])[0]
 
-    async def _encoded(
+    def _encoded(
         self, record_id: str, fields: object, version: str | None, *, force: bool
     ) -> RecordUpdate:
         with _converting(f"could not update record {record_id!r}"):
             encoded = self._codec.encode(fields)
         return {"id": record_id, "fields": encoded, "version": version, "force": force}
 
-    async def _compare(self, update: RecordUpdate, given: object) -> None:
+    async def _compare(self, update: RecordUpdate, given: object, key: str | None) -> None:
         """Add to a typed update which of its fields differ only as JSON from what was shown."""
         if self._codec.kind is None and not files_written_back(update):
             return
         shown = None
         if update["version"] != "":
+            passed = operations.get.bind(self.journal, update["id"], version=update["version"])
+            read = partial(self._requests.call, operations.get, passed)
             try:
-                found = await self._call(
-                    operations.get, self.journal, update["id"], version=update["version"]
-                )
+                # With an idempotency key, the whole update outlives a restart of the node.
+                found = await (read() if key is None else self._requests.with_retries(read))
             except RecordConflict:
                 # The version is gone. The node will refuse the update too, unless it is a retry.
                 for name in files_written_back(update):
@@ -285,6 +290,10 @@ class AsyncRecords(Generic[T]):
                 return
             shown = None if found["record"] is None else value_with_files(found["record"])
         if self._codec.kind is not None:
+            missing = self._codec.missing(update["fields"])
+            if shown is None and missing and not await self.history(update["id"]):
+                why = f"record {update['id']!r} does not exist, and a new one needs"
+                raise InvalidRecord(f"{why} {', '.join(missing)}")
             with _converting(f"could not update record {update['id']!r}"):
                 update["unchanged"] = self._codec.unchanged(given, update["fields"], shown)
             changed = update["fields"].keys() - update["unchanged"]
@@ -298,9 +307,7 @@ class AsyncRecords(Generic[T]):
     async def _call(
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
-        call = partial(self._requests.call, operation, operation.bind(*args, **kwargs))
-        has_key = kwargs.get("idempotency_key") is not None
-        result: ResultT = await (self._requests.with_retries(call) if has_key else call())
+        result: ResultT = await self._requests.call(operation, operation.bind(*args, **kwargs))
         return result
 
 

@@ -1,13 +1,32 @@
 """The guide to records runs as it is written, and its mirror survives a lost position."""
 
+from pathlib import Path
+
 import pytest
 
+from akshi_mesh.client import File, connect
 from tests.howto.page import Page, Step
-from tests.howto.workbench import ROOT, workbench_for
+from tests.howto.workbench import ROOT, WAIT_S, workbench_for
 
 pytestmark = pytest.mark.slow
 
 PAGE = Page.read(ROOT / "docs/howto/records.md")
+
+
+def use_every_verb(node):
+    Path("roof.jpg").write_bytes(b"roof")
+    orders = node.records("orders")
+    fields = {"status": "done", "photo": File("roof.jpg")}
+    write = orders.update("20", fields, version="", idempotency_key="request-2")
+    assert node.wait_synced(write, peer="office", wait_s=WAIT_S)
+    assert orders.get("20").conflicts == {}
+    assert orders.open("20", "photo").read() == b"roof"
+    listed = orders.list(where={"status": "done"}, order_by="due")
+    assert (len(listed), orders.list(conflicts=True)) == (1, [])
+    assert len(orders.history("20")) == 2
+    assert node.wait_synced(orders.delete("20"), peer="office", wait_s=WAIT_S)
+    assert next(orders.watch(after=listed.position)).record is None
+    assert orders.erase("20")["erased"] == 2
 
 
 def test_guide_works_as_written(monkeypatch):
@@ -15,8 +34,10 @@ def test_guide_works_as_written(monkeypatch):
         for step in PAGE.steps:
             bench.do(step)
         assert b"Harbor" not in (directory / "mirror.db").read_bytes()
+        with connect(home="laptop") as node:
+            use_every_verb(node)
 
-        # Another node does not know the mirror's position, and lacks one of its rows.
+        # Another node does not know the mirror's position, and is missing one of its rows.
         for command in (
             "stop --home laptop",
             "records update orders 18 status=lost --home office",

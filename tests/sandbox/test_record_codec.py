@@ -171,7 +171,7 @@ def test_conflict_values_are_typed_if_they_fit():
 def test_where_matches_defaults_and_equal_numbers(kind):
     where = {"customer": "007", "status": "open", "price": Decimal("2.5"), "hours": "3"}
     for_node, matches = codec_of(kind).where(where)
-    assert for_node == {"customer": "007"}
+    assert for_node == {"customer": "007", "hours": 3}
     assert matches(read(kind, STORED))
     assert not matches(read(kind, STORED | {"status": "done"}))
 

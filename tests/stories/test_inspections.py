@@ -1,6 +1,6 @@
 """Two offline laptops edit one order of the inspections example, in a real browser.
 
-To renew the picture, set AKSHI_PICTURE=$PWD/docs/images/inspections.png and pass `-k offline`.
+To renew the image, set AKSHI_PICTURE=$PWD/docs/images/inspections.png and pass `-k offline`.
 """
 
 import os

@@ -57,7 +57,7 @@ def list_(
     order_by: Annotated[str, Option(metavar="NAME", help="Sort by a field; -NAME descends.")] = "",
     conflicts: Annotated[bool, Option(help="Only show records with a conflict.")] = False,
     unsynced: Annotated[
-        str | None, Option(metavar="PEER", help="Only show changes that it lacks.")
+        str | None, Option(metavar="PEER", help="Only show records not yet there.")
     ] = None,
     limit: Annotated[int | None, Option("-n", "--limit", min=1, help="Default: all.")] = None,
 ) -> None:
@@ -80,6 +80,8 @@ def list_(
     matching = "matching " if where or conflicts or unsynced else ""
     session.rows(records[:limit], _row, empty=f"journal {journal!r} has no {matching}records here")
     print_notes(notes)
+    if not records and any(":=" not in word for word in where or ()):
+        output.hint("NAME=VALUE matches only text; for a number, true, false or null, use :=")
     if limit is not None and len(records) > limit:
         note_shortened(limit, "record", same_command(limit=None))
 
@@ -129,7 +131,7 @@ def save(
 
 
 def history(session: Session, journal: Journal, record_id: RecordId) -> None:
-    """Print who has written each value of a record.
+    """Print who wrote each value of a record.
 
     Example: akshi-node records history orders 17
     """

@@ -22,6 +22,7 @@ from akshi_mesh.client import (
     connect,
 )
 from akshi_mesh.client.record_streams import report
+from akshi_mesh.client.requests import RequestSender
 from akshi_mesh.features.records.inputs import parse_fields
 from akshi_mesh.features.records.operations import PAGE_MAX, UPDATES_MAX
 from tests.promises import world
@@ -84,6 +85,25 @@ def test_field_that_shows_its_default_can_be_cleared(orders):
     assert orders.get("1").value.priority is None
 
 
+def test_only_a_new_record_needs_the_required_fields(orders):
+    with pytest.raises(InvalidRecord, match="customer"):
+        orders.update("1", {"hours": 1})
+    orders.update("1", Order("a"))
+    orders.delete("1")
+    with pytest.raises(RecordConflict):
+        orders.update("1", {"hours": 1})
+    orders.update("1", {"hours": 1}, force=True)
+    assert values(orders) == {"1": Order("a", hours=1)}
+
+
+def test_wrong_arguments_say_what_is_expected(plain, command):
+    with pytest.raises(TypeError, match="dict"):
+        plain.update_many([{"id": "1"}])
+    with pytest.raises(UsageError, match="limit"):
+        plain.list(limit=-1)
+    assert ":=" in command("list", "--where", "n=3").err
+
+
 def test_typed_retry_is_recognized_after_its_version_was_erased(node, orders):
     first = orders.update("1", Order("a"))
     form = {"customer": "a", "hours": "2"}
@@ -93,6 +113,22 @@ def test_typed_retry_is_recognized_after_its_version_was_erased(node, orders):
     assert (retry.is_repeat, retry.places) == (True, write.places)
     with pytest.raises(RecordConflict):
         orders.update("1", form, version=first.version, idempotency_key="other")
+
+
+def test_typed_retry_outlives_a_failed_read_and_an_erased_record(node, plain, monkeypatch):
+    send = RequestSender.open
+
+    async def fail_once(*_):
+        monkeypatch.setattr(RequestSender, "open", send)
+        raise NoNode("the node is restarting")
+
+    with connect(home=node.home) as client:
+        orders = client.records(plain.journal, Order)
+        orders.update("1", Order("a"))
+        monkeypatch.setattr(RequestSender, "open", fail_once)
+        assert orders.update("1", {"hours": "2"}, idempotency_key="k").fields == ["hours"]
+        orders.erase("1")
+        assert orders.update("1", {"hours": "2"}, idempotency_key="k").is_erased
 
 
 def test_unfit_record_raises_in_get_and_warns_in_list_and_watch(plain, orders):

@@ -5,6 +5,8 @@ The SDK and the Python clients share this module, which does no I/O. Start with 
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, fields, is_dataclass
+from datetime import date
+from enum import Enum
 from functools import lru_cache
 from typing import Any, Generic, TypeVar
 
@@ -191,7 +193,7 @@ class RecordCodec:
         This also runs the class's own checks on the result, unless the record did not fit before.
         """
         if shown is None:
-            if all(name in encoded for name, field in self._fields.items() if field.is_required):
+            if not self.missing(encoded):
                 self._value(encoded)
             return []
         try:
@@ -213,6 +215,11 @@ class RecordCodec:
                 same.append(field.name)
         return same
 
+    def missing(self, encoded: Json) -> list[str]:
+        """Return the other fields that a new record needs in order to fit the class."""
+        absent = [field for name, field in self._fields.items() if name not in encoded]
+        return [field.name for field in absent if field.is_required and not field.is_nullable]
+
     def where(self, given: Mapping[str, Any]) -> tuple[Json, Callable[[Record[Any]], bool]]:
         """Split conditions into those for the node, and a test for the records that it returns.
 
@@ -224,7 +231,9 @@ class RecordCodec:
             field = self._fields[name]
             value = encoded[name]
             may_be_default = not field.is_required and field.schema.get("default", value) == value
-            if may_be_default or not isinstance(field.typed(value), str | bool):
+            typed = field.typed(value)
+            has_one_form = isinstance(typed, str | int | float | Enum) or type(typed) is date
+            if may_be_default or not has_one_form:
                 local[field.attribute] = field.typed(encoded.pop(name))
 
         def matches(record: Record[Any]) -> bool:
