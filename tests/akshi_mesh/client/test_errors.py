@@ -15,6 +15,7 @@ from tests.sandbox.sdk_guest import guest as guest  # noqa: PLC0414 - a fixture
 
 TASK = {"id": "ab", "state": "TASK_STATE_FAILED", "why": "no luck", "hint": "retry", "final": True}
 BY_NAME = {"task": TASK, "result": {"index": 1, "error": "no luck"}}
+BY_NAME |= {"cause": errors.Error("no luck"), "reason": "stale"}
 BY_TYPE = {int: 3, float: 1.5, bytes: bytes(32)}
 
 
