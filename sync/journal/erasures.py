@@ -159,7 +159,7 @@ class JournalErasures:
         return [(log, seq) for key, seq in distinct if (log := logs[key])]
 
     def apply(self, journal: str, due: Sequence[tuple[Log, int]]) -> None:
-        """Delete the entries at each (log, index), for which the caller has stored an erasure."""
+        """Delete the entries at each (log, index), for which the caller stored an erasure."""
         self.store.tombstones.reports.add(journal, (EntryPlace(log.id, seq) for log, seq in due))
         SetAsideTable(self.store.database).erase(EntryPlace(log.id, seq) for log, seq in due)
         for log, seq in due:

@@ -59,7 +59,7 @@ class PatchErasures:
         return self._own("sweep_at", journal, record_id) is not None
 
     def signed(self, journal: str, record_id: str) -> list[EntryPlace]:
-        """Return the patches of a record whose erasure this node has signed."""
+        """Return the patches of a record whose erasure this node signed."""
         sql = (
             "SELECT DISTINCT log, seq FROM erasures WHERE journal = ? AND record = ? AND eraser = ?"
         )
@@ -181,7 +181,7 @@ class PatchErasures:
     # --- every node -------------------------------------------------------------------------------
 
     def receive(self, source: Log, start: int, entries: Sequence[bytes], now_ms: int) -> None:
-        """Act on what a peer has added to an erasure log at the index `start`."""
+        """Act on the entries that a peer added to an erasure log at the index `start`."""
         places = self._store.tombstones.index(source, start, entries)
         self.is_due |= self._grant(base_journal(source.name.journal), source.name.author, now_ms)
         self.erasures.receive(source, places, now_ms)

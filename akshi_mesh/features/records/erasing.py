@@ -66,7 +66,7 @@ class RecordEraser:
         keeping = [self._keeping(peer) for peer in peers if peer.state != "confirmed"]
         former = await self._entries.former_peers(self.journal, peers) if places else ()
         keeping += [{"name": name, "state": "former", "reason": _FORMER} for name in former]
-        # This node cannot erase the patches that it lacks, so say why it may lack some.
+        # This node cannot erase missing patches, so say why some may be missing.
         notes += read_notes(self.records, *self._key)
         return {
             "id": self.record_id,

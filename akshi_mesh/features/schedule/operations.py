@@ -129,6 +129,9 @@ OnFailure = Annotated[
     Literal["stop", "set-aside"] | None,
     "What a consumer does at an entry that fails. A new consumer stops by default.",
 ]
+EachEntry = Annotated[
+    bool, "Give the agent each entry of the journal once, in task.entries. Needs no TEXT."
+]
 BatchSize = Annotated[
     int | None, Option(min=1, max=4_096, help="The most entries that a consumer's task gets.")
 ]
@@ -246,9 +249,7 @@ async def add(
     ] = None,
     remind: Annotated[bool, "Send you TEXT itself, without running the agent."] = False,
     watch: Annotated[bool, "Show each run its last result, and deliver only news."] = False,
-    entries: Annotated[
-        bool, "Give the agent each entry of the journal once, in task.entries. Needs no TEXT."
-    ] = False,
+    entries: EachEntry = False,
     from_now: Annotated[bool, "With --entries, leave out the entries that are here now."] = False,
     on_failure: OnFailure = None,
     batch: BatchSize = None,

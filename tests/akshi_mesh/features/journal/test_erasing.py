@@ -98,7 +98,7 @@ def test_report_and_status_name_a_stalled_peer(tmp_path):
     eraser = JournalEraser(mesh, chain.trust[chain.author], tmp_path, ask=None)
     assert list(eraser.warnings()) == []
     engine.peers.stalled = lambda _journal: [chain.relay.id]
-    (peer,) = eraser._peers("notes", [EntryPlace(bytes(16), 0)])
+    (peer,) = eraser.peers("notes", [EntryPlace(bytes(16), 0)])
     (warning,) = eraser.warnings()
     assert peer.state == "stalled"
     assert warning.endswith(f"upgrade {peer.name}")

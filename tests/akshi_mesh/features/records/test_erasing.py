@@ -1,4 +1,4 @@
-"""`records erase` of a record that a writer has made unusable, and the notice of late edits."""
+"""`records erase` of a record that a writer made unusable, and the notice of late edits."""
 
 from pathlib import Path
 from unittest.mock import Mock
