@@ -46,7 +46,7 @@ def test_client_exports_and_defines_every_type_that_its_reference_names():
     page = (REFERENCE / "python-client.md").read_text()
     mentions = re.findall(r"(?s)```python.*?```|Subclass of `\w+`|\n- `\w+`:", page)
     named = set(re.findall(r"\b[A-Z][a-z]\w+", " ".join(mentions)))
-    standard = {*dir(builtins), *dir(typing), "Path", "ResultT", "EventT", "Subclass"}
+    standard = {*dir(builtins), *dir(typing), "Path", "PathLike", "ResultT", "EventT", "Subclass"}
     ours = named - standard - {"Severity"}  # only the dashboard reads a state's severity
     assert {name for name in ours if f"\n## {name}\n" not in page} == set()
     assert all(hasattr(client, name) for name in ours)

@@ -91,6 +91,7 @@ if TYPE_CHECKING:
     from akshi_mesh.client.records import AsyncRecords, Records
     from akshi_mesh.client.uploads import File
     from akshi_mesh.features.journal.operations import (
+        AppendedEntry,
         EntryInfo,
         ErasedEntry,
         ErasurePeer,
@@ -98,29 +99,33 @@ if TYPE_CHECKING:
         ErasureState,
         FeedEntry,
         FileInfo,
+        Note,
     )
+    from akshi_mesh.features.records.operations import KeepingPeer, RecordErasure
     from akshi_mesh.features.task.operations import TaskInfo, TaskQuestion
     from akshi_mesh.process.home import Home as Home  # not in `__all__`, as it fails on Windows
 else:
 
     def __getattr__(name: str) -> object:
         """Import these types on first use, because every command loads this package."""
-        if name in {"File", "FileDownload", "AsyncFileDownload"}:
-            module = "uploads" if name == "File" else "downloads"
-            return getattr(import_module(f"{__name__}.{module}"), name)
-        if name in __all__ and ("Record" in name or name in {"ChangeStream", "ConflictValue"}):
-            shared = import_module("sandbox.sdk.python.akshi_schema.records")
-            return getattr(shared, name, None) or getattr(
-                import_module(f"{__name__}.records"), name
-            )
         if name in __all__ or name == "Home":
-            for path in ("features.task.operations", "features.journal.operations", "process.home"):
-                if found := getattr(import_module(f"akshi_mesh.{path}"), name, None):
+            for path in (
+                ".features.task.operations",
+                ".features.journal.operations",
+                ".features.records.operations",
+                ".client.uploads",
+                ".client.downloads",
+                ".client.records",
+                "sandbox.sdk.python.akshi_schema.records",
+                ".process.home",
+            ):
+                if found := getattr(import_module(path, "akshi_mesh"), name, None):
                     return found
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 
 __all__ = (
+    "AppendedEntry",
     "AsyncClient",
     "AsyncFileDownload",
     "AsyncRecords",
@@ -156,6 +161,7 @@ __all__ = (
     "InvalidInput",
     "InvalidRecord",
     "InvalidResult",
+    "KeepingPeer",
     "MapOptions",
     "MapProgress",
     "MapResult",
@@ -164,6 +170,7 @@ __all__ = (
     "NodeBug",
     "NotCompleted",
     "NotFound",
+    "Note",
     "OnProgress",
     "OnQuestion",
     "OnRemoved",
@@ -176,6 +183,7 @@ __all__ = (
     "Record",
     "RecordChange",
     "RecordConflict",
+    "RecordErasure",
     "RecordList",
     "RecordPatch",
     "RecordWrite",

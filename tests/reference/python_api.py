@@ -15,7 +15,7 @@ GENERATED = "<!-- `make reference` generates the rest from the docstrings. -->\n
 SIGNATURE_WIDTH = 76
 # Programs get these from the client, and never construct them.
 RETURNED = {"AsyncTaskHandle", "Connecting", "EntryStream", "EventStream", "TaskHandle"}
-RETURNED |= {"AsyncRecords", "ChangeStream", "Records"}
+RETURNED |= {"AsyncFileDownload", "AsyncRecords", "FileDownload", "ChangeStream", "Records"}
 # Programs only pass these on, so their members are left out.
 OPAQUE = {"Home", "Operation", "Place"}
 Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -154,7 +154,7 @@ def client_blocks() -> Iterator[str]:
     modules = sorted(path.stem for path in ROOT.glob("akshi_mesh/client/*.py"))
     names = [f"client/{name}" for name in (*modules, "batch/api")]
     names += ["api/connection", "api/errors", "errors", "api/operation", "process/home"]
-    names += ["features/task/operations", "features/journal/operations"]
+    names += [f"features/{name}/operations" for name in ("task", "journal", "records")]
     paths = [f"akshi_mesh/{name}.py" for name in names]
     paths.append("sandbox/sdk/python/akshi_schema/records.py")
     paths.append("sandbox/sdk/python/akshi_schema/files.py")
