@@ -1,8 +1,9 @@
-"""Check a home's files for `fsck`, and choose those for a backup. Both functions block."""
+"""Check a home's files for `fsck`, and choose those for a backup. All functions block."""
 
 import hashlib
 import os
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.findings import failed, passed, warned
@@ -59,6 +60,17 @@ def _damage(folder: FileFolder, row: FileRow, *, hashes: bool) -> str:
     except OSError as failure:
         return f"it is unreadable ({failure.strerror})"
     return ""
+
+
+def mark_absent(database: Database) -> int:
+    """Mark the files that a restored home lacks as missing, and return their number."""
+    table = FileTable(database)
+    present = sizes_in(Home(Path(database.path).parent).files_path)
+    absent = [row for row in table.select("sponsor IS NOT NULL") if row.stored not in present]
+    with database.transaction():
+        for row in absent:
+            table.set_sponsor(row.stored, None)
+    return len(absent)
 
 
 def files_to_back_up(

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
     from akshi_mesh.config.model import Config
+    from akshi_mesh.context.home_hooks import HomeHooks
     from akshi_mesh.process.home import Home
     from sync.storage.database import Database
 
@@ -17,6 +18,20 @@ def check(home: Home, database: Database, *, hashes: bool) -> tuple[list[Finding
     if not database.has_table("journal_files"):
         return [], []
     return check_files(home, database, hashes=hashes)
+
+
+def fill(hooks: HomeHooks) -> None:
+    hooks.on_restore.append(_note_absent_files)
+
+
+def _note_absent_files(database: Database) -> list[str]:
+    from akshi_mesh.features.files.checks import mark_absent
+
+    count = mark_absent(database) if database.has_table("journal_files") else 0
+    note = (
+        f"the backup lacks {count} of the journals' files; the node fetches those that peers have"
+    )
+    return [note] if count else []
 
 
 def to_back_up(

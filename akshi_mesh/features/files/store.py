@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.files.state import FileState
 
 RAISE_QUOTA: Final = "raise files_mb in [quota] of runtime.toml, and restart the node"
+RESUMABLE_MAX: Final = 256  # a peer could otherwise leave a million partial files
 UNLINKED_MAX: Final = 256  # per transaction
 
 
@@ -110,7 +111,8 @@ class FileStore:
 
     async def _leave(self, row: FileRow, part: "PartialFile", *, is_resumed: bool) -> None:
         self.claims.pop(row.stored, None)
-        if part.is_wrong or self.table.named(row.stored) is None:
+        is_surplus = not part.is_published and len(self.claims) >= RESUMABLE_MAX
+        if part.is_wrong or is_surplus or self.table.named(row.stored) is None:
             await trio.to_thread.run_sync(self.folder.unlink, [row.stored])
         elif not part.is_published and (part.offset or is_resumed):
             self.claims[row.stored] = (self.sponsor_of(row), part.offset)

@@ -15,6 +15,7 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, Damaged, NotFound
 from akshi_mesh.api.operation import Caller
+from akshi_mesh.features.files.errors import FilesFull
 from akshi_mesh.features.files.folder import IncomingFile, SecretScan
 from akshi_mesh.features.files.reading import OpenedFile
 from akshi_mesh.features.files.state import owner_of
@@ -26,6 +27,7 @@ from sync.journal.content import FILE_BYTES_MAX, FILES_MARK, EntryFile, text_wit
 from sync.journal.entry import NONCE_BYTES, EntryPlace, check_name
 from sync.journal.tables.files import LOCAL
 
+UPLOADS_MAX: Final = 4_096  # unsigned ones per owner; more than one request can attach
 COPY_WAIT_S: Final = 5.0  # for a file that must be fetched first; half of an operation's timeout
 
 
@@ -50,6 +52,10 @@ class FileUploads:
         check_name(journal)
         name = secrets.token_hex(16)
         sponsor = LOCAL + owner.encode()
+        sql = "SELECT count(*) FROM file_uploads WHERE sponsor = ?"
+        if self._db.value(sql, (sponsor,)) >= UPLOADS_MAX:
+            why = f"could not store the file: {UPLOADS_MAX:,} uploads are waiting for their entries"
+            raise FilesFull(why, hint="attach or discard them first")
         search = self._state.strong_secrets() if owner else self._state.all_secrets()
         folder = self._store.folder
         file = IncomingFile(folder, name, SecretScan(search) if search.watches else None)

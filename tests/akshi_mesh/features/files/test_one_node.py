@@ -12,6 +12,9 @@ from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.client import File, FileNotAvailable
 from akshi_mesh.features.journal import operations as journal
 from akshi_mesh.features.records import operations as records
+from sandbox.agents.mounts import Mount
+from sandbox.capabilities.filesystem import GuestPath
+from sandbox.errors import ActFailed
 from tests.akshi_mesh.features.files.stores import attach, paths_with, read_back
 from tests.faults.disk import node_on_a_disk
 from tests.promises import world
@@ -29,8 +32,10 @@ def ada():
 
 def upload(node, name, data):
     token = node.process.home.token_path.read_text().strip()
-    transport = httpx.HTTPTransport(uds=str(node.process.home.socket_path))
-    with httpx.Client(transport=transport, headers={"Authorization": f"Bearer {token}"}) as http:
+    transport = httpx.HTTPTransport(uds=str(node.process.home.socket_path), verify=False)
+    with httpx.Client(
+        transport=transport, trust_env=False, headers={"Authorization": f"Bearer {token}"}
+    ) as http:
         stored = http.post(f"http://node/v1/files_upload?journal={name}", content=data, timeout=60)
     return {"upload": stored.json()["upload"], "name": "a.jpg", "media_type": "image/jpeg"}
 
@@ -121,6 +126,14 @@ def test_fsck_sets_a_damaged_file_aside_until_it_is_erased(ada):
     assert paths_with(ada, b"wound")
     ada.must("journal", "erase", "rotten", entry["place"], "--yes")
     assert not paths_with(ada, b"wound")
+
+
+def test_mount_of_the_parent_folder_does_not_reach_files(ada):
+    attach(ada, "notes", b"unmounted")
+    path = ada.process.home.files_path.relative_to(ada.home.parent)
+    mount = Mount(str(ada.home.parent), (str(ada.home),))
+    with pytest.raises(ActFailed, match="belongs to the node"):
+        mount.list_files(GuestPath.parse(f"/shelf/{path}"), after="", limit=9)
 
 
 def test_full_disk_refuses_a_file_and_loses_nothing():

@@ -151,6 +151,18 @@ async def test_full_quota_refuses_only_its_writer_until_an_erasure(mesh, ann):
     await ann.upload(PHOTO)
 
 
+async def test_uploads_and_partial_files_are_bounded(ann, bob, monkeypatch):
+    monkeypatch.setattr("akshi_mesh.features.files.uploads.UPLOADS_MAX", 1)
+    monkeypatch.setattr("akshi_mesh.features.files.store.RESUMABLE_MAX", 1)
+    for data in (b"one", b"two"):
+        async with bob.files.store.partial(bob.row(await ann.attach(data))) as part:
+            await part.write(data[:1])
+    assert await bob.on_disk() == [b"o"]
+    await ann.upload(b"")
+    with pytest.raises(FilesFull):
+        await ann.upload(b"")
+
+
 async def test_empty_files_count(ann):
     await ann.attach(bytes((4 << 20) - 2 * FILE_OVERHEAD_BYTES))
     await ann.attach(b"")

@@ -1,0 +1,103 @@
+"""Files return after a restore: from the backup, or else from a peer."""
+
+import os
+import shutil
+
+import pytest
+import trio
+
+from akshi_mesh.config.load import load_config
+from akshi_mesh.features.backups import operations as backups
+from akshi_mesh.features.backups.health import FILES_LEFT_OUT
+from akshi_mesh.features.files.checks import files_to_back_up
+from akshi_mesh.features.journal import operations as journal
+from identity.keys import Did
+from tests.akshi_mesh.features.backups.copying import copying
+from tests.akshi_mesh.features.files.stores import (
+    Filer,
+    attach,
+    chunks_of,
+    paths_with,
+    read_back,
+    source_of,
+)
+from tests.promises import world
+from tests.sync.journal_mesh import Mesh
+
+pytestmark = pytest.mark.slow("processes")
+
+
+@pytest.mark.parametrize(
+    ("right", "mode", "is_copy"),
+    [
+        ("journal:notes", 3, True),
+        ("journal:notes", 1, False),
+        ("journal:notes", 2, False),
+        ("journal:other", 3, False),
+        (None, 3, False),
+    ],
+)
+async def test_only_a_trusted_peer_that_keeps_everything_is_a_copy(tmp_path, right, mode, is_copy):
+    mesh = Mesh(2)
+    ann, bob = mesh.nodes
+    await Filer(mesh, ann, tmp_path / "files").attach(b"roof")
+    ann.database.execute("INSERT INTO journal_file_holders VALUES (1, ?)", (bob.id,))
+    ann.database.execute("INSERT INTO journal_file_peers VALUES (?, 'notes', ?)", (bob.id, mode))
+    node = world.node(tmp_path, "ann")
+    if right:
+        await trio.to_thread.run_sync(node.must, "trust", "add", str(Did(bob.id)), "--allow", right)
+    given = (node.process.home, load_config(None, home=node.home), ann.database)
+    assert len(files_to_back_up(*given, everything=False)) == (0 if is_copy else 1)
+    assert len(files_to_back_up(*given, everything=True)) == 1
+
+
+def test_files_return_after_a_restore_and_after_fsck(tmp_path, monkeypatch):
+    def with_passphrase(command, name, *words):
+        with monkeypatch.context() as patch:
+            patch.setenv("AKSHI_PASSPHRASE_FILE", str(tmp_path / "passphrase"))
+            ada.must(command, str(tmp_path / name), *words)
+        return (tmp_path / name).read_bytes().partition(b"\n")[0]
+
+    (tmp_path / "passphrase").write_text("correct horse battery staple")
+    (tmp_path / "passphrase").chmod(0o600)
+    with world.directory() as parent:
+        ada, bob = (world.node(parent, name) for name in ("ada", "bob"))
+        with world.running(ada, bob):
+            bob.trust(ada, "journal:shared", address=False)
+            ada.trust(bob, "journal:shared")
+            shared = attach(ada, "shared", b"shared")
+            assert ada.process.client.wait_synced(shared, peer="bob", wait_s=60)
+            assert with_passphrase("backup", "plain") == b"akshi backup 2"
+            assert with_passphrase("backup", "all", "--files") == b"akshi backup 3"
+            private = attach(ada, "private", b"private")
+            assert with_passphrase("backup", "needed") == b"akshi backup 3"
+            ada.process.stop()
+            shutil.rmtree(ada.home)
+            with_passphrase("restore", "needed")
+            assert not paths_with(ada, b"shared")
+            ada.must("fsck")
+            ada.start()
+            assert read_back(ada, private) == b"private"
+            world.wait_until(lambda: paths_with(ada, b"shared"), "the fetch")
+            assert read_back(ada, shared) == b"shared"
+
+            for node in (ada, bob):
+                paths_with(node, b"shared")[0].write_bytes(b"rotten")
+                assert node.type("fsck", "--hashes").code != 0
+                world.wait_until(lambda node=node: paths_with(node, b"shared"), "the second fetch")
+                assert read_back(node, shared) == b"shared"
+                assert not paths_with(node, b"rotten")
+
+
+@pytest.mark.job("night")
+async def test_sealed_copy_omits_files_and_tells_the_owner_once(tmp_path):
+    told = []
+    async with copying(tmp_path) as (node, _):
+        node.notify.announce_problem = lambda _who, sentence: told.append(sentence)
+        for _ in range(2):
+            chunks = chunks_of(os.urandom(4 << 20))
+            upload = await node.files.receive("", "notes", chunks, size_bytes=None)
+            await node.call(journal.append, "notes", "", files=[source_of(upload)])
+            result = await node.call(backups.copy)
+            assert result.size_bytes < 4 << 20
+            assert list(result.left_out) == told == [FILES_LEFT_OUT]
