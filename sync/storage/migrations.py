@@ -427,10 +427,11 @@ def _entry_files(database: "Database") -> None:
     """Format 30: the schema creates the tables of files, which stored entries may already have."""
     if _columns(database, "journal_entries"):
         database.execute(
-            "CREATE TABLE IF NOT EXISTS journal_file_backlog (log BLOB, seq INTEGER) STRICT"
+            "CREATE TABLE IF NOT EXISTS journal_file_backlog"
+            " (log BLOB, seq INTEGER, PRIMARY KEY (log, seq)) STRICT, WITHOUT ROWID"
         )
         database.execute(
-            "INSERT INTO journal_file_backlog SELECT key, seq FROM journal_entries"
+            "INSERT OR IGNORE INTO journal_file_backlog SELECT key, seq FROM journal_entries"
             " CROSS JOIN journal_logs ON id = log WHERE instr(data, ?) OR instr(data, ?)",
             (b" +2\x04", b'{"file":true,'),
         )
