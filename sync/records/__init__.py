@@ -1,7 +1,7 @@
 """Records: objects whose fields merge, as a pure function of the journal entries with one tag.
 
 `patch.py` is the format of those entries, `merge.py` computes a record from them, and `changes.py`
-decides what an update may write. These do no I/O, so the mock host shares them. `index.py`
+selects an update's fields. These do no I/O, so the mock host shares them. `index.py`
 stores the merged records of a node, for `queries.py` and `writing.py`.
 Spec: docs/spec/records.md.
 """

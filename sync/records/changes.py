@@ -17,13 +17,13 @@ from sync.records.patch import (
     is_field_name,
 )
 
-OLDER_MAX: Final = 8  # logs that a patch names for a field, besides those of its current writes
-_ID: Final = re.compile(rf"[^\x00-\x1f\ud800-\udfff]{{1,{TAG_CHARS_MAX}}}")
+OLDER_MAX: Final = 8  # logs that a patch names for a field, besides its current writes' logs
+_ID: Final = re.compile(r"[^\x00-\x1f\ud800-\udfff]+")
 FieldValues = Mapping[str, FieldValue]
 
 
 def is_id(tag: str) -> bool:
-    return bool(_ID.fullmatch(tag))
+    return len(tag) <= TAG_CHARS_MAX and bool(_ID.fullmatch(tag))
 
 
 def check_id(record_id: str) -> str:
@@ -96,7 +96,7 @@ def plan_update(
         raise RecordRefused(record_id, "conflict", sorted(contested))
     replaced = (write.value for name in changes for write in record.current(name))
     growth = sum(map(size_of, changes.values())) - sum(map(size_of, replaced))
-    if growth > 0 and record.size_bytes + growth > RECORD_BYTES_MAX // 2:  # conflicts need room
+    if growth > 0 and record.size_bytes + growth > RECORD_BYTES_MAX // 2:  # conflicts need space
         raise JournalError(
             f"could not update record {record_id!r}: it would exceed 512 KiB or about 1,300 fields",
             hint="split it into several records, or attach long values as files",
@@ -128,7 +128,7 @@ def make_patches(
         changes: The result of `plan_update` or `plan_delete`.
         own_log: The log that will hold the patches, or empty if that is not known yet.
         floor: The clock, but at least every rank that this log has used for the record, because
-            `record` lacks the erased patches.
+            `record` omits the erased patches.
     """
     plain = {name: value for name, value in changes.items() if not value.is_file}
     files = [{name: value} for name, value in changes.items() if value.is_file]
@@ -145,7 +145,7 @@ def make_patches(
 def _fitted(
     record_id: str, record: MergedRecord, values: FieldValues, own_log: str, rank: int
 ) -> Patch:
-    """Return a patch that names as many older logs as it has room for."""
+    """Return a patch that names as many older logs as it has space for."""
     fields = {name: record.fields[name] for name in record.fields.keys() & {DELETED, *values}}
     for older_max in range(OLDER_MAX, -1, -1):
         seen = {name: merged.seen(own_log, older_max) for name, merged in fields.items()}

@@ -27,7 +27,7 @@ Steps = Generator[None, None, ResultT]
 ROWS_MAX: Final = 256  # per step
 FOLLOWED_BYTES_MAX: Final = 1 << 20  # per step
 MERGED_BYTES_MAX: Final = 8 << 10  # per step, plus one patch; a patch can set 2,000 fields
-# A merge needs more room than its result, because logs arrive in any order.
+# A merge needs more space than its result, because logs arrive in any order.
 MERGING_BYTES_MAX: Final = 16 * RECORD_BYTES_MAX
 _PROGRESS: Final = """SELECT (SELECT followed FROM journal_record_feeds WHERE journal = ?1),
     (SELECT max(last) FROM journal_feed_runs
@@ -131,7 +131,7 @@ class RecordIndex:
             yield page.patches
 
     def places(self, record_id: str, *, author: bytes | None = None) -> Iterator[list[EntryPlace]]:
-        """Yield the places of a record's patches, or only those of a node and its agents."""
+        """Yield the places of a record's patches, or only a node's and its agents'."""
         after = 0
         while rows := self._db.rows(
             "SELECT arrival, key, seq, coalesce(node, author) FROM journal_patches"

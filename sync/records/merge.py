@@ -11,9 +11,9 @@ from sync.journal.content import canonical_json
 from sync.records.patch import DELETED, ERASED, FALSE, NULL, TRUE, FieldValue, Patch
 
 RECORD_BYTES_MAX: Final = 1 << 20  # a record is loaded, compared and sent without a pause
-WRITE_OVERHEAD_BYTES: Final = 384  # so a record has at most 2,700 current writes
+WRITE_OVERHEAD_BYTES: Final = 384  # so a record is limited to 2,700 current writes
 LOG_BYTES: Final = 64  # of memory for each log that a field remembers
-LOGS_KEPT: Final = 16  # per field of a stored record, besides those of its current writes
+LOGS_KEPT: Final = 16  # per field of a stored record, besides its current writes' logs
 _SUM_BYTES: Final = 160  # a sum of hashes resists collisions only if they are long
 
 
@@ -62,7 +62,7 @@ class MergedField:
     def seen(self, own_log: str, older_max: int) -> dict[str, int]:
         """Return what a new write names: the current writes, and up to `older_max` more logs.
 
-        The older logs prevent a false conflict on a node that lacks a write in between.
+        The older logs prevent a false conflict on a node that is missing a write in between.
         """
         named = {write.log: write.rank for write in sorted(self.current) if write.log != own_log}
         older = [log for log in self.older(older_max + 1) if log != own_log]

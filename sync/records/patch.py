@@ -12,7 +12,7 @@ DELETED: Final = "_deleted"  # every patch writes it, so a delete conflicts with
 ERASED: Final = "_erased"  # marks the delete that an erasure writes
 RANK_MAX: Final = 2**53 - 1  # the largest integer that every JSON parser keeps exact
 DEPTH_MAX: Final = 30  # of a value; parsers differ in the depth at which they give up
-PATCH_BYTES_MAX: Final = 15_000  # leaves room for the other fields of a 16 KiB entry
+PATCH_BYTES_MAX: Final = 15_000  # leaves space for the other fields of a 16 KiB entry
 NAME: Final = re.compile(r"[^\x00-\x1f\ud800-\udfff]{1,64}")  # of a field or a log
 
 

@@ -43,7 +43,7 @@ INDEX_TABLES: Final = (
     """CREATE TABLE IF NOT EXISTS journal_patches_hidden (
         log INTEGER NOT NULL, start INTEGER NOT NULL, PRIMARY KEY (log, start)
     ) STRICT, WITHOUT ROWID""",
-    # The last change for which each run of the node has given out a position.
+    # The last change for which each run of the node issued a position.
     """CREATE TABLE IF NOT EXISTS journal_record_runs (
         journal TEXT NOT NULL, run BLOB NOT NULL, last INTEGER NOT NULL, PRIMARY KEY (journal, run)
     ) STRICT, WITHOUT ROWID""",

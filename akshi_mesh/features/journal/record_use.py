@@ -56,7 +56,7 @@ def keep_warnings(database: SqlConnection, journals: Sequence[JournalConfig]) ->
             effect = (
                 "is ignored, because it has"
                 if is_used
-                else f"deleted {trimmed:,} of the patches of its"
+                else f"deleted patches ({trimmed:,} so far) of its"
             )
             yield (
                 f'keep = "{config.keep}" of {config.name!r} {effect} records; '

@@ -1,4 +1,4 @@
-"""Explain why this node's records may differ from those of its peers."""
+"""Explain why this node's records may differ from its peers' records."""
 
 from typing import TYPE_CHECKING
 
@@ -22,7 +22,7 @@ def read_notes(records: "RecordService", journal: str, record_id: str | None = N
     notes += journals.shared_notes(journal, is_empty=False)
     absent = journals.gaps.absent_from if journals.gaps else JournalView(database).absent
     if lacking := absent(journal)[1]:
-        text = f"records may be incomplete: this node lacks {lacking:,} of the journal's entries"
+        text = f"records may be incomplete: {lacking:,} of the journal's entries are missing"
         hint = f"if no peer has them: akshi-node journal acknowledge {journal}"
         notes.append({"text": text, "hint": hint})
     notes += _received_quotas(records, journal)

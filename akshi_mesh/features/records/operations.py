@@ -229,7 +229,7 @@ async def update(
     """Create a record, or write the fields that differ from what `version` showed.
 
     `force` writes every given field. `unchanged` names fields that count as equal, and `cleared`
-    those whose null is written even if the record lacks them.
+    those whose null is written even if the field is missing.
     """
     caller.check_journal_write(journal)
     given = RecordUpdate(

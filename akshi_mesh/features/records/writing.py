@@ -111,7 +111,7 @@ class RecordWriter:
                 while await files.copy_written_back(planned):
                     planned = await self._plan(journal, requests)
             except RecordRefused:
-                if repeated() is None:  # or else a concurrent call has made this very write
+                if repeated() is None:  # or else a concurrent call made the same write
                     raise
             written = repeated() or self._commit(
                 caller, journal, planned, key, content, files=files

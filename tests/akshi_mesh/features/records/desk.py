@@ -38,7 +38,7 @@ class Desk:
         )
 
     def sign(self, record_id, *texts):
-        """Write any texts as patches, and return their places."""
+        """Write any strings as patches, and return their places."""
         entries = [NewEntry(record_id, text, PATCH_MARK) for text in texts]
         return list(map(str, self.journals.writes.commit(OWNER, "notes", entries).places))
 

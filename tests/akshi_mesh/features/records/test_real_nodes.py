@@ -131,7 +131,7 @@ def test_keep_applies_only_where_records_were_never_used(pair):
     call(office, journals.append, "witness", "expires after the patch")
     add_keep(office, "witness")
     wait_until(lambda: not call(office, journals.read, "witness")["entries"], "expiry")
-    wait_until(lambda: "deleted 1 of the patches" in str(call(laptop, nodes.status)), "warning")
+    wait_until(lambda: "patches (1 so far)" in str(call(laptop, nodes.status)), "warning")
     assert "is ignored" in str(call(office, nodes.status))
     config = laptop.home / "runtime.toml"
     config.write_text(config.read_text().replace(KEEP.format("brief"), ""))
