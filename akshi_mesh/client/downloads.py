@@ -153,7 +153,7 @@ class AsyncFileDownload:
             if done_bytes > fetched_bytes:
                 fetched_bytes = done_bytes
                 end_s = time.monotonic() + self._wait_s
-            self._report("fetch", done_bytes)
+            self._report("fetch", fetched_bytes)  # the node says 0 while it resumes a fetch
 
     def _report(self, stage: Literal["fetch", "download"], done_bytes: int) -> None:
         if self._on_progress is not None:

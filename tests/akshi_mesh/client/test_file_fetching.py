@@ -13,7 +13,7 @@ from akshi_mesh.client import AsyncClient, FileNotAvailable, LocalNode, download
 from akshi_mesh.features.files.operations import operations
 
 FILE = {"name": "a", "media_type": "a/b", "size_bytes": 20, "sha256": "0" * 64}
-ENTRY = {"journal": "j", "place": f"{'0' * 64}:0", "files": [FILE]}
+ENTRY = {"journal": "j", "place": f"{'0' * 32}:0", "files": [FILE]}
 
 
 class SlowFiles:
@@ -26,7 +26,7 @@ class SlowFiles:
         self.aclose = trio.lowlevel.checkpoint
 
     def fetched_bytes(self, *_):
-        return min(int(self.now_s), self.stalls_at)
+        return int(self.now_s) if self.now_s <= self.stalls_at else 0
 
     async def open(self, *_, wait_s, **__):
         self.now_s += wait_s
@@ -56,3 +56,4 @@ async def test_open_waits_only_while_the_fetch_advances(nursery, monkeypatch, st
                     await opening
                 assert files.now_s == 10
     assert seen[:7] == [("a", "fetch", done, 20) for done in range(1, 8)]
+    assert [step.done_bytes for step in seen] == sorted(step.done_bytes for step in seen)
