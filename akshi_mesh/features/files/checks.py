@@ -41,7 +41,8 @@ def check_files(home: Home, database: Database, *, hashes: bool) -> tuple[list[F
     del findings[SHOWN_MAX:]
     if held:
         checked = "hashes" if hashes else "sizes"
-        findings.append(passed("files", f"{len(held) - len(lost)} of {len(held)} {checked} match"))
+        why = f"{len(held) - len(lost)} of {len(held)} {checked} match"
+        findings.append(warned("files", why, "") if lost else passed("files", why))
     if count := len(table.select(f"sponsor IS NULL AND NOT {IS_AT_PEER}")):
         findings.append(warned("files", f"{count} neither here nor at a known peer", _REMEDY))
     if count := sum(not table.named(name) for name in sizes_in(folder.path)):

@@ -137,7 +137,7 @@ class FixedNode:
     async def examine(self, *, again: bool) -> MachineReport:
         return {"at_ms": 1_000 if again else 0, "isolation": [], "findings": []}
 
-    async def fsck(self) -> shapes.CheckReport:
+    async def fsck(self, *, hashes: bool = False) -> shapes.CheckReport:
         return {"ok": False, "findings": [_finding("node.db", ok=False)]}
 
 
