@@ -124,7 +124,7 @@ class DeliveredLogs:
                 self._keep(link, log, PeerCopy(size, gaps, copy.doubted_from))
             if copy.doubted_from is not None:
                 unsure.append(log_id)
-        return self.ask(link.peer, unsure, again=True)
+        return self.ask(link.peer, unsure, again=link.reads_held)
 
     def note_want(self, link: JournalLink, want: Want) -> list[Effect]:
         """Doubt the entries that the peer requests because of a gap or a restore."""
