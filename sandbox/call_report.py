@@ -36,6 +36,7 @@ class CallReport:
         margin: The largest excess of a reservation over its cost, in micro-units.
         has_paid_late: The task paid after it may have changed something outside.
         unanswered: The outside calls that have not returned.
+        missing_file: The journal, place and index of a file that had not arrived when it was read.
     """
 
     is_complete: bool = False
@@ -47,6 +48,7 @@ class CallReport:
     has_paid_late: bool = False
     unanswered: set[int] = field(default_factory=set)
     problems: set[CallProblem] = field(default_factory=set)
+    missing_file: tuple[str, str, int] | None = None
 
     def may_ask(self, number: int, *, request: bytes, target: bytes) -> bool:
         """Record a call that needs approval, by two hashes. Return False if it was denied before.

@@ -32,6 +32,7 @@ from sandbox.capabilities.labels import LabelPort
 from sandbox.capabilities.mcp import ToolPort
 from sandbox.capabilities.on_cancel import OnCancelPort
 from sandbox.capabilities.reader import ReaderPort
+from sandbox.capabilities.records import RecordPort
 from sandbox.capabilities.reserved_urls import CORE_ROUTES, Routes
 from sandbox.capabilities.spend import SpendPort
 from sandbox.capabilities.steps import StepPort
@@ -460,6 +461,7 @@ class Ports:
     devices: DevicePort | None = field(default=None, kw_only=True)
     run_terms: Callable[[bytes], RunTerms | None] | None = field(default=None, kw_only=True)
     consumers: ConsumerPort | None = field(default=None, kw_only=True)
+    records: Callable[[], RecordPort] | None = field(default=None, kw_only=True)  # loads lazily
     routes: Routes = field(default=CORE_ROUTES, kw_only=True)
     tracer: Tracer = OFF
     acts: "OpenActs" = field(default_factory=_open_acts)

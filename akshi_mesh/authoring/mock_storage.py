@@ -14,52 +14,28 @@ import weakref
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field
+from itertools import count
 from typing import Any, Final
 
+from akshi_mesh.authoring.mock_entry import MockEntry
+from akshi_mesh.authoring.mock_records import MockRecords
 from identity.permissions import matches
-from sandbox.capabilities import entries, named_journals
+from sandbox.capabilities import entries, named_journals, records
 from sandbox.capabilities.database import ChangeDatabase, QueryDatabase
 from sandbox.capabilities.journal import AppendEntry, ReadEntries, SearchEntries, read_find
 from sandbox.errors import ActFailed, ChangesLost, FaultCode, MalformedInput
 from sandbox.rules.sql import SqlLimits
 from sandbox.worker.guest_sql import GuestSql, too_much
 from sync.errors import JournalError
-from sync.journal.entry import NONCE_BYTES, TIME_MAX, Entry, EntryPlace
+from sync.journal.content import content_of
+from sync.journal.entry import NONCE_BYTES, TIME_MAX, Entry
+from sync.records.staged import STAGED
 
 _AGENT: Final = "did:key:zAgent"  # the author of the entries that the agent appends
 _OWN: Final = ""  # the name of the agent's own journal
 _LIMITS: Final = SqlLimits()
 _BY_URL: Final = named_journals.FUNCTIONS | {entries.URL: entries.ReadBatch}
 _Json = dict[str, Any]
-
-
-@dataclass(slots=True)
-class _MockEntry:
-    """A journal entry. As on a node, it gets its author and time when it is committed."""
-
-    id: str
-    tag: str
-    text: str
-    originator: str | None
-    author: str = ""
-    at_ms: int = 0
-    is_committed: bool = False
-    is_handled: bool = False  # by the agent, as a consumer
-    place: str = ""
-    extras: _Json = field(default_factory=dict)  # see `EntryContent.extras`
-
-    def commit(self, author: str, at_ms: int) -> None:
-        self.author = author
-        self.at_ms = at_ms
-        self.is_committed = True
-
-    def as_json(self) -> _Json:
-        fields: _Json = {"id": self.id, "tag": self.tag, "text": self.text}
-        fields["originator"] = self.originator
-        if self.is_committed:
-            fields.update(author=self.author, at_ms=self.at_ms, place=self.place)
-        return fields | self.extras
 
 
 class MockStorage:
@@ -71,10 +47,14 @@ class MockStorage:
     def __init__(self, refusal: Callable[[str, str], Exception]) -> None:
         self._refusal = refusal
         self._lock = threading.RLock()  # the SDK runs async calls in threads
-        self._journals: defaultdict[str, list[_MockEntry]] = defaultdict(list)
-        self._batch: list[_MockEntry] = []
+        self._journals: defaultdict[str, list[MockEntry]] = defaultdict(list)
+        self._batch: list[MockEntry] = []
         self._is_batch_read = False
         self._sender: str | None = None  # None between tasks
+        self._author = _AGENT
+        self._is_offline = False
+        self._seqs = count()
+        self._records = MockRecords(self._visible, self._stage)
         stack = ExitStack()
         weakref.finalize(self, stack.close)
         folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="akshi-"))
@@ -85,19 +65,36 @@ class MockStorage:
         """Add a committed entry by another writer, and return its ID."""
         entry = self._stage(journal, AppendEntry.read(tag, text))
         entry.originator = author
-        entry.commit(author, _now_ms() if at_ms is None else at_ms)
+        entry.commit(author, _now_ms() if at_ms is None else at_ms, next(self._seqs))
         return entry.id
 
-    def reports(self, places: Iterable[str]) -> list[_MockEntry]:
+    def reports(self, places: Iterable[str]) -> list[MockEntry]:
         """Return a batch for `task.erasures`."""
-        return [_MockEntry("", "", "", None, place=place) for place in places]
+        return [MockEntry("", "", "", None, place=place) for place in places]
 
-    def unhandled(self, journal: str) -> list[_MockEntry]:
+    @contextmanager
+    def as_peer(self, author: str, *, is_offline: bool) -> Iterator[None]:
+        """Attribute the writes of the `with` block to another node."""
+        self._author = author
+        self._is_offline = is_offline
+        try:
+            yield
+        finally:
+            self._author = _AGENT
+            self._is_offline = False
+
+    def _visible(self, journal: str) -> list[MockEntry]:
+        stored = self._journals[journal]
+        return [
+            entry for entry in stored if not self._is_offline or entry.author in ("", self._author)
+        ]
+
+    def unhandled(self, journal: str) -> list[MockEntry]:
         """Return the entries that a consumer of `journal` would get next."""
         return [entry for entry in self._journals[journal] if not entry.is_handled]
 
     @contextmanager
-    def task(self, sender: str, batch: list[_MockEntry]) -> Iterator[None]:
+    def task(self, sender: str, batch: list[MockEntry]) -> Iterator[None]:
         """Commit the writes of the `with` block, or roll them back if it raises an exception."""
         self._sender = sender
         self._batch = batch
@@ -117,7 +114,7 @@ class MockStorage:
         """Return the result of a host call. One that the test itself makes commits at once."""
         with self._lock, self._as_refusals():
             if self._sender is None:
-                with self.task(_AGENT, []):
+                with self.task(self._author, []):
                     return self.call(function, arguments)
             if function.startswith("database."):
                 return self._run_sql(function, arguments[0], json.loads(arguments[1]))
@@ -145,8 +142,8 @@ class MockStorage:
         for journal in self._journals.values():
             for entry in journal:
                 if not entry.is_committed:
-                    entry.commit(_AGENT, _now_ms())
-                    entry.is_handled = True  # a consumer never gets its own entries
+                    entry.commit(self._author, _now_ms(), next(self._seqs))
+                    entry.is_handled = self._author == _AGENT  # a consumer skips its own entries
 
     def _check_not_lost(self) -> None:
         if self._sql.is_lost:
@@ -175,6 +172,9 @@ class MockStorage:
         return self._find(_OWN, search.query, search.limit)
 
     def _call_named_journal(self, request: _Json) -> str:
+        for url, record_function in records.FUNCTIONS.items():
+            if request["url"].startswith(url.decode()):
+                return self._records.answer(record_function.read(request))
         function = _BY_URL.get(request["url"].encode())
         match function.read(request) if function else None:
             case named_journals.AppendTo(journal=journal, entry=entry):
@@ -192,16 +192,17 @@ class MockStorage:
                 raise MalformedInput(f"{request['url']} is not a journal function")
         return json.dumps({"status": 200, "headers": {}, "url": "", "body": json.dumps(body)})
 
-    def _stage(self, journal: str, new: AppendEntry) -> _MockEntry:
+    def _stage(self, journal: str, new: AppendEntry, mark: str = "") -> MockEntry:
         """Append an uncommitted entry."""
         nonce = secrets.token_bytes(NONCE_BYTES)
         Entry(TIME_MAX, nonce, _AGENT, new.tag, new.text, bytes(32)).encode()  # checks the size
-        entry = _MockEntry(nonce.hex(), new.tag, new.text, self._sender)
-        entry.place = str(EntryPlace(nonce, 0))
+        content = content_of(mark, new.tag, new.text)
+        entry = MockEntry(nonce.hex(), new.tag, content.text, self._sender, extras=content.extras())
+        entry.place = f"{STAGED}:{int.from_bytes(nonce)}"
         self._journals[journal].append(entry)
         return entry
 
-    def _committed(self, journal: str) -> list[_MockEntry]:
+    def _committed(self, journal: str) -> list[MockEntry]:
         committed = (entry for entry in self._journals[journal] if entry.is_committed)
         return sorted(committed, key=lambda entry: entry.at_ms)
 
@@ -230,7 +231,7 @@ class MockStorage:
         return {"entries": sorted(hits, key=lambda hit: -hit["score"])[:limit]}
 
 
-def _columns(batch: list[_MockEntry]) -> _Json:
+def _columns(batch: list[MockEntry]) -> _Json:
     """Encode a consumer's batch as `features/consumers/port.py` does."""
     keys = ("id", "at_ms", "tag", "text", "place")
     columns = {key: [getattr(entry, key) for entry in batch] for key in keys}

@@ -32,6 +32,7 @@ from sandbox.agents.trace import CALLS_MAX, TRACE_BYTES_MAX, AnsweredCall, Trace
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.capabilities.base import Effect, Unreadable, WaitTerms
 from sandbox.capabilities.inference.ask_model import AskModel
+from sandbox.capabilities.records import PlannedCall, UpdateRecords
 from sandbox.capabilities.task import Next
 from sandbox.errors import (
     ActFailed,
@@ -82,7 +83,14 @@ from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.spans import SpanKind
 from sandbox.pacing.threads import in_thread
 from sandbox.ports import RememberedAnswer, TaskRun
-from sandbox.rules.approvals import SHOWN_BYTES_MAX, ApprovalDenied, Decision, Question, TimedOut
+from sandbox.rules.approvals import (
+    SHOWN_BYTES_MAX,
+    ApprovalDenied,
+    Approved,
+    Decision,
+    Question,
+    TimedOut,
+)
 from sandbox.rules.labels import Egress, remedy
 
 log = structlog.get_logger()
@@ -412,6 +420,8 @@ class Attempt:
                     if isinstance(step, Ask):
                         reply = await self._ask(step, call)
                         await call.wait_admitted()
+                        if isinstance(reply, Approved) and isinstance(request.call, PlannedCall):
+                            await call.prepare()  # the record may have changed meanwhile
                     elif isinstance(step, Prepare):
                         self._before_slow(call)
                         await call.prepare()
@@ -680,7 +690,7 @@ def _uses_data(request: Request) -> bool:
     """
     function = request.function
     is_journal = function.capability is Capability.JOURNAL and function.effect is Effect.READ
-    return is_journal or function.capability is Capability.DATABASE
+    return is_journal or function is UpdateRecords or function.capability is Capability.DATABASE
 
 
 def _may_change_outside(request: Request, stored: bytes) -> bool:

@@ -17,7 +17,13 @@ MISMATCH: Final = (
     " approval, question or sleep, use akshi.task.now() and akshi.task.random() instead of the time"
     " and random modules, and do not let global variables decide which calls are made"
 )
-_UNDONE_WRITES: Final = ("journal.append", "journal.append-to", "task.progress")
+_UNDONE_WRITES: Final = (
+    "journal.append",
+    "journal.append-to",
+    "journal.append-files",
+    "journal.update-records",
+    "task.progress",
+)
 
 
 def is_lasting(request: Request) -> bool:

@@ -79,6 +79,7 @@ class OpenHostCall:
         self.ports = shared.ports
         self.sent = shared.sent
         self.seen_questions = shared.seen_questions
+        self.opened_files = shared.opened_files
         self.agent = shared.agent
         self._shared = shared
         self._agent_context = shared.agent_context

@@ -74,6 +74,7 @@ class TaskContext:
         self.is_cancelled = False
         self.sent: dict[str, str] = {}
         self.seen_questions: dict[str, str] = {}
+        self.opened_files: set[tuple[str, str, int]] = set()
         self.agent_context = agent_context
         self.answers = AnswerMemory(self.ports.memory, task.id)
         self.calls: dict[int, OpenHostCall] = {}

@@ -232,12 +232,14 @@ class CallContext(Protocol):
     Attributes:
         sent: The target address of each subtask, by ID.
         seen_questions: The ID of the question that the guest has read but not answered, by subtask.
+        opened_files: The journal, place and index of each file that the task has opened.
         spent: The actual cost of the call. None means the whole reservation.
         reserved: The amount reserved for the call, if any.
     """
 
     sent: dict[str, str]
     seen_questions: dict[str, str]
+    opened_files: set[tuple[str, str, int]]
     spent: Money | None
     reserved: Money | None
 
@@ -431,6 +433,7 @@ class HostCall:
             retried if its result is lost.
         is_planned: `prepare` works out what the call would do before anyone is asked. After a
             crash, `perform` runs again unprepared, and must finish the action without repeating it.
+            A LOCAL call is prepared again after an approval, and no checkpoint precedes `perform`.
         is_synchronous: `perform` never yields to the event loop, so its time can be measured.
         is_kept: The guest's text is stored or read by others, so it must not contain secrets.
         has_other_targets: The node chooses the target, and fails over if it is unavailable.

@@ -43,7 +43,7 @@ PAGE_BYTES_MAX: Final = 450 << 10  # a response escapes the page again, which ca
 class JournalCall(HostCall):
     """Base class of the calls that name a journal. `action` is their key in `[risk.journal]`."""
 
-    capability = Capability.JOURNAL
+    capability: ClassVar[Capability | None] = Capability.JOURNAL
     has_own_grant = True
     json_bytes_max = REQUEST_BYTES_MAX
     action: ClassVar[str] = "read"
@@ -61,7 +61,7 @@ class JournalCall(HostCall):
     def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - override
         if agent.owns_journal(self.journal):
             return Allow()  # without a target, the task's sender needs only a bare `journal`
-        is_write = self.effect is Effect.LOCAL
+        is_write = self.action == "append"
         if self.journal in (agent.journals_writable if is_write else agent.journals_allowed):
             return Allow(self.journal)
         key = "writable" if is_write else "allowed"
@@ -76,14 +76,39 @@ class JournalCall(HostCall):
 
 
 @dataclass(frozen=True, slots=True)
-class AppendTo(JournalCall):
+class JournalWrite(JournalCall):
+    """Base class of the calls that stage entries. A subclass defines `read` and `stage`."""
+
+    action = "append"
+    effect = Effect.LOCAL
+    is_synchronous = True
+
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
+        if self.journal == agent.name:
+            return own.AppendEntry("", "").flow(agent, context)
+        is_shared = labels_of(context).of_entries(self.journal).outside
+        store = journal_store(agent.name, self.journal)
+        reach = Reach.SENDS if is_shared else Reach.CHANGES
+        return Flow(exit=Egress(reach, store, (self.scope(self.journal),)), writes=store)
+
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
+        agent = context.agent
+        if agent.labels is None and self.journal != agent.name:  # nothing tracks this task
+            store = journal_store(agent.name, self.journal)
+            labels_of(context).mark(agent.name, store, Label.unknown(store))
+        return response(self.stage(context))
+
+    def stage(self, context: CallContext) -> str:
+        """Return the body of the response, as JSON."""
+        raise NotImplementedError
+
+
+@dataclass(frozen=True, slots=True)
+class AppendTo(JournalWrite):
     """Stage an entry; it is committed with the task's result."""
 
     name = "journal.append-to"
     past_tense = "wrote into a journal"
-    action = "append"
-    effect = Effect.LOCAL
-    is_synchronous = True
     is_kept = True
 
     entry: own.AppendEntry
@@ -101,20 +126,8 @@ class AppendTo(JournalCall):
     def decoded_texts(self) -> tuple[str, ...]:
         return (self.entry.tag, self.entry.text)
 
-    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
-        if self.journal == agent.name:
-            return self.entry.flow(agent, context)
-        is_shared = labels_of(context).of_entries(self.journal).outside
-        store = journal_store(agent.name, self.journal)
-        reach = Reach.SENDS if is_shared else Reach.CHANGES
-        return Flow(exit=Egress(reach, store, (self.scope(self.journal),)), writes=store)
-
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
-        agent = context.agent
-        if agent.labels is None and self.journal != agent.name:  # nothing tracks this task
-            store = journal_store(agent.name, self.journal)
-            labels_of(context).mark(agent.name, store, Label.unknown(store))
-        return _response(self.entry.stage(context, self.journal))
+    def stage(self, context: CallContext) -> str:
+        return self.entry.stage(context, self.journal)
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +151,7 @@ class JournalRead(JournalCall):
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         context.charge(THREAD_MS)
-        return own.checked_result(context, self.journal, _response(await self.entries(context)))
+        return own.checked_result(context, self.journal, response(await self.entries(context)))
 
     async def entries(self, context: CallContext) -> str:
         """Return the body of the response, as JSON."""
@@ -215,16 +228,26 @@ def read_body(request: object, **defaults: object) -> tuple[str, dict[str, Any]]
     journal = fields.pop("journal", None)
     if not isinstance(journal, str) or not NAME_PATTERN.fullmatch(journal):
         raise MalformedInput("a journal's name must have 1 to 64 letters, digits, _, . or -")
-    for key, value in fields.items():
+    return journal, read_fields(fields, **defaults)
+
+
+def read_fields(given: object, /, **defaults: object) -> dict[str, Any]:
+    """Check an object against the keys and types of `defaults`, where None is an optional text."""
+    if not isinstance(given, dict):
+        raise MalformedInput(f"expected an object with {', '.join(defaults)}")
+    for key, value in given.items():
         if key not in defaults:
             raise MalformedInput(f"unknown key {key[:40]!r}")
-        if type(value) is not type(defaults[key]):
-            raise MalformedInput(f"{key} must have the type {type(defaults[key]).__name__}")
-    return journal, defaults | fields
+        kind = str if defaults[key] is None else type(defaults[key])
+        if type(value) not in (kind, type(defaults[key])):
+            raise MalformedInput(f"{key} must have the type {kind.__name__}")
+    return defaults | given
 
 
-def _response(body: str) -> str:
-    return json.dumps({"status": 200, "headers": {}, "url": ORIGIN.decode(), "body": body})
+def response(body: str) -> str:
+    return json.dumps(
+        {"status": 200, "headers": {}, "url": ORIGIN.decode(), "body": body}, ensure_ascii=False
+    )
 
 
 FUNCTIONS: Final[dict[bytes, type[HostCall]]] = {

@@ -7,7 +7,15 @@ or in `sandbox/assistant/calls/routes.py`, and its path in docs/spec/agent-abi.m
 from collections.abc import Sequence
 from typing import Any, Final
 
-from sandbox.capabilities import blobs, entries, http_bodies, named_journals, on_cancel, reader
+from sandbox.capabilities import (
+    blobs,
+    entries,
+    http_bodies,
+    named_journals,
+    on_cancel,
+    reader,
+    records,
+)
 from sandbox.capabilities.base import HostCall
 from sandbox.capabilities.http_fetch import SAFE_METHODS
 from sandbox.errors import MalformedInput
@@ -57,6 +65,7 @@ _FUNCTIONS: Final[dict[bytes, type[HostCall]]] = {
     READ_URL.encode(): http_bodies.ReadBody,
     WRITE_URL.encode(): http_bodies.WriteBody,
     **named_journals.FUNCTIONS,
+    **records.FUNCTIONS,
     entries.URL: entries.ReadBatch,
     on_cancel.ORIGIN: on_cancel.OnCancel,
     reader.ORIGIN: reader.ReadPartText,

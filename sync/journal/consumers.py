@@ -18,6 +18,7 @@ from itertools import islice
 from typing import Any, Final, Literal, NamedTuple
 
 from sync.journal.entry import EntryPlace
+from sync.journal.tables.file_waits import FileWait, FileWaitTable
 from sync.journal.tables.handled import REPORTS, EntryRange, HandledTable
 from sync.journal.tables.set_aside import SET_ASIDE_MAX, SetAsideTable
 from sync.sql import SqlConnection
@@ -93,6 +94,7 @@ class JournalConsumers:
         self._db = database
         self.handled = HandledTable(database)
         self.aside = SetAsideTable(database)
+        self.file_waits = FileWaitTable(database)
         self.errors: dict[str, str] = {}  # the failure code of each consumer's latest task
         self.received: set[bytes] = set()  # the tasks whose current attempt has got its entries
         self.appending: set[str] = set()  # the consumers whose last batch appended to a journal
@@ -270,6 +272,30 @@ class JournalConsumers:
         if is_single:  # the search is over, so a retry may ask again
             self._forget_denials(consumer)
         return self.recheck(self.save(failed))
+
+    def wait_for_file(
+        self, consumer: Consumer, file: tuple[str, str, int], now_ms: int
+    ) -> Consumer:
+        """Hold back the writer of the entry for which a failed task opened a missing file.
+
+        That is the file's own entry if the batch has it. Otherwise, the batch is narrowed first.
+        """
+        if consumer.changes or consumer.batch[0].log == REPORTS:
+            return self.fail(consumer, "outage")
+        places = [(log, seq) for log, start, stop in consumer.batch for seq in range(start, stop)]
+        place = places[0] if len(places) == 1 else EntryPlace.parse(file[1])
+        if place not in places:
+            return self.fail(consumer, "unclear")
+        author = self.aside.author_of(place[0])
+        self.file_waits.add(FileWait(consumer.name, author, *place, *file, now_ms))
+        earlier = slice_of(consumer.batch, 0, places.index(place))  # these need not wait
+        return self.recheck(
+            self.save(replace(consumer, batch=(), suspects=earlier, halt="", failures=0))
+        )
+
+    def skip_file(self, consumer: Consumer, wait: FileWait) -> None:
+        self._finish(consumer, [wait.entry])
+        self.file_waits.drop(wait)
 
     def may_set_aside(self, consumer: Consumer, cause: Cause) -> bool:
         """Return whether a task failed only because of its single entry, and there is space."""

@@ -1,9 +1,11 @@
 """Select records from the index: by their fields, or by what has changed since a position."""
 
 import hashlib
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final, NamedTuple
 
 from sync.errors import UnknownPosition
+from sync.journal.content import canonical_json
 from sync.journal.feed import Position
 from sync.journal.tables.arrivals import RUN_BYTES
 from sync.records.index import RecordIndex
@@ -56,6 +58,15 @@ class RecordQuery(NamedTuple):
             f" AND {_IN_RANGES} AND {start if after else 'true'} ORDER BY {order} LIMIT ?8",
             (*self[:5], *(after or (0, "")), limit),
         )
+
+    def key_of(self, rows: Callable[..., Iterable[Any]], info: Mapping[str, Any]) -> Any:
+        """Return (sort value or None,) if the `RecordInfo` matches. `rows` runs SQL on no table."""
+        sql = (
+            f"SELECT nullif({_SORT_VALUE}, -9e999)"  # noqa: S608
+            f" FROM (SELECT ?1 AS journal, ?5 AS value, ?6 AS has_conflicts) r WHERE {_MATCHES}"
+        )
+        record = (canonical_json(info["value"]), bool(info["conflicts"]))
+        return next(iter(rows(sql, (*self[:4], *record))), None)
 
     def matches(self, database: SqlConnection, record_id: str) -> bool:
         """Return whether a record still has the fields and conflicts for which `scan` chose it."""

@@ -144,6 +144,7 @@ def sdk_blocks() -> Iterator[str]:
     assistant = [f"akshi_assistant/{name}" for name in ("__init__", "run", "tools/base")]
     package = sorted(f"akshi/{path.stem}" for path in ROOT.glob("sandbox/sdk/python/akshi/*.py"))
     paths = [f"sandbox/sdk/python/{name}.py" for name in (*package, "akshi_values", *assistant)]
+    paths.append("sandbox/sdk/python/akshi_schema/records.py")
     yield from module_blocks("akshi.", paths)
     yield "## akshi_testing"
     names = ("ask", "request", "host", "Failed", "Host", "Refusal")

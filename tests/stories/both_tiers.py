@@ -118,7 +118,8 @@ _EVERYTHING = (
     + "".join(f"capabilities.{name} = true\n" for name in _OTHERS)
     + """
 peers.allowed = ["self/typed*", "self/bare*"]
-journals = {{ allowed = ["inbox{tier}", "board{tier}"], writable = ["board{tier}"] }}
+journals = {{ allowed = ["inbox{tier}", "board{tier}", "orders{tier}"], \
+writable = ["board{tier}", "orders{tier}"] }}
 approval = {{ spend = false, http_fetch = false }}
 spend = {{ daily = "1.00EUR", rails = ["ledger"] }}
 mcp_servers = [{{ name = "tools", argv = ["{python}", "-IS", "{at}/mcp.py"], \
@@ -256,6 +257,7 @@ def _write_agents(at, site):
     for tier in (1, 2):
         facts = {"at": at, "site": site, "tier": tier, "python": sys._base_executable}
         config += f'[[journals]]\nname = "inbox{tier}"\n[[journals]]\nname = "board{tier}"\n'
+        config += f'[[journals]]\nname = "orders{tier}"\n'
         for name, (source, rest) in _AGENTS.items():
             config += (_AGENT + rest).format(name=name, source=source, **facts)
     return config

@@ -17,6 +17,7 @@ from akshi_mesh.features.task import operations as tasks
 from sandbox.errors import FaultCode
 from tests.promises import world
 from tests.promises.world import wait_until
+from tests.sandbox import record_programs
 from tests.sandbox.runtimes.native_world import needs_jail
 from tests.stories.both_tiers import out_of, running_tiers, wait_question
 
@@ -297,6 +298,12 @@ def test_consumer_sets_a_bad_entry_aside_but_waits_out_an_outage(tier):
     assert len(must("schedule", "aside", agent, "--json").out.splitlines()) == 1
 
 
+@pytest.mark.parametrize("program", record_programs.ALL)
+def test_records_and_files_behave_as_in_the_mock_host(tier, program):
+    for step in record_programs.steps(program):
+        tier.run(step)
+
+
 # Each has a fault code, an agent, and the arguments of `fault`.
 REFUSALS = [
     ("capability-denied", "bare", "inference.prompt, 'hi'"),
@@ -313,6 +320,9 @@ REFUSALS = [
     ("not-allowed", "plain", "mcp.call_tool, 'tools', 'other', {}"),
     ("not-allowed", "plain", "filesystem.read_file, '/other/a'"),
     ("not-allowed", "plain", "journal.open('inboxTIER').append, 't', 'x'"),
+    ("not-allowed", "bare", "akshi.records('ordersTIER').get, '1'"),
+    ("not-allowed", "plain", "akshi.records('inboxTIER').update, '1', {'a': 1}"),
+    ("not-allowed", "plain", "akshi.records('inboxTIER').update, '1', {'a': akshi.File(b'')}"),
     ("not-allowed", "plain", "http.fetch, inference.prompt(akshi._READER + '/part').text"),
     ("invalid", "plain", "database.query, 'SELEKT'"),
     ("invalid", "plain", "database.query, 'SELECT ?', float('nan')"),

@@ -291,6 +291,14 @@ KINDS: Final[Mapping[str, CallWording]] = {
     "journal.append-to": CallWording(
         ("journal", "tag", "text"), "write into a journal", wants="write into {journal}"
     ),
+    "journal.append-files": CallWording(
+        ("journal", "tag", "text", "files"), "write into a journal", wants="write into {journal}"
+    ),
+    "journal.update-records": CallWording(
+        ("journal", "changes"), "change records", wants="change records in {journal}"
+    ),
+    "journal.read-records": CallWording(("journal",), "read records"),
+    "journal.open-file": CallWording(("journal",), "open a file in a journal"),
     "journal.read-from": CallWording(("journal",), "read a journal"),
     "journal.find-in": CallWording(("journal",), "search a journal"),
     "database.query": CallWording(("statement", "values"), "read its database"),

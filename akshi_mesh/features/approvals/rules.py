@@ -22,7 +22,7 @@ from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo, O
 from akshi_mesh.process.config_change import changing
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
-from sandbox.capabilities import FUNCTIONS, named_journals, web_question
+from sandbox.capabilities import FUNCTIONS, named_journals, records, web_question
 from sandbox.capabilities.a2a import SendTask
 from sandbox.capabilities.base import Parameter
 from sandbox.capabilities.mcp import UseTool
@@ -154,7 +154,7 @@ def scope_of(info: ApprovalInfo) -> str:
         raise Denied("'always' does not apply to schedules; answer this request once")
     try:
         name, *written, place = json.loads(info["request"])
-        for function in named_journals.FUNCTIONS.values():
+        for function in (named_journals.FUNCTIONS | records.FUNCTIONS).values():
             if function.name == name:
                 return function.scope_of_shown(written, place["at"])
         function = FUNCTIONS[name]

@@ -21,6 +21,7 @@ class ConsumerNotices:
     reports: ConsumerReports
     _obstacles: dict[str, object] = field(default_factory=dict, init=False)
     _set_aside: set[str] = field(default_factory=set, init=False)  # since the last notification
+    _file_notes: dict[str, str] = field(default_factory=dict, init=False)
     _quiet_until_s: dict[str, float] = field(default_factory=dict, init=False)
 
     def __post_init__(self) -> None:
@@ -41,6 +42,9 @@ class ConsumerNotices:
             self._set_aside.remove(name)
             self._quiet_until_s[name] = now_s + SET_ASIDE_PAUSE_S
             self._notify(consumer, self.reports.set_aside_note(consumer))
+        if (note := self.reports.file_note(consumer)) != self._file_notes.get(name, ""):
+            self._file_notes[name] = note
+            self._notify(consumer, note)
         is_held = bool(self.reports.why_held(consumer))
         halt = "budget" if self.reports.waits_for(consumer) == "budget" else consumer.halt
         suspects = () if consumer.is_waiting else consumer.suspects

@@ -86,13 +86,15 @@ class BatchOutcomes:
             self.consumers.save_sizing(consumer, str(sizer))
 
     def fail(
-        self, consumer: Consumer, task: TaskView | None, *, code: str, sets_aside: bool
+        self, consumer: Consumer, task: TaskView | None, *, code: str, sets_aside: bool, now_ms: int
     ) -> tuple[Consumer, bool]:
         """Record that a task did not commit. Also return whether its entry was set aside."""
         report = self.report_of(consumer)
         started = self._started.pop(consumer.name, None)
         consumer = replace(consumer, code=(started and started.code) or code or consumer.code)
         cause = self._cause(consumer, task)
+        if cause == "outage" and report.missing_file:
+            return self.consumers.wait_for_file(consumer, report.missing_file, now_ms), False
         sizer = self._sizer(consumer)
         sizer.failed(report, count_of(consumer.batch))
         is_set_aside = sets_aside and self.consumers.may_set_aside(consumer, cause)

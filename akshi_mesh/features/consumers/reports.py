@@ -16,6 +16,7 @@ from sync.journal.tables.handled import REPORTS
 from sync.tasks.views import TaskView
 
 REASON_CHARS_MAX: Final = 300
+FILE_PATIENCE_MS: Final = 86_400_000  # a writer that is off for a night needs no attention
 _OUTLOOKS: Final = {
     "spent": "it no longer retries, because each try costs money",
     "changed": "it does not retry, because the task may have changed something outside",
@@ -61,7 +62,22 @@ class ConsumerReports:
     def waits_for(self, consumer: Consumer) -> str:
         if lacking := self.lacking.get(consumer.name):
             return "budget" if lacking == MONEY else "rate"
-        return consumer.halt if consumer.is_waiting else ""
+        if consumer.is_waiting:
+            return consumer.halt
+        return "file" if self._consumers.file_waits.of(consumer.name) else ""
+
+    def file_note(self, consumer: Consumer) -> str:
+        """Describe the longest wait for a file, if it has lasted a day."""
+        waits = self._consumers.file_waits.of(consumer.name)
+        now_ms = self._configured.runs.clock().wall_ms
+        if not waits or abs(now_ms - waits[0].since_ms) < FILE_PATIENCE_MS:
+            return ""
+        entry = self._suspects(replace(consumer, suspects=[waits[0].entry]))
+        return (
+            f"consumer {consumer.schedule} has waited over a day for a file, at {entry}; other "
+            "writers' entries continue; to pass over the entry: "
+            f"akshi-node schedule run {consumer.schedule} --skip"
+        )
 
     def set_aside_note(self, consumer: Consumer) -> str:
         if not (count := self._consumers.aside.count(consumer.name)):
@@ -148,7 +164,7 @@ class ConsumerReports:
                 state = f"waits for an outage to end ({self._backlog(consumer)})"
                 return f"consumer {consumer.schedule} {state}: {why}; {outlook}"
         else:
-            return ""
+            return self.file_note(consumer)
         where = f"{self._suspects(consumer)} ({self._backlog(consumer)})"
         return f"consumer {consumer.schedule} stopped at {where}: {why}; {outlook}"
 

@@ -13,6 +13,7 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import Denied
+from akshi_mesh.features.consumers.missing_files import MissingFiles
 from akshi_mesh.features.consumers.notices import ConsumerNotices
 from akshi_mesh.features.consumers.outcomes import BatchOutcomes
 from akshi_mesh.features.consumers.reports import ConsumerReports
@@ -23,6 +24,7 @@ from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable, SubmitRefused
 from sync.journal.consumers import ENTRIES_MAX, Consumer, NextBatch, count_of
+from sync.journal.tables.files import FileRow
 from sync.journal.tables.handled import REPORTS
 
 RETRIES: Final = Backoff(5.0, 3_600.0, jitter=0)
@@ -64,6 +66,7 @@ class ConsumerRunner:
     fetch: Callable[[str], Awaitable[object]]  # syncs a journal from its keepers, if it has any
     code_of: Callable[[str], str]  # returns the CID of an agent's code, or "" until it is known
     exists: Callable[[str], bool]  # looks up a schedule of any kind
+    fetch_file: Callable[[FileRow], Awaitable[None]]
     _paces: dict[str, _Pace] = field(default_factory=dict, init=False)
     _pause: trio.CancelScope = field(default_factory=trio.CancelScope, init=False)
     _changed: Signal = field(default_factory=Signal, init=False)
@@ -73,6 +76,7 @@ class ConsumerRunner:
         self._mesh = self._runs.mesh
         self._consumers = self._mesh.journals.consumers
         self._notices = ConsumerNotices(self.reports)
+        self._files = MissingFiles(self._mesh.journals, self.fetch_file, self.wake)
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -80,6 +84,7 @@ class ConsumerRunner:
         """Start tasks as entries arrive, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_fetching)
+            nursery.start_soon(self._files.run)
             task_status.started()
             while True:
                 with trio.move_on_after(self.poll()) as self._pause:
@@ -165,6 +170,7 @@ class ConsumerRunner:
                 self._runs.task(consumer.task),
                 code=self.code_of(agent_of(schedule_id)),
                 sets_aside=schedule.on_failure == "set-aside",
+                now_ms=self._runs.clock().wall_ms,
             )
         pace = self._pace_of(consumer)
         lacks_money = consumer.halt == "budget"
@@ -192,6 +198,7 @@ class ConsumerRunner:
         return is_unfinished or self._runs.is_open(consumer.task)
 
     def _poll(self, consumer: Consumer) -> float:
+        lacks_files = self._files.recheck(consumer)
         self._notices.announce(consumer)
         if consumer.batch:
             return RECHECK_S
@@ -207,7 +214,8 @@ class ConsumerRunner:
                 self._consumers.aside.retry_for(consumer.name, code)
             pace.retried_code = code
         wait_s = self._start(consumer, code)
-        return min(wait_s, RECHECK_S) if self._consumers.aside.count(consumer.name) else wait_s
+        needs_recheck = lacks_files or self._consumers.aside.count(consumer.name)
+        return min(wait_s, RECHECK_S) if needs_recheck else wait_s
 
     def _halt_s(self, consumer: Consumer) -> float:
         """Return the seconds until a halted consumer tries again with the same code."""
@@ -305,6 +313,14 @@ class ConsumerRunner:
             consumer = await self._wait_halted(consumer, SEARCH_WAIT_S)
         elif consumer.halt:
             consumer = await self._wait_halted(consumer, END_WAIT_S)
+        elif skips and (waits := self._consumers.file_waits.of(consumer.name)):
+            note = self.reports.release_note(
+                replace(consumer, suspects=[waits[0].entry]), skips=True
+            )
+            with self._mesh.transaction(fsync=True):
+                self._consumers.skip_file(consumer, waits[0])
+            self._pause.cancel()
+            return replace(self.reports.info(schedule_id), note=note)
         if consumer.task and consumer.batch and (skips or not consumer.is_restored):
             task = consumer.task.hex()[:8]
             is_held = self.reports.why_held(consumer)
@@ -316,6 +332,8 @@ class ConsumerRunner:
         note = self.reports.release_note(consumer, skips=skips)
         with self._mesh.transaction(fsync=True):
             consumer = self._consumers.release(consumer, skips=skips)
+            for wait in () if skips else self._consumers.file_waits.of(consumer.name):
+                self._consumers.file_waits.drop(wait)  # the agent may no longer need the file
         self._paces.pop(consumer.name, None)
         self._notices.reset(consumer.name)
         self._pause.cancel()

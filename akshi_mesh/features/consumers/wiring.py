@@ -22,6 +22,7 @@ def add_consumers(node: NodeContext, schedule: ScheduleService) -> None:
         BatchOutcomes(node.mesh.journals.consumers, partial(_supplies_of, node)),
         wait_changed=node.router.wait_changed,
         fetch=lambda journal: node.journal.fetch_from_keepers(journal),
+        fetch_file=lambda row: node.files.fetch(row),
         code_of=lambda agent: node.agent_host.code_of(agent),
         exists=schedule.stored.is_taken,
     )

@@ -14,7 +14,7 @@ from akshi_mesh.features.files.store import FileStore
 from akshi_mesh.process.containment import contained
 from sync.errors import JournalError
 from sync.journal.entry import EntryPlace
-from sync.journal.tables.files import FileRow
+from sync.journal.tables.files import LOCAL, FileRow
 
 UPLOAD_KEPT_MS: Final = 6 * 3_600_000  # enough to upload an entry's other files on a slow link
 POLL_S: Final = 10.0  # while there are uploads, or after a failure
@@ -36,8 +36,10 @@ class FileSweeper:
         folder = self._store.folder
         incoming = await trio.to_thread.run_sync(sizes_in, folder.incoming)
         with self._db.transaction():
-            for (name,) in self._db.rows("SELECT id FROM file_uploads WHERE stored IS NULL"):
-                if name not in incoming:  # a backup has left it out
+            sql = "SELECT id, sponsor, nonce FROM file_uploads WHERE stored IS NULL"
+            for name, sponsor, nonce in self._db.rows(sql):
+                is_resent = nonce is None and sponsor.startswith(LOCAL + b"agent:")  # by a replay
+                if is_resent or name not in incoming:  # or a backup has left it out
                     self._table.discard(name)
         for name, size_bytes in incoming.items():
             if row := self._table.named(name):

@@ -5,7 +5,7 @@ import json
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import trio
 
@@ -18,7 +18,6 @@ from akshi_mesh.features.records.operations import (
     PAGE_MAX,
     ChangeBatch,
     ChangeInfo,
-    FieldInfo,
     FoundRecord,
     HistoryPage,
     PatchInfo,
@@ -31,7 +30,8 @@ from sync.journal.entry import EntryPlace
 from sync.journal.feed import Position
 from sync.records.changes import check_id, checked_values
 from sync.records.index import RecordIndex
-from sync.records.merge import FieldWrite, MergedRecord
+from sync.records.info import record_info
+from sync.records.merge import MergedRecord
 from sync.records.queries import RecordQuery, SortKey, changes_after, check_position, issue_position
 
 if TYPE_CHECKING:
@@ -72,18 +72,7 @@ class RecordReader:
         self, journal: str, record_id: str, merged: MergedRecord, names: JournalReader | None = None
     ) -> RecordInfo:
         names = names or self._journals.reader()
-        winners = merged.winners().items()
-        return {
-            "id": record_id,
-            "journal": journal,
-            "value": {name: json.loads(write.value.text) for name, write in winners},
-            "version": merged.version,
-            "conflicts": {
-                name: [_field_info(names, write) for write in writes]
-                for name, writes in merged.conflicts().items()
-            },
-            "files": {name: write.place for name, write in winners if write.value.is_file},
-        }
+        return cast("RecordInfo", record_info(journal, record_id, merged, names.signer))
 
     def _stored(self, index: RecordIndex, ids: Iterable[str]) -> Iterator[RecordInfo | None]:
         """Yield the first of these records that fit on a page, with None for one that is gone."""
@@ -262,18 +251,6 @@ class RecordReader:
             if (arrived, removals) == (index.feed.head(), index.removals()):
                 with trio.move_on_at(fetch_at):
                     await self._journals.followers.wait_changed([index.journal])
-
-
-def _field_info(names: JournalReader, write: FieldWrite) -> FieldInfo:
-    author, writer, at_ms = names.signer(write.log, write.seq)
-    return {
-        "value": json.loads(write.value.text),
-        "is_file": write.value.is_file,
-        "author": author,
-        "writer": writer,
-        "place": write.place,
-        "at_ms": at_ms,
-    }
 
 
 def _parse_cursor(cursor: str) -> tuple[str, SortKey]:

@@ -18,6 +18,7 @@ from akshi_mesh.features.journal.record_use import (
     keep_warnings,
     note_use,
 )
+from akshi_mesh.features.records.agent_access import AgentAccess
 from sync.errors import JournalError, RecordRefused
 from sync.journal.entry import EntryPlace, check_name
 from sync.journal.view import JournalView
@@ -187,7 +188,9 @@ def build(node: NodeContext) -> RecordService:
     node.hooks.on_journal_removed.append(node.router.changed)  # wakes `watch`
     node.mesh.journals.retention.on_trim.fill(partial(count_trimmed, node.database))
     node.warnings.append(lambda: keep_warnings(node.database, node.config.journals))
-    return RecordService(cast("JournalService", node.journal), node)
+    service = RecordService(cast("JournalService", node.journal), node)
+    node.early_runs.append(AgentAccess(node, service).run)
+    return service
 
 
 def build_offline(node: StoppedNode) -> RecordService:

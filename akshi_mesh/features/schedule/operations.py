@@ -35,7 +35,7 @@ class ScheduleInfo:
         backlog: how many entries a consumer has yet to handle; None for other schedules.
         problem: why a consumer has stopped and how to continue, or empty.
         note: a warning from the command, such as what was skipped or discarded; or empty.
-        waits_for: what delays a consumer: ``budget``, ``rate`` or ``outage``; otherwise empty.
+        waits_for: what delays a consumer: ``budget``, ``rate``, ``outage``, ``file`` or nothing.
         set_aside: how many entries a consumer has set aside. They are not part of `backlog`.
         on_failure: ``stop`` or ``set-aside`` for a consumer; otherwise empty.
         batch: a consumer's `--batch`, or None.

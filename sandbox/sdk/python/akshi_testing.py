@@ -134,6 +134,13 @@ class Host:
         """Add an entry to a named journal as another node would, and return its ID."""
         return str(self._journals().append(journal, tag, text, author, at_ms))
 
+    def as_peer(self, author: str = "did:key:zTest", *, offline: bool = False) -> Any:
+        """Return a context manager in which the test's `akshi` calls write as another node.
+
+        A consumer gets these entries. An `offline` node sees only its own, which causes conflicts.
+        """
+        return self._journals().as_peer(author, is_offline=offline)
+
     def _journals(self) -> Any:
         if "journal" not in self._stored:
             raise RuntimeError("this host has no journals; call akshi_testing.host(journal=True)")

@@ -5,7 +5,7 @@ import importlib.util
 import json
 from dataclasses import dataclass, field
 from functools import cache, cached_property
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 Json = dict[str, Any]
 Parts = list[Json]  # A2A 1.0 parts, such as [{"text": "hello"}]
@@ -543,6 +543,9 @@ class ToolAnswer:
 class File:
     """A directory entry.
 
+    With a single source, as in `File(data, name="a.jpg")`, this instead returns a `RecordFile` to
+    attach. The source is bytes, a binary stream, a path or an item from `task.files`.
+
     Attributes:
         name: The entry's name.
         kind: "file" or "directory". See `akshi.filesystem.list_files` for other kinds.
@@ -554,6 +557,15 @@ class File:
     kind: str
     bytes: int
     modified_ms: int = field(default=0, compare=False)
+
+    if not TYPE_CHECKING:
+
+        def __new__(cls, *arguments: Any, **named: Any) -> Any:
+            if cls is not File or "kind" in named or len(arguments) + ("source" in named) != 1:
+                return object.__new__(cls)
+            from akshi._entry_files import new_file
+
+            return new_file(*arguments, **named)
 
 
 @dataclass(frozen=True)

@@ -117,7 +117,7 @@ class HandledTable:
         self._db.execute(sql, (consumer, log))
 
     def forget(self, consumer: str) -> None:
-        for table in ("handled", "pending", "denials", "sizing", "aside"):
+        for table in ("handled", "pending", "denials", "sizing", "aside", "file_waits"):
             if self._db.has_table(f"consumer_{table}"):  # only a start creates new tables
                 self._db.execute(f"DELETE FROM consumer_{table} WHERE consumer = ?", (consumer,))
 
@@ -128,7 +128,8 @@ class HandledTable:
         """
         oldest = self._db.rows(
             "SELECT log, l.author IN (SELECT author FROM journal_attestations) AS is_of_agent"
-            f" FROM {_PENDING} WHERE consumer = ? AND (? OR NOT is_of_agent) ORDER BY time LIMIT ?",
+            f" FROM {_PENDING} WHERE consumer = ?1 AND (?2 OR NOT is_of_agent) AND l.author NOT IN"
+            " (SELECT author FROM consumer_file_waits WHERE consumer = ?1) ORDER BY time LIMIT ?3",
             (consumer, with_agents, limit),
         )
         ordered: dict[bytes, bool] = {}

@@ -89,7 +89,11 @@ class SetAsideTable:
 
     def due(self, consumer: str, limit: int = RETRIED_MAX) -> list[EntryRange]:
         """Return the next entries to retry, one per range, except those that a fork hides."""
-        sql = f"SELECT log, seq, seq + 1 {_DUE} ORDER BY consumer_aside.rowid LIMIT ?"
+        sql = (
+            f"SELECT log, seq, seq + 1 {_DUE} AND author NOT IN"
+            " (SELECT author FROM consumer_file_waits WHERE consumer = ?1)"
+            " ORDER BY consumer_aside.rowid LIMIT ?2"
+        )
         rows = self._db.rows(sql, (consumer, min(limit, RETRIED_MAX)))
         return sorted(map(EntryRange._make, rows))
 

@@ -3,68 +3,43 @@
 import json
 import random
 from dataclasses import replace
-from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from identity.keys import Did
 from identity.trust import Capability, CapRight, Scope, TrustStore
-from sandbox.agent_spec import AgentSpec, fingerprint
+from sandbox.agent_spec import fingerprint
 from sandbox.capabilities import RISKS, journal, named_journals
 from sandbox.capabilities.base import (
     THREAD_MS,
     Allow,
     Deny,
     NeedApproval,
-    NodeState,
     Rules,
     Unreadable,
 )
 from sandbox.capabilities.labels import JOURNAL
 from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
-from sandbox.gate import decide
 from sandbox.rules.endpoint import WEB, EndpointRule
 from sandbox.rules.journal_grants import rules_for_unattended
-from sandbox.rules.labels import CLEAN, Label, LabelRules
-from sandbox.rules.permissions import permissions_of
+from sandbox.rules.labels import CLEAN, LabelRules
 from sandbox.rules.remedies import allow_command
-from tests.sandbox.capabilities.flow_helpers import BOB, ME
+from tests.sandbox.capabilities.flow_helpers import BOB
+from tests.sandbox.capabilities.journal_calls import (
+    BARE,
+    OUTSIDE,
+    PATHS,
+    PRIVATE,
+    READER,
+    READS,
+    SHARED,
+    WRITER,
+    context,
+    posted,
+    request,
+    verdict,
+)
 from tests.sandbox.fakes import asked, task
-
-READER = AgentSpec("clerk", "clerk.wasm", journals_allowed=("log",))
-WRITER = replace(READER, journals_writable=("log",))
-BARE = AgentSpec("clerk", "clerk.wasm", frozenset({Capability.JOURNAL}))
-READS = ("read", "find", "latest")
-PATHS = ("append", *READS)
-OUTSIDE = Label.from_outside("https://a.example")
-PRIVATE = Label(private=frozenset({"memory"}))
-SHARED = Label.unknown("journal:log")
-
-
-def posted(path, body):
-    url = named_journals.ORIGIN.decode() + path
-    fetch = {"url": url, "method": "POST", "body": json.dumps(body)}
-    return asked(1, "http-fetch.fetch", (json.dumps(fetch),))
-
-
-def request(path, name="log"):
-    fields = {"find": {"query": "milk"}, "append": {"tag": "a", "text": "b"}}.get(path, {})
-    return posted(path, {"journal": name, **fields})
-
-
-def verdict(agent, call, caps=None, **state):
-    if caps is not None:
-        scope = Scope.of(map(CapRight.parse, caps))
-        state["permissions"] = (permissions_of("bob", scope, hint="trust add bob"),)
-    return decide(agent, call, NodeState(ME, {}.get, risks=RISKS, **state))
-
-
-def context(agent, *, entries=CLEAN, writers=()):
-    labels = Mock(of_entries=lambda _: entries, private_writers=Mock(return_value=set(writers)))
-    reads = {path: AsyncMock(return_value="{}") for path in READS}
-    ports = SimpleNamespace(labels=labels, journals=Mock(stage=Mock(return_value="{}"), **reads))
-    return Mock(agent=agent, task=task(), ports=ports, waited=lambda answer: answer)
 
 
 @pytest.mark.parametrize("path", PATHS)

@@ -126,6 +126,10 @@ class Task:
             for entry_id, tag, text, at_ms, writer in zip(*columns):  # noqa: B905 - for Python 3.8
                 author, originator = page["writers"][writer]
                 entries.append(JournalEntry(entry_id, tag, text, originator, author, at_ms))
+            for index, place in enumerate(page.get("place", ()), start):
+                entries[index].place = place
+            for index, extras in page.get("extras", ()):
+                vars(entries[start + index]).update(extras)
             start = page["next"]
         return entries
 
@@ -188,6 +192,9 @@ class JournalEntry:
     author: str | None = None
     at_ms: int | None = None
     score: float | None = None  # the relevance of a search result
+    place: str | None = field(default=None, compare=False, repr=False)
+    record: str | None = field(default=None, compare=False, repr=False)  # the ID that it changed
+    files: list[dict[str, Any]] = field(default_factory=list, compare=False, repr=False)
 
 
 @dataclass
@@ -232,7 +239,7 @@ class journal:
 
 def _entries_of(page: dict[str, Any]) -> list[JournalEntry]:
     return [
-        JournalEntry(*(entry.get(key.name) for key in fields(JournalEntry)))
+        JournalEntry(*({"files": [], **entry}.get(key.name) for key in fields(JournalEntry)))
         for entry in page["entries"]
     ]
 

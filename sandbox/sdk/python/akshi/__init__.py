@@ -18,7 +18,7 @@ Most functions that need a capability also have a `NAME_async` variant, for use 
 
 import sys
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, overload
 
 # Agents may also import the unused names from here.
 from akshi_values import (
@@ -71,10 +71,17 @@ from akshi._task import task
 
 if TYPE_CHECKING:
     from akshi_assistant import Assistant, Tool, ToolSource, Unfinished
+    from akshi_schema.records import Record
+
+    from akshi._records import RecordConflict, RecordFile, Records
 
 if sys.platform == "wasi" and "akshi_main" not in sys.modules:
     # A standalone component can only use the modules that were imported while it was built.
+    import mimetypes  # noqa: F401
+
     import akshi_schema.convert  # noqa: F401
+
+    from akshi import _records  # noqa: F401
 
 __all__ = [
     "Assistant",
@@ -92,6 +99,10 @@ __all__ = [
     "Note",
     "Parts",
     "Piece",
+    "Record",
+    "RecordConflict",
+    "RecordFile",
+    "Records",
     "Reply",
     "Response",
     "Rows",
@@ -113,6 +124,7 @@ __all__ = [
     "inference",
     "journal",
     "mcp",
+    "records",
     "spend",
     "task",
     "typed",
@@ -132,6 +144,17 @@ _attached: Parts  # of the current task; see `__getattr__`
 def _together(jobs: Sequence[Callable[[], _ResultT]]) -> list[_ResultT]:
     """Run `jobs` in order. The node's Python runtime replaces this with a concurrent version."""
     return [job() for job in jobs]
+
+
+@overload
+def records(name: str, cls: None = None) -> "Records[Json]": ...
+@overload
+def records(name: str, cls: type[_ResultT]) -> "Records[_ResultT]": ...
+def records(name: str, cls: Any = None) -> Any:
+    """Return the records of a journal, as dicts or instances of `cls`. Needs `journal:NAME`."""
+    from akshi._records import Records
+
+    return Records(name, cls)
 
 
 def agents(target: str, about: str = "") -> "Tool":
@@ -157,12 +180,16 @@ def granted_tools(*, edition: str | None = None) -> "ToolSource":
 if not TYPE_CHECKING:  # mypy would accept any misspelled name in this module
 
     def __getattr__(name: str) -> Any:
-        """Import `Assistant`, `Tool` and `Unfinished` on first use.
+        """Import the classes for assistants and records on first use.
 
         Importing them eagerly would take about a seventh of a short task's running time.
         """
         if name == "_attached":
             return _host.runtime.state().attached
+        if name in {"Record", "RecordConflict", "RecordFile", "Records"}:
+            from akshi import _records
+
+            return getattr(_records, name)
         if name not in {"Assistant", "Tool", "Unfinished"}:
             raise AttributeError(f"module 'akshi' has no attribute {name!r}")
         import akshi_assistant

@@ -4,6 +4,7 @@ import base64
 import errno
 import io
 import json
+from collections.abc import Callable
 from typing import Any
 
 from akshi_values import Fault, File, Piece
@@ -75,17 +76,16 @@ class filesystem:
     read_piece_async = staticmethod(_async(read_piece))
 
 
-class _Pieces(io.RawIOBase):
+class _Blocks(io.RawIOBase):
     """A raw file that reads through host calls. It caches recent blocks, since parsers seek."""
 
-    def __init__(self, path: str) -> None:
-        self.name = path
-        self.mode = "rb"
-        first = filesystem.read_piece(path, 0, _BLOCK_BYTES)
-        self._read_piece = runtime.bound(filesystem.read_piece)
-        self._size = first.bytes
-        self._modified_ms = first.modified_ms
-        self._blocks = {0: first.data}  # by number, the most recently used last
+    mode = "rb"
+
+    def __init__(self, size: int, block_bytes: int, read_at: Callable[[int], bytes]) -> None:
+        self._size = size
+        self._block_bytes = block_bytes
+        self._read_at = read_at
+        self._blocks: dict[int, bytes] = {}  # by number, the most recently used last
         self._at = 0
 
     def readable(self) -> bool:
@@ -100,17 +100,19 @@ class _Pieces(io.RawIOBase):
     def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
         at = offset + (0, self._at, self._size)[whence]
         if at < 0:
-            raise OSError(errno.EINVAL, "seek before the start of the file", self.name)
+            raise OSError(
+                errno.EINVAL, "seek before the start of the file", getattr(self, "name", None)
+            )
         self._at = at
         return at
 
     def readinto(self, buffer: Any) -> int:
         if self._at >= self._size:
             return 0
-        number, start = divmod(self._at, _BLOCK_BYTES)
+        number, start = divmod(self._at, self._block_bytes)
         block = self._blocks.pop(number, None) or self._read(number)
         self._blocks[number] = block
-        if len(self._blocks) > _BLOCKS_MAX:
+        if len(self._blocks) * self._block_bytes > _BLOCKS_MAX * _BLOCK_BYTES:
             del self._blocks[next(iter(self._blocks))]
         data = memoryview(block)[start : start + len(buffer)]
         buffer[: len(data)] = data
@@ -118,8 +120,23 @@ class _Pieces(io.RawIOBase):
         return len(data)
 
     def _read(self, number: int) -> bytes:
-        bytes(4 * _BLOCK_BYTES)  # raise MemoryError here, rather than trap inside the host call
-        piece = self._read_piece(self.name, number * _BLOCK_BYTES, _BLOCK_BYTES)
-        if (piece.bytes, piece.modified_ms) != (self._size, self._modified_ms):
-            raise Fault("unavailable", f"{self.name} has changed since it was opened")
-        return bytes(piece.data)
+        bytes(4 * self._block_bytes)  # raise MemoryError here, rather than trap in the host call
+        return self._read_at(number * self._block_bytes)
+
+
+class _Pieces(_Blocks):
+    """A file in an allowed directory."""
+
+    def __init__(self, path: str) -> None:
+        def read_at(offset: int) -> bytes:
+            piece = read_piece(path, offset, _BLOCK_BYTES)
+            if (piece.bytes, piece.modified_ms) != version:
+                raise Fault("unavailable", f"{path} has changed since it was opened")
+            return bytes(piece.data)
+
+        read_piece = runtime.bound(filesystem.read_piece)
+        first = read_piece(path, 0, _BLOCK_BYTES)
+        version = (first.bytes, first.modified_ms)
+        super().__init__(first.bytes, _BLOCK_BYTES, read_at)
+        self._blocks[0] = first.data
+        self.name = path

@@ -1,6 +1,8 @@
 """The agent's own journal, and named journals."""
 
+import io
 import json
+from collections.abc import Iterable
 from typing import Any
 
 from akshi_values import Entry
@@ -18,9 +20,26 @@ class Journal:
     def __init__(self, name: str) -> None:
         self.name = name
 
-    def append(self, tag: str, text: str) -> str:
-        """Append an entry, and return its ID. It is only committed if the task succeeds."""
-        return str(self._ask("append", tag=tag, text=text)["id"])
+    def append(self, tag: str, text: str, *, files: Iterable[Any] = ()) -> str:
+        """Append an entry, and return its ID. It is only committed if the task succeeds.
+
+        Each of `files` is an `akshi.File(data)`, or an item from `task.files`.
+        """
+        if not files:
+            return str(self._ask("append", tag=tag, text=text)["id"])
+        from akshi._entry_files import upload
+
+        if isinstance(files, str | bytes | dict):
+            raise TypeError("files must be a list")
+        sources = [upload(self.name, file) for file in files]
+        return str(self._ask("file-append", tag=tag, text=text, files=sources)["id"])
+
+    def open(self, entry: Entry | str, index: int = 0) -> io.BufferedReader:
+        """Open a file of an entry or a place. The fault "unavailable" means it has not arrived."""
+        from akshi._entry_files import open_file
+
+        place = entry if isinstance(entry, str) else entry.place or f"staged:{int(entry.id, 16)}"
+        return open_file(self.name, place, index)
 
     def read(self, after: str = "", limit: int = 100) -> tuple[list[Entry], str | None]:
         """Return a page of entries, and the `after` cursor for the next page (None at the end)."""

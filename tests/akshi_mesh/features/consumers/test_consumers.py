@@ -23,6 +23,7 @@ from sandbox.call_report import MONEY, CallReport
 from sandbox.errors import ActFailed, Fault, FaultCode
 from sandbox.hostcall import TEXT_BYTES_MAX
 from sync.journal import consumers
+from sync.journal.content import FILES_MARK, EntryFile, text_with_files
 from sync.journal.entry import Entry
 from sync.journal.view import JournalView
 from sync.keep import Keep
@@ -39,10 +40,15 @@ class Base(Node):
         super().__init__(monitor=CONSUMER)
         self.ids = self.append(["x"] * entries)
 
-    def append(self, texts, author=NODE):
+    def append(self, texts, author=NODE, mark=""):
         with self.mesh.transaction():
             ids = self.mesh.journals.append_batch(
-                "notes", author.public_key, tag="", texts=texts, originator="me", now=self.now()
+                "notes",
+                author.public_key,
+                tag="",
+                texts=texts,
+                originator="me" + mark,
+                now=self.now(),
             )
             self.mesh.journals.flush(self.now())
         return ids
@@ -515,3 +521,60 @@ def test_agent_may_try_without_money_unless_a_refusal_could_follow_its_post(pays
             adapter.note_effect(*node.open_tasks(), **effect)
     node.left = 0
     assert node.end() == (1 if pays_first else 0)
+
+
+class Album(Sorter):
+    """Has a missing file in its third entry, and one entry of another writer."""
+
+    def __init__(self, opens_at):
+        super().__init__("ab")
+        self.configured.author_of = lambda _: b"another agent"
+        self.append([text_with_files("", [EntryFile("a", "b", 1, "0" * 64)])], mark=FILES_MARK)
+        self.append("cd")
+        self.append("x", DIGEST)
+        self.files = self.mesh.journals.store.files
+        (self.file,) = self.files.missing("notes")
+        self.opens_at = opens_at
+
+    def handle(self):
+        """Run tasks until none starts, and return the first letters of the handled entries."""
+        store = self.mesh.journals.consumers
+        handled = ""
+        while self.started():
+            batch = store.get("monitor:notes").batch
+            texts = [Entry.parse(data).text[0] for part in batch for data in store.read(part)]
+            if self.opens_at in texts and self.files.missing("notes"):
+                self.report().missing_file = ("notes", str(self.file.place), 0)
+                self.fail(OFFLINE, is_local=True)
+            else:
+                handled += "".join(texts)
+                self.end()
+        return handled
+
+
+@pytest.mark.parametrize(
+    ("opens_at", "first", "rest"), [("{", "abx", "{cd"), ("b", "ax", "b{cd"), ("", "ab{cdx", "")]
+)
+def test_missing_file_holds_back_only_the_writer_for_whom_it_is_opened(opens_at, first, rest):
+    node = Album(opens_at)
+    assert node.handle() == first
+    assert (node.info.waits_for, node.warning()) == ("file" if rest else "", "")
+    assert (node.wait_s < math.inf) == bool(rest)
+    with node.mesh.transaction():
+        node.files.set_sponsor(node.file.stored, b"")
+    assert node.handle() == rest
+
+
+async def test_owner_is_told_of_a_missing_file_after_a_day_and_can_skip_it(monkeypatch):
+    node = Album("{")
+    told = []
+    monkeypatch.setattr(node.configured.runs, "announce", lambda _, text: told.append(text))
+    node.handle()
+    node.passes(86_000)
+    assert (node.handle(), told) == ("", [])
+    node.passes(400)
+    assert node.handle() == node.handle() == ""
+    assert told == [node.warning()]
+    assert told[0].endswith("akshi-node schedule run monitor --skip")
+    await node.service.consumers.run_now("monitor", skips=True)
+    assert (node.handle(), node.warning()) == ("cd", "")

@@ -173,6 +173,7 @@ class Node:
             BatchOutcomes(self.mesh.journals.consumers),
             wait_changed=self.router.wait_changed,
             fetch=AsyncMock(),
+            fetch_file=None,
             code_of=lambda _agent: "",
             exists=listing.stored.is_taken,
         )

@@ -1,0 +1,303 @@
+"""Serve agents' calls for records and files. Their writes are staged until their task succeeds."""
+
+import json
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import asdict
+from functools import partial
+from itertools import count
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from akshi_mesh.api.errors import Damaged, Denied, Unavailable
+from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.errors import OperatorError
+from akshi_mesh.features.files.errors import FileHasSecret, FilesFull
+from akshi_mesh.features.files.task_files import TaskFiles
+from akshi_mesh.features.records.notes import write_notes
+from akshi_mesh.features.records.task_reads import TaskReads
+from akshi_mesh.storage.audit_log import refuse_without_storage
+from sandbox.capabilities import records as calls
+from sandbox.capabilities.base import CallContext
+from sandbox.capabilities.records import Json
+from sandbox.errors import FaultCode, PortRefused
+from sync.errors import JournalError, RecordRefused
+from sync.journal.content import FILES_MARK, PATCH_MARK, text_with_files
+from sync.journal.tables.agent_records import IS_PATCH
+from sync.journal.writer import NewEntry
+from sync.records.changes import check_id
+from sync.records.index import Steps
+from sync.records.merge import MergedRecord, PlacedPatch
+from sync.records.patch import DELETE
+from sync.records.staged import (
+    STAGED,
+    TaskIndex,
+    conflict_info,
+    files_written_back,
+    patch_info,
+    staged_patch,
+    write_info,
+    write_request,
+)
+from sync.records.writing import PlannedWrite, WriteRequest, plan_writes
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.records.service import RecordService
+
+PAGE_MAX: Final = 100  # records; each is decoded on the event loop, to find its places
+PAGE_BYTES_MAX: Final = 128 << 10  # plus one record
+SEAL_PAUSE_S: Final = 0.01  # about the time that one flush takes
+_PATCHES: Final = (
+    "FROM journal_staged INDEXED BY journal_staged_patches"
+    f" WHERE {IS_PATCH} AND journal = ? AND author = ?"
+)
+
+
+class StagedIndex(TaskIndex):
+    """The records of a journal as one task on this node sees them."""
+
+    def __init__(self, node: NodeContext, context: CallContext, journal: str) -> None:
+        super().__init__(node.database, journal)
+        self._key = (journal, node.agent_keys[context.task.agent].public_key, context.task.id)
+
+    def staged(self, record_id: str) -> list[PlacedPatch]:
+        sql = f"SELECT nonce, text {_PATCHES} AND task = ? AND tag = ? ORDER BY number, part"
+        return [staged_patch(*row) for row in self._db.rows(sql, (*self._key, record_id))]
+
+    def staged_ids(self, after: str) -> list[str]:
+        sql = f"SELECT DISTINCT tag {_PATCHES} AND task = ? AND tag > ? ORDER BY tag LIMIT ?"
+        return [tag for (tag,) in self._db.rows(sql, (*self._key, after, PAGE_MAX))]
+
+    async def wait_sealed(self) -> None:
+        """Wait for the patches of the agent's completed tasks, which each flush signs in part."""
+        sql = (
+            "SELECT 1 FROM journal_committed c"
+            " WHERE (SELECT author FROM journal_staged WHERE task = c.task) = ?"
+        )
+        while self._db.value(sql, self._key[1:2]):  # noqa: ASYNC110 - sealing has no signal
+            await trio.sleep(SEAL_PAUSE_S)
+
+    def check_free(self, record_id: str) -> None:
+        """Refuse a record that another task has changed: in one log, they could not conflict."""
+        sql = f"SELECT task {_PATCHES} AND task <> ? AND tag = ?"
+        if other := self._db.value(sql, (*self._key, record_id)):
+            why = f"task {other.hex()[:8]} of this agent is changing record {record_id!r}"
+            raise PortRefused(FaultCode.UNAVAILABLE, f"{why}; try again when it has ended")
+
+
+class RecordAdapter:
+    """Implements the sandbox's `RecordPort`."""
+
+    def __init__(
+        self, node: NodeContext, records: "RecordService", reads: TaskReads, nursery: trio.Nursery
+    ) -> None:
+        self._node = node
+        self._records = records
+        self._reads = reads
+        self.files = TaskFiles(node.files, nursery)
+
+    async def read(self, context: CallContext, call: calls.RecordRead) -> Json:
+        with _as_faults():
+            if isinstance(call, calls.OpenEntryFile):
+                file = await self.files.describe_held(context, call.journal, **call.options)
+                self._reads.note(context.task.id, [call.options["place"]])
+                return asdict(file)
+            index = StagedIndex(self._node, context, call.journal)
+            await index.wait_sealed()
+            try:
+                if isinstance(call, calls.ListRecords):
+                    return await self._list(context, index, call.options)
+                if isinstance(call, calls.ListPatches):
+                    return await self._history(context, index, call.options)
+                return await self._get(context, index, call.options)
+            except RecordRefused as refusal:
+                return conflict_info(refusal)
+
+    async def _get(self, context: CallContext, index: StagedIndex, options: Json) -> Json:
+        record_id = check_id(options["id"])
+        found = await self._records.reader.get(index.journal, record_id, None)
+        self._reads.warn(context, found["notes"])
+        index.check_free(record_id)
+        record = index.merged(record_id)
+        if options["version"] is not None:
+            record = await self._records.drive(
+                index.journal, index.shown(record_id, options["version"])
+            )
+        if not record.is_visible:
+            return {"record": None}
+        self._note(context, record)
+        return {"record": self._records.info(index.journal, record_id, record)}
+
+    async def _history(self, context: CallContext, index: StagedIndex, options: Json) -> Json:
+        page = await self._records.reader.history(
+            index.journal, options["id"], options["after"] or "0"
+        )
+        self._reads.warn(context, page["notes"])
+        self._reads.note(context.task.id, [patch["place"] for patch in page["patches"]])
+        staged = [] if page["after"] else index.staged(options["id"])
+        return {"patches": [*page["patches"], *map(patch_info, staged)], "after": page["after"]}
+
+    async def _list(self, context: CallContext, index: StagedIndex, options: Json) -> Json:
+        """Return a page of the records that the task has changed, or after them, of the others."""
+        reader = self._records.reader
+        query = reader.query(
+            index.journal,
+            options["where"],
+            options["order_by"],
+            None,
+            conflicts=options["conflicts"],
+        )
+        after = options["after"] or ":"  # a colon precedes the last ID of a staged page
+        ids = index.staged_ids(after[1:]) if after.startswith(":") else []
+        is_staged = bool(ids)
+        if not is_staged:
+            page = await reader.page(query, None if after.startswith(":") else after, PAGE_MAX)
+            self._reads.warn(context, page["notes"])
+            ids = [record["id"] for record in page["records"] if not index.staged(record["id"])]
+
+        def steps() -> Steps[Json]:
+            found = []
+            size_bytes = 0
+            for record_id in ids:
+                yield
+                yield from index.refresh([record_id])
+                record = index.merged(record_id)
+                info = self._records.info(index.journal, record_id, record)
+                if record.is_visible and (key := query.key_of(index.database.rows, info)):
+                    self._note(context, record)
+                    found.append((*key, info))
+                size_bytes += record.size_bytes
+                if is_staged and size_bytes > PAGE_BYTES_MAX:
+                    break
+            cursor = f":{record_id}" if is_staged else page["after"]
+            return {"records": found, "after": cursor, "is_staged": is_staged}
+
+        return await self._records.drive(index.journal, steps())
+
+    def _note(self, context: CallContext, record: MergedRecord) -> None:
+        places = {write.place for name in record.fields for write in record.current(name)}
+        self._reads.note(context.task.id, places)
+
+    async def plan(self, context: CallContext, call: calls.PlannedCall) -> None:
+        with _as_faults():
+            if isinstance(call, calls.UpdateRecords):
+                await self._plan_updates(context, call)
+                return
+            tag, text, sources = (call.options[key] for key in ("tag", "text", "files"))
+            files = [self.files.describe(context, call.journal, source) for source in sources]
+            entry = NewEntry(tag, text_with_files(text, files), FILES_MARK)
+            uploads = [source["upload"] for source in sources]
+            call.plan.shown = (tag, text, json.dumps(list(map(asdict, files)), ensure_ascii=False))
+            call.plan.stage = lambda: {"id": self._stage(context, call.journal, 0, entry, uploads)}
+
+    async def _plan_updates(self, context: CallContext, call: calls.UpdateRecords) -> None:
+        journal = call.journal
+        index = StagedIndex(self._node, context, journal)
+        updates = call.options["updates"]
+        describe = partial(self.files.describe, context, journal)
+        requests = [write_request(update, describe) for update in updates]
+        call.plan.shown = (json.dumps(dict(map(_shown, requests)), ensure_ascii=False),)
+        uploads = {
+            update["id"]: {name: source["upload"] for name, source in update["files"].items()}
+            for update in updates
+        }
+
+        def check(record_id: str, record: MergedRecord) -> None:
+            index.check_free(record_id)
+            self._records.check_writable(journal, record_id, record)
+            self._note(context, record)
+
+        await index.wait_sealed()
+        notes = await self._records.journals.fetch_from_keepers(journal)
+        self._reads.warn(context, notes + write_notes(self._records, journal))
+        is_current = False
+        while not is_current:
+            steps = plan_writes(
+                index, requests, now_ms=context.wall_ms(), own_log=STAGED, check=check
+            )
+            try:
+                planned = await self._records.drive(journal, steps)
+            except RecordRefused as refusal:
+                call.plan.stage = partial(conflict_info, refusal)
+                return
+            is_current = True
+            for write in planned:
+                for name, place in files_written_back(write, uploads[write.id]).items():
+                    uploads[write.id][name] = await self.files.copy(context, journal, place)
+                    is_current = False
+        call.plan.stage = partial(self._stage_updates, context, index, planned, uploads)
+
+    def _stage_updates(
+        self,
+        context: CallContext,
+        index: StagedIndex,
+        planned: Sequence[PlannedWrite],
+        uploads: Json,
+    ) -> Json:
+        parts = count()
+        for write in planned:
+            for patch in write.patches:
+                files = [
+                    uploads[write.id][name] for name, value in patch.values.items() if value.is_file
+                ]
+                entry = NewEntry(write.id, str(patch), PATCH_MARK)
+                entry_id = self._stage(context, index.journal, next(parts), entry, files)
+                write.record.add(PlacedPatch(STAGED, int(entry_id, 16), patch))
+                self._records.note_rank(index.journal, write.id, patch.rank)
+        return {"writes": [write_info(index.journal, write) for write in planned]}
+
+    def _stage(
+        self, context: CallContext, journal: str, part: int, entry: NewEntry, uploads: Sequence[str]
+    ) -> str:
+        entry_id = self._node.mesh.journals.stage(
+            journal,
+            self._node.agent_keys[context.task.agent].public_key,
+            task_id=context.task.id,
+            number=context.number,
+            part=part,
+            tag=entry.tag,
+            text=entry.text,
+            originator=context.task.originator + entry.mark,
+            now=self._records.journals.clock(),
+        )
+        if uploads:
+            self.files.attach(context, uploads, bytes.fromhex(entry_id))
+        return entry_id
+
+    def stage(self, call: calls.PlannedCall) -> Json:
+        with _as_faults():
+            return call.plan.stage()
+
+    async def read_piece(self, context: CallContext, call: calls.ReadFilePiece) -> bytes:
+        with _as_faults():
+            return await self.files.read(context, call)
+
+    async def write_piece(
+        self, context: CallContext, call: calls.WriteFilePiece, upload: str
+    ) -> None:
+        with _as_faults():
+            self._reads.note(context.task.id, ())
+            await self.files.write(context, call, upload)
+
+
+def _shown(request: WriteRequest) -> tuple[str, object]:
+    """Describe an update for an approval."""
+    values = DELETE if request.values is None else request.values
+    fields = {name: json.loads(value.text) for name, value in values.items()}
+    return request.id, fields | ({"_force": True} if request.force else {})
+
+
+@contextmanager
+def _as_faults() -> Iterator[None]:
+    """Convert errors. A consumer waits after `unavailable`, and blames its entry for `invalid`."""
+    try:
+        with refuse_without_storage():
+            yield
+    except (OperatorError, JournalError) as error:
+        code = FaultCode.INVALID
+        if isinstance(error, Unavailable | FilesFull | Damaged):
+            code = FaultCode.UNAVAILABLE
+        elif isinstance(error, Denied) and not isinstance(error, FileHasSecret):
+            code = FaultCode.NOT_ALLOWED
+        raise PortRefused(code, f"{error}; {error.hint}" if error.hint else str(error)) from error

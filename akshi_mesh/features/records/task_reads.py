@@ -1,0 +1,87 @@
+"""Track the patches and files that unfinished tasks have used, so that an erasure reaches them.
+
+A task's call results are stored for replay, and a waiting task could keep or send an erased value
+days later. Such a task is therefore canceled, which deletes its results and its staged patches.
+"""
+
+from collections.abc import Callable, Iterable
+from typing import Final, NoReturn
+
+import trio
+
+from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.features.journal.operations import Note
+from akshi_mesh.process.containment import contained
+from akshi_mesh.process.machine_clock import now
+from sandbox.capabilities.base import CallContext
+from sandbox.pacing.signal import Signal
+from sync.journal.entry import EntryPlace
+from sync.records.staged import STAGED
+
+WHY: Final = "a record or file that it had read was erased"
+SWEEP_S: Final = 2.0  # how long the unused uploads of a finished task still count toward the quota
+DELETED_AT_ONCE: Final = 1_024
+
+
+class TaskReads:
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._db = node.database
+        self._added = Signal()
+        tasks = self._db.rows("SELECT DISTINCT task FROM task_entry_reads")
+        self._warned: dict[bytes, set[str]] = {task_id: set() for (task_id,) in tasks}
+
+    def note(self, task_id: bytes, places: Iterable[str]) -> None:
+        """Follow a task until it ends. No checkpoint may have passed since it read `places`."""
+        self._warned.setdefault(task_id, set())
+        self._added.notify()
+        sql = "INSERT OR IGNORE INTO task_entry_reads (task, log, seq) VALUES (?, ?, ?)"
+        with self._db.transaction():
+            for place in places:
+                if not place.startswith(STAGED):
+                    self._db.execute(sql, (task_id, *EntryPlace.parse(place)))
+
+    def warn(self, context: CallContext, notes: Iterable[Note]) -> None:
+        """Write each note to the agent's log once per task. They name peers, so it gets none."""
+        for note in notes:
+            self.note(context.task.id, ())
+            if note["text"] not in (warned := self._warned[context.task.id]):
+                warned.add(note["text"])
+                context.log("warning", "; ".join(filter(None, (note["text"], note["hint"]))))
+
+    def cancel_readers(self, _journal: str) -> None:
+        """Call this in the transaction that erases entries, so that no approval comes between."""
+        node = self._node
+        erased = self._db.rows("DELETE FROM task_entry_reads WHERE is_erased = 1 RETURNING task")
+        for (task_id,) in set(erased):
+            if self._is_unfinished(task_id) and (task := node.tasks.received.get(task_id)):
+                node.mesh.after_commit(node.mesh.tasks.receiver.cancel_here(task, now(), why=WHY))
+                node.approvals.purge(task.agent, task_id, WHY)
+
+    def _is_unfinished(self, task_id: bytes) -> bool:
+        sql = "SELECT 1 FROM tasks_received WHERE id = ? AND finished_ms IS NULL"
+        return bool(self._db.value(sql, (task_id,)))
+
+    async def run(self, on_ended: Callable[[bytes], None]) -> NoReturn:
+        """Forget the tasks that have ended."""
+        while True:
+            if not self._warned:
+                await self._added.watch().wait()
+            await trio.sleep(SWEEP_S)
+            for task_id in list(self._warned):
+                with contained("conversation.kept"):
+                    if not self._is_unfinished(task_id):
+                        on_ended(task_id)
+                        while self._delete_some(task_id):
+                            await trio.lowlevel.checkpoint()
+                        del self._warned[task_id]
+                await trio.lowlevel.checkpoint()
+
+    def _delete_some(self, task_id: bytes) -> bool:
+        with self._db.transaction():
+            self._db.execute(
+                "DELETE FROM task_entry_reads WHERE (task, log, seq) IN"
+                " (SELECT task, log, seq FROM task_entry_reads WHERE task = ? LIMIT ?)",
+                (task_id, DELETED_AT_ONCE),
+            )
+            return self._db.changes() == DELETED_AT_ONCE

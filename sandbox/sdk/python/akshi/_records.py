@@ -1,0 +1,185 @@
+"""The records of a named journal. `akshi.records` imports this module on first use."""
+
+import builtins
+import io
+from collections.abc import Mapping
+from typing import Any, Generic, TypeVar, get_args, get_type_hints
+
+import akshi_schema.files
+from akshi_schema.files import is_file
+from akshi_schema.plain import Mismatch
+from akshi_schema.records import (
+    Record,
+    RecordPatch,
+    RecordWrite,
+    codec_of,
+    from_info,
+    value_with_files,
+)
+from akshi_values import Fault, File, Json
+
+from akshi._entry_files import open_file, upload
+from akshi._journal import Journal
+from akshi._task import task
+
+T = TypeVar("T")
+RecordFile = akshi_schema.files.File
+
+
+class RecordConflict(Fault):
+    """The state of a record forbids a write. `reason` is, for example, "stale" or "deleted"."""
+
+    def __init__(self, why: str, reason: str, fields: list[str] | None = None) -> None:
+        super().__init__("invalid", why)
+        self.reason = reason
+        self.fields = tuple(fields or ())
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.why, self.reason), vars(self)
+
+
+class Records(Generic[T]):
+    """The records of one journal. A task reads its own writes, which commit if it succeeds.
+
+    A value that does not fit the class raises `ValueError`.
+    """
+
+    def __init__(self, journal: str, cls: type[T] | None = None) -> None:
+        self.journal = journal
+        self._codec = codec_of(cls)
+        for name, hint in get_type_hints(cls).items() if cls else ():
+            if File in (hint, *get_args(hint)):
+                raise TypeError(
+                    f"annotate the field {name!r} with akshi.RecordFile, not akshi.File"
+                )
+
+    def get(self, record_id: str, *, version: str | None = None) -> Record[T] | None:
+        """Return a record, now or as `version` showed it, or None if it is missing or deleted."""
+        info = self._ask("get", id=record_id, version=version)["record"]
+        return None if info is None else self._codec.record(info)
+
+    def list(
+        self,
+        *,
+        where: Mapping[str, object] | None = None,
+        order_by: str = "",
+        conflicts: bool = False,
+        limit: int | None = None,
+    ) -> builtins.list[Record[T]]:
+        """Return the matching records. Those that do not fit the class are logged and skipped.
+
+        Args:
+            where: The values that fields must equal.
+            order_by: A field, or ``-field`` to descend.
+            conflicts: Only records with a conflict.
+            limit: The most records to return.
+        """
+        conditions, matches = self._codec.where(where or {})
+        query = {
+            "where": conditions,
+            "order_by": self._codec.stored_name(order_by),
+            "conflicts": conflicts,
+        }
+        found: dict[str, tuple[Any, Record[T]]] = {}
+        after = ""
+        staged = 0  # the records that this task has changed come first, whatever their order
+        while after is not None and (limit is None or len(found) < staged + limit):
+            page = self._ask("list", **query, after=after)
+            for key, info in page["records"]:
+                try:
+                    record = self._codec.record(info)
+                except Mismatch:
+                    task.log("warning", f"skipped record {info['id']!r}: it does not fit the class")
+                    continue
+                if matches(record):
+                    found[record.id] = (
+                        (isinstance(key, str), key is not None, key, record.id),
+                        record,
+                    )
+            staged = len(found) if page["is_staged"] else staged
+            after = page["after"]
+        ordered = sorted(found.values(), reverse=order_by.startswith("-"))
+        return [record for _, record in ordered[:limit]]
+
+    def history(self, record_id: str) -> builtins.list[RecordPatch]:
+        """Return the writes of a record that have not been erased, in the order of arrival."""
+        patches: list[RecordPatch] = []
+        after = ""
+        while after is not None:
+            page = self._ask("history", id=record_id, after=after)
+            patches += (self._codec.patch(info, self.journal) for info in page["patches"])
+            after = page["after"]
+        return patches
+
+    def update(
+        self,
+        record_id: str,
+        fields: T | Mapping[str, object],
+        *,
+        version: str | None = None,
+        force: bool = False,
+    ) -> RecordWrite:
+        """Create a record, or write those of `fields` that have changed. Raises `RecordConflict`.
+
+        Args:
+            record_id: Use a random ID for a new record.
+            fields: A mapping, or an instance of the class.
+            version: The version on which the change is based, or "" if there was no record.
+            force: Write every given field, to resolve a conflict or restore a deleted record.
+        """
+        return self._write([self._encoded(record_id, fields, version, force=force)])[0]
+
+    def update_many(
+        self,
+        updates: Mapping[str, T | Mapping[str, object]],
+        *,
+        versions: Mapping[str, str] | None = None,
+        force: bool = False,
+    ) -> builtins.list[RecordWrite]:
+        """Update up to 256 records by ID, all or none."""
+        versions = versions or {}
+        encoded = [
+            self._encoded(record_id, fields, versions.get(record_id), force=force)
+            for record_id, fields in updates.items()
+        ]
+        return self._write(encoded) if encoded else []
+
+    def delete(self, record_id: str, *, version: str | None = None) -> RecordWrite:
+        """Hide a record, but keep its history. Raises `RecordConflict` if `version` is stale."""
+        return self._write([{"id": record_id, "version": version, "delete": True}])[0]
+
+    def open(self, record_id: str, field: str) -> io.BufferedReader:
+        """Open the file in a field. Raises the fault "unavailable" if it has not arrived yet."""
+        info = self._ask("get", id=record_id)["record"]
+        place = info and info["files"].get(self._codec.stored_name(field))
+        if not place:
+            raise Fault("invalid", f"record {record_id!r} has no file in the field {field!r}")
+        return open_file(self.journal, place, 0)
+
+    def _encoded(self, record_id: str, given: object, version: str | None, *, force: bool) -> Json:
+        fields = self._codec.encode(given)
+        update: Json = {"id": record_id, "version": version, "force": force, "files": {}}
+        files = {name: value for name, value in fields.items() if is_file(value)}
+        shown = None
+        if self._codec.kind or any(file.source is None for file in files.values()):
+            info = self._ask("get", id=record_id, version=version)["record"]
+            shown = info and value_with_files(info)
+        if self._codec.kind:
+            update["unchanged"] = self._codec.unchanged(given, fields, shown)
+            changed = fields.keys() - update["unchanged"]
+            update["cleared"] = sorted(name for name in changed if fields[name] is None)
+        for name, file in files.items():
+            old = (shown or {}).get(name)
+            if not (is_file(old) and old == file):  # the node knows its own file's description
+                update["files"][name] = upload(self.journal, fields.pop(name))
+        return update | {"fields": fields}
+
+    def _write(self, updates: builtins.list[Json]) -> builtins.list[RecordWrite]:
+        infos = self._ask("update", updates=updates)["writes"]
+        return [from_info(RecordWrite, info) for info in infos]
+
+    def _ask(self, verb: str, **fields: object) -> Any:
+        answer = Journal(self.journal)._ask(f"record-{verb}", **fields)
+        if conflict := answer.get("conflict"):
+            raise RecordConflict(conflict["why"], conflict["reason"], conflict["fields"])
+        return answer

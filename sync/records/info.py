@@ -1,0 +1,39 @@
+"""Describe a merged record as the API's `RecordInfo`."""
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+from sync.records.merge import FieldWrite, MergedRecord
+
+# Returns the `author`, `writer` and `at_ms` of the entry with a log ID and an index.
+SignerOf = Callable[[str, int], tuple[str, str, int]]
+
+
+def record_info(
+    journal: str, record_id: str, merged: MergedRecord, signer: SignerOf
+) -> dict[str, Any]:
+    winners = merged.winners().items()
+    return {
+        "id": record_id,
+        "journal": journal,
+        "value": {name: json.loads(write.value.text) for name, write in winners},
+        "version": merged.version,
+        "conflicts": {
+            name: [_field_info(signer, write) for write in writes]
+            for name, writes in merged.conflicts().items()
+        },
+        "files": {name: write.place for name, write in winners if write.value.is_file},
+    }
+
+
+def _field_info(signer: SignerOf, write: FieldWrite) -> dict[str, Any]:
+    author, writer, at_ms = signer(write.log, write.seq)
+    return {
+        "value": json.loads(write.value.text),
+        "is_file": write.value.is_file,
+        "author": author,
+        "writer": writer,
+        "place": write.place,
+        "at_ms": at_ms,
+    }

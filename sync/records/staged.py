@@ -1,0 +1,99 @@
+"""Show records as a task sees them, with its staged patches. The mock host shares this module.
+
+A staged patch has no log yet. It is merged as part of the log `STAGED`, and so names the agent's
+real log in `seen`, like any other.
+"""
+
+import json
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from sync.errors import RecordRefused
+from sync.journal.content import EntryFile
+from sync.records.changes import check_id, checked_values
+from sync.records.index import RecordIndex, Steps
+from sync.records.merge import MergedRecord, PlacedPatch
+from sync.records.patch import Patch
+from sync.records.writing import PlannedWrite, WriteRequest
+
+STAGED: Final = "staged"
+Json = dict[str, Any]
+
+
+class TaskIndex(RecordIndex):
+    """A journal's records, with the patches that a subclass returns from `staged`."""
+
+    def staged(self, record_id: str) -> list[PlacedPatch]:
+        raise NotImplementedError
+
+    def merged(self, record_id: str) -> MergedRecord:
+        record = super().merged(record_id)
+        for placed in self.staged(record_id):
+            record.add(placed)
+        return record
+
+    def replay(self, record_id: str, until: str) -> Steps[MergedRecord]:
+        """Find a version among all combinations of earlier arrivals and earlier staged patches."""
+        staged = self.staged(record_id)
+        record = yield from super().replay(record_id, until)
+        while staged and record.version != until:
+            record = MergedRecord.of(staged)
+            for page in self.pages(record_id):
+                for placed in page:
+                    if record.version == until:
+                        return record
+                    record.add(placed)
+                yield
+            staged = staged[:-1]
+        return record
+
+
+def write_info(journal: str, write: PlannedWrite) -> Json:
+    """Return the API's `WriteInfo` for a write whose `record` has its staged patches."""
+    fields = sorted(name for patch in write.patches if not patch.is_delete for name in patch.values)
+    info = {"id": write.id, "journal": journal, "version": write.record.version, "fields": fields}
+    return info | {"places": [], "is_repeat": False, "is_erased": False}
+
+
+def staged_patch(nonce: bytes, text: str) -> PlacedPatch:
+    patch = Patch.parse(text)
+    assert patch is not None, "this node wrote it"
+    return PlacedPatch(STAGED, int.from_bytes(nonce), patch)
+
+
+def write_request(update: Json, describe: Callable[[Json], EntryFile]) -> WriteRequest:
+    """Convert an agent's update. `describe` finds an upload. Raises JournalError."""
+    files = {name: describe(source) for name, source in update["files"].items()}
+    values = None if update["delete"] else checked_values(update["fields"] | files)
+    options = {key: update[key] for key in ("version", "force", "unchanged", "cleared")}
+    return WriteRequest(check_id(update["id"]), values, **options)
+
+
+def files_written_back(write: PlannedWrite, given: Mapping[str, object]) -> dict[str, str]:
+    """Return, by field, the place of each file that `write` repeats and that is not `given`."""
+    return {
+        name: next(old.place for old in write.record.current(name) if old.value == value)
+        for patch in write.patches
+        for name, value in patch.values.items()
+        if value.is_file and name not in given
+    }
+
+
+def patch_info(placed: PlacedPatch, author: str = "", at_ms: int = 0) -> Json:
+    """Return the API's `PatchInfo` for a patch that is not in a node's log."""
+    log, seq, patch = placed
+    return {
+        "place": f"{log}:{seq}",
+        "author": author,
+        "writer": author,
+        "originator_name": "",
+        "at_ms": at_ms,
+        "values": {} if patch.is_delete else json.loads(str(patch))["set"],
+        "is_file": any(value.is_file for value in patch.values.values()),
+        "is_delete": patch.is_delete,
+    }
+
+
+def conflict_info(refusal: RecordRefused) -> Json:
+    why = f"{refusal}; {refusal.hint}"
+    return {"conflict": {"why": why, "reason": refusal.reason, "fields": refusal.fields}}
