@@ -12,7 +12,7 @@ from fastapi import FastAPI, Request
 from fastapi.responses import RedirectResponse, StreamingResponse
 from fastapi.templating import Jinja2Templates
 
-from akshi_mesh.client import Error, connect
+from akshi_mesh.client import Error, File, connect
 
 OFFICE = os.environ.get("OFFICE")  # the office's name as a peer; not set at the office itself
 
@@ -24,6 +24,8 @@ class Order:
     due: date | None = None
     hours: float = 0.0
     notes: str = ""
+    photo: File | None = None
+    thumbnail: File | None = None
 
 
 @asynccontextmanager
@@ -51,9 +53,16 @@ async def show(request: Request, order: str = ""):
 @app.post("/")
 async def save(request: Request, order: str, version: str, key: str, force: bool = False):
     orders = request.state.orders
-    form = await request.form()
+    form = dict(await request.form())
+    if photo := form.get("photo"):
+        form["photo"] = File(photo.file, name=photo.filename)
     await orders.update(order, form, version=version, force=force, idempotency_key=key)
     return RedirectResponse(request.url.replace_query_params(order=order), 303)
+
+
+@app.get("/image")  # The type is fixed, because a writer could upload a page with a script.
+async def image(request: Request, order: str, field: str):
+    return StreamingResponse(await request.state.orders.open(order, field), media_type="image/jpeg")
 
 
 @app.get("/changes")

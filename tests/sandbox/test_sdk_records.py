@@ -27,7 +27,7 @@ def test_mock_host_behaves_as_a_node(sdk, program):
 def test_failed_task_writes_nothing(sdk):
     akshi, testing, _ = sdk
     orders = akshi.records("orders")
-    with pytest.raises(testing.Failed):
+    with pytest.raises(ZeroDivisionError):
         testing.ask(akshi.agent(lambda _: orders.update("1", {"a": 1}) and 1 / 0))
     assert orders.list() == []
 

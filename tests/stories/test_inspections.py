@@ -111,3 +111,16 @@ def test_new_order_appears_escaped_and_a_stale_form_is_refused(site):
     save(office)
     expect(office.get_by_role("alert")).to_contain_text("hours")
     press(office, "link", "current orders")
+
+
+def test_photo_reaches_the_office_and_survives_an_edit(site):
+    _, _, (office, ana, _) = site
+    press(ana, "link", "New order")
+    save(ana, customer="Photo Studio")
+    ana.get_by_label("Photo").set_input_files(ROOT / "docs/images/inspections.png")
+    press(ana, "button", "Attach")
+    save(ana, hours="2")
+    press(office, "link", "Photo Studio")
+    press(office, "link", "inspections.png")
+    expect(office.locator("img")).to_have_js_property("naturalWidth", 1280)
+    office.go_back()
