@@ -137,9 +137,6 @@ class RecordService:
     def info(self, journal: str, record_id: str, merged: MergedRecord) -> RecordInfo:
         return self.reader.info(journal, record_id, merged)
 
-    def rank_floor(self, journal: str, record_id: str) -> int:
-        return max(self.journals.clock().wall_ms, self.index(journal).row(record_id).floor)
-
     def note_rank(self, journal: str, record_id: str, rank: int) -> None:
         """Call this in the transaction that writes or stages a patch."""
         self.index(journal).note_rank(record_id, rank)

@@ -59,15 +59,15 @@ def test_index_and_its_changes_follow_the_entries(monkeypatch, seed):
     for step in range(150):
         entries = node.view.read("notes", limit=1_000, now_ms=mesh.now.wall_ms)
         (kind,) = random.choices(
-            ["write", "restart", "erase", "remove", "work", "check"], [30, 6, 10, 1, 20, 15]
+            ["write", "restart", "erase", "remove", "work", "check"], [30, 20, 10, 1, 20, 15]
         )
         if kind == "write":
             rank = random.randint(1, 30)
             seen = {old.cursor.log.hex(): rank - 1 for old in entries if random.random() < 0.3}
             patch = Patch(rank, checked_values({"x": step}), {"x": seen})
             sign(mesh, node, random.choice("ab"), [patch])
-        elif kind == "restart":
-            node.start(mesh.now)
+        elif kind == "restart":  # returning to an old log stands for its late arrival
+            node.start(mesh.now, run=bytes([random.randrange(3)]) * 16)
         elif kind == "erase" and entries:
             cursor = random.choice(entries).cursor
             mesh.erase(node, EntryPlace(cursor.log, cursor.seq))

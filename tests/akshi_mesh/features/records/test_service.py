@@ -237,16 +237,14 @@ async def test_steady_arrivals_do_not_starve_a_stale_update(desk, monkeypatch):
     monkeypatch.setattr(service, "TURN_S", 1e-6)
     version = (await desk.update("a", {"mine": 0}))["version"]
 
-    async def flood():
-        for turn in range(200):
-            desk.sign("a", *(patch(2**50 + 20 * turn + n, {"theirs": n}) for n in range(20)))
-            await trio.lowlevel.checkpoint()
-        pytest.fail("the update starved")
+    ranks = list(range(500, 0, -1))
 
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(flood)
-        assert (await desk.update("a", {"mine": 1}, version=version))["fields"] == ["mine"]
-        nursery.cancel_scope.cancel()
+    async def arrive():
+        assert ranks, "the update starved"
+        desk.sign("a", *(patch(2**50 + ranks.pop(), {"theirs": n}) for n in range(5)))
+
+    monkeypatch.setattr(trio.lowlevel, "checkpoint", arrive)
+    assert (await desk.update("a", {"mine": 1}, version=version))["fields"] == ["mine"]
 
 
 async def test_keep_refuses_records_unless_they_came_first(desk):
