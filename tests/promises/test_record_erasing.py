@@ -47,6 +47,7 @@ def has(node, secret):
     return any(secret in text for text in node.texts("orders"))
 
 
+@pytest.mark.job("night")
 def test_customer_leaves_every_remaining_node_and_the_mirror(tmp_path):
     names = ("office", "inspector", "laptop", "new")
     office, inspector, laptop, new = (record.new_node(tmp_path / name) for name in names)
