@@ -1,4 +1,4 @@
-"""The types by which an operation takes or returns a raw, streamed HTTP body.
+"""The types for operations that take or return a raw, streamed HTTP body.
 
 An operation with the parameter `body: RawBody` gets its other arguments, which must be strings,
 from the URL's query. `raw_http.py` is the server's side.

@@ -13,7 +13,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
 
 if TYPE_CHECKING:
-    from akshi_mesh.client import File, FileProgress, OnProgress, ResultT
+    from akshi_mesh.client import File, OnProgress, ResultT, TransferProgress
 
 REDRAW_S: Final = 0.1
 Destination = Annotated[
@@ -37,7 +37,7 @@ def transfer_progress() -> "Iterator[OnProgress]":
     """Yield an `on_progress` callback that updates one line on a terminal."""
     drawn_s = -math.inf
 
-    def show(progress: "FileProgress") -> None:
+    def show(progress: "TransferProgress") -> None:
         nonlocal drawn_s
         if time.monotonic() - drawn_s >= REDRAW_S:
             drawn_s = time.monotonic()

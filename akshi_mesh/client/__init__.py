@@ -59,7 +59,7 @@ from akshi_mesh.client.errors import (
     PartlyWritten,
     TaskTimeout,
 )
-from akshi_mesh.client.files import FileProgress, Files, OnProgress, ResultFile
+from akshi_mesh.client.files import Files, OnProgress, ResultFile, TransferProgress
 from akshi_mesh.client.handles import AsyncTaskHandle, TaskHandle
 from akshi_mesh.client.journals import EntryStream, OnRemoved
 from akshi_mesh.client.parts import parts_of
@@ -155,7 +155,6 @@ __all__ = (
     "FileDownload",
     "FileInfo",
     "FileNotAvailable",
-    "FileProgress",
     "Files",
     "InputRequired",
     "InvalidInput",
@@ -196,6 +195,7 @@ __all__ = (
     "TaskQuestion",
     "TaskState",
     "TaskTimeout",
+    "TransferProgress",
     "Unavailable",
     "Unreachable",
     "UsageError",

@@ -13,7 +13,7 @@ from akshi_mesh.api.connection import NodeConnection, NoNode
 from akshi_mesh.api.errors import FileNotAvailable, NotFound
 from akshi_mesh.api.operation import BRIEF_WAIT_S
 from akshi_mesh.api.raw import CHUNK_BYTES
-from akshi_mesh.client.files import FileProgress, OnProgress
+from akshi_mesh.client.files import OnProgress, TransferProgress
 from akshi_mesh.client.requests import RequestSender, run_blocking
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.files import operations
@@ -157,7 +157,7 @@ class AsyncFileDownload:
 
     def _report(self, stage: Literal["fetch", "download"], done_bytes: int) -> None:
         if self._on_progress is not None:
-            self._on_progress(FileProgress(self.filename, stage, done_bytes, self.size_bytes))
+            self._on_progress(TransferProgress(self.filename, stage, done_bytes, self.size_bytes))
 
 
 async def open_file(

@@ -15,7 +15,7 @@ Files = Iterable[Path | str]
 FETCH_WAIT_S: Final = 30.0  # long enough to dial a peer
 
 
-class FileProgress(NamedTuple):
+class TransferProgress(NamedTuple):
     """How far a transfer has come. During ``fetch``, the node gets the file from a peer."""
 
     name: str
@@ -24,7 +24,7 @@ class FileProgress(NamedTuple):
     size_bytes: int | None
 
 
-OnProgress = Callable[[FileProgress], object]
+OnProgress = Callable[[TransferProgress], object]
 
 
 @dataclass(frozen=True, slots=True)

@@ -183,7 +183,7 @@ class AsyncRecords(Generic[T]):
             version: The version that the user saw, or "" if there was no record.
             force: Write every given field, to resolve a conflict or restore a deleted record.
             idempotency_key: A repeat with the same key returns the first call's result.
-            on_progress: Called with a `FileProgress` while `File` values are uploaded.
+            on_progress: Called with a `TransferProgress` while `File` values are uploaded.
 
         Raises:
             RecordConflict: A field was written since `version` or is in conflict, or the record

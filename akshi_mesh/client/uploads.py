@@ -13,7 +13,7 @@ from akshi_mesh.api.connection import NoNode
 from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.api.raw import CHUNK_BYTES, RawBody
-from akshi_mesh.client.files import FETCH_WAIT_S, FileProgress, OnProgress, unreadable
+from akshi_mesh.client.files import FETCH_WAIT_S, OnProgress, TransferProgress, unreadable
 from akshi_mesh.client.requests import RequestSender, ResultT
 from akshi_mesh.errors import Error, UsageError
 
@@ -35,7 +35,7 @@ def files_in(given: Any) -> list[File]:
     is_single = is_file(given) or isinstance(given, str | os.PathLike) or hasattr(given, "read")
     files = [item if is_file(item) else File(item) for item in ([given] if is_single else given)]
     if len(files) > FILES_MAX:
-        why = f"could not attach {len(files)} files: an entry has at most {FILES_MAX}"
+        why = f"could not attach {len(files)} files: an entry is limited to {FILES_MAX}"
         raise UsageError(why, hint="write several entries")
     return files
 
@@ -146,7 +146,7 @@ class _Source:
     async def __anext__(self) -> bytes:
         if self._on_progress is not None:
             name = self._file.name
-            self._on_progress(FileProgress(name, "upload", self._done_bytes, self.size_bytes))
+            self._on_progress(TransferProgress(name, "upload", self._done_bytes, self.size_bytes))
         if self._done_bytes == self.size_bytes or not (chunk := await self.run(self._read)):
             raise StopAsyncIteration
         return chunk
