@@ -3,7 +3,6 @@
 import json
 import warnings
 from collections.abc import Mapping, Sequence
-from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -66,12 +65,12 @@ def list_(
     Example: akshi-node records list orders --where status=open --order-by due
     """
     query: dict[str, Any] = {"order_by": order_by, "conflicts": conflicts, "unsynced": unsynced}
-    fetch = partial(session.call, operations.list_, journal, where=parse_fields(where), **query)
+    query["where"] = parse_fields(where)
     records: list[RecordInfo] = []
     notes: list[Note] = []
     after = None
     while limit is None or len(records) <= limit:
-        page = fetch(after=after, limit=operations.PAGE_MAX)
+        page = session.call(operations.list_, journal, after=after, **query)
         records += page["records"]
         notes += page["notes"]
         after = page["after"]
@@ -192,9 +191,10 @@ def update(
     options: dict[str, Any] = {"version": version, "idempotency_key": idempotency_key}
 
     def send(files: dict[str, FileSource] | None = None) -> WriteInfo:
-        return session.call(
+        written: WriteInfo = session.call(
             operations.update, journal, record_id, values, files=files, force=force, **options
         )
+        return written
 
     if files:
         paths = parse_files(files, values, is_stdin_used="-" in (fields or ()))

@@ -115,7 +115,7 @@ def _split(row: object, id_field: str) -> tuple[str, Json]:
         why = f"expected text or an integer in {id_field!r}"
         raise UsageError(why, hint="name the column that identifies each record with --id")
     if row.keys() >= {"journal", "version", "conflicts"} and isinstance(row.get("value"), dict):
-        row = row["value"]
+        return check_id(str(record_id)), row["value"]
     row.pop("", None)  # pandas and R write their row numbers in a column without a name
     return check_id(str(record_id)), row
 
