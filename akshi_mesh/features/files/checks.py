@@ -64,7 +64,7 @@ def _damage(folder: FileFolder, row: FileRow, *, hashes: bool) -> str:
 
 
 def mark_absent(database: Database) -> int:
-    """Mark the files that a restored home lacks as missing, and return their number."""
+    """Mark the files that were not restored as missing, and return their number."""
     table = FileTable(database)
     present = sizes_in(Home(Path(database.path).parent).files_path)
     absent = [row for row in table.select("sponsor IS NOT NULL") if row.stored not in present]

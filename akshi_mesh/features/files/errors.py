@@ -5,7 +5,7 @@ from akshi_mesh.api.errors import FileNotAvailable as FileNotAvailable  # noqa: 
 
 
 class FilesFull(Denied):
-    """The file does not fit into its quota, or on the disk."""
+    """The file does not fit into its quota, or on disk."""
 
 
 class FileHasSecret(Denied):

@@ -29,7 +29,7 @@ def _note_absent_files(database: Database) -> list[str]:
 
     count = mark_absent(database) if database.has_table("journal_files") else 0
     note = (
-        f"the backup lacks {count} of the journals' files; the node fetches those that peers have"
+        f"the backup omits {count} of the journals' files; the node fetches those that peers have"
     )
     return [note] if count else []
 

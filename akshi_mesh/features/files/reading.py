@@ -51,7 +51,7 @@ class OpenedFile(trio.abc.AsyncResource):
 class FileReader:
     def __init__(self, store: FileStore) -> None:
         self._store = store
-        self._scanned: dict[str, Search] = {}  # the secrets that each file is known to lack
+        self._scanned: dict[str, Search] = {}  # the secrets that each file was searched for
 
     async def open(self, row: FileRow, *, offset: int, scan_secrets: bool) -> OpenedFile:
         store = self._store

@@ -92,7 +92,7 @@ class FileStore:
 
     @asynccontextmanager
     async def partial(self, row: FileRow) -> AsyncIterator["PartialFile"]:
-        """Start or resume storing a missing file, which nobody else may be storing."""
+        """Start or resume storing a missing file. Only one task at a time may do so."""
         if self.database.value("SELECT 1 FROM file_trash WHERE name = ?", (row.stored,)):
             await self.empty_trash()  # the entry was removed, and has returned
         self.require(row)
@@ -135,7 +135,7 @@ class FileStore:
 
 
 class PartialFile:
-    """A file that is arriving from peers. Nobody can read it before `publish`."""
+    """A file that is arriving from peers. It is unreadable before `publish`."""
 
     def __init__(self, store: FileStore, row: FileRow) -> None:
         self.file = IncomingFile(store.folder, row.stored)

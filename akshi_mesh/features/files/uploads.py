@@ -120,7 +120,7 @@ class FileUploads:
         return upload
 
     def describe(self, owner: str, journal: str, source: FileSource) -> EntryFile:
-        """Return what an entry says about an upload. Raises NotFound unless it is `owner`'s."""
+        """Return an upload's description. Raises NotFound unless it is `owner`'s."""
         given: object = source  # the API server does not look inside a `FileSource`
         match given:
             case {"upload": str(name), "name": str(), "media_type": str()} if name.isascii():
@@ -181,7 +181,7 @@ class FileUploads:
             self.discard(upload_ids)
 
     def discard(self, upload_ids: Iterable[str]) -> None:
-        """Delete those of the described uploads that no entry has taken."""
+        """Delete the described uploads that no entry has taken."""
         sql = "SELECT 1 FROM file_uploads WHERE id = ? AND nonce IS NULL"
         with self._db.transaction():
             for upload_id in upload_ids:

@@ -199,6 +199,7 @@ def require_journal_columns(damaged: Database, fresh: Database) -> None:
     lacking = {pair for pair in lacking if pair[0] in there or pair[0] not in _OPTIONAL_TABLES}
     lacking.discard(("journal_logs", "unsynced_from"))  # added in format 16
     lacking -= {("journal_logs", "erased"), ("journal_logs", "withheld")}  # in format 18
+    lacking = {pair for pair in lacking if pair[0] != "journal_staged"}  # no log depends on it
     if lacking:
         table, column = min(lacking)
         raise DatabaseDamaged(damaged.path, f"table {table} has no column {column}")
