@@ -140,7 +140,7 @@ class AsyncJournalMixin:
     ) -> "AppendedEntry":
         """Write an entry to a journal as the node, and return it.
 
-        It can have up to 16 `files` of 1 GiB each. `on_progress` is called with a `TransferProgress`.
+        It can have up to 16 `files` of 1 GiB each. `on_progress` receives a `TransferProgress`.
         With an `idempotency_key`, the call is retried while the node restarts, and a repeat returns
         the same entry. If that entry was deleted since, `is_erased` is set.
 
