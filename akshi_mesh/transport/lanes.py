@@ -43,6 +43,10 @@ STREAM_QUEUE_BYTES_MAX: Final = 66_000  # four full frames
 TURN_MESSAGES_MAX: Final = 256  # messages in one delivery, even if they are small
 FRAGMENT_BYTES_MIN: Final = 1_024  # a smaller fragment is not worth a record
 UNFINISHED_MAX: Final = 3  # fragmented messages: one in each lane, and one that is relayed
+# A stream frame above this size is data, which is only copied. It counts as a small message, so
+# that the frames of a record share one delivery and one credit.
+_BULK_BYTES: Final = 8_192
+_BULK_COST_BYTES: Final = 1_024
 _PONGS_MAX: Final = 64  # queued PONGs; more pings get no answer
 _CREDIT_MESSAGE_BYTES: Final = HEADER_BYTES + CREDIT_BYTES
 
@@ -142,6 +146,7 @@ class SendQueue:
         self.pace: Pace | None = None  # limits unacknowledged sync bytes, once the window is wide
         self.wide_bytes_max = WIDE_WINDOW_BYTES  # the upper bound for that limit
         self.awaits_features = False  # between `start_slowly` and `note_features`
+        self.is_room_for_streams = False  # `has_room_again` last reported room only for them
         self._is_draining = False  # sync is paused until the path has drained
         self._transport: deque[bytes] = deque(maxlen=_PONGS_MAX)
         self._lanes = tuple(_SendLane() for _ in range(LANES))
@@ -288,6 +293,7 @@ class SendQueue:
             return False
         drained = {quota for quota in self._refusing if quota.has_room_again()}
         self._refusing -= drained
+        self.is_room_for_streams = drained == {self._type_quotas[STREAM]}
         return bool(drained)
 
 
@@ -347,6 +353,8 @@ class ReceiveQueue:
                 break
             queue.popleft()
             size += HEADER_BYTES + len(body)
+            if message_type == STREAM and len(body) > _BULK_BYTES:
+                budget += len(body) - _BULK_COST_BYTES
             if message_type == FRAGMENT:
                 self._extend(body[0], body[1:])
                 continue

@@ -165,6 +165,11 @@ class Link:
     def _silent_s_max(self) -> float:
         return SILENT_WHILE_RELAYING_S if not self._is_direct and self.is_busy else SILENT_S
 
+    @property
+    def is_room_for_streams(self) -> bool:
+        """Whether the current call of `on_room` concerns nothing but streams."""
+        return self._outbox.is_room_for_streams
+
     def is_in_transit(self, sent_at: float) -> bool:
         """Return whether a message that was queued at `sent_at`, or its answer, may still arrive.
 

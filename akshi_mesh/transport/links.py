@@ -81,6 +81,7 @@ from akshi_mesh.transport.reconnect_policy import (
 from akshi_mesh.transport.refusal_policy import RefusalPolicy
 from akshi_mesh.transport.relay import Relay, RelayStream
 from akshi_mesh.transport.screening import HelloScreen, screen_link
+from akshi_mesh.transport.streams.frames import SENT_BYTES_MAX
 from akshi_mesh.transport.streams.multiplexer import Multiplexer
 from akshi_mesh.transport.wire import RELAY, STREAM, SYNC
 from identity.keys import Did, SigningKey
@@ -240,7 +241,7 @@ class Links:
 
     def _make_multiplexer(self) -> Multiplexer:
         streams = Multiplexer(
-            send=self.send,
+            send=self._send_frame,
             reach=self.reach,
             start=self._start,
             sponsor_of=self._sponsor_of,
@@ -248,6 +249,10 @@ class Links:
         )
         self.demand.reasons.append(streams.has_streams)
         return streams
+
+    def _send_frame(self, peer: bytes, message_type: int, frame: bytes) -> bool:
+        # Full frames come in bursts, and would otherwise each get a record and a system call.
+        return self.send(peer, message_type, frame, has_more=len(frame) > SENT_BYTES_MAX)
 
     async def run(
         self,
@@ -652,6 +657,9 @@ class Links:
         This node's own messages and relayed traffic take turns at going first.
         """
         self.streams.link_room(peer)
+        link = self.link_to(peer)
+        if link is not None and link.is_room_for_streams:
+            return  # this happens for every record of a download
         self._relay_is_first = not self._relay_is_first
         if self._relay_is_first:
             self._relay.has_room(peer)

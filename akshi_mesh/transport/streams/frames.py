@@ -11,7 +11,8 @@ from sandbox.formats.plain_text import replace_unprintable
 
 ID_BYTES: Final = 8
 CREDIT_BYTES: Final = 4
-DATA_BYTES_MAX: Final = 16_384  # streams take turns in frames of this size
+DATA_BYTES_MAX: Final = 16_384
+SENT_BYTES_MAX: Final = 16_352  # streams take turns in frames of this size; four fill a record
 REQUEST_BYTES_MAX: Final = 4_096
 REASON_BYTES_MAX: Final = 1_024  # fits a sentence and a command with a DID
 

@@ -241,7 +241,7 @@ class LinkStream(trio.abc.HalfCloseableStream):
         if self._owed_bytes >= CREDIT_STEP_BYTES:
             return self._credit_frame()
         if self._unsent and self._send_credit_bytes:
-            data = self._unsent[: min(frames.DATA_BYTES_MAX, self._send_credit_bytes)]
+            data = self._unsent[: min(frames.SENT_BYTES_MAX, self._send_credit_bytes)]
             self._unsent = self._unsent[len(data) :]
             self._send_credit_bytes -= len(data)
             if not self._unsent:

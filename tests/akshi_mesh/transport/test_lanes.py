@@ -9,6 +9,8 @@ from akshi_mesh.transport import wire
 from akshi_mesh.transport.errors import MalformedRecord
 from akshi_mesh.transport.lanes import ReceiveQueue, SendQueue
 from akshi_mesh.transport.pace import SLOW_WINDOW_BYTES_MIN
+from akshi_mesh.transport.streams import frames
+from akshi_mesh.transport.wire import PAYLOAD_BYTES_MAX, STREAM, SYNC_LANE
 from testnet.workload import Workload
 
 KINDS = (wire.ENVELOPE, wire.SYNC, wire.BLOB, wire.RELAY, wire.STREAM)
@@ -125,3 +127,15 @@ def test_random_fragments_deliver_nothing_and_raise_only_malformed_record():
     for _ in range(500):
         with suppress(MalformedRecord):
             receive(*(dice.randbytes(dice.randrange(4)) for _ in range(3)))
+
+
+def test_four_stream_frames_share_a_record_and_a_delivery_and_wake_only_streams():
+    frame = frames.pack_frame(frames.StreamFrame.DATA, bytes(8), bytes(frames.SENT_BYTES_MAX))
+    outbox = SendQueue()
+    inbox = ReceiveQueue()
+    while outbox.put(STREAM, frame):
+        inbox.arrived(STREAM, frame)
+    assert len(outbox.take(PAYLOAD_BYTES_MAX)) // len(frame) == 4
+    assert outbox.has_room_again()
+    assert outbox.is_room_for_streams
+    assert len(inbox.take(SYNC_LANE, 16_384)[0]) == 4

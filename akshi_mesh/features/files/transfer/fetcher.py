@@ -26,6 +26,9 @@ from sync.journal.tables.files import IS_VISIBLE, FileRow
 
 BATCH_BYTES: Final = 64 << 20  # outlasts a stream's slow start, and leaves files for other peers
 TURN_S: Final = 10.0  # after this, a faster peer may take over
+# Waking up for each frame would cost more than hashing it, so let small reads accumulate.
+GATHERED_BYTES: Final = 512 << 10
+GATHER_S: Final = 0.01
 _MISSING: Final = (
     f"sponsor IS NULL AND journal = ? AND id > ? AND {HELD_BY} AND {IS_VISIBLE}"
     f" AND seq <= {NUMBER_MAX // 16} ORDER BY id LIMIT {ITEMS_MAX}"
@@ -212,4 +215,6 @@ class FileFetcher:
                 await part.write(data)
                 progress.offset = part.offset
                 fetch.received_bytes += len(data)
+                if len(data) < GATHERED_BYTES < row.size_bytes - part.offset:
+                    await trio.sleep(GATHER_S)
             await part.publish()
