@@ -15,7 +15,7 @@ GUEST_PACKAGES := busybox cpio e2fsprogs mmdebstrap openssh-client qemu-system-a
 .PHONY: help setup install demo quick test format docs dev lint typecheck reference docs-serve lock clean
 .PHONY: test-all test-ci test-unit test-processes test-stories test-releases test-frameworks test-libraries
 .PHONY: test-recipes test-conformance test-microvm test-nat test-vms test-nightly simulate verify
-.PHONY: test-native-libraries test-month test-soak test-whisper coverage mutation bench bench-models microvm check-advisories test-engine record-release security-release
+.PHONY: test-native-libraries test-month test-photos test-soak test-whisper coverage mutation bench bench-models microvm check-advisories test-engine record-release security-release
 
 # Included before the rules, because their prerequisites use its variables.
 include tests/tools.mk
@@ -152,6 +152,9 @@ test-nightly: $(DEV) ## run the long crash and attack tests (90 minutes)
 
 test-month: $(DEV) ## run the field stations unattended for a simulated month (2 minutes)
 	$(BIN)/python -m pytest -rP --slow night tests/stories/test_unattended_month.py
+
+test-photos: $(DEV) ## send a week of photos (1.2 GB) through cuts and kills
+	$(BIN)/python -m pytest --slow night tests/stories/test_offline_photos.py -k 300
 
 # Uses about half a core. For a short trial: make test-soak MINUTES=2 SEED=7.
 test-soak: $(DEV) ## run varied work on four nodes under faults, and check that nothing is lost (30 minutes)

@@ -90,12 +90,16 @@ class JournalDelivery:
             changed = self.changed.watch()
             keys = self._peers(journal, peer)
             missing = places
+            refused = {key: self._refusal(journal, key) for key in keys}
             for key in keys:
-                if not files or self.has_files(journal, missing, key):
-                    missing = self._missing(key, missing)
+                try:
+                    if not files or self.has_files(journal, missing, key):
+                        missing = self._missing(key, missing)
+                except Denied as refusal:  # another keeper may fetch the files
+                    refused[key] = refused[key] or refusal
             if not missing:
                 return True
-            refusals = [refusal for key in keys if (refusal := self._refusal(journal, key))]
+            refusals = list(filter(None, refused.values()))
             if refusals and len(refusals) == len(keys):
                 raise refusals[0]
             is_overdue = trio.current_time() >= again_s

@@ -56,15 +56,16 @@ async def falls_silent(*members):
             await trio.sleep(0.3)
 
 
-async def test_small_files_cross_a_hub_in_few_streams_past_a_lost_one(tmp_path):
+@pytest.mark.parametrize("entries", [1, pytest.param(17, marks=pytest.mark.job("night"))])
+async def test_small_files_cross_a_hub_in_few_streams_past_a_lost_one(tmp_path, entries):
     async with nodes(tmp_path, ann="", hub="", bob="") as (ann, hub, bob):
         lost = await ann.attach(photo())
         (await ann.path(lost)).unlink()
-        for _ in range(17):
+        for _ in range(entries):
             await ann.attach(*map(photo, range(16)))
         await bob.link(hub)
         await ann.link(hub)
-        await until(lambda: len(bob.node.files.table.select("sponsor IS NOT NULL")) == 272)
+        await until(lambda: len(bob.node.files.table.select("sponsor IS NOT NULL")) == 16 * entries)
         assert sum(stream["service"] == "file-get" for stream in hub.opened) < 8
         with pytest.raises(FileNotAvailable):
             await bob.read(lost, wait_s=0)
@@ -142,6 +143,22 @@ async def test_malformed_and_excessive_requests_are_refused(tmp_path):
         await falls_silent(bob)
         with pytest.raises(StreamRefused, match="too many"):
             await request(bob, ann, "file-get", b"")
+
+
+async def test_peer_can_make_a_hub_want_only_so_many_files(tmp_path, monkeypatch):
+    monkeypatch.setattr(reads, "WANTED_MAX", 1)
+    async with nodes(tmp_path, ann="", hub=ON_DEMAND, bob=ON_DEMAND) as (ann, hub, bob):
+        first, second = [await ann.attach(photo(size)) for size in (1, 2)]
+        await ann.link(hub)
+        await bob.link(hub)
+        await until(lambda: bob.row(second))
+        online = trio.Event()
+        hub.node.journal.fetch_from_keepers = lambda _journal: online.wait()
+        await request(bob, hub, "file-get", get_item(first) + get_item(second), forward=True)
+        online.set()
+        await until(lambda: hub.has(second))
+        await falls_silent(hub)
+        assert not hub.has(first)
 
 
 async def test_any_answer_is_a_list_within_its_range_or_an_error():
