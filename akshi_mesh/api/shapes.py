@@ -39,7 +39,7 @@ class JournalGap(TypedDict):
 
 
 class PeerFiles(TypedDict):
-    """The files that have yet to cross a link. `is_full` means that the peer has no room."""
+    """The files that have yet to cross a link. `is_full` means that the peer has no space."""
 
     to_send: int
     to_send_bytes: int

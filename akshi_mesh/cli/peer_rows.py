@@ -77,7 +77,7 @@ def describe_backlog(peer: "PeerInfo") -> str:
                 left = output.size(size_bytes)
                 parts.append(f"{output.plural(count, 'file')} to {verb} ({left} left)")
         if files["is_full"]:
-            parts.append("it has no room for files")
+            parts.append("it has no space for files")
     if parts or entries is None:
         return ", ".join(parts)
     return "synced with gaps" if peer.get("gaps") else "up to date"

@@ -146,7 +146,7 @@ class SendQueue:
         self.pace: Pace | None = None  # limits unacknowledged sync bytes, once the window is wide
         self.wide_bytes_max = WIDE_WINDOW_BYTES  # the upper bound for that limit
         self.awaits_features = False  # between `start_slowly` and `note_features`
-        self.is_room_for_streams = False  # `has_room_again` last reported room only for them
+        self.is_room_for_streams = False  # `has_room_again` last reported space only for them
         self._is_draining = False  # sync is paused until the path has drained
         self._transport: deque[bytes] = deque(maxlen=_PONGS_MAX)
         self._lanes = tuple(_SendLane() for _ in range(LANES))

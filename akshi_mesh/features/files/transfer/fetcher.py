@@ -15,9 +15,9 @@ from akshi_mesh.features.files.transfer.holders import HELD_BY, FileHolders
 from akshi_mesh.features.files.transfer.peers import (
     FAILURES,
     RETRY,
+    FileInTransit,
     FileLink,
     FilePeers,
-    FileProgress,
 )
 from akshi_mesh.features.files.transfer.protocol import ITEMS_MAX, NUMBER_MAX, number_of
 from akshi_mesh.transport.streams.errors import StreamReset
@@ -45,7 +45,7 @@ class FileFetch:
     forward: bool = False
     is_overtaken: bool = False
     received_bytes: int = 0
-    progress: FileProgress | None = None
+    progress: FileInTransit | None = None
     started_at: float = field(default_factory=trio.current_time)
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     ended: trio.Event = field(default_factory=trio.Event)
@@ -203,7 +203,7 @@ class FileFetcher:
     async def _receive(
         self, stream: LinkStream, fetch: FileFetch, row: FileRow, offset: int
     ) -> None:
-        progress = fetch.progress = FileProgress(row, offset)
+        progress = fetch.progress = FileInTransit(row, offset)
         for other in self.running if fetch.is_read else ():
             if other.link is fetch.link and not other.is_read:
                 other.scope.cancel()

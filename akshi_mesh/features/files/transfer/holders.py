@@ -53,7 +53,7 @@ class FileHolders:
             self._db.execute(sql, (row_id, peer))
 
     def mode_of(self, peer: bytes, journal: str) -> FileMode:
-        """Return a peer's last mode. Until it has sent one, expect it to fetch files."""
+        """Return a peer's last mode. Until it sends one, expect it to fetch files."""
         sql = "SELECT mode FROM journal_file_peers WHERE peer = ? AND journal = ?"
         mode = self._db.value(sql, (peer, journal))
         return FileMode.FETCHES_ALL if mode is None else FileMode(mode)

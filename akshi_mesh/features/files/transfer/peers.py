@@ -37,7 +37,7 @@ class FileRanges(dict[bytes, tuple[int, int]]):
 
 
 @dataclass(eq=False, slots=True)
-class FileProgress:
+class FileInTransit:
     """The file that a stream is carrying."""
 
     row: FileRow
@@ -69,8 +69,8 @@ class FilePeers:
     """Applies the journals' settings and sharing rules to files.
 
     Attributes:
-        unfit: The smallest file of each log for which there is no room, and why.
-        wrong: The peers that have sent wrong bytes, each with the row ID of the file.
+        unfit: The smallest file of each log for which there is no space, and why.
+        wrong: The peers that sent wrong bytes, each with the row ID of the file.
     """
 
     def __init__(self, node: "NodeContext") -> None:

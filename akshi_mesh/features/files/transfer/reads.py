@@ -93,7 +93,7 @@ class FileReads:
             wanted.due.notify()
 
     def _add(self, wanted: _Wanted, link: FileLink) -> None:
-        if wanted.askers.keys() == {link.peer}:  # once that peer has the file, nobody needs it
+        if wanted.askers.keys() == {link.peer}:  # only that peer needs the file
             wanted.due.notify()
             return
         for forward in (False, True) if self._me in wanted.askers else (False,):

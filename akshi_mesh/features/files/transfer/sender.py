@@ -10,9 +10,9 @@ from akshi_mesh.features.files.transfer.holders import FileHolders
 from akshi_mesh.features.files.transfer.peers import (
     FAILURES,
     READS_MAX,
+    FileInTransit,
     FileLink,
     FilePeers,
-    FileProgress,
     FileRanges,
 )
 from akshi_mesh.features.files.transfer.reads import FileReads
@@ -29,7 +29,7 @@ class FileSender:
     """Serves a file only to a peer to which this node would send its entry."""
 
     def __init__(self, peers: FilePeers, holders: FileHolders, reads: FileReads) -> None:
-        self.sending: dict[LinkStream, FileProgress] = {}
+        self.sending: dict[LinkStream, FileInTransit] = {}
         self._peers = peers
         self._holders = holders
         self._reads = reads
@@ -111,7 +111,7 @@ class FileSender:
         if row is None or opened is None:
             await stream.send_all(protocol.MISSING)
             return
-        progress = self.sending[stream] = FileProgress(row, offset)
+        progress = self.sending[stream] = FileInTransit(row, offset)
         async with opened:
             await stream.send_all(protocol.PRESENT)
             while progress.offset < row.size_bytes:
