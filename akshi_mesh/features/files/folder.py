@@ -79,7 +79,7 @@ class SecretScan:
         self._tail = data[-3 * self._search.longest :]  # percent-encoding triples a length
 
 
-class IncomingFile:
+class FileAppender:
     """Appends to a file in `incoming`, and hashes it in the same pass."""
 
     def __init__(self, folder: FileFolder, name: str, scan: SecretScan | None = None) -> None:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.files.store import FileStore
     from akshi_mesh.features.files.sweeper import FileSweeper
     from akshi_mesh.features.files.transfer.exchange import FileExchange
-    from akshi_mesh.features.files.uploads import FileUploads, Upload
+    from akshi_mesh.features.files.uploads import FileUploads, StoredUpload
 
 TABLES: Final = ()  # they are part of the journals' schema
 _IS_USED: Final = (
@@ -81,7 +81,7 @@ class FileService:
 
     async def receive(
         self, owner: str, journal: str, chunks: AsyncIterable[bytes], *, size_bytes: int | None
-    ) -> "Upload":
+    ) -> "StoredUpload":
         """Store a file for `owner` to attach. Raises FilesFull, FileHasSecret or BadRequest."""
         return await self.uploads.receive(owner, journal, chunks, size_bytes=size_bytes)
 

@@ -10,7 +10,7 @@ import trio
 
 from akshi_mesh.api.errors import Damaged, NotFound
 from akshi_mesh.features.files.errors import FilesFull, WrongBytes
-from akshi_mesh.features.files.folder import FileFolder, IncomingFile
+from akshi_mesh.features.files.folder import FileAppender, FileFolder
 from akshi_mesh.features.journal.limits import QUOTA_WARNED
 from akshi_mesh.features.journal.notes import SHOWN_MAX
 from sync.errors import StoreFull
@@ -138,7 +138,7 @@ class PartialFile:
     """A file that is arriving from peers. It is unreadable before `publish`."""
 
     def __init__(self, store: FileStore, row: FileRow) -> None:
-        self.file = IncomingFile(store.folder, row.stored)
+        self.file = FileAppender(store.folder, row.stored)
         self.is_wrong = False
         self.is_published = False
         self._store = store

@@ -16,7 +16,7 @@ import trio
 from akshi_mesh.api.errors import BadRequest, Damaged, NotFound
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.features.files.errors import FilesFull
-from akshi_mesh.features.files.folder import IncomingFile, SecretScan
+from akshi_mesh.features.files.folder import FileAppender, SecretScan
 from akshi_mesh.features.files.reading import OpenedFile
 from akshi_mesh.features.files.state import owner_of
 from akshi_mesh.features.files.store import FileStore, disk_errors
@@ -31,7 +31,7 @@ UPLOADS_MAX: Final = 4_096  # unsigned ones per owner; more than one request can
 COPY_WAIT_S: Final = 5.0  # for a file that must be fetched first; half of an operation's timeout
 
 
-class Upload(NamedTuple):
+class StoredUpload(NamedTuple):
     id: str
     size_bytes: int
     sha256: str
@@ -48,7 +48,7 @@ class FileUploads:
 
     async def receive(
         self, owner: str, journal: str, chunks: AsyncIterable[bytes], *, size_bytes: int | None
-    ) -> Upload:
+    ) -> StoredUpload:
         check_name(journal)
         name = secrets.token_hex(16)
         sponsor = LOCAL + owner.encode()
@@ -58,7 +58,7 @@ class FileUploads:
             raise FilesFull(why, hint="attach or discard them first")
         search = self._state.strong_secrets() if owner else self._state.all_secrets()
         folder = self._store.folder
-        file = IncomingFile(folder, name, SecretScan(search) if search.watches else None)
+        file = FileAppender(folder, name, SecretScan(search) if search.watches else None)
 
         async def write(step: Callable[[], None]) -> None:
             self._claim(name, sponsor, max(file.size_bytes, size_bytes or 0))
@@ -79,7 +79,7 @@ class FileUploads:
             if size_bytes not in {None, file.size_bytes}:
                 raise BadRequest(f"the upload had {file.size_bytes} bytes instead of {size_bytes}")
             await write(finish)
-            upload = Upload(name, file.size_bytes, file.hash.hexdigest())
+            upload = StoredUpload(name, file.size_bytes, file.hash.hexdigest())
             with disk_errors(), self._db.transaction():
                 self._db.execute(
                     "INSERT INTO file_uploads (id, size_bytes, sha256, sponsor, journal, at_ms)"
@@ -102,7 +102,7 @@ class FileUploads:
             self._store.check_quota(name, sponsor, size_bytes)
             self._store.claims[name] = (sponsor, size_bytes)
 
-    async def copy(self, owner: str, journal: str, place: EntryPlace, index: int) -> Upload:
+    async def copy(self, owner: str, journal: str, place: EntryPlace, index: int) -> StoredUpload:
         """Make an upload from a file of `journal`, so that another entry can have it too."""
 
         async def chunks() -> AsyncGenerator[bytes, None]:

@@ -4,6 +4,7 @@ import itertools
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import httpx
 import pytest
@@ -15,6 +16,7 @@ from akshi_mesh.features.records import operations as records
 from sandbox.agents.mounts import Mount
 from sandbox.capabilities.filesystem import GuestPath
 from sandbox.errors import ActFailed
+from sync.storage.database import Database
 from tests.akshi_mesh.features.files.stores import attach, paths_with, read_back
 from tests.faults.disk import node_on_a_disk
 from tests.promises import world
@@ -176,3 +178,17 @@ def test_kills_leave_each_entry_with_its_file():
             report = node.must("fsck", "--hashes").out
             assert f"{len(entries)} of {len(entries)} hashes match" in report
             assert "without an entry" not in report
+
+
+@pytest.mark.job("night")
+def test_files_survive_a_repair_that_rebuilds_the_database():
+    with world.directory() as parent:
+        node = world.node(parent, "ray")
+        with world.running(node):
+            entry = attach(node, "notes", b"roof")
+            node.process.stop()
+            with closing(Database.open(str(node.home / "node.db"), schemas=())) as database:
+                database.execute("DROP TABLE posts")
+            assert "kept as" in node.must("fsck", "--repair").out
+            node.start()
+            assert read_back(node, entry) == b"roof"
