@@ -46,10 +46,9 @@ def test_every_reserved_url_is_documented_under_its_host():
     sections = dict(re.findall(r"// (http://\S+/) .*\n((?://  .*\n)+)", WIT))
     for url in urls:
         origin, path = re.fullmatch(r"(http://[^/]+/)(.*)", url).groups()
-        if origin == "http://journal.akshi.internal/":  # newer than the WIT
+        if origin == "http://journal.akshi.internal/":
             assert f"| `{path}` |" in ABI.partition(origin)[2].partition("### a2a")[0], url
-            continue
-        if origin == ASSISTANT:  # editing the WIT for each new tool would rebuild every component
+        elif origin == ASSISTANT:  # editing the WIT for each new tool would rebuild every component
             assert f"`{path}`" in ABI.partition("## Calls for assistants")[2], url
         else:
             assert not path or path in re.split(r"[\s,]+", sections[origin]), url
