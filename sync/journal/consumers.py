@@ -286,8 +286,9 @@ class JournalConsumers:
         place = places[0] if len(places) == 1 else EntryPlace.parse(file[1])
         if place not in places:
             return self.fail(consumer, "unclear")
-        author = self.aside.author_of(place[0])
-        self.file_waits.add(FileWait(consumer.name, author, *place, *file, now_ms))
+        log, seq = place
+        author = self.aside.author_of(log)
+        self.file_waits.add(FileWait(consumer.name, author, log, seq, *file, now_ms))
         earlier = slice_of(consumer.batch, 0, places.index(place))  # these need not wait
         return self.recheck(
             self.save(replace(consumer, batch=(), suspects=earlier, halt="", failures=0))

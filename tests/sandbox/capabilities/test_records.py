@@ -125,3 +125,8 @@ def test_any_update_is_parsed_or_refused():
     updates = ({key: dice.choice(values) for key in dice.sample(keys, 2)} for _ in range(500))
     kinds = {type(request("record-update", updates=[update]).call) for update in updates}
     assert kinds == {Unreadable, records.UpdateRecords}
+
+
+def test_write_must_define_what_it_stages():
+    with pytest.raises(NotImplementedError):
+        records.JournalWrite("log").stage(serving())

@@ -239,7 +239,9 @@ class journal:
 
 def _entries_of(page: dict[str, Any]) -> list[JournalEntry]:
     return [
-        JournalEntry(*({"files": [], **entry}.get(key.name) for key in fields(JournalEntry)))
+        JournalEntry(
+            **{key.name: entry[key.name] for key in fields(JournalEntry) if key.name in entry}
+        )
         for entry in page["entries"]
     ]
 

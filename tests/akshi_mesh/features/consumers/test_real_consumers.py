@@ -233,6 +233,7 @@ def test_native_agent_gets_all_pages(base):
     for _ in range(3):
         ids = append(base, "native", *range(400))
     add_consumer(base, "native", NATIVE, "--tier", "2")
+    assert result(base, "native")[1]["place"].endswith(":1199")
     count, last = result(base, "native")
     assert (count, last["id"], last["text"], last["author"]) == (1_200, ids[-1], "399", base.did)
 
