@@ -198,3 +198,18 @@ def test_file_of_200_mb_is_copied_within_the_default_limits(tier):
     value = orders(tier).get(record_id).value
     orders(tier).erase(record_id)
     assert value["a"] == value["b"]
+
+
+def test_owner_skips_an_entry_whose_file_is_lost(tier, consuming):
+    def stored():
+        return [path for path in tier.node.home.glob("entry-files/*") if path.stat().st_size == 777]
+
+    orders(tier).update("lost", {"a": File(bytes(777))})
+    wait_until(stored, "the file")
+    stored()[0].unlink()
+    tier.client.append("inbox", "orders.open('lost', 'a')")
+    wait_until(lambda: consumer(tier).waits_for == "file", "a waiting consumer")
+    tier.client.append("inbox", "orders.update('after', {'a': 1})")
+    tier.node.must("schedule", "run", "plain1", "--skip")
+    wait_until(lambda: orders(tier).get("after"), "the next entry")
+    assert consumer(tier).set_aside == 0

@@ -16,7 +16,7 @@ from sync.journal.tables.handled import REPORTS
 from sync.tasks.views import TaskView
 
 REASON_CHARS_MAX: Final = 300
-FILE_PATIENCE_MS: Final = 86_400_000  # a writer that is off for a night needs no attention
+FILE_WARNING_MS: Final = 86_400_000  # a writer that is off for a night needs no attention
 _OUTLOOKS: Final = {
     "spent": "it no longer retries, because each try costs money",
     "changed": "it does not retry, because the task may have changed something outside",
@@ -70,7 +70,7 @@ class ConsumerReports:
         """Describe the longest wait for a file, if it has lasted a day."""
         waits = self._consumers.file_waits.of(consumer.name)
         now_ms = self._configured.runs.clock().wall_ms
-        if not waits or abs(now_ms - waits[0].since_ms) < FILE_PATIENCE_MS:
+        if not waits or abs(now_ms - waits[0].since_ms) < FILE_WARNING_MS:
             return ""
         entry = self._suspects(replace(consumer, suspects=[waits[0].entry]))
         return (

@@ -91,7 +91,7 @@ class TaskFiles:
             with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
                 await incoming.pieces.send(call.data)
         except trio.Cancelled:
-            incoming.scope.cancel()  # it would lack this piece
+            incoming.scope.cancel()  # this piece would be missing
             raise
         if call.is_last:
             incoming.pieces.close()

@@ -14,8 +14,7 @@ from akshi_values import is_file as is_file_part
 from akshi._files import files
 from akshi._filesystem import _Blocks
 from akshi._host import _PIECE_BYTES, runtime
-from akshi._http import _fetch
-from akshi._journal import _JOURNALS, Journal
+from akshi._http import _JOURNALS, _fetch
 
 
 def new_file(source: Any, *, name: str | None = None, media_type: str | None = None) -> File:
@@ -30,12 +29,13 @@ def new_file(source: Any, *, name: str | None = None, media_type: str | None = N
 
 
 def open_file(journal: str, place: str, index: int) -> io.BufferedReader:
-    def read(offset: int) -> bytes:
-        body = json.dumps({"journal": journal, "place": place, "index": index, "offset": offset})
-        return _fetch(f"{_JOURNALS}/file-read", method="POST", body=body).body
+    def ask(path: str, **more: int) -> bytes:
+        body = json.dumps({"journal": journal, "place": place, "index": index, **more})
+        return _fetch(f"{_JOURNALS}/{path}", method="POST", body=body).body
 
-    found = Journal(journal)._ask("file-open", place=place, index=index)
-    raw = _Blocks(found["size_bytes"], _PIECE_BYTES, runtime.bound(read))
+    found = json.loads(ask("file-open"))
+    read = runtime.bound(lambda offset: ask("file-read", offset=offset))
+    raw = _Blocks(found["size_bytes"], _PIECE_BYTES, read)
     # It has no `name`, because libraries would take the writer's choice for a local path.
     file = io.BufferedReader(raw)
     vars(file).update(filename=found.pop("name"), **found)
@@ -43,7 +43,7 @@ def open_file(journal: str, place: str, index: int) -> io.BufferedReader:
 
 
 def upload(journal: str, given: Any) -> Json:
-    """Send a file to the node, and return what a call needs to attach it."""
+    """Send a file to the node, and return its upload, name and type."""
     file = given if is_file(given) else new_file(given)
     url = f"{_JOURNALS}/file-write/{journal}/"
     name = ""

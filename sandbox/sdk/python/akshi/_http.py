@@ -15,6 +15,7 @@ from akshi._host import _PIECE_BYTES, _async, _base64, _bytes, runtime
 _INLINE_BODY_BYTES_MAX = 512 << 10
 _BODY_BYTES_MAX = 32 << 20
 _BLOBS = "http://blobs.akshi.internal"
+_JOURNALS = "http://journal.akshi.internal"
 _NOT_LETTERS = bytes(code for code in range(128) if not chr(code).isalnum())
 
 

@@ -10,8 +10,7 @@ from wit_world.imports import http_fetch as _http_fetch
 from wit_world.imports import journal as _journal
 
 from akshi._host import _async, runtime
-
-_JOURNALS = "http://journal.akshi.internal"
+from akshi._http import _JOURNALS
 
 
 class Journal:

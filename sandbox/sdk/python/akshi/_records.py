@@ -119,7 +119,7 @@ class Records(Generic[T]):
         version: str | None = None,
         force: bool = False,
     ) -> RecordWrite:
-        """Create a record, or write those of `fields` that have changed. Raises `RecordConflict`.
+        """Create a record, or write the `fields` that have changed. Raises `RecordConflict`.
 
         Args:
             record_id: Use a random ID for a new record.

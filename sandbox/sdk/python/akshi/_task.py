@@ -9,7 +9,7 @@ from wit_world.imports import task as _task
 
 from akshi._files import _loaded, _parts, _written
 from akshi._host import _async, _timeout_ms, runtime
-from akshi._journal import _JOURNALS
+from akshi._http import _JOURNALS
 
 _WRITTEN_CHARS_MAX = 8 << 10  # per call; within the byte limit for any characters
 
