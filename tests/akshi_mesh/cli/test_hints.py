@@ -545,6 +545,7 @@ ELSEWHERE = {  # other tests run these as printed
     "notify set --webhook URL": "tests/akshi_mesh/features/notify/test_commands.py",
     "schedule aside X": "tests/akshi_mesh/features/consumers/test_real_consumers.py",
     "schedule run X": "tests/akshi_mesh/features/schedule/test_restored_node.py",
+    "schedule run X --skip": "tests/stories/test_agent_records.py",
     "schedule remove X": "tests/akshi_mesh/features/schedule/test_real_node.py",
     "secrets set proxy": "tests/akshi_mesh/features/proxy/test_service.py",
     "service install": "tests/akshi_mesh/features/service/test_commands.py",
