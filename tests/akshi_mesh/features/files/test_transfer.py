@@ -27,6 +27,7 @@ from tests.akshi_mesh.features.files.linked_nodes import (
 pytestmark = pytest.mark.slow("processes")
 
 SCAN_ONCE = cache(scan)
+NIGHT = pytest.mark.job("night")
 LARGE = photo(3 << 20)
 
 
@@ -56,7 +57,7 @@ async def falls_silent(*members):
             await trio.sleep(0.3)
 
 
-@pytest.mark.parametrize("entries", [1, pytest.param(17, marks=pytest.mark.job("night"))])
+@pytest.mark.parametrize("entries", [1, pytest.param(17, marks=NIGHT)])
 async def test_small_files_cross_a_hub_in_few_streams_past_a_lost_one(tmp_path, entries):
     async with nodes(tmp_path, ann="", hub="", bob="") as (ann, hub, bob):
         lost = await ann.attach(photo())
@@ -199,7 +200,7 @@ async def test_wrong_bytes_are_not_read_or_passed_on_and_block_nothing(tmp_path)
 
 @pytest.mark.parametrize(
     ("config", "is_lying"),
-    [("", False), ("", True), (ON_DEMAND, True)],
+    [("", False), ("", True), pytest.param(ON_DEMAND, True, marks=NIGHT)],
     ids=["resumed", "wrong", "read"],
 )
 async def test_good_peer_takes_over_from_a_stalled_one(tmp_path, monkeypatch, config, is_lying):
@@ -242,7 +243,10 @@ async def test_read_overtakes_a_long_transfer_whose_progress_is_shown(tmp_path):
         assert bob.has(large)
 
 
-@pytest.mark.parametrize("ending", ["sender", "receiver", "trust", "setting"])
+@pytest.mark.parametrize(
+    "ending",
+    ["sender", "trust", *(pytest.param(name, marks=NIGHT) for name in ("receiver", "setting"))],
+)
 async def test_transfer_stops_when_it_is_no_longer_permitted(tmp_path, ending):
     async with nodes(tmp_path, ann="", bob="") as (ann, bob):
         place = await ann.attach(LARGE)
