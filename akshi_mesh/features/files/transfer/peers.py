@@ -13,7 +13,7 @@ from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable
 from sync.journal.sharing import JournalLink
-from sync.journal.tables.files import FileRow
+from sync.journal.tables.files import FileRow, FileTable
 
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
@@ -76,7 +76,7 @@ class FilePeers:
     def __init__(self, node: "NodeContext") -> None:
         self.node = node
         self.store: FileStore = node.files.store
-        self.table = self.store.table
+        self.table: FileTable = self.store.table
         self.sharing = node.mesh.journals.sharing
         self.links: dict[bytes, FileLink] = {}
         self.unfit: dict[bytes, tuple[FileRow, str]] = {}
