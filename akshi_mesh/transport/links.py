@@ -658,7 +658,7 @@ class Links:
         """
         self.streams.link_room(peer)
         link = self.link_to(peer)
-        if link is not None and link.is_room_for_streams:
+        if link is not None and link.is_room_for_streams and self.streams.has_streams(peer):
             return  # this happens for every record of a download
         self._relay_is_first = not self._relay_is_first
         if self._relay_is_first:
