@@ -26,6 +26,7 @@ from bench import (
     copies,
     distance,
     documents,
+    files,
     first_answer,
     fleet,
     journals,
@@ -37,6 +38,7 @@ from bench import (
     previous_release,
     real_work,
     recall,
+    records,
     reminders,
     remote_model,
     scale,
@@ -127,6 +129,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 *real_work.promises(rig, options.rounds),
                 *beside_hypercore,
                 *beside_jetstream,
+                *records.promises(options.long or 1.0, options.rounds),
+                *files.promises(options.long or 1.0, options.rounds),
             )
         elif options.long:
             promises = _long_promises(options)

@@ -22,6 +22,7 @@ from bench.figure import NO_GOAL, Promise, Sample
 from bench.local_node import cpu_s, temporary_directory, tree_cpu_s
 from bench.peers import contest, model
 from bench.peers.orders import TEXT
+from bench.peers.programs import conda_program
 from bench.previous_release import RELEASE, command_at
 from bench.real_work import AGENTS, WAIT, model_server
 from testnet.processes import COMMAND, NodeProcess, Testnet, wait_for
@@ -117,23 +118,13 @@ def running_celery(folder: Path, contestant: str, options: Sequence[str]) -> Ite
             return replies.stdout.count(b"pong") == len(WORKERS)
 
         durable = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
-        start("redis", _redis(), "--port", "0", "--unixsocket", socket, "--dir", folder, *durable)
+        redis = shutil.which("redis-server") or conda_program(REDIS)
+        start("redis", redis, "--port", "0", "--unixsocket", socket, "--dir", folder, *durable)
         wait_for(socket.exists, "Redis")
         for name in WORKERS:
             start(name, *worker, "--hostname", name)
         wait_for(are_ready, "Celery's workers")
         yield [*python, "-m", module]
-
-
-def _redis() -> str | Path:
-    """Return the `redis-server` on the path, or else install conda-forge's."""
-    if found := shutil.which("redis-server"):
-        return found
-    path = contest.ENVIRONMENTS / "redis"
-    if not (path / "bin/redis-server").exists():
-        install = ("micromamba", "create", "-y", "-q", "-p", path, "-c", "conda-forge", REDIS)
-        subprocess.run(install, check=True, stdout=sys.stderr)
-    return path / "bin/redis-server"
 
 
 def measure(contestant: Contestant, agent: str, count: int) -> BatchCost:

@@ -26,8 +26,8 @@ from akshi_mesh.features.schedule import operations as schedule
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.trust import operations as trust
 from bench.catch_up import ALLOW, JOURNAL, write_batches
-from bench.figure import Promise, Sample
-from bench.local_node import echo, temporary_directory
+from bench.figure import Promise, Sample, median_of
+from bench.local_node import echo, peak_mib, temporary_directory
 from bench.node_commands import pid_of, run_command
 from testnet.broker import running_broker
 from testnet.processes import NodeProcess, running_nodes
@@ -60,10 +60,7 @@ def promises(scale: float, rounds: int) -> list[Promise]:
     count = round(ENTRIES * scale)
     small = partial(_consume_backlog, bytes_max=SMALL_ENTRY_BYTES_MAX)
     pairs = cache(lambda: [(small(10 * count), small(count)) for _ in range(rounds)])
-
-    def growth(field: str) -> Sample:
-        samples = [Sample(*(getattr(costs, field) for costs in pair)) for pair in pairs()]
-        return sorted(samples, key=lambda sample: sample.ratio)[rounds // 2]
+    growth = partial(median_of, pairs)
 
     def beside_jetstream() -> Sample:
         return Sample(_consume_backlog(count).entry_us, _jetstream_us(count))
@@ -122,8 +119,7 @@ def _consume_backlog(count: int, bytes_max: int = ENTRY_BYTES_MAX) -> _BacklogCo
             _add_consumer(node)
             _wait_until_stored(node, count)
             took_s = time.perf_counter() - began_s
-            peak_kib = (process / "status").read_text().partition("VmHWM:")[2].split()[0]
-    return _BacklogCosts(1e6 * took_s / count, int(peak_kib) / 1_024)
+            return _BacklogCosts(1e6 * took_s / count, peak_mib(pid_of(node)))
 
 
 def _jetstream_us(count: int) -> float:

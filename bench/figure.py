@@ -1,7 +1,7 @@
 """Types that describe a benchmark, its performance targets and its measurements."""
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 ROUNDS = 3  # The best round counts, because other load can only slow a run down.
@@ -65,6 +65,12 @@ class Promise:
             "must": self.must,
             "stretch": self.stretch,
         }
+
+
+def median_of(runs: Callable[[], Sequence[tuple[object, object]]], cost: str) -> Sample:
+    """Return the median ratio of the attribute `cost`, over pairs of a result and its baseline."""
+    samples = [Sample(*(getattr(costs, cost) for costs in pair)) for pair in runs()]
+    return sorted(samples, key=lambda sample: sample.ratio)[len(samples) // 2]
 
 
 def as_json(promises: dict[str, dict[str, float | str]]) -> str:

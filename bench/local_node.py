@@ -155,6 +155,11 @@ def cpu_s(pid: int) -> float:
     return time.clock_gettime(~pid << 3 | 2)  # what clock_getcpuclockid(3) returns on Linux
 
 
+def peak_mib(pid: int) -> float:
+    """Return the highest resident set size that a process has had."""
+    return int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0]) / 1_024
+
+
 def pss_mb(pid: int, field: str = "Pss") -> float:
     """Return a process's proportional set size: private memory plus its part of shared memory."""
     for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
