@@ -71,7 +71,7 @@ class JournalWrites:
         anchors: Sequence[EntryPlace] = (),
         finished_key: str | None = None,
     ) -> Written:
-        """Write and sign `entries` in one durable transaction, unless `key` shows a repeat.
+        """Write and sign `entries` in one transaction, unless `key` shows a repeat.
 
         `request` is JSON data that a repeat must match, and `anchors` are the stored entries whose
         text it has without writing it. `result` is JSON data to return for a repeat; it outlives
@@ -87,7 +87,7 @@ class JournalWrites:
         size_bytes = self._claim(client, originator, entries, key) if client else 0
         mesh = self._mesh
         now = self._clock()
-        with mesh.transaction(fsync=True):
+        with mesh.transaction():  # the API waits for fsync before it responds
             ids = mesh.journals.append_entries(journal, mesh.me, entries, originator, now)
             mesh.after_commit(mesh.journals.flush(now))
             places = mesh.journals.last_places(journal, mesh.me, len(ids)) if ids else []
