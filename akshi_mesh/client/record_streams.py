@@ -17,7 +17,7 @@ if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     from akshi_schema.records import Record, RecordCodec
 
     from akshi_mesh.features.journal.operations import Note
-    from akshi_mesh.features.records.operations import ChangeBatch, ChangeInfo, RecordInfo
+    from akshi_mesh.features.records.operations import ChangeBatch, RecordChangeInfo, RecordInfo
 else:
     from sandbox.sdk.python.akshi_schema.plain import Mismatch
     from sandbox.sdk.python.akshi_schema.records import Record, RecordCodec
@@ -44,7 +44,7 @@ class ChangeStream(Generic[T]):
         self._journal = journal
         self._codec = codec
         self._awaits_position = after == "now"
-        self._changes: deque[ChangeInfo] = deque()
+        self._changes: deque[RecordChangeInfo] = deque()
 
     async def __aenter__(self) -> Self:
         try:

@@ -14,7 +14,7 @@ from sync.records.changes import check_id, checked_values
 from sync.records.index import RecordIndex, Steps
 from sync.records.merge import MergedRecord, PlacedPatch
 from sync.records.patch import Patch
-from sync.records.writing import PlannedWrite, WriteRequest
+from sync.records.writing import ChangeRequest, PlannedWrite
 
 STAGED: Final = "staged"
 Json = dict[str, Any]
@@ -61,12 +61,12 @@ def staged_patch(nonce: bytes, text: str) -> PlacedPatch:
     return PlacedPatch(STAGED, int.from_bytes(nonce), patch)
 
 
-def write_request(update: Json, describe: Callable[[Json], EntryFile]) -> WriteRequest:
+def write_request(update: Json, describe: Callable[[Json], EntryFile]) -> ChangeRequest:
     """Convert an agent's update. `describe` finds an upload. Raises JournalError."""
     files = {name: describe(source) for name, source in update["files"].items()}
     values = None if update["delete"] else checked_values(update["fields"] | files)
     options = {key: update[key] for key in ("version", "force", "unchanged", "cleared")}
-    return WriteRequest(check_id(update["id"]), values, **options)
+    return ChangeRequest(check_id(update["id"]), values, **options)
 
 
 def files_written_back(write: PlannedWrite, given: Mapping[str, object]) -> dict[str, str]:

@@ -12,7 +12,7 @@ from sync.records.patch import Patch
 BATCH_BYTES_MAX: Final = 16 << 20  # of the records that one batch holds in memory
 
 
-class WriteRequest(NamedTuple):
+class ChangeRequest(NamedTuple):
     """An update of one record, or a delete if `values` is None."""
 
     id: str
@@ -48,7 +48,7 @@ def patches_for(
 
 def plan_writes(
     index: RecordIndex,
-    requests: Sequence[WriteRequest],
+    requests: Sequence[ChangeRequest],
     *,
     now_ms: int,
     own_log: str = "",

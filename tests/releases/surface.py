@@ -101,7 +101,10 @@ def _routes(paths, shapes):
     for path, methods in paths.items():
         yield f"route {path}"
         if post := methods.get("post"):
-            for body in post.get("requestBody", {}).get("content", {}).values():
+            for parameter in post.get("parameters", ()):  # of a route with a raw body
+                for kind in _kinds(parameter["schema"], shapes):
+                    yield f"route {path} takes {parameter['name']} {kind}"
+            if body := post.get("requestBody", {}).get("content", {}).get("application/json"):
                 for key, schema in body["schema"]["properties"].items():
                     for kind in _kinds(schema, shapes):
                         yield f"route {path} takes {key} {kind}"

@@ -4,7 +4,7 @@ import json
 import os
 import select
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from typing import BinaryIO, Final
@@ -38,7 +38,8 @@ class BatchSender:
     """Appends each batch exactly once, even if the node restarts."""
 
     def __init__(self, session: Session, journal: str, tag: str) -> None:
-        self._call = partial(session.call, append_batch, journal, tag=tag)
+        call: Callable[..., object] = session.call
+        self._call = partial(call, append_batch, journal, tag=tag)
         self._has_run = session.home.is_held()  # a node that never ran is not worth waiting for
         self._finished_key: str | None = None  # so that a long pipe stores only one key
 

@@ -88,7 +88,8 @@ class JournalReader:
         for arrival in arrivals:
             seen = view.at(arrival.log, arrival.seq, now_ms=None)
             if seen is not None and matches(tag, seen.entry.tag):
-                entries.append({**self.entry(journal, seen), "position": str(arrival.position)})
+                entry = {**self.entry(journal, seen), "position": str(arrival.position)}
+                entries.append(cast("FeedEntry", entry))
         return entries
 
     def newest(

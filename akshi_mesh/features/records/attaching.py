@@ -9,7 +9,7 @@ from akshi_mesh.features.files.state import owner_of
 from sync.journal.entry import EntryPlace
 from sync.records.changes import checked_values
 from sync.records.patch import Patch
-from sync.records.writing import PlannedWrite, WriteRequest
+from sync.records.writing import ChangeRequest, PlannedWrite
 
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
@@ -30,7 +30,7 @@ class PatchFiles:
         assert self._node is not None, "the node runs"
         return cast("FileUploads", self._node.files.uploads)
 
-    def add(self, request: WriteRequest, sources: Mapping[str, Any]) -> WriteRequest:
+    def add(self, request: ChangeRequest, sources: Mapping[str, Any]) -> ChangeRequest:
         """Return `request` with a field for each of the caller's uploads."""
         values = dict(request.values or {})
         for name, source in sources.items():

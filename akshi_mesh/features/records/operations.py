@@ -124,7 +124,7 @@ class HistoryPage(TypedDict):
     notes: list[Note]
 
 
-class ChangeInfo(TypedDict):
+class RecordChangeInfo(TypedDict):
     """The current state of a record that has changed, or null if it is gone."""
 
     id: str
@@ -137,7 +137,7 @@ class ChangeBatch:
     """The next changes, the position after them, and any new notes."""
 
     cursor: str
-    changes: list[ChangeInfo]
+    changes: list[RecordChangeInfo]
     notes: list[Note]
 
 

@@ -40,7 +40,7 @@ from sync.records.staged import (
     write_info,
     write_request,
 )
-from sync.records.writing import PlannedWrite, WriteRequest, plan_writes
+from sync.records.writing import ChangeRequest, PlannedWrite, plan_writes
 
 if TYPE_CHECKING:
     from akshi_mesh.features.records.service import RecordService
@@ -281,7 +281,7 @@ class RecordAdapter:
             await self.files.write(context, call, upload)
 
 
-def _shown(request: WriteRequest) -> tuple[str, object]:
+def _shown(request: ChangeRequest) -> tuple[str, object]:
     """Describe an update for an approval."""
     values = DELETE if request.values is None else request.values
     fields = {name: json.loads(value.text) for name, value in values.items()}

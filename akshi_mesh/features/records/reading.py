@@ -17,10 +17,10 @@ from akshi_mesh.features.records.notes import read_notes
 from akshi_mesh.features.records.operations import (
     PAGE_MAX,
     ChangeBatch,
-    ChangeInfo,
     FoundRecord,
     HistoryPage,
     PatchInfo,
+    RecordChangeInfo,
     RecordInfo,
     RecordPage,
 )
@@ -38,13 +38,13 @@ if TYPE_CHECKING:
     from akshi_mesh.features.records.service import RecordService
 
 PAGE_BYTES_MAX: Final = 256 << 10  # a page is read and serialized on the event loop
-SORTED_MAX: Final = 25_000  # matches that one sort finds, for the pages that follow
+SORTED_MAX: Final = 25_000  # matches that one scan finds, for the pages that follow
 SORTS_KEPT: Final = 4
 WHERE_MAX: Final = 32  # fields; each costs a pass over every record
 
 
 @dataclass(eq=False, repr=False)
-class RecordReader:
+class RecordReads:
     """Serves the reads. One that passes a checkpoint is repeated if an erasure came in between."""
 
     records: "RecordService"
@@ -168,6 +168,7 @@ class RecordReader:
         position, start = _parse_cursor(after) if after else (None, None)
         limit = max(1, min(limit, PAGE_MAX))
         notes = await self._journals.fetch_from_keepers(query.journal)
+        looks_ahead = bool(query.order_by or after)
         removals = None
         while removals != index.removals():
             present = await self._refresh(index)
@@ -175,7 +176,7 @@ class RecordReader:
             removals = index.removals()
             keys = self._sorted.pop((query, after, removals), [])
             if len(keys) <= limit:
-                keys = await self._scan(query, start, SORTED_MAX if query.order_by else limit + 1)
+                keys = await self._scan(query, start, SORTED_MAX if looks_ahead else limit + 1)
             found = list(self._stored(index, (record_id for _, record_id in keys[:limit])))
             records = list(filter(None, found))
             if query.conflicts or query.where != "{}":
@@ -185,7 +186,7 @@ class RecordReader:
         if rest := keys[len(found) :]:
             cursor = json.dumps([position, *keys[len(found) - 1]])
             after = base64.urlsafe_b64encode(cursor.encode()).decode()
-            if query.order_by:
+            if looks_ahead:
                 self._sorted[query, after, removals] = rest
                 self._sorted = dict(list(self._sorted.items())[-SORTS_KEPT:])
         notes += read_notes(self.records, query.journal)
@@ -231,7 +232,9 @@ class RecordReader:
             rows = changes_after(index, (after or head).number, PAGE_MAX)
             records = self._stored(index, (record_id for _, record_id in rows))
             changes = [
-                ChangeInfo(id=record_id, record=record, position=str(Position(head.run, number)))
+                RecordChangeInfo(
+                    id=record_id, record=record, position=str(Position(head.run, number))
+                )
                 for (number, record_id), record in zip(rows, records, strict=False)
             ]
             await self._flushed()

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from akshi_mesh.context.stopped_node import StoppedNode
     from akshi_mesh.features.journal.service import JournalService
     from akshi_mesh.features.records.operations import RecordInfo
-    from akshi_mesh.features.records.reading import RecordReader
-    from akshi_mesh.features.records.writing import RecordWriter
+    from akshi_mesh.features.records.reading import RecordReads
+    from akshi_mesh.features.records.writing import RecordWrites
     from sync.records.changes import FieldValues
     from sync.records.index import RecordIndex, ResultT, Steps
     from sync.records.merge import MergedRecord, PlacedPatch
@@ -51,16 +51,16 @@ class RecordService:
     node: NodeContext | None = None
 
     @cached_property
-    def reader(self) -> RecordReader:
-        from akshi_mesh.features.records.reading import RecordReader
+    def reader(self) -> RecordReads:
+        from akshi_mesh.features.records.reading import RecordReads
 
-        return RecordReader(self)
+        return RecordReads(self)
 
     @cached_property
-    def writer(self) -> RecordWriter:
-        from akshi_mesh.features.records.writing import RecordWriter
+    def writer(self) -> RecordWrites:
+        from akshi_mesh.features.records.writing import RecordWrites
 
-        return RecordWriter(self)
+        return RecordWrites(self)
 
     def index(self, journal: str) -> RecordIndex:
         """Return a journal's index. Raises Denied if `keep` trims the journal."""

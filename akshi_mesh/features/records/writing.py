@@ -23,7 +23,7 @@ from sync.journal.entry import EntryPlace
 from sync.records.changes import FieldValues, check_id, checked_values
 from sync.records.index import Steps
 from sync.records.merge import MergedRecord, PlacedPatch
-from sync.records.writing import PlannedWrite, WriteRequest, patches_for, plan_writes
+from sync.records.writing import ChangeRequest, PlannedWrite, patches_for, plan_writes
 
 if TYPE_CHECKING:
     from akshi_mesh.features.records.service import RecordService
@@ -43,7 +43,7 @@ _KINDS: Final[Mapping[str, Any]] = {  # the API server does not look inside a `R
 
 
 @dataclass(eq=False, repr=False)
-class RecordWriter:
+class RecordWrites:
     """Commits patches through the journals' write path. The node must be running."""
 
     records: "RecordService"
@@ -58,7 +58,7 @@ class RecordWriter:
             raise BadRequest(
                 f"the batch has {len(updates):,} updates; at most {UPDATES_MAX} are allowed"
             )
-        requests: dict[str, WriteRequest] = {}
+        requests: dict[str, ChangeRequest] = {}
         files = PatchFiles(self.records.node, caller, journal)
         for update in updates:
             request = files.add(_request(update), update.get("files") or {})
@@ -71,7 +71,7 @@ class RecordWriter:
     async def delete(
         self, caller: Caller, journal: str, record_id: str, version: str | None, key: str | None
     ) -> WriteInfo:
-        request = WriteRequest(check_id(record_id), None, version)
+        request = ChangeRequest(check_id(record_id), None, version)
         files = PatchFiles(self.records.node, caller, journal)
         (write,) = await self._write(caller, journal, [request], key, files)
         return write
@@ -92,7 +92,7 @@ class RecordWriter:
         self,
         caller: Caller,
         journal: str,
-        requests: Sequence[WriteRequest],
+        requests: Sequence[ChangeRequest],
         key: str | None,
         files: PatchFiles,
     ) -> list[WriteInfo]:
@@ -128,7 +128,7 @@ class RecordWriter:
         notes += write_notes(self.records, journal)
         return [{**write, "notes": notes} for write in writes]
 
-    async def _plan(self, journal: str, requests: Sequence[WriteRequest]) -> list[PlannedWrite]:
+    async def _plan(self, journal: str, requests: Sequence[ChangeRequest]) -> list[PlannedWrite]:
         mesh = self.records.journals.mesh
         assert mesh is not None, "the node runs"
         store = mesh.journals.store
@@ -190,7 +190,7 @@ class RecordWriter:
         return writes
 
 
-def _request(update: Mapping[str, Any]) -> WriteRequest:
+def _request(update: Mapping[str, Any]) -> ChangeRequest:
     for name, value in {"id": None, "fields": None, **update}.items():
         if name not in _KINDS:
             raise BadRequest(f"an update has the unknown key {name[:80]!r}")
@@ -198,7 +198,7 @@ def _request(update: Mapping[str, Any]) -> WriteRequest:
             decode(value, _KINDS[name])
         except ValueError as malformed:
             raise BadRequest(f"{name!r} of an update {malformed}") from malformed
-    return WriteRequest(
+    return ChangeRequest(
         check_id(update["id"]),
         checked_values(update["fields"]),
         update.get("version"),

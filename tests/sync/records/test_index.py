@@ -15,7 +15,7 @@ from sync.records.merge import MergedRecord, PlacedPatch
 from sync.records.patch import Patch
 from sync.records.queries import changes_after
 from sync.records.schema import RECORDS_SCHEMA
-from sync.records.writing import WriteRequest, plan_writes
+from sync.records.writing import ChangeRequest, plan_writes
 from tests.sync.journal.erasing import ErasingMesh, remove_all
 
 
@@ -39,7 +39,7 @@ def sign(mesh, node, record_id, patches, author=None):
 
 
 def update(mesh, node, record_id, fields, author=None):
-    request = WriteRequest(record_id, checked_values(fields), force=True)
+    request = ChangeRequest(record_id, checked_values(fields), force=True)
     (plan,) = finish(plan_writes(index_of(node), [request], now_ms=0))
     sign(mesh, node, record_id, plan.patches, author)
 
