@@ -42,6 +42,8 @@ class JournalDelivery:
         self.changed = Signal()  # makes the waiters check again
         # Returns whether a peer has the files of these entries. Raises if it will not fetch them.
         self.has_files: Hook[[str, Sequence[EntryPlace], bytes], bool] = Hook(lambda *_: True)
+        # Returns the own entries with a file that a peer has yet to fetch.
+        self.awaiting_files: Hook[[str, bytes], set[EntryPlace]] = Hook(lambda *_: set())
         self._logs.on_change.fill(self.changed.notify)
 
     def own_places(self, journal: str, texts: Sequence[str]) -> list[EntryPlace]:
@@ -57,14 +59,16 @@ class JournalDelivery:
         return places
 
     def undelivered(self, journal: str, peer: str) -> list[tuple[bytes, int, int]]:
-        """Return (log ID, start, stop) for the own entries that `peer` has not confirmed."""
+        """Return (log ID, start, stop) for the own entries and files that `peer` may lack."""
         keys = self._peers(journal, peer)
         first, *others = [self._logs.lacking(key, journal) for key in keys or [b""]]
         for other in others:
             first = {log: _common(first[log], other[log]) for log in first if log in other}
         for key in keys:
             self._ask(key, first, is_waiting=False)
-        return [(log, *span) for log, spans in first.items() for span in spans]
+        entries = [(log, *span) for log, spans in first.items() for span in spans]
+        awaiting = [self.awaiting_files(journal, key) for key in keys] or [set()]
+        return entries + [(log, seq, seq + 1) for log, seq in set.intersection(*awaiting)]
 
     async def wait(
         self,

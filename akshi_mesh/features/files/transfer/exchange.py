@@ -40,6 +40,7 @@ class FileExchange:
         self.sender = FileSender(peers, self.holders, self.reads)
         self.reports = FileReports(peers, self.holders, self.fetcher, self.sender)
         journals.delivery.has_files.fill(self.reports.has_files)
+        journals.delivery.awaiting_files.fill(self.reports.awaiting_files)
         node.files.with_peer.fill(self.reports.with_peer)
         node.warnings.append(self.reports.warnings)
         self._due = Signal()

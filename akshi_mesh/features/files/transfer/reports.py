@@ -92,6 +92,13 @@ class FileReports:
             return False
         raise Denied(why, hint="to wait only for the entries, pass files=False")
 
+    def awaiting_files(self, journal: str, peer: bytes) -> set[EntryPlace]:
+        """Return the entries whose files were attached here, and that `peer` has yet to fetch."""
+        if FileMode.FETCHES_ALL not in self.holders.mode_of(peer, journal):
+            return set()
+        condition = f"log IN ({_OWN_LOGS}) AND journal = ? AND NOT {HELD_BY}"
+        return {row.place for row in self.peers.table.select(condition, (journal, peer))}
+
     def warnings(self) -> Iterator[str]:
         peers = self.peers
         node = peers.node

@@ -320,3 +320,17 @@ async def test_wait_synced_includes_files_and_refuses_an_on_demand_peer(tmp_path
         resume.set()
         assert await wait("bob")
         assert bob.has(place)
+
+
+async def test_entry_is_undelivered_until_a_peer_that_fetches_files_has_them(tmp_path):
+    async with nodes(tmp_path, ann="", bob="", eve=ON_DEMAND) as (ann, bob, eve):
+        place = await ann.attach(LARGE)
+        delivery = ann.node.journal.delivery
+        resume = ann.stall(place)
+        for member in (bob, eve):
+            await member.link(ann)
+            assert await delivery.wait(JOURNAL, [place], member.name, wait_s=WAIT_S, files=False)
+        await until(lambda: not delivery.undelivered(JOURNAL, "eve"))
+        assert delivery.undelivered(JOURNAL, "bob") == [(*place, place.seq + 1)]
+        resume.set()
+        await until(lambda: not delivery.undelivered(JOURNAL, "bob"))
