@@ -349,8 +349,8 @@ class SecretsPort(Protocol):
 
         Weak secrets, such as short passwords, are never returned: if the call were refused, an
         agent would learn that it had guessed one. Such a match is only recorded in the audit log,
-        and only if `are_sent` is true, meaning that `texts` are being sent to a server. Short input
-        is scanned without yielding to the event loop.
+        and only if `are_sent` is true, meaning that `texts` are being sent to a server. Up to
+        `SEARCHED_BYTES` are scanned without yielding to the event loop.
         """
 
     def has_secret_for(self, url: Url) -> bool:

@@ -32,6 +32,7 @@ from sandbox.rules import destinations
 from sandbox.rules.budget import KILL_SWITCH, Money
 from sandbox.rules.labels import NO_EXIT, Egress, Flow, Reach
 from sandbox.rules.permissions import Use, refusal
+from sandbox.rules.secrets import OVERLAP_BYTES, SEARCHED_BYTES
 
 if TYPE_CHECKING:
     from sandbox.agents.task_context import TaskContext
@@ -205,9 +206,17 @@ class OpenHostCall:
             for argument in (*self.request.arguments, *self.request.call.decoded_texts)
             if not isinstance(argument, int)
         ]
-        found = await secrets.leaks(self.task.agent, *texts, are_sent=False)
-        if found is not None:
-            raise ActFailed(FaultCode.NOT_ALLOWED, f"the request contains the secret {found}")
+        scans = [texts]
+        if self.request.function.effect is Effect.LOCAL and sum(map(len, texts)) > SEARCHED_BYTES:
+            # The call's transaction is open, and one long scan would let other tasks run in it.
+            scans = [
+                [text[start : start + SEARCHED_BYTES]]
+                for text in texts
+                for start in range(0, len(text), SEARCHED_BYTES - OVERLAP_BYTES)
+            ]
+        for scan in scans:
+            if found := await secrets.leaks(self.task.agent, *scan, are_sent=False):
+                raise ActFailed(FaultCode.NOT_ALLOWED, f"the request contains the secret {found}")
 
     # --- waiting ----------------------------------------------------------------------------------
 

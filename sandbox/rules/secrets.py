@@ -62,6 +62,8 @@ _ESCAPE = re.compile(rb"%[0-9A-Fa-f]{2}")
 
 VALUE_BYTES_MIN: Final = 16  # shorter values can occur by chance or be guessed
 VALUE_BYTES_MAX: Final = 4_096  # a token with many claims; servers accept 8 KiB of headers
+SEARCHED_BYTES: Final = 128 << 10  # per event loop step, which takes 1 to 5 ms
+OVERLAP_BYTES: Final = 32 << 10  # more than the longest encoding of a secret
 FORMAT_CHARS_MAX: Final = 256
 HEADER_CHARS_MAX: Final = 64
 PART_BYTES_MIN: Final = 8  # the shortest password in `user:password` to search for separately

@@ -49,7 +49,9 @@ from sandbox.pacing.ticks import wait_tick
 from sandbox.ports import AuditPort
 from sandbox.rules.endpoint import EndpointRule, Url
 from sandbox.rules.secrets import (
+    OVERLAP_BYTES,
     PLAIN,
+    SEARCHED_BYTES,
     Injection,
     Redactor,
     Search,
@@ -81,8 +83,6 @@ CREATE TABLE IF NOT EXISTS secret_revocations (
 )
 ROWS_MAX: Final = 4_096  # an estimate: 64 secrets for each of 64 agents
 FLUSH_S: Final = 1.0
-SEARCHED_BYTES: Final = 128 << 10  # per event loop step, which takes 1 to 5 ms
-OVERLAP_BYTES: Final = 32 << 10  # more than the longest encoding of a secret
 PASSWORD_BYTES: Final = 4 << 10  # scanned per request for weak secrets; 1 ms in the worst case
 # A guest that knows a secret has either stolen or guessed it. After ten detections in a minute, it
 # is blocked for a minute from using secrets, and from reading responses from endpoints that receive

@@ -1,18 +1,23 @@
 """The secret broker: injecting credentials, refusing requests and detecting leaks."""
 
 import base64
+import json
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
-from trio.testing import MockClock
+from trio.testing import MockClock, assert_no_checkpoints
 
-from akshi_mesh.features.secrets.known import FINDS_MAX, HELD_OFF_MS, PASSWORD_BYTES, SEARCHED_BYTES
+from akshi_mesh.features.secrets.known import FINDS_MAX, HELD_OFF_MS, PASSWORD_BYTES
 from akshi_mesh.features.secrets.vault import RETIRED_MS
+from sandbox.agents.open_call import OpenHostCall
+from sandbox.capabilities.named_journals import ORIGIN
 from sandbox.errors import AuditUnavailable, FaultCode, PortRefused
 from sandbox.rules.endpoint import Url
-from sandbox.rules.secrets import SecretBinding, SecretSource
+from sandbox.rules.secrets import SEARCHED_BYTES, SecretBinding, SecretSource
 from tests.akshi_mesh.features.secrets.world import OTHER, VALUE, World, new_home
+from tests.sandbox.fakes import asked
 
 URL = Url.parse("https://api.example.com/v1/today")
 
@@ -418,3 +423,17 @@ def test_broker_reprs_contain_no_secret_values(world: World) -> None:
     for text in shown:
         assert VALUE not in text
         assert OTHER not in text
+
+
+async def test_scan_of_a_long_call_does_not_yield_inside_its_transaction(world: World) -> None:
+    world.set()
+    task = Mock(task=Mock(agent="reader"), ports=Mock(secrets=world.broker))
+    body = '{"journal": "log"}' + " " * SEARCHED_BYTES
+    fetch = {"url": f"{ORIGIN.decode()}append", "method": "POST", "body": body}
+    request = asked(1, "http-fetch.fetch", (json.dumps(fetch),))
+    with assert_no_checkpoints():
+        await OpenHostCall(task, request, is_started=False)._refuse_leak()
+    across_chunks = ("%" * (SEARCHED_BYTES - 5) + VALUE,)
+    request = Mock(function=request.function, call=request.call, arguments=across_chunks)
+    with assert_no_checkpoints(), pytest.raises(PortRefused, match="contains the secret"):
+        await OpenHostCall(task, request, is_started=False)._refuse_leak()
