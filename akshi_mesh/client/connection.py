@@ -2,6 +2,7 @@
 
 import os
 import sys
+import warnings
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -45,6 +46,9 @@ def connect(
             raise UsageError(why)
         from akshi_mesh.process.home import Home
 
+        if token:
+            why = "the token is ignored without a URL, so this client acts as the node's owner"
+            warnings.warn(f"{why}; use connect(URL, token=TOKEN)", RuntimeWarning, stacklevel=2)
         found = Home.find(None if home is None else Path(home), os.environ)
         return Connecting(LocalNode(found.socket_path), token_of(found), patience_s)
     token = token or os.environ.get(TOKEN_VARIABLE)

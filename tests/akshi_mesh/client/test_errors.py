@@ -116,3 +116,8 @@ def test_node_that_does_not_know_now_needs_an_upgrade(node):
     why = "could not follow 'a' after 'now': it is not a position from `journal follow`"
     error = node._requests._explained(client.BadRequest(why), journal.follow, {"after": "now"})
     assert error.hint.startswith("upgrade")
+
+
+def test_token_without_a_url_warns_that_the_client_is_the_owner(tmp_path):
+    with pytest.warns(RuntimeWarning, match="owner"), pytest.raises(client.NoNode):
+        client.connect(token="akshi_app", home=tmp_path)
