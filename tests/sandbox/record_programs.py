@@ -54,6 +54,9 @@ ALL = {
         assert (order.n, order.photo.media_type) == (3, "image/jpeg")
         assert typed.update("c", {"n": "3"}).fields == typed.update("c", order).fields == []
         assert raised(typed.update, "c", {"n": "x"}) == "Mismatch"
+        assert raised(typed.update, "mistyped", {"photo": None}) == "Mismatch"
+        typed.delete("c")
+        typed.update("c", {"photo": None}, force=True)
         Wrong = dataclasses.make_dataclass("Wrong", [("photo", akshi.File | None)])
         assert raised(akshi.records, "ordersTIER", Wrong) == "TypeError"
     """,

@@ -165,6 +165,10 @@ class Records(Generic[T]):
             info = self._ask("get", id=record_id, version=version)["record"]
             shown = info and value_with_files(info)
         if self._codec.kind:
+            missing = ", ".join(self._codec.missing(fields))
+            if shown is None and missing and not self.history(record_id):
+                why = f"record {record_id!r} does not exist, and a new one needs {missing}"
+                raise Mismatch(("", why))
             update["unchanged"] = self._codec.unchanged(given, fields, shown)
             changed = fields.keys() - update["unchanged"]
             update["cleared"] = sorted(name for name in changed if fields[name] is None)
