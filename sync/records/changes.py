@@ -1,12 +1,12 @@
 """Decide which fields an update writes, and turn them into patches."""
 
 import re
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from sync.errors import JournalError, RecordRefused
 from sync.journal.entry import TAG_CHARS_MAX
-from sync.records.merge import RECORD_BYTES_MAX, MergedRecord, PlacedPatch, size_of
+from sync.records.merge import RECORD_BYTES_MAX, MergedRecord, size_of
 from sync.records.patch import (
     DELETE,
     DELETED,
@@ -45,18 +45,6 @@ def checked_values(fields: Mapping[str, object]) -> dict[str, FieldValue]:
         except (ValueError, TypeError, RecursionError) as failure:
             raise JournalError(f"could not store the field {name!r}: {failure}") from failure
     return values
-
-
-def shown_by(record_id: str, version: str, arrivals: Iterable[PlacedPatch]) -> MergedRecord:
-    """Rebuild a record as `version` showed it, from its patches in the order of their arrival."""
-    record = MergedRecord()
-    patches = iter(arrivals)
-    while record.version != version:
-        placed = next(patches, None)
-        if placed is None:
-            raise RecordRefused(record_id, "unknown-version")
-        record.add(placed)
-    return record
 
 
 def plan_update(

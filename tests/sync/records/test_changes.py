@@ -6,9 +6,10 @@ import pytest
 
 from sync.errors import RecordRefused
 from sync.journal.content import PATCH_MARK, EntryFile, content_of
-from sync.records.changes import checked_values, make_patches, plan_update, shown_by
+from sync.records.changes import checked_values, make_patches, plan_update
 from sync.records.merge import MergedRecord, PlacedPatch
 from sync.records.patch import Patch
+from tests.sync.records.versions import shown_by
 
 PHOTO = EntryFile("roof.jpg", "image/jpeg", 3, "ab" * 32)
 

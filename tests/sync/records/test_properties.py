@@ -11,6 +11,7 @@ from sync.journal.entry import Entry
 from sync.records import changes
 from sync.records.merge import MergedRecord, PlacedPatch
 from sync.records.patch import DELETE, DELETED, NULL, FieldValue, Patch
+from tests.sync.records.versions import shown_by
 
 KINDS = ["write"] * 5 + ["sync"] * 3 + ["some", "lose", "restart", "backup", "restore"]
 FILE = content.EntryFile("roof.jpg", "image/jpeg", 3, "0" * 64)
@@ -101,7 +102,7 @@ def post_form(random, history, arrivals, deletes):
         for seq in arrivals[count:]
     )
     record = history.merge(arrivals)
-    shown = changes.shown_by("17", form.version, (history[seq] for seq in arrivals))
+    shown = shown_by("17", form.version, (history[seq] for seq in arrivals))
     try:
         if wanted is DELETE:
             written = changes.plan_delete("17", record, form.version)
