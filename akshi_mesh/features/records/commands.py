@@ -279,7 +279,10 @@ def erase(
     """
     if not yes:
         part = "" if field is None else f"the files in {field!r} of "
-        confirm_erasure(f"permanently erase {part}record {record_id!r} from {journal}?")
+        question = f"permanently erase {part}record {record_id!r} from {journal}?"
+        if field is None and not session.call(operations.history, journal, record_id)["patches"]:
+            question = f"{journal} has no record {record_id!r} here; block this ID permanently?"
+        confirm_erasure(question)
     report = session.call(operations.erase, journal, record_id, field=field)
     lines = [f"{journal}: {output.plural(report['erased'], 'edit')} of {record_id!r} erased here"]
     lines += [f"{name}: confirmed" for name in report["confirmed"]]

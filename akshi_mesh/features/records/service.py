@@ -180,8 +180,25 @@ def _report_late_patches(node: NodeContext) -> None:
     node.warnings.append(latest.values)
 
 
+def _survivor_warnings(node: NodeContext) -> list[str]:
+    """Name the indexed records that a peer has erased without having all of their patches."""
+    patches = node.mesh.journals.patches
+    survivors = node.database.rows(
+        "SELECT r.journal, eraser, min(id) FROM retired_records e CROSS JOIN journal_records r"
+        " ON r.journal = e.journal AND id = record WHERE value IS NOT NULL AND NOT stale"
+        " GROUP BY 1, 2"
+    )
+    return [
+        f"{node.name_of(eraser)} erased record {record_id!r} of {journal!r}, but lacked some of "
+        "its edits; if this warning stays, erase the record on this node too"
+        for journal, eraser, record_id in survivors
+        if patches.has_permission(journal, eraser)
+    ]
+
+
 def build(node: NodeContext) -> RecordService:
     _report_late_patches(node)
+    node.warnings.append(partial(_survivor_warnings, node))
     node.hooks.on_journal_removed.append(node.router.changed)  # wakes `watch`
     node.mesh.journals.retention.on_trim.fill(partial(count_trimmed, node.database))
     node.warnings.append(lambda: keep_warnings(node.database, node.config.journals))

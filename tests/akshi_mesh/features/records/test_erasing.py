@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from akshi_mesh.features.journal.erasing import JournalEraser
-from akshi_mesh.features.records import operations, service
+from akshi_mesh.features.records import commands, operations, service
 from sync.errors import RecordRefused
 from sync.records.patch import RANK_MAX, FieldValue, Patch
 from tests.akshi_mesh.features.records.desk import Desk
@@ -48,3 +48,28 @@ def test_late_edits_notify_the_owner_once_and_name_the_id_only_in_status():
     (notice,) = node.notify.announce_problem.call_args_list
     assert "first" not in str(notice)
     assert "second" in "".join(node.warnings[0]())
+
+
+async def test_status_names_a_record_that_outlived_a_permitted_erasure():
+    desk = Desk()
+    node = Mock(mesh=desk.journals.mesh, database=desk.database, name_of=bytes.decode)
+    desk.engine.patches.has_permission.fill(lambda _, eraser: eraser == b"office")
+    for record_id, eraser in {"kept": b"office", "gone": b"office", "other": b"ann"}.items():
+        write = await desk.update(record_id, {"name": "Ada"})
+        if record_id == "gone":
+            desk.erase_places(write["places"])
+        sql = "INSERT INTO retired_records VALUES ('notes', ?, ?, 0, false)"
+        with desk.database.transaction():
+            desk.database.execute(sql, (record_id, eraser))
+    await desk.ids()
+    (warning,) = service._survivor_warnings(node)
+    assert warning.startswith("office erased record 'kept'")
+
+
+@pytest.mark.parametrize("patches", [[], [{}]])
+def test_question_says_if_the_id_is_unknown(patches, monkeypatch):
+    confirm = Mock(side_effect=KeyboardInterrupt)
+    monkeypatch.setattr(commands, "confirm_erasure", confirm)
+    with pytest.raises(KeyboardInterrupt):
+        commands.erase(Mock(call=lambda *_: {"patches": patches}), "notes", "71")
+    assert ("has no record '71'" in confirm.call_args.args[0]) == (not patches)
