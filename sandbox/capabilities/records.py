@@ -146,7 +146,7 @@ class PlannedCall(JournalWrite):
         return (self.journal, *self.plan.shown)
 
     async def prepare(self, context: CallContext) -> None:
-        # `is_kept` would scan only after an approval request has shown the text.
+        # `is_kept` would scan only after an approval request showed the text.
         secrets = context.ports.secrets
         text = "\n".join(_texts_in(self.options)).encode()
         if secrets and (found := await secrets.leaks(context.task.agent, text, are_sent=False)):

@@ -303,3 +303,15 @@ def test_peer_without_the_permission_confirms_the_erasure_of_the_signers_own_pat
     mesh.retire()
     mesh.link(mesh.office, mesh.ben)
     assert mesh.confirmations() == {mesh.ann.id: True, mesh.ben.id: True}
+
+
+def test_blocked_eraser_does_not_erase_a_patch_that_arrives_later(mesh):
+    place = mesh.patch(mesh.ben, SECRET)
+    with mesh.office.database.transaction():
+        mesh.office.engine.patches.sign("notes", "17", str(place))
+    mesh.settle(30)
+    assert mesh.ann.store.tombstones.is_granted("notes", place)
+    mesh.permitted.clear()
+    mesh.ann.engine.erasures.may_release = lambda _, node: node != mesh.office.id
+    mesh.link(mesh.ann, mesh.ben)
+    mesh.assert_has(mesh.ann, [SECRET])

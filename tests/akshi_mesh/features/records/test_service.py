@@ -260,3 +260,11 @@ async def test_keep_refuses_records_unless_they_came_first(desk):
     desk.journals.journals = limited
     assert await desk.ids() == ["a"]
     assert in_effect(desk.database, limited)[0].keep is None
+
+
+async def test_key_of_an_unchanged_update_confirms_no_guess_after_an_erasure(desk):
+    write = await desk.update("17", {"name": "Ada"})
+    await desk.update("17", {"name": "Ada"}, idempotency_key="k")
+    desk.erase_places(write["places"])
+    for guess in ("Ada", "Bob"):
+        assert (await desk.update("17", {"name": guess}, idempotency_key="k"))["is_erased"]
