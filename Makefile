@@ -170,6 +170,7 @@ simulate: $(DEV) ## simulate whole meshes with faults, and check that planted bu
 	$(BIN)/python -m testnet sim --seed 30 --seeds $(if $(SHORT),1,12) --nodes 5 --shared
 	$(BIN)/python -m testnet sim --seed 3 --seeds $(if $(SHORT),1,12) --nodes 4 --consumers
 	$(if $(SHORT),,$(BIN)/python -m testnet sim --seed 1 --seeds 6 --nodes 4 --erasures)
+	$(if $(SHORT),,$(BIN)/python -m testnet sim --seed 1 --seeds 6 --nodes 4 --records)
 
 # Also runs the second implementation; see docs/explanation/proofs.md.
 # ONLY=Delivery selects tests by name. TLC_CACHE=off checks unchanged models again.

@@ -42,6 +42,7 @@ def simulate(arguments: Sequence[str]) -> int:
         "--consumers", action="store_true", help="add consumers, retention and all-writers links"
     )
     journals.add_argument("--erasures", action="store_true", help="erase journal entries")
+    journals.add_argument("--records", action="store_true", help="edit and erase records")
     journals.add_argument(
         "--forked", action="store_true", help="make one node sign two conflicting journal histories"
     )
@@ -57,7 +58,7 @@ def simulate(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     for seed in range(options.seed, options.seed + options.seeds):
         plan = replace(Plan.of(seed), forked=options.forked, shares_commits=options.shared)
-        plan = replace(plan, erasures=options.erasures)
+        plan = replace(plan, erasures=options.erasures, records=options.records)
         world = World(
             seed, nodes=options.nodes, plan=plan.with_consumers() if options.consumers else plan
         )
@@ -69,6 +70,7 @@ def simulate(arguments: Sequence[str]) -> int:
             print(f"broken: {broken}")
             again = replay(seed, options.nodes, forked=options.forked, shared=options.shared)
             again += " --erasures" if options.erasures else ""
+            again += " --records" if options.records else ""
             print(f"replay: {again}" + (" --consumers" if options.consumers else ""))
             return EXIT_VIOLATION
         if options.trace:

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from sync.journal.entry import ERASURES, Entry, EntryPlace
 from testnet.world.site import BOSS, SECRETS, Site
+from testnet.world.stored import by_place
 
 if TYPE_CHECKING:
     from testnet.world.process import Process
@@ -29,7 +30,7 @@ class SimulatedErasures:
         site = process.site
         journals = process.mesh.journals
         now = process.now()
-        before = _stored(site, SECRETS)
+        before = by_place(site, SECRETS)
         places = [world.dice.choice(sorted(before))] if before and world.dice.random() < 0.6 else []
         with process.mesh.transaction():
             if not places:
@@ -38,7 +39,7 @@ class SimulatedErasures:
                 journals.append_batch(SECRETS, author, tag="", texts=texts, originator="", now=now)
             process.mesh.after_commit(journals.erase(SECRETS, places, now))
         site.disk.flush()
-        written = _stored(site, SECRETS).keys() - before
+        written = by_place(site, SECRETS).keys() - before
         self._written += [(site, site.restores, place) for place in written]
         self._erased += [(site, site.restores, place) for place in places]
         again = partial(world.on, process, "", partial(self.act, process))
@@ -47,16 +48,16 @@ class SimulatedErasures:
     def divergence(self) -> str:
         """Name a node that has an erased entry, or lacks another one."""
         records = (
-            data for site in self._sites for data in _stored(site, SECRETS + ERASURES).values()
+            data for site in self._sites for data in by_place(site, SECRETS + ERASURES).values()
         )
         everywhere = {EntryPlace.parse(Entry.parse(data).text) for data in records}
         erased = [(site, place) for site, count, place in self._erased if count == site.restores]
         writers = {place: site for site, _, place in self._written}
         everywhere |= {place for site, place in erased if writers.get(place) is site}
         known = {place for site, count, place in self._written if count == site.restores}
-        known.update(*(_stored(site, SECRETS) for site in self._sites))
+        known.update(*(by_place(site, SECRETS) for site in self._sites))
         for site in self._sites:
-            held = _stored(site, SECRETS).keys()
+            held = by_place(site, SECRETS).keys()
             gone = everywhere | {place for eraser, place in erased if eraser is site}
             if kept := held & gone:
                 return f"{site.name} still has the erased entry {min(kept)}"
@@ -64,12 +65,3 @@ class SimulatedErasures:
             if lost := known.difference(held, gone, local):
                 return f"{site.name} lacks the entry {min(lost)}"
         return ""
-
-
-def _stored(site: Site, journal: str) -> dict[EntryPlace, bytes]:
-    rows = site.disk.rows(
-        "SELECT key, seq, data FROM journal_entries e JOIN journal_logs l ON l.id = e.log"
-        " WHERE e.journal = (SELECT id FROM journal_names WHERE name = ?)",
-        (journal,),
-    )
-    return {EntryPlace(key, seq): data for key, seq, data in rows}

@@ -42,6 +42,7 @@ class Plan:
         written_back: The probability that a commit reaches the disk without an fsync.
         consumers: Whether the nodes also consume a journal. Set it through `with_consumers`.
         erasures: Whether the nodes also erase journal entries.
+        records: Whether the nodes also edit and erase records.
     """
 
     name: str
@@ -64,6 +65,7 @@ class Plan:
     down_s_max: float = 5.0
     consumers: bool = False
     erasures: bool = False
+    records: bool = False
 
     @classmethod
     def of(cls, seed: int) -> Self:

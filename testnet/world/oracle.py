@@ -302,7 +302,8 @@ class Oracle:
                 )
             if leftovers := stored.leftovers(site):
                 return f"{site.name} still has rows for work in progress: {leftovers}"
-        return self._divergence() or self._unconsumed() or self._world.erasures.divergence()
+        behind = self._divergence() or self._unconsumed()
+        return behind or self._world.erasures.divergence() or self._world.records.divergence()
 
     def _unconsumed(self) -> str:
         """Name a node that is behind in `READINGS`. A station may miss what the base deleted."""

@@ -30,6 +30,7 @@ JOURNALS = (BOSS, WORKER, NOTES)  # the journal of an agent has the agent's name
 NEWS = "news"  # with `Plan.read_only`, the first node shares it read-only with the last
 READINGS = "readings"  # see `consumer.py`
 SECRETS = "secrets"  # see `eraser.py`
+ORDERS = "orders"  # see `records.py`
 SLOTS = 2
 BACKUPS_KEPT = 3
 OUTSIDE = EndpointRule.parse("stub.example")

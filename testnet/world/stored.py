@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from sync.journal.entry import Entry
+from sync.journal.entry import Entry, EntryPlace
 from sync.tasks.states import DeliveryStatus
 from sync.tasks.views import TaskView
 from testnet.world.site import JOURNALS, READINGS, Site
@@ -33,6 +33,15 @@ def entries(site: Site, journals: tuple[str, ...] = JOURNALS) -> Iterator[Author
         if journal in journals:
             entry = Entry.parse(data)
             yield AuthoredEntry(journal, author, entry.text, entry.task_id)
+
+
+def by_place(site: Site, journal: str) -> dict[EntryPlace, bytes]:
+    rows = site.disk.rows(
+        "SELECT key, seq, data FROM journal_entries e JOIN journal_logs l ON l.id = e.log"
+        " WHERE e.journal = (SELECT id FROM journal_names WHERE name = ?)",
+        (journal,),
+    )
+    return {EntryPlace(key, seq): data for key, seq, data in rows}
 
 
 def readings(site: Site) -> set[str]:

@@ -13,6 +13,7 @@ from itertools import count
 
 from sync.clock import Moment
 from sync.errors import SubmitRefused
+from sync.records.schema import RECORDS_SCHEMA
 from sync.tasks.messages import text_parts
 from sync.tasks.questions import NewReply
 from sync.tasks.sender import NewTask as TaskOrder
@@ -23,9 +24,11 @@ from testnet.world.guest import text_of
 from testnet.world.network import Network
 from testnet.world.oracle import Oracle, PromiseBroken
 from testnet.world.process import Process
+from testnet.world.records import SimulatedRecords
 from testnet.world.site import (
     NEWS,
     NOTES,
+    ORDERS,
     READINGS,
     SECRETS,
     Crashed,
@@ -89,6 +92,10 @@ class World:
                 site.journals += (NEWS,)
             if self.plan.erasures:
                 site.journals += (SECRETS,)
+            if self.plan.records:
+                site.journals += (ORDERS,)
+                site.disk.create(RECORDS_SCHEMA)
+                site.disk.settle()
             if self.plan.consumers:
                 site.journals += (READINGS,)
                 site.base = self.sites[0].me
@@ -97,6 +104,7 @@ class World:
         self._by_key = {site.me: site for site in self.sites}
         self.faults = Faults(self)
         self.erasures = SimulatedErasures(self.sites)
+        self.records = SimulatedRecords(self)
 
     def run(self) -> RunReport:
         """Inject faults, let the mesh recover, and check all invariants.
