@@ -92,6 +92,14 @@ def test_file_is_refused_in_another_field(kind):
         RecordCodec(kind).encode({"note": File(b"x")})
 
 
-def test_file_is_refused_inside_a_list():
+class Album(pydantic.BaseModel):
+    photos: list[File]
+
+
+@pytest.mark.parametrize("file", [File(b"x"), value_with_files(INFO)["photo"]], ids=["new", "read"])
+def test_file_is_refused_inside_another_value(file):
+    for value in ([file], {"roof": (file,)}, Plain(photo=file), [Model(photo=file)]):
+        with pytest.raises(Mismatch, match=r"photos: .*top-level"):
+            RecordCodec(None).encode({"photos": value})
     with pytest.raises(Mismatch, match="top-level"):
-        RecordCodec(None).encode({"photos": [File(b"x")]})
+        RecordCodec(Album).encode(Album(photos=[file]))

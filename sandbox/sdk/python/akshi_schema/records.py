@@ -157,6 +157,9 @@ class RecordCodec:
 
         The result depends only on `given`, so that the node recognizes a retry.
         """
+        for name, value in self._members(given).items():
+            if not is_file(value) and self._contains_file(value):  # JSON would drop its bytes
+                raise Mismatch((name, "a file must be a top-level field of a record"))
         if is_model(type(given)):
             from .models import input_name, set_fields
 
@@ -262,6 +265,16 @@ class RecordCodec:
             return self._shape.read(known, RESULT)
         finally:
             record_files.reset(token)
+
+    def _contains_file(self, value: Any) -> bool:
+        if isinstance(value, str | int | float):
+            return False
+        if is_file(value):
+            return True
+        if isinstance(value, Mapping) or is_dataclass(type(value)) or is_model(type(value)):
+            value = list(self._members(value).values())
+        is_collection = isinstance(value, list | tuple | set | frozenset)
+        return is_collection and any(map(self._contains_file, value))
 
     def _each_typed(self, stored: Json) -> Json:
         return {
