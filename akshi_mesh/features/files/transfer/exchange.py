@@ -91,6 +91,9 @@ class FileExchange:
     def _renew(self, peer: bytes, nursery: trio.Nursery) -> None:
         peers = self.peers
         current = peers.sharing.links.get(peer)
+        if current and current.theirs is not None:
+            with contained("files.not_fetched"):  # on a full disk, the link must still be renewed
+                self.holders.note_journals(peer, current.theirs)
         is_supported = peers.node.mesh.support.supports(peer, Feature.FILES)
         if current and not (current.journals and is_supported):
             current = None

@@ -2,7 +2,7 @@
 # ruff: noqa: S608 - only constants are interpolated into SQL
 
 import time
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Final, NoReturn
 
 import trio
@@ -65,6 +65,13 @@ class FileHolders:
                 sql = "INSERT OR REPLACE INTO journal_file_peers VALUES (?, ?, ?)"
                 self._db.execute(sql, (peer, journal, mode))
             self.changed.notify()
+
+    def note_journals(self, peer: bytes, shared: Container[str]) -> None:
+        """Stop counting a peer as a second copy of the journals that it no longer shares."""
+        sql = "SELECT journal, mode FROM journal_file_peers WHERE peer = ?"
+        for journal, mode in self._db.rows(sql, (peer,)):
+            if journal not in shared:
+                self.note_mode(peer, journal, mode & ~FileMode.KEEPS_ALL)
 
     async def follow(self, link: FileLink) -> NoReturn:
         """Compare lists with one peer whenever either side has changed."""

@@ -14,12 +14,11 @@ from akshi_mesh.features.files.transfer.protocol import FileMode
 from akshi_mesh.features.files.transfer.sender import FileSender
 from akshi_mesh.features.journal.notes import SHOWN_MAX
 from sync.journal.entry import EntryPlace
-from sync.journal.tables.files import IS_VISIBLE
+from sync.journal.tables.files import IS_AT_PEER, IS_VISIBLE
 from sync.support import Feature
 
 _TOTALS: Final = f"count(*), coalesce(sum(size_bytes), 0) FROM journal_files f WHERE {IS_VISIBLE}"
 _OWN_LOGS: Final = "SELECT key FROM journal_logs WHERE run IS NOT NULL"
-_UNHELD: Final = "NOT EXISTS (SELECT 1 FROM journal_file_holders WHERE file = f.id)"
 
 
 @dataclass(eq=False, repr=False)
@@ -31,8 +30,10 @@ class FileReports:
 
     def has_sole_copies(self, journal: str) -> bool:
         """Return whether no peer has one of the files that were attached here."""
-        condition = f"log IN ({_OWN_LOGS}) AND journal = ? AND sponsor IS NOT NULL AND {_UNHELD}"
-        return bool(self.peers.table.select(f"{condition} LIMIT 1", (journal,)))
+        condition = f"log IN ({_OWN_LOGS}) AND journal = ? AND sponsor IS NOT NULL"
+        return bool(
+            self.peers.table.select(f"{condition} AND NOT {IS_AT_PEER} LIMIT 1", (journal,))
+        )
 
     def lacking(self, peer: bytes, journal: str) -> tuple[int, int]:
         """Return the count and size of the files here that `peer` has not confirmed."""
