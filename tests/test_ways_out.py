@@ -38,6 +38,7 @@ SIGNS = (
     r"run_installer\(",
     r"follow_installer[(,]",
     r"router\.send\b",
+    r"streams\.(?:open|serve)\(",
     r"node\.http\b",
 )
 # The files of each way, by the first cell of its row.
@@ -61,13 +62,13 @@ WAYS = {
     "voice notes": "~inference/transcription/*",
     "tasks, replies and files for other nodes": "~blob/service.py",
     "agents with a `url`": "~agents/running/on_cancel.py ~directory/service.py",
-    "shared journals": "",  # the engine hands them to a link
+    "shared journals": "~files/service.py ~files/transfer/*",  # the engine sends the entries
     "answers, questions and progress": (
         "akshi_mesh/gateways/a2a/large.py akshi_mesh/gateways/a2a/server.py"
         " akshi_mesh/gateways/clients.py akshi_mesh/gateways/listen.py"
         " akshi_mesh/gateways/mcp.py akshi_mesh/gateways/models.py ~mcp/assistant.py"
     ),
-    "forwarded ports": "~forward/listener.py",
+    "forwarded ports": "~forward/listener.py ~forward/routes.py ~forward/service.py",
     "push messages of A2A": "akshi_mesh/gateways/a2a/push.py",
     "approval requests": "~approvals/service.py",
     "posts, such as reminders": "~task/posts/exchange.py",
@@ -79,14 +80,16 @@ WAYS = {
         "akshi_mesh/api/* akshi_mesh/gateways/dashboard/* ~dashboard/commands.py"
     ),
     "audit records": "~audit/service.py",
-    "answers to chat commands": "",  # a stream carries them
-    "sealed copies": "~backups/making.py",
+    "answers to chat commands": "akshi_mesh/assistant/chat/service.py",
+    "sealed copies": (
+        "~backups/making.py ~backups/service.py ~backups/survey.py ~backups/transfer.py"
+    ),
     "reviews of removed devices": "~devices/review.py",
     "traces and the log": "~telemetry/service.py",
-    "deployments": "",  # likewise
+    "deployments": "",  # a link carries them
     "links, relays and brokers": (
         "akshi_mesh/http/broker.py akshi_mesh/transport/nats_* akshi_mesh/transport/tcp.py"
-        " akshi_mesh/transport/interfaces.py"
+        " akshi_mesh/transport/interfaces.py akshi_mesh/transport/streams/multiplexer.py"
         " akshi_mesh/transport/iroh_side/main.py"
     ),
     "trust and discovery": (
@@ -148,6 +151,7 @@ def test_egress_rows_match_threat_model_table():
         "await trio.open_tcp_stream(host, 25)",
         "subprocess.run(argv)",
         "node.router.send(peer, 1, data)",
+        "await node.links.streams.open(peer, service)",
     ],
 )
 def test_egress_detector_recognizes_new_network_code(line):
