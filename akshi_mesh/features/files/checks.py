@@ -1,5 +1,6 @@
 """Check a home's files for `fsck`, and choose those for a backup. All functions block."""
 
+import errno
 import hashlib
 import os
 from contextlib import suppress
@@ -25,24 +26,31 @@ _REMEDY: Final = "connect a peer that has the file, or restore a backup"
 
 
 def check_files(home: Home, database: Database, *, hashes: bool) -> tuple[list[Finding], list[str]]:
-    """Set damaged files aside. Return the findings, and the names of the files that are lost."""
+    """Return the findings, and the names of the lost files. `hashes` also sets those aside."""
     table = FileTable(database)
     folder = FileFolder(home.files_path)
     held = table.select("sponsor IS NOT NULL")
     findings = []
     lost = []
     for row in held:
-        if (why := _damage(folder, row, hashes=hashes)) and table.named(row.stored):
-            with suppress(OSError):  # keep it, because it may be the only copy
-                (folder.path / row.stored).rename(folder.path / f"{row.stored}{DAMAGED}")
-            what = f"file {row.number} of entry {row.place} in {row.journal}"
+        what = f"file {row.number} of entry {row.place} in {row.journal}"
+        try:
+            why = _damage(folder, row, hashes=hashes)
+        except OSError as failure:
+            why = f"it is unreadable ({failure.strerror})"
+            if failure.errno not in {errno.ENOENT, errno.EIO}:  # the file itself may be sound
+                findings.append(failed(what, why, f"check the permissions in {folder.path}"))
+                continue
+        if why and table.named(row.stored):
+            if hashes:  # or the node, which compares only sizes, would use it again
+                with suppress(OSError):  # keep it, because it may be the only copy
+                    (folder.path / row.stored).rename(folder.path / f"{row.stored}{DAMAGED}")
             findings.append(failed(what, f"{why}; the node will fetch it again", _REMEDY))
             lost.append(row.stored)
-    del findings[SHOWN_MAX:]
     if held:
         checked = "hashes" if hashes else "sizes"
-        why = f"{len(held) - len(lost)} of {len(held)} {checked} match"
-        findings.append(warned("files", why, "") if lost else passed("files", why))
+        why = f"{len(held) - len(findings)} of {len(held)} {checked} match"
+        findings[SHOWN_MAX:] = [warned("files", why, "") if findings else passed("files", why)]
     if count := len(table.select(f"sponsor IS NULL AND NOT {IS_AT_PEER}")):
         findings.append(warned("files", f"{count} neither here nor at a known peer", _REMEDY))
     if count := sum(not table.named(name) for name in sizes_in(folder.path)):
@@ -52,14 +60,11 @@ def check_files(home: Home, database: Database, *, hashes: bool) -> tuple[list[F
 
 
 def _damage(folder: FileFolder, row: FileRow, *, hashes: bool) -> str:
-    try:
-        with folder.open(row.stored, row.upload) as file:
-            if (size_bytes := os.fstat(file.fileno()).st_size) != row.size_bytes:
-                return f"it has {size_bytes} bytes instead of {row.size_bytes}"
-            if hashes and hashlib.file_digest(file, "sha256").hexdigest() != row.sha256:
-                return "its hash does not match"
-    except OSError as failure:
-        return f"it is unreadable ({failure.strerror})"
+    with folder.open(row.stored, row.upload) as file:
+        if (size_bytes := os.fstat(file.fileno()).st_size) != row.size_bytes:
+            return f"it has {size_bytes} bytes instead of {row.size_bytes}"
+        if hashes and hashlib.file_digest(file, "sha256").hexdigest() != row.sha256:
+            return "its hash does not match"
     return ""
 
 

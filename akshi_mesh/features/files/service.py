@@ -96,7 +96,7 @@ class FileService:
         scan_secrets: bool = False,
     ) -> "OpenedFile":
         """Open a file of an entry. Raises NotFound, FileNotAvailable or FileHasSecret."""
-        row = self.table.find(journal, place, index) if index.bit_length() < 64 else None
+        row = self.table.find(journal, place, index)
         if row is not None and not row.is_held:
             with trio.move_on_after(wait_s if wait_s > 0 else 0):
                 await self.fetch(row)

@@ -189,7 +189,7 @@ class FileUploads:
                     self._store.table.discard(upload_id)
                     self._state.sweep_due.notify()
 
-    async def open(self, nonce: bytes, index: int, file: EntryFile, offset: int = 0) -> OpenedFile:
+    async def open(self, nonce: bytes, index: int, file: EntryFile) -> OpenedFile:
         """Open a file of a staged entry."""
         sql = "SELECT id FROM file_uploads WHERE nonce = ? AND number = ? AND sha256 = ?"
         name = self._db.value(sql, (nonce, index, file.sha256))
@@ -197,7 +197,7 @@ class FileUploads:
             raise NotFound(f"the file {file.name!r} is no longer attached")
         with disk_errors():
             stream = await trio.to_thread.run_sync(self._store.folder.open, name, name)
-        return OpenedFile(file, offset, stream, lambda: None)
+        return OpenedFile(file, 0, stream, lambda: None)
 
 
 def _unknown(upload_id: str) -> NotFound:

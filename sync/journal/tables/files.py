@@ -114,16 +114,13 @@ class FileTable:
 
     def find(self, journal: str, place: EntryPlace, number: int) -> FileRow | None:
         """Return a file, or None if its entry is not stored, or a fork hides it."""
+        if number.bit_length() >= 64:  # too large for SQLite
+            return None
         condition = f"log = ? AND seq = ? AND number = ? AND journal = ? AND {IS_VISIBLE}"
         return next(iter(self.select(condition, (*place, number, journal))), None)
 
     def named(self, stored: str) -> FileRow | None:
         return next(iter(self.select("stored = ?", (stored,))), None)
-
-    def missing(self, journal: str, after: int = 0, limit: int = 64) -> list[FileRow]:
-        """Return files that this node lacks, in the order in which their entries arrived."""
-        condition = f"sponsor IS NULL AND journal = ? AND id > ? AND {IS_VISIBLE}"
-        return self.select(f"{condition} ORDER BY id LIMIT ?", (journal, after, limit))
 
     def first_only_here(self, log: Log, end: int) -> int:
         """Return the first of this node's entries with a file that no peer has, or else `end`."""

@@ -533,7 +533,7 @@ class Album(Sorter):
         self.append("cd")
         self.append("x", DIGEST)
         self.files = self.mesh.journals.store.files
-        (self.file,) = self.files.missing("notes")
+        (self.file,) = self.files.select("sponsor IS NULL")
         self.opens_at = opens_at
 
     def handle(self):
@@ -543,7 +543,7 @@ class Album(Sorter):
         while self.started():
             batch = store.get("monitor:notes").batch
             texts = [Entry.parse(data).text[0] for part in batch for data in store.read(part)]
-            if self.opens_at in texts and self.files.missing("notes"):
+            if self.opens_at in texts and self.files.select("sponsor IS NULL"):
                 self.report().missing_file = ("notes", str(self.file.place), 0)
                 self.fail(OFFLINE, is_local=True)
             else:

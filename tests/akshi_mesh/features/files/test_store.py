@@ -1,13 +1,17 @@
 """A node keeps exactly the files of its entries, within their quotas."""
 
+import errno
 import hashlib
 import random
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from akshi_mesh.api.errors import BadRequest, NotFound
+from akshi_mesh.features.files.checks import check_files
 from akshi_mesh.features.files.errors import FileHasSecret, FileNotAvailable, FilesFull, WrongBytes
-from akshi_mesh.features.files.folder import CHUNK_BYTES
+from akshi_mesh.features.files.folder import CHUNK_BYTES, FileFolder
 from akshi_mesh.features.files.sweeper import UPLOAD_KEPT_MS
 from sandbox.rules.secrets import Search, Watch
 from sync.journal.check import repair_journals
@@ -267,7 +271,7 @@ async def test_upgrade_finds_the_files_of_relayed_entries(ann, bob):
     bob.node.database.execute("DELETE FROM journal_files")
     migrations.STEPS[29](bob.node.database)
     await bob.restart()
-    assert [row.place for row in bob.files.table.missing("notes")] == [place]
+    assert [row.place for row in bob.files.table.select("sponsor IS NULL")] == [place]
 
 
 async def test_vanished_file_is_wanted_again(ann):
@@ -300,3 +304,33 @@ async def test_refusal_does_not_confirm_a_guessed_password(ann):
     await ann.upload(SECRET, owner="agent:a")
     with pytest.raises(FileHasSecret):
         await ann.upload(SECRET)
+
+
+@pytest.mark.parametrize("hashes", [False, True])
+async def test_check_keeps_a_sound_file_that_it_could_not_open(ann, monkeypatch, hashes):
+    place = await ann.attach(b"roof")
+    await ann.on_disk()
+    home = SimpleNamespace(files_path=ann.path)
+    with monkeypatch.context() as patch:
+        patch.setattr(FileFolder, "open", Mock(side_effect=OSError(errno.EACCES, "denied")))
+        findings, lost = check_files(home, ann.node.database, hashes=hashes)
+    assert "denied" in str(findings)
+    assert "0 of 1" in str(findings)
+    assert await ann.read(place) == b"roof"
+    assert lost == []
+
+
+async def test_check_of_sizes_renames_nothing(ann):
+    stored = ann.row(await ann.attach(b"roof")).stored
+    await ann.on_disk()
+    (ann.path / stored).write_bytes(b"ro")
+    home = SimpleNamespace(files_path=ann.path)
+    assert check_files(home, ann.node.database, hashes=False)[1] == [stored]
+    assert (ann.path / stored).exists()
+
+
+async def test_huge_index_names_no_file(ann):
+    place = await ann.attach(b"roof")
+    assert ann.files.fetched_bytes("notes", place, 1 << 64) == 0
+    with pytest.raises(NotFound):
+        await ann.files.open("notes", place, 1 << 64)
