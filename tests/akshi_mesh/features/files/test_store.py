@@ -9,10 +9,13 @@ from unittest.mock import Mock
 import pytest
 
 from akshi_mesh.api.errors import BadRequest, NotFound
-from akshi_mesh.features.files.checks import check_files
+from akshi_mesh.api.operation import OWNER
+from akshi_mesh.features.files import operations
+from akshi_mesh.features.files.checks import check_files, files_to_back_up
 from akshi_mesh.features.files.errors import FileHasSecret, FileNotAvailable, FilesFull, WrongBytes
 from akshi_mesh.features.files.folder import CHUNK_BYTES, FileFolder
 from akshi_mesh.features.files.sweeper import UPLOAD_KEPT_MS
+from akshi_mesh.features.files.task_files import TaskFiles
 from sandbox.rules.secrets import Search, Watch
 from sync.journal.check import repair_journals
 from sync.journal.content import FILES_MARK, EntryFile, text_with_files
@@ -129,6 +132,14 @@ async def test_staged_file_survives_a_restart_and_ends_with_its_task(mesh, ann, 
     ann.files.uploads.attach([upload.id], bytes.fromhex(entry_id))
     mesh.now_s += UPLOAD_KEPT_MS
     await ann.restart()
+    given = (Mock(path=ann.path), Mock(journals=()), ann.node.database)
+    ((saved, _),) = files_to_back_up(*given, everything=False)
+    assert (ann.path / saved).read_bytes() == b"thumb"
+    read = TaskFiles(ann.files, None).read
+    call = Mock(journal="notes", place=f"staged:{int(entry_id, 16)}", index=0, offset=0)
+    assert await read(Mock(task=Mock(id=bytes(32))), call) == b"thumb"
+    with pytest.raises(NotFound):
+        await read(Mock(task=Mock(id=b"another task")), call)
     engine = ann.node.engine
     with ann.node.database.transaction():
         (engine.commit_staged if succeeds else engine.drop_staged)(bytes(32))
@@ -334,3 +345,24 @@ async def test_huge_index_names_no_file(ann):
     assert ann.files.fetched_bytes("notes", place, 1 << 64) == 0
     with pytest.raises(NotFound):
         await ann.files.open("notes", place, 1 << 64)
+
+
+async def test_file_is_unlinked_only_after_its_erasure_is_on_disk(mesh, ann):
+    async def flushed():
+        existed.append(path.exists())
+
+    place = await ann.attach(b"roof")
+    path = ann.path / ann.row(place).stored
+    await ann.on_disk()
+    existed = []
+    ann.files.state.flushed = flushed
+    mesh.erase(ann.node, place)
+    assert await ann.on_disk() == []
+    assert existed == [True]
+
+
+async def test_download_refuses_a_different_file_at_the_same_place(ann):
+    place = str(await ann.attach(b"roof"))
+    expected = described(b"wall").sha256
+    with pytest.raises(NotFound, match="different hash"):
+        await operations.download.function(ann.files, OWNER, "notes", place, sha256=expected)

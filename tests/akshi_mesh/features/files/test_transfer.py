@@ -16,6 +16,7 @@ from akshi_mesh.features.files.transfer import fetcher, protocol, reads, sender
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.transport.streams.errors import StreamRefused, StreamReset
 from sandbox.runtimes.scan import scan
+from sync.keep import Keep
 from tests.akshi_mesh.features.files.linked_nodes import (
     JOURNAL,
     ON_DEMAND,
@@ -337,7 +338,7 @@ async def test_entry_is_undelivered_until_a_peer_that_fetches_files_has_them(tmp
         await until(lambda: not delivery.undelivered(JOURNAL, "bob"))
 
 
-async def test_peer_that_has_left_the_journal_is_no_second_copy(tmp_path):
+async def test_peer_that_has_left_the_journal_or_trims_it_is_no_second_copy(tmp_path):
     async with nodes(tmp_path, ann="", bob="") as (ann, bob):
         node = ann.node
         needed = partial(files_to_back_up, node.home, node.config, node.database, everything=False)
@@ -348,3 +349,5 @@ async def test_peer_that_has_left_the_journal_is_no_second_copy(tmp_path):
         await until(needed)
         await bob.link(ann)
         await until(lambda: not needed())
+        bob.configure(keep=Keep.parse("30d"))
+        await until(needed)
