@@ -99,12 +99,20 @@ async def file_in(view: View, task_id: str, parts: Parts) -> Response:
 
         response = Stream(pieces(), media)
         response.headers["content-length"] = str(blob.size)
-    response.headers["content-disposition"] = (
-        f"attachment; filename*=UTF-8''{quote(_name_of(part))}"
-    )
+    return as_download(response, _name_of(part))
+
+
+def as_download(response: Response, name: str) -> Response:
+    """Make browsers save `response` under a sanitized form of `name`."""
+    encoded = quote(_safe_name(name))
+    response.headers["content-disposition"] = f"attachment; filename*=UTF-8''{encoded}"
     return response
+
+
+def _safe_name(name: str) -> str:
+    return _NOT_IN_NAMES.sub("_", name[-100:])
 
 
 def _name_of(part: Mapping[str, Any]) -> str:
     unnamed = {"text": "long text.txt", "data": "data.json"}.get(kind_of(part), "file")
-    return _NOT_IN_NAMES.sub("_", str(part.get("filename") or unnamed))[-100:]
+    return _safe_name(str(part.get("filename") or unnamed))

@@ -15,6 +15,7 @@ With a reverse proxy or a certificate, the URL is stable and browsers can be pai
 then sent only over TLS. The URL comes from the configuration; proxy headers are never trusted.
 """
 
+import math
 import pkgutil
 import re
 import secrets
@@ -39,6 +40,7 @@ from starlette.types import Receive, Scope, Send
 
 from akshi_mesh.api.errors import BadRequest, ControlError, Denied, NotFound
 from akshi_mesh.api.operation import EVERYTHING, Caller
+from akshi_mesh.api.raw_http import RawResponse
 from akshi_mesh.api.server import Api
 from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.errors import OperatorError, Refused
@@ -228,6 +230,8 @@ class Dashboard:
                 else nullcontext()
             ):
                 response = await self._answer(request, session, cookie, is_live=is_live)
+                if isinstance(response, RawResponse):  # it times out only if it stalls
+                    scope["akshi.limit"].deadline = math.inf
                 for header, value in HEADERS.items():
                     response.headers.setdefault(header, value)
                 if session is None:

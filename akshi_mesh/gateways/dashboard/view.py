@@ -15,6 +15,7 @@ the current time. Use `ui.until`, `ui.ago` and `ui.at`, whose timestamps the scr
 """
 
 import hashlib
+import json
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
@@ -33,6 +34,7 @@ from akshi_mesh.api.operation import Caller, Operation
 from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.api.server import Api
 from akshi_mesh.api.shapes import NodeStatus
+from akshi_mesh.cli.output import size
 from akshi_mesh.features.peers.operations import PendingPeer
 from akshi_mesh.features.task.operations import UnreadPost
 from akshi_mesh.gateways.dashboard.markdown import to_html
@@ -233,6 +235,7 @@ def templates(cleaned: Callable[[str], str]) -> jinja2.Environment:
     found.filters.update(clock=clock, due=due, iso=iso, zone_name=zone_name)
     found.filters.update(did=short_did, capital=capital)
     found.filters.update(right=right, capability=capability, writer=writer)
+    found.filters.update(size=size, json=partial(json.dumps, ensure_ascii=False))
     found.filters["markdown"] = partial(to_html, shown=shown_as_prose)
     found.filters["prose"] = lambda text: escape(shown_as_prose(text))
     found.filters["revealed"] = shown_for_approval

@@ -9,9 +9,11 @@ from urllib.parse import urlencode
 import trio
 from starlette.responses import Response
 
+from akshi_mesh.api.errors import Denied
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.operations import EntryInfo, EntryPage, Note
 from akshi_mesh.features.schedule import operations as schedules
+from akshi_mesh.gateways.dashboard.pages.records import record_table
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from sandbox.capabilities.journal import Mode
 
@@ -27,7 +29,7 @@ LATEST_S: Final = 2.0  # per request; indexing a large journal continues with th
 
 
 async def journals(view: View) -> Response:
-    """Show one journal: its newest entries, or those that match a search."""
+    """Show one journal: its records, its newest entries, or those that match a search."""
     known = await view.call(operations.list_)
     name = view.path.get("name") or (known[0]["name"] if known else "")
     if not name:
@@ -39,10 +41,24 @@ async def journals(view: View) -> Response:
     older = {"q": query, "mode": mode, "by": author, **found.older}
     is_first = "after" not in view.query and "skip" not in view.query
     is_overview = is_first and not (query or author)
+    patches = sum(entry["record"] is not None for entry in found.entries)
+    # Reading records rules out a later `keep`, so a stray patch among entries must not cause it.
+    has_only_patches = 0 < patches == len(found.entries)
+    show = view.query.get("show", "records" if is_overview and has_only_patches else "entries")
+    table = None
+    if show in {"records", "conflicts"}:
+        try:
+            table = await record_table(view, name, conflicts=show == "conflicts")
+        except Denied as refusal:
+            found.notes.append({"text": str(refusal), "hint": refusal.hint})
+    shows_latest = is_overview and not (table or has_only_patches)
     return view.page(
         "journals.j2",
-        is_overview=is_overview,
-        latest=await _latest(view, name) if is_overview else None,
+        table=table,
+        show=show if table else "entries",
+        patches=patches,
+        shows_latest=shows_latest,
+        latest=await _latest(view, name) if shows_latest else None,
         consumers=await view.call(schedules.consumers, name) if is_overview else [],
         journals=known,
         name=name,

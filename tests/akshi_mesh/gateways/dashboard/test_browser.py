@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 import pytest
 from playwright.sync_api import Browser, Page, Request, Route, expect
 
+from akshi_mesh.client import File
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.spend import operations as spend
@@ -141,6 +142,7 @@ def test_every_page_is_accessible_and_escapes_hostile_text(page: Page) -> None:
     of_chats = {"/chat/{node}/{agent}/file", "/chat/{node}/{agent}/live"}
     in_stories = {"/tools/{agent}/{server}", "/chat/{node}/{agent}/edit"}
     others = {"/audit/export", "/tasks/{id}/file", "/approvals/{id}"}
+    others |= {"/journals/{name}/record", "/journals/{name}/files/{place}"}  # in their own test
     others |= {"/approvals/{node}/{id}/prompt", "/approvals/{node}/{id}/code"}
     assert len(seen) == len(routes - others - of_chats - in_stories)
 
@@ -402,3 +404,17 @@ def test_a_journal_entry_is_erased_after_a_question(page: Page, node: Node) -> N
     page.get_by_role("link", name="Journal slips").click()
     expect(page.get_by_role("main")).to_contain_text("1 entry was erased")
     expect(page.get_by_role("main")).not_to_contain_text("hunter2")
+
+
+def test_records_are_accessible_and_their_files_are_saved(page: Page, node: Node) -> None:
+    fields = {SCRIPT[:64]: SCRIPT, "photo": File(SCRIPT.encode(), name="<roof>.html")}
+    node.process.client.records("orders").update(SCRIPT, fields)
+    page.goto(f"{home_of(page)}/journals/orders")
+    assert list(find_problems(page)) == []
+    page.get_by_role("link", name=SCRIPT).click()
+    expect(page.get_by_role("heading", level=1)).to_have_text(f"Record {SCRIPT}")
+    assert list(find_problems(page)) == []
+    with page.expect_download() as download:
+        page.get_by_role("link", name="<roof>.html").first.click()
+    assert download.value.suggested_filename == "_roof_.html"
+    assert download.value.path().read_text() == SCRIPT

@@ -13,7 +13,8 @@ JOURNAL = {"name": "notes", "entries": 50}
 
 def entry(text: str) -> dict[str, Any]:
     who = {"author": "did:key:zA", "writer": "self", "originator": "", "originator_name": ""}
-    return {**who, "text": text, "tag": "north", "at_ms": 0, "place": "ab:0"}
+    content = {"text": text, "tag": "north", "record": None, "files": []}
+    return {**who, **content, "at_ms": 0, "place": "ab:0"}
 
 
 async def pages(path: str, *texts: str, scheduled=()) -> tuple[str, FakeApi]:
