@@ -72,7 +72,8 @@ class PeerInfo(TypedDict):
         remedy: The likeliest of the fixes in `hint`.
         seen_ms: When the peer was last connected, or null if it never was.
         entries_behind: The entries of shared journals that the peer has not confirmed, as of
-            `compared_ms`. Null if no journal has been compared since this node started.
+            `compared_ms`. Until a journal is compared after a start, only this node's entries
+            count, and it is null if none is known to be missing.
         unaccepted: Journals that this node offers and the peer has not accepted.
         gaps: What this node has lost, lacks or leaves out of the journals that both share.
         files: Null if this node has no files.

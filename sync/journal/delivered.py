@@ -7,7 +7,7 @@ have a gap there, or if a caller waits. Spec: docs/spec/journal.md.
 # ruff: noqa: S608 - only constants are interpolated into SQL
 
 import json
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import chain, islice
 from typing import Final, NamedTuple
 
@@ -78,6 +78,21 @@ class DeliveredLogs:
             (self._me, peer, journal),
         )
         return {key: _copy(*copy).lacking(size) for key, size, *copy in rows}
+
+    def backlogs(self, peer: bytes, is_tracked: Callable[[str], bool]) -> dict[str, int]:
+        """Count the stored own entries after the last that `peer` confirmed, by journal.
+
+        Release 0.9 stored no confirmations, so a journal without one counts only if `is_tracked`.
+        """
+        rows = self._db.rows(
+            "SELECT (SELECT name FROM journal_names WHERE id = l.journal), count(d.size),"
+            " sum(max(0, l.size - max(coalesce(d.size, 0), whole_from)))"
+            " FROM journal_logs l INDEXED BY journal_logs_author"
+            " LEFT JOIN delivered_logs d ON peer = ?2 AND log = key"
+            f" WHERE author IN {_OWN_AUTHORS} GROUP BY l.journal",
+            (self._me, peer),
+        )
+        return {name: count for name, confirmed, count in rows if confirmed or is_tracked(name)}
 
     def ask(self, peer: bytes, log_ids: Iterable[bytes], *, again: bool = False) -> list[Effect]:
         """Ask a connected peer about own logs. A question is only repeated with `again`."""

@@ -39,6 +39,8 @@ def checked_values(fields: Mapping[str, object]) -> dict[str, FieldValue]:
     for name, value in fields.items():
         if not is_field_name(name):
             why = "expected 1 to 64 printable characters that do not start with _"
+            if name == DELETED:
+                why = "to keep the record, update it with force and no fields; otherwise delete it"
             raise JournalError(f"invalid field name {name[:80]!r}: {why}")
         try:
             values[name] = FieldValue.of(value)

@@ -59,6 +59,14 @@ class RecordQuery(NamedTuple):
             (*self[:5], *(after or (0, "")), limit),
         )
 
+    def count_deleted(self, database: SqlConnection) -> int:
+        """Count the deleted records with a patch in `ranges`. Call it in a thread."""
+        sql = (
+            "SELECT count(*) FROM journal_records r WHERE r.journal = ?1"  # noqa: S608
+            f" AND r.value IS NULL AND NOT (stale OR is_oversized) AND {_IN_RANGES}"
+        )
+        return int(database.value(sql, self[:5]))
+
     def key_of(self, rows: Callable[..., Iterable[Any]], info: Mapping[str, Any]) -> Any:
         """Return (sort value or None,) if the `RecordInfo` matches. `rows` runs SQL on no table."""
         sql = (

@@ -16,7 +16,7 @@ REFERENCE = ROOT / "docs" / "reference"
 CLI = REFERENCE / "cli.md"
 GENERATED = "<!-- `make reference` generates the rest from --help. Edit only the Notes. -->\n"
 NOTES = "**Notes**\n\n"
-EVERYWHERE = {"--home", "-c", "--config", "--json", "--debug", "-h", "--help", "--version"}
+EVERYWHERE = {"--home", "-c", "--config", "--json", "--debug", "-h", "--help"}
 
 
 class Row(NamedTuple):
@@ -56,7 +56,11 @@ def rows_of(command: click.Command) -> list[Row]:
         if isinstance(parameter, click.Argument):
             name = parameter.make_metavar(context)
             about = getattr(parameter, "help", None)
-        elif parameter.hidden or set(parameter.opts) & EVERYWHERE:
+        elif (
+            parameter.hidden
+            or set(parameter.opts) & EVERYWHERE
+            or (parameter.is_flag and "--version" in parameter.opts)
+        ):
             continue
         else:
             name, about = parameter.get_help_record(context)

@@ -8,6 +8,7 @@ from akshi_mesh.config.model import JournalConfig
 from sync.journal.content import PATCH_MARK
 from sync.journal.entry import Entry
 from sync.journal.tables.rows import Log
+from sync.journal.tables.schema import JOURNAL_ID
 from sync.sql import SqlConnection
 
 RECORD_USE: Final = """CREATE TABLE IF NOT EXISTS record_use (
@@ -19,6 +20,13 @@ RECORD_USE: Final = """CREATE TABLE IF NOT EXISTS record_use (
 
 def has_used_records(database: SqlConnection, journal: str) -> bool:
     return bool(database.value("SELECT is_used FROM record_use WHERE journal = ?", (journal,)))
+
+
+def holds_records(database: SqlConnection, journal: str) -> bool:
+    """Return whether the oldest entry is a patch, which needs no record index."""
+    sql = f"SELECT data FROM journal_entries WHERE journal = {JOURNAL_ID} ORDER BY time LIMIT 1"  # noqa: S608
+    data = database.value(sql, (journal,))
+    return bool(data and Entry.field_of(data, "originator").endswith(PATCH_MARK))
 
 
 def note_use(database: SqlConnection, journal: str) -> None:

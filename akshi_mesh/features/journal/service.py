@@ -27,7 +27,7 @@ from akshi_mesh.features.journal.operations import (
     RefetchedJournal,
 )
 from akshi_mesh.features.journal.reader import JournalReader
-from akshi_mesh.features.journal.record_use import RECORD_USE, in_effect
+from akshi_mesh.features.journal.record_use import RECORD_USE, holds_records, in_effect
 from akshi_mesh.features.journal.search import AnswerT, JournalSearch, SearchResult
 from akshi_mesh.features.journal.settings import write_settings
 from akshi_mesh.features.journal.shares import shares_by_journal
@@ -390,6 +390,8 @@ class JournalService:
             self._last_search = (cache_key, result)
         found = self._last_search[1]
         page = self.reader().found(journal, found)
+        if holds_records(self.database, journal):
+            page["notes"].append({"text": "this journal's records are not searched", "hint": ""})
         page["notes"] += behind or self.shared_notes(journal, is_empty=False)
         return page
 

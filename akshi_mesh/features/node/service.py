@@ -29,6 +29,7 @@ from akshi_mesh.api.shapes import (
 )
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.features.journal.record_use import has_used_records
 from akshi_mesh.features.node.disk import DiskUse, check_presence
 from akshi_mesh.features.node.fsck import REPAIR, check_databases, check_entry_files, find_in_store
 from akshi_mesh.features.node.operations import MachineReport
@@ -169,6 +170,15 @@ class Peers:
         name = self._name_of(key)
         raise PeerSilent(f"no link to {name} yet (still retrying): {why}", hint=hint)
 
+    def _stored_backlog(self, key: bytes) -> int | None:
+        """Return None instead of 0, because delivery is stored only for this node's entries."""
+        if self._links.is_linked(key) or not self._node.directory.last_seen_ms(key):
+            return None
+        engine = self._mesh.journals
+        database = engine.store.database
+        counts = engine.delivered.backlogs(key, lambda name: has_used_records(database, name))
+        return sum(counts[name] for name in counts if engine.peers.may_sync(key, name)) or None
+
     def _info(self, key: bytes, link: LinkInfo | None) -> PeerInfo:
         trusted = self._trust.store.get(key)
         name = self._trust.name_of(key)
@@ -206,7 +216,7 @@ class Peers:
             "cause": cause,
             "remedy": (link.remedy if link and hint else None) or hint,
             "seen_ms": self._node.directory.last_seen_ms(key),
-            "entries_behind": backlog.entries,
+            "entries_behind": backlog.entries if backlog.compared_ms else self._stored_backlog(key),
             "compared_ms": backlog.compared_ms,
             "unaccepted": list(backlog.unaccepted),
             "refused_journals": list(backlog.refused),

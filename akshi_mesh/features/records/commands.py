@@ -2,17 +2,19 @@
 
 import json
 import warnings
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
-from akshi_mesh.api.errors import NotFound
+from akshi_mesh.api.errors import NotFound, RecordConflict
 from akshi_mesh.cli import output
 from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.cli.shortened import note_shortened, same_command
 from akshi_mesh.cli.transfers import Destination, save_file, write_with_files
+from akshi_mesh.client.errors import PartlyWritten
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.journal.erase_command import confirm_erasure
 from akshi_mesh.features.journal.operations import FileSource, Note
@@ -106,6 +108,8 @@ def get(
         cells[name] = f"conflict: {', '.join(values)}"
     output.print_lines(f"{record['id']}: version {record['version']}")
     output.print_table(((_name(name), cell) for name, cell in cells.items()), indent="  ")
+    if "_deleted" in record["conflicts"]:
+        output.hint("to keep the record, update it with --force and no fields; otherwise delete it")
 
 
 def save(
@@ -196,11 +200,12 @@ def update(
         )
         return written
 
-    if files:
-        paths = parse_files(files, values, is_stdin_used="-" in (fields or ()))
-        write = write_with_files(session, journal, paths, send)
-    else:
-        write = send()
+    with _hinting(conflict="to resolve it, add --force, or the --version that `get` prints"):
+        if files:
+            paths = parse_files(files, values, is_stdin_used="-" in (fields or ()))
+            write = write_with_files(session, journal, paths, send)
+        else:
+            write = send()
     _print_write(session, write, f"wrote {', '.join(write['fields']) or 'the record'}")
 
 
@@ -224,7 +229,8 @@ def update_many(
     """Create or update one record for each row of a file.
 
     Cells are text unless --type names their column, and an empty cell clears its field. The whole
-    file is checked first, and then written in order, up to 500 records per transaction.
+    file is checked first, and then written in order, up to 500 records per transaction. Importing
+    again overwrites newer edits.
 
     Example: akshi-node records update-many orders orders.csv --type hours=number
     """
@@ -233,6 +239,7 @@ def update_many(
     with (
         warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as notes,
         output.progress("writing"),
+        _hinting(erased="remove its row from the file", conflict="resolve it, or remove its row"),
     ):
         writes = records.update_many(
             updates, force=force, idempotency_key=idempotency_key, atomic=False
@@ -290,6 +297,17 @@ def erase(
     session.answer(report, text=lines)
     print_notes(report["notes"])
     output.note("backups, task results, agents' databases and indirect peers may keep copies")
+
+
+@contextmanager
+def _hinting(**hints: str) -> Iterator[None]:
+    """Replace the hint of a refusal, by its reason."""
+    try:
+        yield
+    except (RecordConflict, PartlyWritten) as error:
+        refusal = error.__cause__ if isinstance(error, PartlyWritten) else error
+        error.hint = hints.get(getattr(refusal, "reason", ""), error.hint)
+        raise
 
 
 def print_notes(notes: Sequence[Note]) -> None:

@@ -1,8 +1,9 @@
 """Parse the fields on a command line, and the records in a CSV or JSON Lines file."""
 
 import json
-from collections.abc import Sequence
-from contextlib import ExitStack
+import shlex
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -70,6 +71,7 @@ def read_updates(
     if not set(kinds.values()) <= TYPES.keys():
         raise UsageError(f"--type takes COLUMN=TYPE, where TYPE is one of {', '.join(TYPES)}")
     updates: dict[str, Json] = {}
+    delimiter = ""
     with ExitStack() as stack:
         rows = open_input_file(stack, file, FORMATS, file_format, encoding, keep_quotes=keep_quotes)
         rows.rerun_flags = ""
@@ -79,7 +81,8 @@ def read_updates(
             try:
                 row = part["data"]
                 if rows.format == "csv":
-                    row = _converted(row, kinds, part["metadata"]["akshi"]["csv"])
+                    delimiter = part["metadata"]["akshi"]["csv"]
+                    row = _converted(row, kinds, delimiter)
                 record_id, fields = _split(row, id_field)
                 if record_id in updates:
                     raise UsageError(f"the ID {record_id!r} occurs a second time")
@@ -89,7 +92,23 @@ def read_updates(
                 why = f"{rows.name}, line {rows.line}: {failure}; nothing was written"
                 raise UsageError(why, hint=getattr(failure, "hint", "")) from None
             updates[record_id] = fields
+    if delimiter and (flags := shlex.join(_type_flags(list(updates.values()), delimiter))):
+        output.note(f"cells are stored as text; for numbers and booleans, repeat with {flags}")
     return updates
+
+
+def _type_flags(rows: list[Json], delimiter: str) -> Iterator[str]:
+    """Yield --type for each column of text whose cells are all numbers or all booleans."""
+    for name in rows[0]:
+        cells = {row[name] for row in rows if isinstance(row.get(name), str)}
+        if not cells or any(cell.startswith(("0", "+")) and cell[1:].isdigit() for cell in cells):
+            continue  # a postal code or a phone number would lose its first character
+        for kind in ("integer", "number", "boolean"):
+            with suppress(UsageError, Mismatch):
+                for cell in cells:
+                    _converted({name: cell}, {name: kind}, delimiter)
+                yield from ("--type", f"{name}={kind}")
+                break
 
 
 def _converted(cells: dict[str, str], kinds: dict[str, str], delimiter: str) -> Json:

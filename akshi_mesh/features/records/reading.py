@@ -168,6 +168,11 @@ class RecordReads:
         position, start = _parse_cursor(after) if after else (None, None)
         limit = max(1, min(limit, PAGE_MAX))
         notes = await self._journals.fetch_from_keepers(query.journal)
+        if query.ranges not in {None, "{}"} and not after:
+            await self._refresh(index)
+            if count := await self._journals.ask(lambda view: query.count_deleted(view.database)):
+                text = f"this list omits deletes ({count:,}) that have not reached that peer"
+                notes.append({"text": text, "hint": ""})
         looks_ahead = bool(query.order_by or after)
         removals = None
         while removals != index.removals():

@@ -279,6 +279,40 @@ def test_wrong_column_type_is_refused(plain, command, kind):
     assert (done.code, plain.list()) == (2, [])
 
 
+def test_import_names_the_types_that_its_columns_seem_to_have(plain, command):
+    rows = b"id,is out,n,kg,zip,name,empty\n1,FALSE,3,2.5,01234,7,\n2,true,,1,12345,Ada,\n"
+    said = command("update-many", "-", "--format", "csv", stdin=rows).err
+    flags = shlex.split(said.partition("repeat with")[2])
+    assert flags[1::2] == ["is out=boolean", "n=integer", "kg=number"]
+    assert "--type" not in command("update-many", "-", "--format", "csv", *flags, stdin=rows).err
+    assert len(plain.list(where={"is out": False, "n": 3, "kg": 2.5})) == 1
+
+
+@pytest.mark.parametrize("erased", [0, UPDATES_MAX])
+def test_import_says_to_remove_an_erased_row(plain, command, erased):
+    plain.update(str(erased), {})
+    plain.erase(str(erased))
+    rows = "\n".join(json.dumps({"id": number}) for number in range(erased + 1))
+    assert "hint: remove its row" in command("update-many", "-", stdin=rows.encode()).err
+
+
+def test_recipe_finds_the_values_that_search_omits(node, plain, capsys):
+    plain.update_many({name: {"by": "Jo MÜLLER"} for name in ("current", "deleted", "old")})
+    plain.update_many({name: {"by": "Ada"} for name in ("old", "other")})
+    plain.delete("deleted")
+    assert "not searched" in node.type("journal", "search", plain.journal, "Müller").err
+    node.must("journal", "append", "diary", "text")
+    assert "not searched" not in node.type("journal", "search", "diary", "Müller").err
+    page = (world.ROOT / "docs/reference/records.md").read_text()
+    recipe = page.split("```python")[-1].split("```")[0].replace('"orders"', repr(plain.journal))
+    exec(recipe, {"node": node.process.client})
+    assert sorted(capsys.readouterr().out.split()) == ["current", "deleted", "old"]
+
+
+def test_reference_has_the_version_option():
+    assert "`--version VERSION`" in (world.ROOT / "docs/reference/cli.md").read_text()
+
+
 def test_any_word_gives_json_fields_or_a_usage_error():
     rng = random.Random(1)
     pieces = ["a", "=", ":=", "{", "}", '"', "[", "1", "e999", "NaN", "null", " ", "\udc80"]

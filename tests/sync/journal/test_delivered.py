@@ -68,6 +68,20 @@ def test_delivery_costs_no_message_and_survives_a_restart(mesh):
     assert (mesh.lacking(bob), mesh.lacking(cat)) == ([(2, 3)], [(0, 3)])
 
 
+def test_stored_backlog_omits_what_an_older_release_may_have_delivered(mesh):
+    ann, bob, _ = mesh.nodes
+    mesh.connect(ann, bob)
+    mesh.write_all("ab")
+    mesh.settle(60)
+    mesh.cut_all()
+    mesh.write_all("c")
+    ann.start(mesh.now)
+    assert ann.engine.delivered.backlogs(bob.id, lambda _: False) == {"notes": 1}
+    with ann.database.transaction():
+        ann.database.execute("DELETE FROM delivered_logs")
+    assert ann.engine.delivered.backlogs(bob.id, lambda _: False) == {}
+
+
 def test_question_confirms_without_waiting_for_a_digest(mesh):
     ann, bob, _ = mesh.nodes
     mesh.connect(ann, bob)

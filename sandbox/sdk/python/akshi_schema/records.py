@@ -297,6 +297,9 @@ class RecordCodec:
     def _field(self, name: str) -> RecordField:
         """Return the field that the caller means, by its alias or its attribute."""
         if name not in self._named and not self._is_open:
+            if name == "_deleted":
+                how = "to keep the record, update it with force and no fields; otherwise delete it"
+                raise Mismatch(("", f"'_deleted' is not a field: {how}"))
             raise Mismatch(("", f"unknown field {name!r} (expected {', '.join(self._fields)})"))
         return self._named.get(name) or self._stored(name)
 

@@ -1,11 +1,15 @@
 """Records on real nodes: tokens, retention, restarts, warnings and a hub that runs 0.9."""
 
+import runpy
+import sys
 from contextlib import closing
+from dataclasses import make_dataclass
+from unittest.mock import Mock
 
 import pytest
 
 from akshi_mesh.api.errors import Denied, NotFound, PositionLost, RecordConflict
-from akshi_mesh.client import connect
+from akshi_mesh.client import Error, File, connect
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.node import operations as nodes
 from akshi_mesh.features.records import operations as records
@@ -116,6 +120,69 @@ def test_records_survive_a_stop_and_a_compaction(pair):
     assert [(change["id"], change["record"]) for change in batch.changes] == [("a", None)]
     with pytest.raises(PositionLost):
         next(call(laptop, records.watch, "other", after=position))
+
+
+@pytest.fixture(scope="module")
+def contested(pair):
+    """Records that the laptop edited while the office deleted them."""
+    office, laptop = pair
+    theirs, orders = (node.process.client.records("orders") for node in pair)
+    for name in ("typed", "plain", "keep", "delete", "photo"):
+        theirs.update(name, {})
+        theirs.delete(name)
+        orders.update(name, {"n": 1, "photo": File(b"roof")})
+    office.trust(laptop, "journal:orders", address=False)
+    laptop.trust(office, "journal:orders")
+    wait_until(lambda: get(laptop, "orders", "photo")["conflicts"], "the last conflict")
+    return orders
+
+
+@pytest.mark.parametrize(
+    ("name", "kind"), [("plain", None), ("typed", make_dataclass("N", [("n", int)]))]
+)
+def test_writing_the_deleted_field_says_how_to_choose(pair, contested, name, kind):
+    orders = pair[1].process.client.records("orders", kind)
+    version = orders.get(name).version
+    with pytest.raises(Error, match="force and no fields"):
+        orders.update(name, {"_deleted": False}, version=version, force=True)
+    orders.update(name, {}, version=version, force=True)
+    assert not contested.get(name).conflicts
+
+
+def test_commands_say_how_to_resolve_a_contested_delete(pair, contested):
+    _, laptop = pair
+    assert "--force and no fields" in laptop.must("records", "get", "orders", "keep").err
+    assert "--version" in laptop.type("records", "update", "orders", "keep", "n=2").err
+    laptop.must("records", "update", "orders", "keep", "--force")
+    laptop.must("records", "delete", "orders", "delete")
+    assert (contested.get("keep").conflicts, contested.get("delete")) == ({}, None)
+
+
+def test_thumbnail_agent_leaves_a_contested_delete_to_the_user(contested, monkeypatch):
+    sdk = Mock(records=lambda _: contested, File=lambda *_, name: name)
+    monkeypatch.setitem(sys.modules, "akshi", sdk)
+    monkeypatch.setitem(sys.modules, "PIL", Mock())
+    agent = runpy.run_path(world.ROOT / "examples/inspections/thumbnails/agent.py")
+    agent["answer"](Mock(entries=[Mock(record="photo")]))
+    assert "_deleted" in contested.get("photo").conflicts
+
+
+def test_unsent_delete_is_reported_after_an_offline_restart():
+    with world.directory() as parent:
+        office, laptop = (world.node(parent, name) for name in ("office", "laptop"))
+        with world.running(office, laptop):
+            call(office, records.update, "orders", "17", {})
+            call(laptop, records.update, "private", "17", {})
+            share(office, laptop, "orders")
+            wait_until(lambda: get(laptop, "orders"), "the record")
+            office.process.stop()
+            unsynced = ("records", "list", "orders", "--unsynced", "office")
+            assert "deletes" not in laptop.must(*unsynced).err
+            call(laptop, records.delete, "orders", "17")
+            laptop.process.stop()
+            laptop.start()
+            said = laptop.must("peers").out, laptop.must(*unsynced).err
+            assert ("behind by 1 entry" in said[0], "deletes (1)" in said[1]) == (True, True)
 
 
 @pytest.mark.job("night")
