@@ -11,7 +11,7 @@ from sync.records.merge import MergedRecord, PlacedPatch
 from sync.records.patch import Patch
 from tests.vectors.load import vectors
 
-VECTORS = vectors("records")
+VECTORS = vectors("patches")
 
 
 def merge(entries):
