@@ -9,7 +9,7 @@ built later, a `build` function wraps the call in a lambda.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from akshi_mesh.context.posts import Posts
@@ -43,7 +43,7 @@ class Providers:
     fleet: mesh.MemberFinder
     discovery: mesh.DiscoveryProvider
     directory: mesh.DirectoryProvider
-    files: Any  # a `FileService`, for the features that may import it
+    files: mesh.FilesProvider
     pool: mesh.PoolProvider
     clients: owner.ClientsProvider
     dashboard: owner.DashboardProvider

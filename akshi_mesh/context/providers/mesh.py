@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 if TYPE_CHECKING:
-    from akshi_mesh.api.shapes import JournalGap, PoolInfo
+    from akshi_mesh.api.shapes import JournalGap, PeerFiles, PoolInfo
     from akshi_mesh.context.providers.agents import Encoder
     from akshi_mesh.transport.broker_session import BrokerSession
     from akshi_mesh.transport.broker_url import BrokerUrl
     from sandbox.formats.a2a.profile import Profile
     from sandbox.rules.permissions import Permissions
+    from sync.journal.entry import EntryPlace
+    from sync.journal.tables.files import FileRow
     from sync.tasks.views import TaskView
 
 
@@ -130,8 +132,28 @@ class PoolProvider(Protocol):
         """Return why a pool task has not been assigned to a member, and a hint."""
 
 
+class FilesProvider(Protocol):
+    @property
+    def uploads(self) -> Any:
+        """The `FileUploads`, whose methods take the journal feature's own types."""
+
+    async def fetch(self, row: FileRow) -> None:
+        """Return when a missing file is held, or cannot be fetched."""
+
+    def with_peer(self, peer: bytes) -> PeerFiles | None:
+        """Return what is left to exchange with `peer`, or None if this node has no files."""
+
+    def has_files(self, journal: str, places: Sequence[EntryPlace], peer: bytes) -> bool:
+        """Return whether `peer` has the files of these entries. Raises Denied if it never will."""
+
+    def awaiting_files(self, journal: str, peer: bytes) -> set[EntryPlace]:
+        """Return the entries whose files were attached here, and that `peer` has yet to fetch."""
+
+
 class JournalProvider(Protocol):
     encoder: Encoder | None
+
+    def has_used_records(self, journal: str) -> bool: ...
 
     def may_share(self, journal: str) -> bool:
         """Return whether `journal` can be shared with a new peer immediately."""

@@ -1,7 +1,7 @@
 """The service for the files of entries. It loads its parts when the node first has a file."""
 
-from collections.abc import AsyncIterable, Awaitable, Iterable
-from functools import cache, cached_property
+from collections.abc import AsyncIterable, Iterable, Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
@@ -11,8 +11,6 @@ from akshi_mesh.features.files.state import FileState, owner_of
 from akshi_mesh.features.journal.config import QuotaConfig
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import settled_ms
-from sandbox.pacing.signal import Signal
-from sync.hook import Hook
 from sync.journal.entry import EntryPlace
 from sync.journal.tables.files import FileRow
 
@@ -35,21 +33,17 @@ _IS_USED: Final = (
 class FileService:
     """Stores and opens files. Its callers check who may read or write a journal.
 
-    Attributes:
-        changed: Notified when a file is listed, stored, lost or deleted. Use `watch`.
-        fetch: Returns when a missing file is held, or cannot be fetched.
+    Without a `node`, it exchanges no files with peers.
     """
 
     owner_of = staticmethod(owner_of)
 
-    def __init__(self, state: FileState) -> None:
+    def __init__(self, state: FileState, node: "NodeContext | None" = None) -> None:
         self.state = state
         self.table = state.table
-        self.changed = Signal()
-        self.fetch: Hook[[FileRow], Awaitable[None]] = Hook(_fetch_nothing)
-        self.with_peer: Hook[[bytes], PeerFiles | None] = Hook(lambda _peer: None)
+        self._node = node
         self._used = trio.Event()
-        self.table.observers.append(self._note_change)
+        self.table.observers.append(lambda _row: state.sweep_due.notify())
 
     @cached_property
     def store(self) -> "FileStore":
@@ -75,9 +69,28 @@ class FileService:
 
         return FileReader(self.store)
 
-    def _note_change(self, _row: FileRow) -> None:
-        self.changed.notify()
-        self.state.sweep_due.notify()
+    @cached_property
+    def exchange(self) -> "FileExchange":
+        from akshi_mesh.features.files.transfer.exchange import FileExchange
+
+        assert self._node is not None, "the node runs"
+        return FileExchange(self._node, self.store, self._reader)
+
+    async def fetch(self, row: FileRow) -> None:
+        if self._node is not None:
+            await self.exchange.reads.fetch(row)
+
+    def _has_any(self) -> bool:
+        return bool(self.state.database.value("SELECT 1 FROM journal_files LIMIT 1"))
+
+    def with_peer(self, peer: bytes) -> "PeerFiles | None":
+        return self.exchange.reports.with_peer(peer) if self._used.is_set() else None
+
+    def has_files(self, journal: str, places: Sequence[EntryPlace], peer: bytes) -> bool:
+        return not self._has_any() or self.exchange.reports.has_files(journal, places, peer)
+
+    def awaiting_files(self, journal: str, peer: bytes) -> set[EntryPlace]:
+        return self.exchange.reports.awaiting_files(journal, peer) if self._has_any() else set()
 
     async def receive(
         self, owner: str, journal: str, chunks: AsyncIterable[bytes], *, size_bytes: int | None
@@ -139,10 +152,6 @@ class FileService:
         await self.sweeper.run()
 
 
-async def _fetch_nothing(_row: FileRow) -> None:
-    pass
-
-
 def build(node: "NodeContext") -> FileService:
     def confirm_erasures() -> None:
         with node.mesh.transaction():
@@ -161,7 +170,7 @@ def build(node: "NodeContext") -> FileService:
         strong_secrets=node.strong_secrets,
         on_unlinked=confirm_erasures,
     )
-    service = node.files = FileService(state)
+    node.files = service = FileService(state, node)
     node.early_runs.append(service.run)
     node.erasure.steps.insert(0, service.purge)
     node.warnings.append(service.warnings)
@@ -170,22 +179,15 @@ def build(node: "NodeContext") -> FileService:
 
 
 def _add_transfer(node: "NodeContext", service: FileService) -> None:
-    @cache
-    def exchange() -> "FileExchange":
-        from akshi_mesh.features.files.transfer.exchange import FileExchange
-
-        return FileExchange(node)
-
     async def run(*, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
         await service.wait_used()
-        await exchange().run()
+        await service.exchange.run()
 
     for name in ("file-list", "file-get"):
         node.links.streams.serve(
             name,
-            handle=lambda stream: exchange().sender.serve(stream),
-            check=lambda stream: exchange().sender.check(stream),
+            handle=lambda stream: service.exchange.sender.serve(stream),
+            check=lambda stream: service.exchange.sender.check(stream),
         )
-    service.fetch.fill(lambda row: exchange().reads.fetch(row))
     node.early_runs.append(run)

@@ -12,11 +12,11 @@ from akshi_mesh.process.machine_clock import now
 from sandbox.formats.hints import run_on
 from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable
-from sync.hook import Hook
 from sync.journal.delivered import Span
 from sync.journal.entry import EntryPlace, check_name
 
 if TYPE_CHECKING:
+    from akshi_mesh.context.providers.mesh import FilesProvider
     from akshi_mesh.transport.links import Links
     from sync.engine import SyncEngine
 
@@ -33,17 +33,15 @@ class JournalDelivery:
         trust: TrustedNodes,
         links: "Links",
         keeper_tags: Callable[[str], Collection[str]],
+        files: "FilesProvider",
     ) -> None:
+        self._files = files
         self._mesh = mesh
         self._logs = mesh.journals.delivered
         self._trust = trust
         self._links = links
         self._keeper_tags = keeper_tags
         self.changed = Signal()  # makes the waiters check again
-        # Returns whether a peer has the files of these entries. Raises if it will not fetch them.
-        self.has_files: Hook[[str, Sequence[EntryPlace], bytes], bool] = Hook(lambda *_: True)
-        # Returns the own entries with a file that a peer has yet to fetch.
-        self.awaiting_files: Hook[[str, bytes], set[EntryPlace]] = Hook(lambda *_: set())
         self._logs.on_change.fill(self.changed.notify)
 
     def own_places(self, journal: str, texts: Sequence[str]) -> list[EntryPlace]:
@@ -67,7 +65,7 @@ class JournalDelivery:
         for key in keys:
             self._ask(key, first, is_waiting=False)
         entries = [(log, *span) for log, spans in first.items() for span in spans]
-        awaiting = [self.awaiting_files(journal, key) for key in keys] or [set()]
+        awaiting = [self._files.awaiting_files(journal, key) for key in keys] or [set()]
         return entries + [(log, seq, seq + 1) for log, seq in set.intersection(*awaiting)]
 
     async def wait(
@@ -97,7 +95,7 @@ class JournalDelivery:
             refused = {key: self._refusal(journal, key) for key in keys}
             for key in keys:
                 try:
-                    if not files or self.has_files(journal, missing, key):
+                    if not files or self._files.has_files(journal, missing, key):
                         missing = self._missing(key, missing)
                 except Denied as refusal:  # another keeper may fetch the files
                     refused[key] = refused[key] or refusal

@@ -27,7 +27,12 @@ from akshi_mesh.features.journal.operations import (
     RefetchedJournal,
 )
 from akshi_mesh.features.journal.reader import JournalReader
-from akshi_mesh.features.journal.record_use import RECORD_USE, holds_records, in_effect
+from akshi_mesh.features.journal.record_use import (
+    RECORD_USE,
+    has_used_records,
+    holds_records,
+    in_effect,
+)
 from akshi_mesh.features.journal.search import AnswerT, JournalSearch, SearchResult
 from akshi_mesh.features.journal.settings import write_settings
 from akshi_mesh.features.journal.shares import shares_by_journal
@@ -216,6 +221,9 @@ class JournalService:
 
     def gaps_with(self, peer: bytes) -> list[JournalGap]:
         return self.gaps.with_peer(peer) if self.gaps else []
+
+    def has_used_records(self, journal: str) -> bool:
+        return has_used_records(self.database, journal)
 
     def may_share(self, journal: str) -> bool:
         return self.sharing.may_share(journal)
@@ -541,7 +549,7 @@ def _author_name(node: "NodeContext", public_key: bytes) -> str:
 def _build_delivery(node: "NodeContext", policy: "KeeperPolicy") -> "JournalDelivery":
     from akshi_mesh.features.journal.delivery import JournalDelivery
 
-    return JournalDelivery(node.mesh, node.trust, node.links, policy.tags)
+    return JournalDelivery(node.mesh, node.trust, node.links, policy.tags, node.files)
 
 
 def _build_followers(node: "NodeContext", service: JournalService) -> None:

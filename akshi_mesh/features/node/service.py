@@ -29,7 +29,6 @@ from akshi_mesh.api.shapes import (
 )
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.node_context import NodeContext
-from akshi_mesh.features.journal.record_use import has_used_records
 from akshi_mesh.features.node.disk import DiskUse, check_presence
 from akshi_mesh.features.node.fsck import REPAIR, check_databases, check_entry_files, find_in_store
 from akshi_mesh.features.node.operations import MachineReport
@@ -175,8 +174,7 @@ class Peers:
         if self._links.is_linked(key) or not self._node.directory.last_seen_ms(key):
             return None
         engine = self._mesh.journals
-        database = engine.store.database
-        counts = engine.delivered.backlogs(key, lambda name: has_used_records(database, name))
+        counts = engine.delivered.backlogs(key, self._node.journal.has_used_records)
         return sum(counts[name] for name in counts if engine.peers.may_sync(key, name)) or None
 
     def _info(self, key: bytes, link: LinkInfo | None) -> PeerInfo:

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from dataclasses import asdict
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import trio
 
@@ -43,6 +43,7 @@ from sync.records.staged import (
 from sync.records.writing import ChangeRequest, PlannedWrite, plan_writes
 
 if TYPE_CHECKING:
+    from akshi_mesh.features.files.service import FileService
     from akshi_mesh.features.records.service import RecordService
 
 PAGE_MAX: Final = 100  # records; each is decoded on the event loop, to find its places
@@ -95,7 +96,7 @@ class RecordAdapter:
         self._node = node
         self._records = records
         self._reads = reads
-        self.files = TaskFiles(node.files, nursery)
+        self.files = TaskFiles(cast("FileService", node.files), nursery)
 
     async def read(self, context: CallContext, call: calls.RecordRead) -> Json:
         with _as_faults():

@@ -19,6 +19,8 @@ from sync.support import Feature
 
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
+    from akshi_mesh.features.files.reading import FileReader
+    from akshi_mesh.features.files.store import FileStore
     from akshi_mesh.features.journal.service import JournalService
 
 GATHER_S: Final = 0.02  # changes within this time are passed on together
@@ -29,19 +31,16 @@ REVIEW_S: Final = 3_600.0  # until a peer that sent wrong bytes, or a full keepe
 class FileExchange:
     """Assembles the parts of the transfer."""
 
-    def __init__(self, node: "NodeContext") -> None:
+    def __init__(self, node: "NodeContext", store: "FileStore", reader: "FileReader") -> None:
         journals = cast("JournalService", node.journal)
         assert journals.keepers is not None, "the node runs"
         self._keepers = journals.keepers
-        self.peers = peers = FilePeers(node)
+        self.peers = peers = FilePeers(node, store)
         self.holders = FileHolders(peers, journals.delivery.changed)
         self.fetcher = FileFetcher(peers, self.holders)
         self.reads = FileReads(peers, self.holders, self.fetcher)
-        self.sender = FileSender(peers, self.holders, self.reads)
+        self.sender = FileSender(peers, self.holders, self.reads, reader)
         self.reports = FileReports(peers, self.holders, self.fetcher, self.sender)
-        journals.delivery.has_files.fill(self.reports.has_files)
-        journals.delivery.awaiting_files.fill(self.reports.awaiting_files)
-        node.files.with_peer.fill(self.reports.with_peer)
         node.warnings.append(self.reports.warnings)
         self._due = Signal()
         self._changed = FileRanges()

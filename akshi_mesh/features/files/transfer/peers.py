@@ -73,9 +73,9 @@ class FilePeers:
         wrong: The peers that sent wrong bytes, each with the row ID of the file.
     """
 
-    def __init__(self, node: "NodeContext") -> None:
+    def __init__(self, node: "NodeContext", store: "FileStore") -> None:
         self.node = node
-        self.store: FileStore = node.files.store
+        self.store = store
         self.table: FileTable = self.store.table
         self.sharing = node.mesh.journals.sharing
         self.links: dict[bytes, FileLink] = {}

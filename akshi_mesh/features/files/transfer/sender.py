@@ -5,6 +5,7 @@ from collections import Counter
 from contextlib import suppress
 from typing import Final
 
+from akshi_mesh.features.files.reading import FileReader
 from akshi_mesh.features.files.transfer import protocol
 from akshi_mesh.features.files.transfer.holders import FileHolders
 from akshi_mesh.features.files.transfer.peers import (
@@ -28,11 +29,14 @@ STREAMS_MAX: Final = 2 * READS_MAX  # per peer; each holds one chunk in memory
 class FileSender:
     """Serves a file only to a peer to which this node would send its entry."""
 
-    def __init__(self, peers: FilePeers, holders: FileHolders, reads: FileReads) -> None:
+    def __init__(
+        self, peers: FilePeers, holders: FileHolders, reads: FileReads, reader: FileReader
+    ) -> None:
         self.sending: dict[LinkStream, FileInTransit] = {}
         self._peers = peers
         self._holders = holders
         self._reads = reads
+        self._reader = reader
         self._streams = Counter[bytes]()
 
     def check(self, stream: LinkStream) -> None:
@@ -104,8 +108,7 @@ class FileSender:
         opened = None
         if row and row.is_held and offset <= row.size_bytes:
             with suppress(*FAILURES):  # one unreadable file must not hold up the others
-                files = self._peers.node.files
-                opened = await files.open(row.journal, row.place, row.number, offset=offset)
+                opened = await self._reader.open(row, offset=offset, scan_secrets=False)
         elif row and not row.is_held and stream.request.get("forward") is True:
             self._reads.want(row, stream.peer)
         if row is None or opened is None:

@@ -93,20 +93,20 @@ class LinkedNode:
     def stall(self, place):
         """Stop sending a file after its first MiB, until the returned event is set."""
         resume = trio.Event()
-        real_open = self.node.files.open
+        real_open = self.node.files._reader.open
 
-        async def stalling_open(journal, opened_place, index, **options):
-            file = await real_open(journal, opened_place, index, **options)
+        async def stalling_open(row, **options):
+            file = await real_open(row, **options)
 
             async def read(size_bytes):
-                if file.offset and opened_place == place:
+                if file.offset and row.place == place:
                     await resume.wait()
                 return await OpenedFile.read(file, size_bytes)
 
             file.read = read
             return file
 
-        self.node.files.open = stalling_open
+        self.node.files._reader.open = stalling_open
         return resume
 
 

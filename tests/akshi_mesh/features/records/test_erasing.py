@@ -27,9 +27,12 @@ async def test_record_that_takes_no_delete_is_still_erased_for_good(kind, nurser
             with mesh.transaction():
                 desk.engine.wake(desk.journals.clock())
 
+    async def ask(question):  # a thread cannot copy the in-memory database while it is written
+        return question(desk.journals.reader())
+
     desk = Desk()
     mesh = desk.journals.mesh
-    desk.journals.eraser = JournalEraser(mesh, Mock(store=()), Path("node.db"), desk.journals.ask)
+    desk.journals.eraser = JournalEraser(mesh, Mock(store=()), Path("node.db"), ask)
     places = desk.sign("17", *map(str, UNUSABLE[kind]))
     nursery.start_soon(keep_waking)
     report = await operations.erase.function(desk.records, "notes", "17")
