@@ -50,6 +50,7 @@ def tests() -> list[str]:
         "tests/akshi_mesh/assistant/documents/notes/test_*.py",
         *(f"tests/identity/test_{name}.py" for name in ("attestation", "author", "revocation")),
         *(f"tests/identity/test_{name}.py" for name in ("inference_right", "membership")),
+        "tests/identity/test_eraser_right.py",
         *(
             f"tests/identity/test_*{name}.py"
             for name in ("caps", "cbor", "cose", "envelope", "grants", "record", "rights", "trust")

@@ -5,21 +5,10 @@ from dataclasses import replace
 
 import pytest
 
-from identity.errors import Malformed
-from identity.trust import Right, TagLine, TrustStore
+from identity.trust import Right, TrustStore
 from tests.akshi_mesh.features.journal.trio_of_nodes import Trio
 
 ERASER = "eraser:notes"
-
-
-def test_wildcard_grant_invitation_and_fleet_tag_cannot_have_the_permission():
-    for text in ("eraser:*", "eraser:note*"):
-        with pytest.raises(Malformed, match="wildcard"):
-            Right.parse(text)
-    with pytest.raises(Malformed, match="grant or invitation"):
-        Right.parse_portable(ERASER)
-    with pytest.raises(Malformed, match="tag"):
-        TagLine("office", frozenset([Right.parse(ERASER)]))
 
 
 def test_own_device_with_every_other_permission_is_not_an_eraser(tmp_path, monkeypatch):
