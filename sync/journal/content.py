@@ -27,7 +27,7 @@ _CANONICAL: Final = json.JSONEncoder(
 
 @dataclass(frozen=True, slots=True)
 class EntryFile:
-    """What an entry says about one of its files. Its writer chose `name` and `media_type`."""
+    """An entry's description of one of its files. Its writer chose `name` and `media_type`."""
 
     name: str
     media_type: str

@@ -57,7 +57,7 @@ class JournalDelivery:
         return places
 
     def undelivered(self, journal: str, peer: str) -> list[tuple[bytes, int, int]]:
-        """Return (log ID, start, stop) for the own entries and files that `peer` may lack."""
+        """Return (log ID, start, stop) for own entries that have not fully reached `peer`."""
         keys = self._peers(journal, peer)
         first, *others = [self._logs.lacking(key, journal) for key in keys or [b""]]
         for other in others:

@@ -568,6 +568,10 @@ class File:
             return new_file(*arguments, **named)
 
 
+# Programs that inspect the signature of `File` must still find its fields.
+File.__new__.__wrapped__ = File.__init__  # type: ignore[attr-defined]
+
+
 @dataclass(frozen=True)
 class Piece:
     """A chunk of a file. `bytes` and `modified_ms` are the whole file's size and mtime."""
