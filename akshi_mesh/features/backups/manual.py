@@ -57,6 +57,11 @@ def back_up_node(session: Session, file: Path, *, all_files: bool = False) -> No
     note_gaps(snapshot.inventory, ())
     if snapshot.inventory.missing:
         output.note(f"keep your earlier backups; if that is gone on purpose: {ACCEPT}")
+    if count := snapshot.files_at_peers:
+        output.note(
+            f"the backup leaves out {count:,} of the journals' files, because peers keep them; "
+            "to include them, add --files"
+        )
     if is_key_sealed(home.path):
         output.note(SEALED_KEY_NOTE)
     if busy := snapshot.without_database:

@@ -109,7 +109,9 @@ def _add_entry_files(home: Home, config: "Config", snapshot: HomeSnapshot, which
     if not (folder.exists() and path.exists()):
         return
     with closing(Database.read_only(str(path))) as database:
-        files = home_hooks().files.to_back_up(home, config, database, everything=which == "all")
+        select = home_hooks().files.to_back_up
+        files = select(home, config, database, everything=which == "all")
+        snapshot.files_at_peers = len(select(home, config, database, everything=True)) - len(files)
     if files and which == "none":
         snapshot.leave_out(FILES_LEFT_OUT)
         return

@@ -87,6 +87,7 @@ class HomeSnapshot:
     live_databases: list[BackupEntry] = field(default_factory=list)
     found: dict[str, list[str]] = field(default_factory=dict)
     has_files: bool = False  # of journal entries
+    files_at_peers: int = 0  # the number of those that are left out, because a peer keeps them
     items: tuple[InventoryItem, ...] = ()
     _read_in_place: dict[str, tuple[Path, int]] = field(default_factory=dict)  # with their ctimes
 

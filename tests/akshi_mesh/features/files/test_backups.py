@@ -55,7 +55,9 @@ def test_files_return_after_a_restore_and_after_fsck(tmp_path, monkeypatch):
     def with_passphrase(command, name, *words):
         with monkeypatch.context() as patch:
             patch.setenv("AKSHI_PASSPHRASE_FILE", str(tmp_path / "passphrase"))
-            ada.must(command, str(tmp_path / name), *words)
+            done = ada.type(command, str(tmp_path / name), *words)
+        assert done.code == 0, done.err
+        assert ("add --files" in done.err) == (command == "backup" and not words)
         return (tmp_path / name).read_bytes().partition(b"\n")[0]
 
     (tmp_path / "passphrase").write_text("correct horse battery staple")
