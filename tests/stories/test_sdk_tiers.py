@@ -122,7 +122,8 @@ def test_changes_are_committed_only_if_the_task_succeeds(tier):
         """
     assert failure_of(tier.send(change + "raise akshi.GiveUp('no')"))["why"] == "no"
     tier.run(change)
-    read = "database.query('SELECT count(*) FROM t').rows, len(journal.open('boardTIER').read()[0])"
+    pinned = "sum(entry.tag == 't' for entry in journal.open('boardTIER').read()[0])"
+    read = f"database.query('SELECT count(*) FROM t').rows, {pinned}"
     assert tier.run(f"out = {read}") == [[[700]], 1]
 
 

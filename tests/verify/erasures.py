@@ -113,7 +113,7 @@ MODEL = Model(
         CodeFault(
             "blocked signer", JournalErasures._obeys, "is_valid and", "is_valid or False and"
         ),
-        CodeFault("late entry stored", JournalErasures.mask, "if seq in erased", "if False"),
+        CodeFault("late entry stored", JournalErasures.mask, "batch, erased", "batch, ()"),
         CodeFault("no limit", JournalErasures.receive, "allowance > 0", "True"),
         CodeFault("receipt confirmed", ErasureConfirmations.answer, "IS NOT NULL", "= 0"),
     ],
