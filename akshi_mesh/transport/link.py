@@ -54,8 +54,9 @@ QUIET_CHECK_S: Final = 5.0  # on a quiet link, a ping follows a message sent aft
 PINGS_KEPT: Final = 5
 MEASURE_S: Final = 20.0  # the age at which the round-trip time is measured again
 SILENT_S: Final = 30.0  # idle time before the link is closed, 10 s after the ping
-# A peer or broker passes on only whole frames, which share its path with other traffic.
-SILENT_WHILE_RELAYING_S: Final = 90.0
+# A peer or broker passes on only whole frames, which share its path with other traffic. At
+# 8 kbit/s, one frame can take 90 s behind the relay's own work.
+SILENT_WHILE_RELAYING_S: Final = 150.0
 AWAKE_S: Final = 5.0  # ping timeout after this machine resumes from suspend
 WRITE_S: Final = 10.0  # how long a write may block without credit, plus `crossing_s` of its record
 LIFE_S: Final = 24 * 3600.0

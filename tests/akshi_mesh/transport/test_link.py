@@ -351,7 +351,7 @@ async def test_stalled_write_closes_link(autojump_clock: MockClock) -> None:
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize(("address", "limit_s"), [("there", 10), (f"{THROUGH}a peer", 90)])
+@pytest.mark.parametrize(("address", "limit_s"), [("there", 10), (f"{THROUGH}a peer", 150)])
 async def test_relayed_write_may_wait_longer_behind_other_traffic(address, limit_s, autojump_clock):
     left, _ = lockstep_stream_pair()
     link = Link(replace(met(left, ONE, TWO), address=address), deliver=drop, on_room=lambda: None)
