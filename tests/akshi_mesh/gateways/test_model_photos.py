@@ -237,7 +237,7 @@ def test_approval_request_shows_photo_size_and_hash(served: Served) -> None:
 
 def test_a_python_agent_says_when_a_photo_is_too_large(served: Served) -> None:
     node = served.node
-    (path := node.home.parent / "large.jpg").write_bytes((PHOTO * 2)[:9_000_000])
+    (path := node.home.parent / "large.jpg").write_bytes((PHOTO * 3)[:12_000_000])
     task = node.type("task", "send", "self/viewer", "x", "--file", str(path), "--json").objects[-1]
     assert "use smaller images" in task["why"]
 
