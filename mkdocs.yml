@@ -141,6 +141,7 @@ nav:
           - Gateways: docs/reference/gateways.md
           - Pass-through requests: docs/reference/passed-requests.md
           - Mesh: docs/reference/mesh.md
+          - Journals: docs/reference/journals.md
           - Records: docs/reference/records.md
           - Files: docs/reference/files.md
           - Fleets: docs/reference/fleets.md
