@@ -59,13 +59,15 @@ HELP = """Run a node of a peer-to-peer mesh that hosts sandboxed AI agents.
   akshi-node testnet up 3  # try a local mesh
   akshi-node chat          # set up the built-in assistant
 
-Agents may do only what you allow. Nodes exchange signed A2A (Agent2Agent) tasks and sync signed
-journals. Without a command, --peer, --listen and -c start the node as `akshi-node run` does. A
-peer must be trusted first, with `trust add` or an invitation.
+Nodes exchange signed A2A (Agent2Agent) tasks and sync signed journals. Without a command, --peer,
+--listen and -c start the node as `run` does. A peer must be trusted first, with `trust add` or an
+invitation.
 """
 # The commands that --help lists, so that it fits on one screen. --help-all uses HEADINGS.
 COMMON = {
-    "The mesh": "init run whoami trust invite join peers journal testnet status stop doctor",
+    "The mesh": (
+        "init run whoami trust invite join peers journal records testnet status stop doctor"
+    ),
     "Agents and the assistant": "agents task approvals models chat dashboard devices channels",
 }
 HEADINGS = {

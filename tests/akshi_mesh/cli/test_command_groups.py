@@ -44,6 +44,7 @@ def test_help_fits_one_screen_and_points_to_the_full_list(capsys, monkeypatch):
     assert main(["--help"]) == 0
     shown = capsys.readouterr().out
     assert len(shown.splitlines()) <= 50
+    assert "\n  records  " in shown
     for phrase in ("A2A", "--peer", "must be trusted first", "`akshi-node --help-all`"):
         assert phrase in " ".join(shown.split())
 
