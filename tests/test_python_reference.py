@@ -1,5 +1,6 @@
 """The SDK and client reference pages match the docstrings. `make reference` regenerates them."""
 
+import ast
 import builtins
 import inspect
 import re
@@ -8,12 +9,43 @@ import typing
 import pytest
 
 from akshi_mesh import client
-from tests.reference.python_api import PAGES, REFERENCE, regenerated
+from tests.reference.python_api import PAGES, REFERENCE, ROOT, class_blocks, regenerated
 
 
 @pytest.mark.parametrize("name", PAGES)
 def test_the_reference_matches_the_docstrings(name):
     assert (REFERENCE / name).read_text() == regenerated(name), "make reference"
+
+
+def test_fields_appear_once_in_order_with_their_defaults_and_descriptions():
+    source = '''class Page:
+        """A page.
+
+        Attributes:
+            size: Its size,
+                in bytes.
+            extra: Not a field.
+        """
+        name: str = field(repr=False)
+        size: int = field(default=0, compare=False)
+        tags: list[str] = field(default_factory=list)
+    '''
+    text = "".join(class_blocks(ast.parse(source).body[0], {}))
+    assert text.splitlines()[4:] == [
+        "- `name: str`",
+        "- `size: int = 0`: Its size,",
+        "    in bytes.",
+        "- `tags: list[str] = list()`",
+        "- `extra`: Not a field.",
+    ]
+
+
+def test_sdk_reference_names_every_async_variant():
+    page = (REFERENCE / "python-sdk.md").read_text()
+    source = "".join(path.read_text() for path in ROOT.glob("sandbox/sdk/python/akshi/*.py"))
+    variants = re.findall(r"(?m)^    (?:async def )?([a-z]\w*_async)\b", source)
+    assert variants
+    assert [name for name in variants if f"`{name}`" not in page] == []
 
 
 def public_methods(kind):
@@ -32,7 +64,7 @@ def test_blocking_and_async_classes_have_the_same_methods(name):
 
 def test_client_reference_describes_every_public_class_and_method():
     page = (REFERENCE / "python-client.md").read_text()
-    prose = re.sub(r"(?s)```.*?```|Subclass of \S+", "", page)
+    prose = re.sub(r"(?s)```.*?```|Subclass of [^\n]+", "", page)
     described = set(re.findall(r"(?m)^###? (\S+)\n+[^#\n]", prose))
     expected = {name for name in client.__all__ if inspect.isclass(getattr(client, name))}
     for name in ("AsyncClient", "AsyncTaskHandle", "Client", "EntryStream", "EventStream"):
@@ -44,7 +76,7 @@ def test_client_reference_describes_every_public_class_and_method():
 
 def test_client_exports_and_defines_every_type_that_its_reference_names():
     page = (REFERENCE / "python-client.md").read_text()
-    mentions = re.findall(r"(?s)```python.*?```|Subclass of `\w+`|\n- `\w+`:", page)
+    mentions = re.findall(r"(?s)```python.*?```|Subclass of `\w+`(?: and `\w+`)?|\n- `[^`]+`", page)
     named = set(re.findall(r"\b[A-Z][a-z]\w+", " ".join(mentions)))
     standard = {*dir(builtins), *dir(typing), "Path", "PathLike", "ResultT", "EventT", "Subclass"}
     ours = named - standard - {"Severity"}  # only the dashboard reads a state's severity

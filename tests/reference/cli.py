@@ -16,6 +16,7 @@ REFERENCE = ROOT / "docs" / "reference"
 CLI = REFERENCE / "cli.md"
 GENERATED = "<!-- `make reference` generates the rest from --help. Edit only the Notes. -->\n"
 NOTES = "**Notes**\n\n"
+COMMON = "common-options"
 EVERYWHERE = {"--home", "-c", "--config", "--json", "--debug", "-h", "--help"}
 
 
@@ -69,16 +70,26 @@ def rows_of(command: click.Command) -> list[Row]:
     return rows
 
 
-def shared_rows(group: Iterable[click.Command]) -> list[Row]:
-    """Return the rows that several commands have in common, arguments first.
+def arguments_of(command: click.Command) -> list[str]:
+    """Return a command's positional arguments in order, including those without a description."""
+    context = click.Context(command)
+    return [
+        parameter.make_metavar(context)
+        for parameter in command.params
+        if isinstance(parameter, click.Argument)
+    ]
 
-    Commands refer to these rows by name, so a name with two such descriptions is left out.
+
+def repeated(rows: Iterable[Row]) -> list[Row]:
+    """Return the rows that occur several times, arguments first.
+
+    Commands refer to these rows by name, so each name has only its most frequent description.
     """
-    uses = Counter(row for command in group for row in rows_of(command))
-    repeated = [row for row, count in uses.items() if count > 1]
-    meanings = Counter(short_name(row) for row in repeated)
-    shared = [row for row in repeated if meanings[short_name(row)] == 1]
-    return sorted(shared, key=lambda row: row.name.startswith("-"))
+    by_name: dict[str, Row] = {}
+    for row, count in Counter(rows).most_common():
+        if count > 1:
+            by_name.setdefault(short_name(row), row)
+    return [by_name[name] for name in sorted(by_name, key=lambda name: (name[0] == "-", name))]
 
 
 def short_name(row: Row) -> str:
@@ -92,39 +103,42 @@ def table(heading: str, rows: list[Row]) -> str:
     return "\n".join([f"| {heading} | Description |", "| --- | --- |", *lines])
 
 
-def synopsis(path: str, command: click.Command) -> list[str]:
-    """Return a command's usage and example, where they add to its heading and its table."""
-    context = click.Context(command)
-    arguments = [
-        parameter.make_metavar(context)
-        for parameter in command.params
-        if isinstance(parameter, click.Argument)
-    ]
-    usage = f"Usage:   {path} {' '.join(arguments)}".rstrip()
+def example_of(path: str, command: click.Command) -> str:
+    """Return a command's example, unless it only fills in plain names and at most one option."""
     example = (command.epilog or "").replace("\b\n", "")
-    only_fills_in_names = re.fullmatch(rf"Example: {path}( \w[\w-]*)*", example)
-    if not example or only_fills_in_names:
-        return [usage] if arguments else []
-    if set(arguments) <= {row.name for row in rows_of(command)}:
-        return [example]
-    return [usage, example]
+    name = r" \w[\w-]*(/[\w-]+)?"
+    is_obvious = re.fullmatch(rf"Example: {path}({name})*( --[\w-]+({name})?)?", example)
+    return "" if is_obvious else example
 
 
-def described(path: str, command: click.Command, shared: list[Row]) -> list[str]:
-    """Return the Markdown blocks with a command's description, usage, example and options."""
+def link_to(row: Row, anchor: str) -> str:
+    link = f"[`{short_name(row)}`](#{anchor})"
+    return f"{link} (required)" if row.about.endswith("required]") else link
+
+
+def synopsis(command: click.Command, anchors: dict[Row, str]) -> str:
+    """Name the arguments and options that the command's own table does not account for."""
     rows = rows_of(command)
-    own_rows = [row for row in rows if row not in shared]
-    shared_names = [f"`{short_name(row)}`" for row in rows if row in shared]
-    lines = synopsis(path, command)
-    blocks = [as_markdown(inspect.cleandoc(command.help))]
-    if lines:
-        blocks.append("\n".join(["```text", *lines, "```"]))
-    if own_rows:
-        blocks.append(table("Argument", own_rows))
-    if shared_names:
-        group = path.split()[1]
-        blocks.append(f"[Shared arguments](#{group}): {', '.join(shared_names)}")
-    return blocks
+    links = {row.name: link_to(row, anchors[row]) for row in rows if row in anchors}
+    arguments = arguments_of(command)
+    sentences = []
+    if not set(arguments) <= {row.name for row in rows if row not in anchors}:
+        names = [links.get(name, f"`{name}`") for name in arguments]
+        sentences.append(f"Arguments: {' '.join(names)}.")
+    if options := [link for name, link in links.items() if name not in arguments]:
+        sentences.append(f"Shared options: {', '.join(options)}.")
+    return " ".join(sentences)
+
+
+def described(path: str, command: click.Command, anchors: dict[Row, str]) -> Iterator[str]:
+    """Yield a command's Markdown blocks. `anchors` locates the rows that it shares with others."""
+    yield as_markdown(inspect.cleandoc(command.help))
+    if example := example_of(path, command):
+        yield f"```text\n{example}\n```"
+    if line := synopsis(command, anchors):
+        yield line
+    if own_rows := [row for row in rows_of(command) if row not in anchors]:
+        yield table("Argument", own_rows)
 
 
 def regenerated(page: str) -> str:
@@ -138,16 +152,25 @@ def regenerated(page: str) -> str:
     groups: dict[str, dict[str, click.Command]] = {}
     for path, command in commands(app, "akshi-node"):
         groups.setdefault(path.split()[1], {})[path] = command
-    blocks = []
+    rows = {
+        group: [row for command in members.values() for row in rows_of(command)]
+        for group, members in groups.items()
+    }
+    common = repeated(
+        row for group in groups for row in dict.fromkeys(rows[group]) if row.name.startswith("-")
+    )
+    blocks = ["## Common options", "These apply to the commands that link here."]
+    blocks.append(table("Option", common))
     for group, members in sorted(groups.items()):
         blocks.append(f"## {group}")
-        if shared := shared_rows(members.values()):
+        if shared := repeated(row for row in rows[group] if row not in common):
             blocks.append(table("Shared argument", shared))
+        anchors = dict.fromkeys(common, COMMON) | dict.fromkeys(shared, group)
         for path, command in members.items():
             name = path.removeprefix("akshi-node ")
             if name != group:
                 blocks.append(f"### {name}")
-            blocks += described(path, command, shared)
+            blocks += described(path, command, anchors)
             if name in notes:
                 blocks.append(NOTES + notes.pop(name))
     assert not notes, f"cli.md has notes on unknown commands: {list(notes)}"

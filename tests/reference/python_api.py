@@ -9,6 +9,9 @@ import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
+from akshi_mesh.client.connection import PATIENCE_S
+from akshi_mesh.client.files import FETCH_WAIT_S
+
 ROOT = Path(__file__).parents[2]
 REFERENCE = ROOT / "docs/reference"
 GENERATED = "<!-- `make reference` generates the rest from the docstrings. -->\n"
@@ -18,6 +21,8 @@ RETURNED = {"AsyncTaskHandle", "Connecting", "EntryStream", "EventStream", "Task
 RETURNED |= {"AsyncFileDownload", "AsyncRecords", "FileDownload", "ChangeStream", "Records"}
 # Programs only pass these on, so their members are left out.
 OPAQUE = {"Home", "Operation", "Place"}
+# Signatures show these defaults by value, because the pages do not define their names.
+DEFAULTS = {"FETCH_WAIT_S": FETCH_WAIT_S, "PATIENCE_S": PATIENCE_S}
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
@@ -68,6 +73,8 @@ def signature(name: str, function: Function) -> str:
             parameters[-1] += f", {piece}"
         elif piece not in ("self", "cls"):
             parameters.append(piece)
+    for constant, value in DEFAULTS.items():
+        parameters = [parameter.replace(f"={constant}", f"={value}") for parameter in parameters]
     parameters = [parameter.replace("=", " = ", 1) for parameter in parameters]
     start = f"async {name}(" if isinstance(function, ast.AsyncFunctionDef) else f"{name}("
     end = ")" if function.name == "__init__" else f") -> {returns}"
@@ -84,6 +91,35 @@ def refers_to_async_twin(owner: str, name: str, member: ast.stmt) -> bool:
     )
 
 
+def declaration(field: ast.AnnAssign) -> str:
+    """Return a field's name, type and default, without the options of `dataclasses.field`."""
+    text = ast.unparse(field).replace("'", '"')  # as ruff formats
+    if " = field(" not in text:
+        return text
+    text = text.partition(" = ")[0]
+    options = {option.arg: ast.unparse(option.value) for option in field.value.keywords}
+    if "default_factory" in options:
+        return f"{text} = {options['default_factory']}()"
+    if "default" in options:
+        return f"{text} = {options['default']}".replace("'", '"')
+    return text
+
+
+def with_fields(description: str, fields: dict[str, str]) -> Iterator[str]:
+    """Yield a class's description, and each field once: in its list of attributes, if any."""
+    before, heading, rest = description.partition("**Attributes:**\n\n")
+    if not heading:
+        if fields:
+            yield code("\n".join(fields.values()))
+        yield description
+        return
+    listed, _, after = rest.partition("\n\n")
+    about = dict(re.findall(r"(?s)- `(\w+)`(:.*?)(?=\n- |$)", listed))
+    items = [f"- `{fields.get(name, name)}`{about.get(name, '')}" for name in fields | about]
+    yield before + heading + "\n".join(items)
+    yield after
+
+
 def class_blocks(node: ast.ClassDef, known: dict[str, ast.stmt]) -> Iterator[str]:
     if node.name in OPAQUE:
         yield docstring(node).partition("\n\n")[0]
@@ -94,17 +130,18 @@ def class_blocks(node: ast.ClassDef, known: dict[str, ast.stmt]) -> Iterator[str
     if node.name in RETURNED:
         del members["__init__"]
     public = {name: member for name, member in members.items() if not name.startswith("_")}
-    fields = [member for member in public.values() if isinstance(member, ast.AnnAssign)]
+    fields = {
+        name: declaration(member)
+        for name, member in public.items()
+        if isinstance(member, ast.AnnAssign)
+    }
     if "__init__" in members:
         yield code(signature(node.name, members["__init__"]))
-    if fields:
-        yield code("\n".join(map(ast.unparse, fields)).replace("'", '"'))  # as ruff formats
-    yield docstring(node)
+    yield from with_fields(docstring(node), fields)
     if "__init__" in members:
         yield docstring(members["__init__"])
-    yield from (
-        f"Subclass of `{base}`." for base in bases if not base.startswith((*inlined, "Generic"))
-    )
+    if named := [f"`{base}`" for base in bases if not base.startswith((*inlined, "Generic"))]:
+        yield f"Subclass of {' and '.join(named)}."
     if "enum.StrEnum" in bases:
         yield "Members: " + ", ".join(f"`{name}`" for name in public if name.isupper()) + "."
     blocking = [
@@ -113,13 +150,14 @@ def class_blocks(node: ast.ClassDef, known: dict[str, ast.stmt]) -> Iterator[str
     if blocking:
         links = ", ".join(f"[`{name}`](#async{node.name.lower()}{name})" for name in blocking)
         yield f"These methods take the same arguments as in `Async{node.name}`, but block: {links}."
+    variants = [f"{name}_async" for name in public if f"{name}_async" in public]
+    if variants:
+        yield "Async variants: " + ", ".join(f"`{name}`" for name in variants) + "."
     for name, member in public.items():
-        if isinstance(member, Function) and name not in blocking:
+        if isinstance(member, Function) and name not in blocking + variants:
             yield f"### {node.name}.{name}"
             yield code(signature(name, member))
             yield docstring(member)
-            if f"{name}_async" in members:
-                yield f"Async variant: `{name}_async`."
 
 
 def module_blocks(prefix: str, paths: list[str], names: tuple[str, ...] = ()) -> Iterator[str]:

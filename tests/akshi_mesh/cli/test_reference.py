@@ -6,6 +6,7 @@ import tomllib
 from dataclasses import fields, is_dataclass
 from itertools import chain
 
+import click
 import pytest
 
 from akshi_mesh.config import agents, model
@@ -16,10 +17,12 @@ from identity.trust import Capability
 from tests.akshi_mesh.config.reading import FakeFiles
 from tests.reference.cli import (
     CLI,
+    EVERYWHERE,
     GENERATED,
     NOTES,
     REFERENCE,
     ROOT,
+    arguments_of,
     commands,
     regenerated,
     rows_of,
@@ -32,18 +35,37 @@ def test_cli_reference_page_is_current() -> None:
     assert page == regenerated(page), "make reference"
 
 
-def test_every_argument_is_described_under_its_command_or_its_group() -> None:
-    sections = {
-        section.partition("\n")[0]: section
+def sections_by_anchor() -> dict[str, str]:
+    return {
+        section.partition("\n")[0].lower().replace(" ", "-"): section.partition(NOTES)[0]
         for section in re.split(r"(?m)^###? ", CLI.read_text().partition(GENERATED)[2])
     }
-    for path, command in commands(app, "akshi-node"):
-        name = path.removeprefix("akshi-node ")
-        shared_names = sections[name].partition("[Shared arguments]")[2].partition("\n")[0]
-        for row in rows_of(command):
-            is_shared = f"`{short_name(row)}`" in shared_names
-            heading = name.split()[0] if is_shared else name
-            assert f"| `{row.name}` | {row.about} |" in sections[heading], name
+
+
+def test_every_argument_is_described_under_its_command_or_behind_a_link() -> None:
+    sections = sections_by_anchor()
+    for path, command in commands(app, ""):
+        anchor = "-".join(path.split())
+        links = dict(re.findall(r"\[`([^`]+)`\]\(#([\w-]+)\)", sections[anchor]))
+        rows = rows_of(command)
+        for row in rows:
+            section = sections[links.get(short_name(row), anchor)]
+            assert f"| `{row.name}` | {row.about} |" in section, path
+        flags = {flag for row in rows for flag in re.findall(r"-[\w-]+", row.name)}
+        for option in command.params:
+            if isinstance(option, click.Option) and not option.hidden:
+                assert set(option.opts) & {*flags, *EVERYWHERE, "--version"}, path
+
+
+def test_positional_arguments_are_listed_in_order() -> None:
+    sections = sections_by_anchor()
+    for path, command in commands(app, ""):
+        section = sections["-".join(path.split())]
+        if line := re.search(r"(?m)^Arguments: (.*?)\.( Shared|$)", section):
+            listed = re.findall(r"`(.*?)`", line[1])
+        else:
+            listed = re.findall(r"(?m)^\| `([^-].*?)`", section)
+        assert listed == arguments_of(command), path
 
 
 def test_regenerating_never_drops_notes() -> None:
