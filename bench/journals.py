@@ -72,7 +72,9 @@ def promises(scale: float, rounds: int) -> list[Promise]:
 
     varied = Promise(
         "varied_catch_up_vs_hypercore",
-        *TARGETS["catch_up_vs_hypercore"],
+        "µs",
+        0.7,  # fewer large entries share a signature
+        0.1,
         partial(_run_varied, round(VARIED_ENTRIES * scale)),
     )
     uniform = [Promise(key, *target, partial(median, key)) for key, target in TARGETS.items()]
