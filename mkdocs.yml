@@ -53,6 +53,7 @@ nav:
       - Introduction: README.md
       - Overview: docs/index.md
       - Install and uninstall: docs/howto/install.md
+      - Tutorial: docs/tutorial/first-app.md
       - Concepts: docs/concepts.md
       - Security: docs/security.md
       - Limits: docs/reference/limits.md
@@ -85,7 +86,7 @@ nav:
           - Deployments: docs/howto/deploy.md
           - Send code to the data: docs/howto/code-to-data.md
   - Use the assistant:
-      - Tutorial: docs/tutorial/first-mesh.md
+      - On all your devices: docs/tutorial/first-mesh.md
       - Assistant and chat: docs/howto/assistant.md
       - Models: docs/howto/models.md
       - Another device's model: docs/howto/remote-models.md

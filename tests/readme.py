@@ -22,7 +22,7 @@ from tests.testnet.pair import reserved_port
 ROOT = Path(__file__).parent.parent
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 BLOCKS = re.findall(r"```sh\n(.*?)```", README, flags=re.S)
-(AGENT,) = re.findall(r"```python\n(.*?)```", README, flags=re.S)
+AGENT, LIBRARY_AGENT = re.findall(r"```python\n(.*?)```", README, flags=re.S)
 CLERK = """\
 def answer(task):
     if task.text == "shout":
@@ -39,7 +39,7 @@ akshi-node agents add assistant
 akshi-node chat self/assistant
 """
 LIMIT_S = 540
-ARRIVED = "until akshi-node journal read orders --home alice | grep -q Oslo; do sleep 0.1; done\n"
+ARRIVED = "until akshi-node records get orders 17 --home alice | grep -q Oslo; do sleep 0.1; done\n"
 
 
 @contextmanager
@@ -69,30 +69,38 @@ def first_answer() -> Iterator[Callable[[str], Terminal]]:
             run([*COMMAND, "stop"])
 
 
-def assert_agent_example_works(directory, environment):
-    (script,) = (block for block in BLOCKS if "agents dev" in block)
-    assert "6.0" in run_script(script, directory, environment)
+def assert_agent_example_works(directory, environment, **identity):
+    (script,) = (block for block in BLOCKS if "agents dev shipping.py" in block)
+    assert "6.0" in run_script(script, directory, environment, **identity)
 
 
-def assert_two_node_example_works(directory, environment=None):
-    """Run the example with trust, a task and a journal outside a clone of the repository."""
+def assert_library_example_works(directory, environment, **identity):
+    (script,) = (block for block in BLOCKS if "--tier 2" in block)
+    (directory / "median.py").write_text(LIBRARY_AGENT)
+    assert "2.0" in run_script(script, directory, environment, **identity)
+
+
+def assert_two_node_example_works(directory, environment=None, **identity):
+    """Run the example with trust, a task and a record outside a clone of the repository."""
     script = "".join(block for block in BLOCKS if "--home bob" in block)
     stop = "for node in alice bob; do akshi-node stop --home $node || true; done"
     with reserved_port() as port:
         script = script.replace("4821", str(port.getsockname()[1])).replace("sleep 1\n", ARRIVED)
-        assert "one parcel to Oslo" in run_script(script, directory, environment, on_failure=stop)
+        output = run_script(script, directory, environment, on_failure=stop, **identity)
+    assert re.search(r'city +"Oslo"\s+status +"packed"', output)
 
 
-def assert_testnet_example_works(directory, environment):
+def assert_testnet_example_works(directory, environment, **identity):
     (script,) = (block for block in BLOCKS if "testnet up" in block)
     down = script.splitlines()[-1]
-    assert "hello, mesh" in run_script(script, directory, environment, on_failure=down)
+    assert "hello, mesh" in run_script(script, directory, environment, on_failure=down, **identity)
 
 
-def run_script(script, directory, environment, *, on_failure="true"):
+def run_script(script, directory, environment, *, on_failure="true", **identity):
     """Run `script` beside the agent, check its "# prints" comments, and return its output.
 
-    Without an `environment`, the script uses this checkout's commands.
+    Without an `environment`, the script uses this checkout's commands. `identity` has the
+    arguments of `subprocess.run` that select another user.
     """
     (directory / "shipping.py").write_text(AGENT)
     if environment is None:
@@ -107,6 +115,7 @@ def run_script(script, directory, environment, *, on_failure="true"):
         text=True,
         timeout=LIMIT_S,
         check=False,
+        **identity,
     )
     assert done.returncode == 0, done.stderr
     assert set(re.findall(r"# prints (\S+)", script)) <= set(done.stdout.split())

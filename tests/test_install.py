@@ -200,15 +200,11 @@ def test_an_installed_node_runs_and_answers(wheel: Path, tool: str) -> None:
             home.type(*node, "stop")
 
 
-@pytest.mark.parametrize(
-    "source", ["wheel", pytest.param("git URL", marks=pytest.mark.job("night"))]
-)
-def test_the_readme_works_in_an_empty_home(wheel, source):
-    """The git URL installs the last commit, without any uncommitted changes."""
+def test_the_readme_works_in_an_empty_home(wheel):
+    """`libraries/test_first_steps.py` adds NumPy, a git URL and an ordinary user."""
     with tempfile.TemporaryDirectory(prefix="akshi") as name:
         home = Home(Path(name), cache=wheel.parent / "cache")
-        package = wheel if source == "wheel" else f"git+{ROOT.as_uri()}"
-        home.type(TOOLS / "uv", "tool", "install", "--python", sys.executable, package)
+        home.type(TOOLS / "uv", "tool", "install", "--python", sys.executable, wheel)
         # With an empty cache, each node would compile the Python runtime.
         environment = {**home.environment, "XDG_CACHE_HOME": str(shared_cache(os.environ).parent)}
         readme.assert_agent_example_works(home.path, environment)

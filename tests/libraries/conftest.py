@@ -1,62 +1,11 @@
-"""An ordinary user who has installed the node from its wheel."""
-
-import os
-import subprocess
-import tempfile
-from pathlib import Path
+"""The user whom these tests share."""
 
 import pytest
 
-from tests import installs
-from tests.attacks.jail_helpers import IS_ROOT, ORDINARY, SYSTEM_PYTHON
-
-
-class User:
-    def __init__(self, folder):
-        self.home = folder / "home"
-        self.home.mkdir()
-        self._wheel = installs.build_wheel(installs.ROOT, folder / "wheel")
-        self.installed = self.install("installed", SYSTEM_PYTHON)
-        inherited = ("PIP_", "SSL_", "CURL_")
-        self.environment = {
-            **{key: value for key, value in os.environ.items() if key.startswith(inherited)},
-            "HOME": str(self.home),
-            "PATH": f"{self.installed}/bin:/usr/bin:/bin",
-            "LANG": "C.UTF-8",
-        }
-
-    def install(self, name, python):
-        """Install the node into a new virtual environment of `python`, and return its folder."""
-        environment = self.home.with_name(name)
-        subprocess.run([installs.UV, "venv", "-q", "-p", python, environment], check=True)
-        installs.install(environment, "--compile-bytecode", self._wheel)
-        return environment
-
-    def run(self, script, folder=""):
-        """Run a shell script, which must succeed, and return its output."""
-        identity = {}
-        if IS_ROOT:
-            for path in (self.home, *self.home.iterdir()):
-                if path.lstat().st_uid == 0:  # a test has put it there
-                    subprocess.run(["chown", "-hR", str(ORDINARY), path], check=True)
-            identity = {"user": ORDINARY, "group": ORDINARY, "extra_groups": []}
-        done = subprocess.run(
-            ["bash", "-eu", "-c", script],
-            cwd=self.home / folder,
-            env=self.environment,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            check=False,
-            **identity,
-        )
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
+from tests.libraries.users import UserWithNode, public_folder
 
 
 @pytest.fixture(scope="package")
 def user():
-    with tempfile.TemporaryDirectory(prefix="akshi") as name:
-        folder = Path(name)
-        folder.chmod(0o755)
-        yield User(folder)
+    with public_folder() as folder:
+        yield UserWithNode(folder)

@@ -3,14 +3,12 @@
 import re
 import shlex
 import shutil
-import struct
-import zlib
-from random import Random
 
 import pytest
 
 from akshi_mesh.client import File
 from akshi_mesh.features.schedule import operations as schedules
+from tests.libraries.images import jpeg_size, noise_png
 from tests.promises import world
 from tests.promises.world import wait_until
 
@@ -20,25 +18,13 @@ EXAMPLE = world.ROOT / "examples/inspections"
 (COMMANDS,) = re.findall(r"```sh\n(.*?)```", (EXAMPLE / "README.md").read_text(), re.S)
 
 
-def noise_png(width, height):
-    dice = Random(1)
-    pixels = b"".join(b"\0" + dice.randbytes(3 * width) for _ in range(height))
-    header = struct.pack(">IIBBBBB", width, height, 8, 2, 0, 0, 0)
-    chunks = b"IHDR" + header, b"IDAT" + zlib.compress(pixels, 0), b"IEND"
-    framed = (
-        (len(chunk) - 4).to_bytes(4) + chunk + zlib.crc32(chunk).to_bytes(4) for chunk in chunks
-    )
-    return b"\x89PNG\r\n\x1a\n" + b"".join(framed)
-
-
 def orders(node):
     return node.process.client.records("orders")
 
 
 def thumbnail_size(node, order_id):
     wait_until(lambda: "thumbnail" in orders(node).get(order_id).files, "the thumbnail")
-    jpeg = orders(node).open(order_id, "thumbnail").read()
-    return struct.unpack_from(">HH", jpeg, jpeg.index(b"\xff\xc0") + 5)[::-1]
+    return jpeg_size(orders(node).open(order_id, "thumbnail").read())
 
 
 def test_bad_and_missing_photos_do_not_stop_the_others(monkeypatch):
