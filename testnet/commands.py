@@ -40,7 +40,7 @@ OptionalPeer = Annotated[str | None, Argument(metavar="PEER")]
 
 @command(app, "tour")
 def tour(session: Session) -> None:
-    """Demonstrate trust, sandboxing, approvals and crash recovery.
+    """Demonstrate trust, sandboxing, approvals, crash recovery and records.
 
     The tour needs no model, network or input, and fails if a step has an unexpected result.
 
@@ -56,9 +56,10 @@ def tour(session: Session) -> None:
     with ended_by_signals(), _directory(session) as directory:
         run_tour(directory, narrator.say)
     elapsed_s = time.monotonic() - started_s
-    narrator.say(
-        "summary", f"All checks passed in {elapsed_s:.0f} s. Next, start a mesh of your own:"
-    )
+    narrator.say("summary", f"All checks passed in {elapsed_s:.0f} s. Next, in the repository:")
+    narrator.say("event", "docs/tutorial/first-app.md  Build an application on two nodes.")
+    narrator.say("event", "docs/howto/libraries.md     Use NumPy or pandas in an agent (--tier 2).")
+    narrator.say("event", "Or start a mesh of your own:")
     narrator.say("event", f"{_program()} testnet up --detach")
 
 

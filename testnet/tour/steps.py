@@ -1,12 +1,14 @@
 """The steps of the tour. Each step checks what happened before it reports success."""
 
 import contextlib
+import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
 from akshi_mesh.cli.output import progress
+from akshi_mesh.client import File
 from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.audit import operations as audit
@@ -25,6 +27,8 @@ AGENT = "backups"  # This is also the name of the agent's journal.
 JOURNAL_ENTRIES = 3  # The deletion, the desktop's note and the new backup.
 CONSUMER = "archivist"
 REPORTS = "reports"  # The journal that it consumes.
+ORDERS = "orders"  # The journal of records.
+PHOTO_BYTES = 500_000  # More than an entry can hold.
 Say = Callable[[LineKind, str], None]
 ResultT = TypeVar("ResultT")
 
@@ -38,7 +42,7 @@ def run_tour(directory: Path, say: Say) -> None:
     with contextlib.ExitStack() as stack:
         storage = stack.enter_context(running_storage())
         unlisted = stack.enter_context(running_storage())
-        journal = mesh_journal(AGENT) + mesh_journal(REPORTS)
+        journal = mesh_journal(AGENT) + mesh_journal(REPORTS) + mesh_journal(ORDERS)
         configs = {
             "laptop": journal,
             "desktop": journal,
@@ -59,6 +63,8 @@ def run_tour(directory: Path, say: Say) -> None:
         tour.survive_crash()
         tour.compare_journals()
         tour.handle_offline_entries()
+        tour.merge_offline_edits()
+        tour.attach_file()
 
 
 def _agent_config(allowed_url: str) -> str:
@@ -164,7 +170,7 @@ class Tour:
         _require(not task["final"], "the task finished before the server was killed")
         self.desktop.client.call(journals.append, AGENT, "The server is down.")
         self.storage.backup_done.set()
-        self._restart_server()
+        self._restart(self.server)
         self.say("event", "The desktop writes to a shared journal, and then the server restarts.")
         answer = self._answer(task_id)
         _require(NEW_BACKUP in answer, f"the agent gave a wrong answer: {answer}")
@@ -194,12 +200,12 @@ class Tour:
         *offline, last = reports = [f"Disk {number} is healthy." for number in range(1, 5)]
         for report in offline:
             self.desktop.client.append(REPORTS, report)
-        self._restart_server()
+        self._restart(self.server)
         _wait(lambda: journal_entries(self.server, REPORTS), "the reports to arrive")
         self.server.kill()
         self.say("event", "The server returns, is killed as they arrive, and misses a fourth.")
         self.desktop.client.append(REPORTS, last)
-        self._restart_server()
+        self._restart(self.server)
 
         def noted() -> list[str]:
             return [entry["text"] for entry in self.server.client.read(CONSUMER)]
@@ -210,10 +216,57 @@ class Tour:
             "check", f"An agent there handled each of the {len(reports)} reports exactly once."
         )
 
-    def _restart_server(self) -> None:
-        with progress("   restarting the server"):
-            self.server.launch(listen=self.server.address)
-            self.server.wait_ready()
+    def merge_offline_edits(self) -> None:
+        self.say("step", "Two nodes edit the same record, each while the other is off")
+        self.say("quote", f"orders = node.records({ORDERS!r})")
+        created = self._update(self.desktop, {"status": "open", "disks": 1})
+        self._wait_synced(created, self.desktop, self.server)
+
+        self.server.kill()
+        self.say("event", "Only the desktop is running.")
+        on_desktop = self._update(self.desktop, {"disks": 2})
+        self.desktop.kill()
+        self._restart(self.server)
+        self.say("event", "Only the server is running.")
+        on_server = self._update(self.server, {"status": "paid"})
+
+        self._restart(self.desktop)
+        self._wait_synced(on_desktop, self.desktop, self.server)
+        self._wait_synced(on_server, self.server, self.desktop)
+        merged = {"status": "paid", "disks": 2}
+        for node in (self.desktop, self.server):
+            order = node.client.records(ORDERS).get("17")
+            is_merged = order is not None and order.value == merged and not order.conflicts
+            _require(is_merged, f"the edits did not merge on the {node.name}: {order}")
+        self.say("check", f"They reconnected, and both have {merged}.")
+
+    def attach_file(self) -> None:
+        self.say("step", "The desktop attaches a file to that record")
+        photo = os.urandom(PHOTO_BYTES)
+        self.say("quote", "desktop: write = orders.update('17', {'photo': File(photo)})")
+        write = self.desktop.client.records(ORDERS).update("17", {"photo": File(photo)})
+        self.say("quote", "desktop: node.wait_synced(write, peer='server')")
+        self._wait_synced(write, self.desktop, self.server)
+        self.desktop.kill()
+        self.say("quote", "server:  orders.open('17', 'photo').read()")
+        with self.server.client.records(ORDERS).open("17", "photo") as copy:
+            _require(copy.read() == photo, "the server's copy of the file differs")
+        self.say("check", f"The server read the same {len(photo):,} bytes, with the desktop off.")
+
+    def _update(self, node: NodeProcess, fields: dict[str, object]) -> object:
+        self.say("quote", f"{node.name + ':':<8} orders.update('17', {fields})")
+        return node.client.records(ORDERS).update("17", fields)
+
+    def _wait_synced(self, write: object, writer: NodeProcess, peer: NodeProcess) -> None:
+        _wait(
+            lambda: writer.client.wait_synced(write, peer=peer.name, wait_s=1.0),
+            f"the edit to reach the {peer.name}",
+        )
+
+    def _restart(self, node: NodeProcess) -> None:
+        with progress(f"   restarting the {node.name}"):
+            node.launch(listen=node.address)
+            node.wait_ready()
 
     def _send(self, command: str, argument: str = "") -> str:
         """Send a command from the laptop to the server's agent, and return the task ID."""

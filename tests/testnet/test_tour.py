@@ -40,6 +40,7 @@ def test_security_page_shows_the_real_output(monkeypatch):
     assert code == 0, err
     shown = PAGE.partition("$ make demo\n")[2].partition("```")[0]
     assert normalized(out) == normalized(shown)
+    assert "docs/tutorial/first-app.md" in out
     assert out.split()[-3:] == ["testnet", "up", "--detach"]
 
 
