@@ -261,7 +261,7 @@ app.add_command(
 
 
 def onboard() -> None:
-    """Print a guide that teaches a coding agent to write agents.
+    """Print a guide that teaches a coding agent to build on Akshi.
 
     Example: akshi-node onboard >> AGENTS.md
     """
