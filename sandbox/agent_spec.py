@@ -196,7 +196,7 @@ class AgentSpec:
     edition: Edition | None = field(default=None, metadata=HASHED_IF_SET, kw_only=True)
     # Those of `filesystem_allowed` in which the owner's tasks may write notes.
     filesystem_writable: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
-    # Those of `filesystem_allowed` that the runner's jail mounts; see `rules.data_folders`.
+    # The `filesystem_allowed` folders that the runner's jail mounts; see `rules.data_folders`.
     filesystem_mounted: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
     # The journals that the agent may read by name, and those of them that it may append to.
     journals_allowed: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)

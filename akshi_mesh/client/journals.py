@@ -161,7 +161,7 @@ class AsyncJournalMixin:
         """Open a file of an entry, or a `File` that was read from a record.
 
         Raises:
-            FileNotAvailable: The node lacks the file, and has fetched none of it for `wait_s`.
+            FileNotAvailable: The file is missing here, and no part of it arrived for `wait_s`.
             NotFound: There is no such file, or it was erased.
         """
         from akshi_mesh.client.downloads import open_file
@@ -171,7 +171,7 @@ class AsyncJournalMixin:
     async def wait_synced(
         self, subject: object, /, peer: str, *, wait_s: float = math.inf, files: bool = True
     ) -> bool:
-        """Return whether what this node wrote is on the disk of a direct peer.
+        """Return whether this node's write is stored durably on a direct peer.
 
         Args:
             subject: A write, an entry or a record.

@@ -115,7 +115,7 @@ class RequestSender:
 
         url = ""
         if len(data) > PIECE_BYTES:
-            # An older node lacks the route, and a proxy may allow only small requests.
+            # An older node does not have the route, and a proxy may allow only small requests.
             with suppress(NotFound, BodyTooLarge):
                 url = await self.call(upload, upload.bind(RawBody(_Slices(data), len(data))))
         if not url:
@@ -289,7 +289,7 @@ class RequestSender:
         self, refusal: ControlError, operation: Operation[..., Any], sent: Mapping[str, Any]
     ) -> ControlError:
         """Return `refusal`, adding an upgrade hint if the node is too old for the request."""
-        # Released nodes send no error code for this, so these texts are part of the protocol.
+        # Released nodes send no error code for this, so these strings are part of the protocol.
         unknown = {f"{operation.name} takes no {name!r}" for name in sent}
         unknown.add(f"no such operation: {operation.name}")
         if str(refusal) not in unknown and "after 'now': it is not a position" not in str(refusal):

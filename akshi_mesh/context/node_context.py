@@ -63,7 +63,7 @@ class NodeContext(Providers, ABC):
     cleaned: Callable[[str], str]  # redacts secrets
     cleaned_for_others: Callable[[str], str]  # redacts secrets for readers other than the owner
     all_secrets: Callable[[], Search]
-    strong_secrets: Callable[[], Search]  # those that nobody can guess
+    strong_secrets: Callable[[], Search]  # only the unguessable secrets
     audit: AuditLog
     secrets: SecretsPort
     trust: TrustedNodes

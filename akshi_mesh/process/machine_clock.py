@@ -80,7 +80,7 @@ def resume_from(stored_ms: int) -> None:
 
 
 def boot_id() -> str:
-    """Return an ID of this boot of the machine, or a new random one if the system has none."""
+    """Return the machine's boot ID, or a new random one if the system has none."""
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     except OSError:

@@ -716,7 +716,7 @@ class Agent:
         return AttemptFailed("worker-fault", "the worker process crashed too many times")
 
     def _mount_refusal(self, task: TaskRun) -> AttemptFailed | None:
-        """Refuse a task that lacks a mounted folder, before it can start or reserve a process."""
+        """Refuse a task without permission for a mount, before it starts or reserves a process."""
         if not (mounts := self.spec.filesystem_mounted):
             return None
         from sandbox.agents.mount_guard import MountGuard

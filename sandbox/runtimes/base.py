@@ -20,7 +20,7 @@ from sandbox.rules.labels import CLEAN, Label
 
 # A native agent's calls to these functions may differ between attempts.
 UNMATCHED_FUNCTIONS = ("task.progress", "task.write", "task.step")
-# Stored in place of the hash of a call that a later attempt need not repeat.
+# Replaces a call's stored hash if a later attempt need not repeat the call.
 UNMATCHED_HASH = b"akshi: not matched".ljust(32)
 # The start of a retry marker's hash. To produce it, a guest would need a SHA-256 preimage.
 RETRY_MARK = b"akshi: unsafe to retry".ljust(24)

@@ -79,7 +79,7 @@ class ErasureConfirmations:
         return [link.send_effect(ErasuresApplied(log.id, log.size, applied))]
 
     def _first_ungranted(self, source: Log) -> int:
-        """Return the first erasure that lacks `eraser:NAME`, so that its patch could be stored."""
+        """Return the first erasure without `eraser:NAME`, so that its patch could be stored."""
         database = self.store.database
         undecided = "WHERE record IS NOT NULL AND is_granted IS NULL AND source = ?1"
         first = f"SELECT coalesce(min(source_seq), ?2) FROM erasures {undecided}"  # noqa: S608
@@ -98,7 +98,7 @@ class ErasureConfirmations:
             return
         # A peer must not confirm records before they are written.
         applied = min(answer.applied, log.size)
-        if not link.erases_records:  # it confirms a patch that it lacks, and may store it later
+        if not link.erases_records:  # the peer confirms a missing patch, and may store it later
             applied = self.store.database.value(
                 "SELECT coalesce(min(source_seq), ?1) FROM erasures"
                 " WHERE journal = ?2 AND record IS NOT NULL AND source = ?3 AND source_seq < ?1",

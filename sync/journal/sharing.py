@@ -483,7 +483,8 @@ class JournalLink:
     recorded: set[str] = field(default_factory=set)  # see `ErasureConfirmations.note_sharing`
 
     reads_held: bool = False  # supports `AskHeld`
-    # Own logs that it may lack, and their last examined size. None until a digest follows `Names`.
+    # This node's logs that the peer may be missing, and their last examined size.
+    # None until a digest follows `Names`.
     undelivered: dict[bytes, int] | None = None
     asked_held: dict[bytes, tuple[int, int]] = field(default_factory=dict)  # our last questions
     awaited: dict[bytes, tuple[int, object]] = field(default_factory=dict)  # its open questions

@@ -62,7 +62,7 @@ class InputFile:
     # Looks up the agent's input schema: empty if the agent is not typed, and None if unknown.
     input_schema: Callable[[], Mapping[str, Any] | None] = dict
     keep_quotes: bool = False
-    rerun_flags: str = " --restart"  # what the command needs to read the file differently
+    rerun_flags: str = " --restart"  # the flags needed to read the file differently
     line: int = 0  # the line on which the current input starts
     _has_noted_quotes: bool = False
     _skipped: int = 0

@@ -21,7 +21,7 @@ from akshi_mesh.client.batch.api import MapResult
 from akshi_mesh.client.batch.json_text import JsonText, encode_result
 from akshi_mesh.errors import UsageError
 
-FORMAT: Final = 2  # format 1 has the same tables, but no files or literal texts among its inputs
+FORMAT: Final = 2  # format 1 has the same tables, but no files or literal strings as inputs
 LARGE_RESULT_CHARS: Final = 64 << 10  # a smaller one is parsed and encoded in a few milliseconds
 APPLICATION_ID: Final = int.from_bytes(b"AKmp")
 _SCHEMA: Final = f"""

@@ -626,7 +626,7 @@ def build(node: "NodeContext") -> InviteService:
 
 
 def _extra_rights(act: str, journals: Sequence[Right], purpose: str) -> list[Right]:
-    """Return `act` permissions. That of a private journal has no effect until it is shared."""
+    """Return `act` permissions. They have no effect while their journal is private."""
     if not journals:
         why = f"could not {purpose}: the invitation does not name a journal"
         raise BadRequest(why, hint="akshi-node join")

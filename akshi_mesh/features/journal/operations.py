@@ -78,7 +78,7 @@ class AppendedEntry(EntryInfo):
 
 
 class AppendedEntries(TypedDict):
-    """The IDs of the entries that a batch added to a journal, in the order of their texts.
+    """The IDs of the entries that a batch added to a journal, in input order.
 
     In a repeat, an entry that has since been erased or trimmed has an empty ID.
     """
@@ -449,7 +449,7 @@ async def append_batch(
 ) -> AppendedEntries:
     """Write up to 500 entries as this node, in one transaction: either all are written, or none.
 
-    The request may have at most 256 KiB. The node forgets the idempotency key `finished_key`.
+    The request is limited to 256 KiB. The node forgets the idempotency key `finished_key`.
     """
     if len(texts) > APPENDED_MAX:
         raise BadRequest(

@@ -436,7 +436,7 @@ async def send(
 
     `target` is ``did:key:…/agent``, ``petname/agent``, ``self/agent``, or ``@tag/agent`` for any
     node with that tag and spare capacity. The message consists of the A2A `parts` and then `text`,
-    which is left out if the parts have a text.
+    which is left out if there is already a text part.
 
     `message_id` makes the call idempotent: repeating a message returns the same task, and reusing
     the id for a different message is an error. By default the id is random.

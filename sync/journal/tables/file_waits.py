@@ -31,7 +31,7 @@ class FileWaitTable:
         self._db.execute("REPLACE INTO consumer_file_waits VALUES (?, ?, ?, ?, ?, ?, ?, ?)", wait)
 
     def of(self, consumer: str) -> list[FileWait]:
-        """Return a consumer's waits, the oldest first."""
+        """Return a consumer's waits, oldest first."""
         sql = "SELECT * FROM consumer_file_waits WHERE consumer = ? ORDER BY since_ms"
         return list(map(FileWait._make, self._db.rows(sql, (consumer,))))
 

@@ -27,7 +27,7 @@ from sync.journal.tables.rows import Batch, Log
 from sync.sql import SqlConnection
 
 OWNER: Final = b""  # the eraser of an entry that is erased only on this node
-RETIRED: Final = "*"  # the text by which an erasure log retires the record ID in its tag
+RETIRED: Final = "*"  # an erasure log entry with this text retires the record ID in its tag
 REPEATS_MAX: Final = 8  # indexed records per entry and eraser; a restored node may repeat one
 _COUNT: Final = (
     "UPDATE journal_logs SET erased = erased {0} {1}.is_erased,"

@@ -47,7 +47,7 @@ class TaskCodes:
 
     Start it with ``await nursery.start(codes.run)``.
 
-    `agents` is a live view of the names of the node's agents. `runner_image` loads a stored
+    `agents` is a live view of the node's agent names. `runner_image` loads a stored
     version of a tier 2 Python agent by its CID.
     """
 

@@ -112,7 +112,7 @@ def start_without_the_agents_database(node):
 
 
 def test_kill_at_each_step_neither_repeats_nor_loses_an_entry():
-    # "before _end" is between the commit of the agent's database and that of node.db.
+    # "before _end" is between the commits to the agent's database and to node.db.
     steps = ("after begin", "after page", "before commit", "before _end", "before finish")
     with world.directory() as directory:
         node = world.node(directory, "n")
