@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow("processes")
 # Clients, protocols and models that only some agents need.
 UNASKED = (
     *("httpx", "httpx2", "mcp", "mcp_types", "keyring", "sqlite_vec", "numpy", "onnxruntime"),
-    *("tokenizers", "wasmtime", "rich", "h2", "jinja2", "markdown_it"),
+    *("tokenizers", "wasmtime", "rich", "h2", "jinja2", "markdown_it", "argparse", "packaging"),
 )
 # An `akshi-node` command that prints its loaded modules on exit.
 TELLING = (

@@ -25,13 +25,18 @@ from typing import Final, NamedTuple
 
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.audit.operations import AuditLine
-from akshi_mesh.features.audit.reader import AuditReader, checkpoint_of, origin_of, range_root
+from akshi_mesh.features.audit.reader import (
+    AuditReader,
+    checkpoint_of,
+    origin_of,
+    range_root,
+    shown,
+)
 from akshi_mesh.features.audit.receipts import of_task
 from akshi_mesh.features.audit.verify_audit import companions, place
 from akshi_mesh.storage.archive import file_exists, pack
 from akshi_mesh.storage.audit_log import SALT_BYTES, TILE_BITS, TILE_WIDTH
 from identity.files import replace_file
-from sandbox.audit import AuditRecord
 from sync.merkle import consistency_path, inclusion_path
 from sync.tasks.lists import find_tasks
 
@@ -251,26 +256,6 @@ class ExportedRecord(AuditLine):
     leaf: str
     salt: str
     record: str
-
-
-def shown(seq: int, record: AuditRecord) -> AuditLine:
-    """Convert a record and its sequence number to the JSON output format."""
-    return {
-        "seq": seq,
-        "at_ms": record.at_ms,
-        "until_ms": record.until_ms,
-        "event": record.event.value,
-        "agent": record.agent,
-        "originator": record.originator,
-        "task_id": record.task_id.hex(),
-        "number": record.number,
-        "function": record.function,
-        "code": record.code,
-        "detail": record.detail,
-        "request_hash": record.request_hash.hex(),
-        "count": record.count,
-        "facts": dict(record.facts),
-    }
 
 
 def exported(

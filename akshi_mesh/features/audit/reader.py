@@ -25,6 +25,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol, Self
 
 from akshi_mesh.errors import CommandFailed, UsageError
+from akshi_mesh.features.audit.operations import AuditLine
 from akshi_mesh.storage.audit_log import TILE_BITS, TILE_WIDTH, stored_hashes
 from identity import cbor
 from identity.errors import BadSignature
@@ -538,3 +539,23 @@ class _Check:
     def _add_problem(self, line: str) -> None:
         if len(self._wrong) < _WRONG_MAX:
             self._wrong.append(line)
+
+
+def shown(seq: int, record: AuditRecord) -> AuditLine:
+    """Convert a record and its sequence number to the JSON output format."""
+    return {
+        "seq": seq,
+        "at_ms": record.at_ms,
+        "until_ms": record.until_ms,
+        "event": record.event.value,
+        "agent": record.agent,
+        "originator": record.originator,
+        "task_id": record.task_id.hex(),
+        "number": record.number,
+        "function": record.function,
+        "code": record.code,
+        "detail": record.detail,
+        "request_hash": record.request_hash.hex(),
+        "count": record.count,
+        "facts": dict(record.facts),
+    }

@@ -17,7 +17,6 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.audit import receipts
 from akshi_mesh.features.audit.calls import CALLS, READ_MAX, CallsExchange
 from akshi_mesh.features.audit.config import AuditConfig
-from akshi_mesh.features.audit.export import shown
 from akshi_mesh.features.audit.operations import (
     AuditCheck,
     AuditExtent,
@@ -32,6 +31,7 @@ from akshi_mesh.features.audit.reader import (
     LogChanged,
     checkpoint_of,
     origin_of,
+    shown,
 )
 from akshi_mesh.features.audit.receipts import ReceiptStore
 from akshi_mesh.features.audit.reconcile import Reconciler

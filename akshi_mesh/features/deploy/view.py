@@ -5,8 +5,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from packaging.version import InvalidVersion, Version
-
 from akshi_mesh.api.readiness import FAILING, UNABLE, describe_readiness
 from akshi_mesh.features.deploy.messages import DeployReport, OrderState
 from akshi_mesh.features.deploy.operations import Deployment, DeployTarget, show_line
@@ -98,6 +96,8 @@ class DeploymentViews:
         return self.too_old(target.peer, target.name, feature)
 
     def _older_release(self, peer: bytes) -> str:
+        from packaging.version import InvalidVersion, Version  # an idle node does not need it
+
         release = self.release_of(peer) or ""
         with suppress(InvalidVersion):
             if Version(release) < Version(RELEASE):
