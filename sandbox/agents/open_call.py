@@ -103,13 +103,12 @@ class OpenHostCall:
             raise
         await self.wait_admitted()
 
-    async def perform(self, target: str) -> str:
+    async def perform(self, request: Request, target: str) -> str:
         """Perform the host call on its already authorized `target`, and return the result.
 
         Raises:
             PortRefused: The call had no effect, or, with code `unknown`, may have had one.
         """
-        request = self.request
         self.spent = None
         with self._counted(target):
             await self._refuse_leak()

@@ -571,6 +571,10 @@ class HostCall:
         """
         return cls.read(*arguments).scope(target)
 
+    def legacy_read(self) -> "HostCall | None":
+        """Return a call with an older release's result, if `as_released` cannot derive that."""
+        return None
+
     def as_released(self, answer: str) -> str:
         """Return the result `answer` as an older release would have formatted it.
 

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final, Protocol, Self
 
 from sandbox.call_report import CallReport
@@ -18,7 +18,9 @@ _LAST_PAGE_PREFIXES: Final = ('{"next":null', r'{"body":"{\"next\":null')  # see
 class ConsumerPort(Protocol):
     """The batches of the tasks that consumers have started."""
 
-    def page(self, task_id: bytes, journal: str, start: int, *, is_bare: bool) -> str:
+    def page(
+        self, task_id: bytes, journal: str, start: int, *, is_bare: bool, is_legacy: bool
+    ) -> str:
         """Return a `page_response` that omits the first `start` entries. Raises ActFailed."""
 
     def report_of(self, task_id: bytes) -> CallReport | None:
@@ -42,6 +44,7 @@ class ReadBatch(JournalRead):
 
     start: int
     is_bare: bool
+    is_legacy: bool = False  # as in release 0.9: with marks, and without `place` and `extras`
 
     @classmethod
     def read(cls, request: object) -> Self:
@@ -52,16 +55,13 @@ class ReadBatch(JournalRead):
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         is_bare = self.is_bare and not context.agent.command  # a native agent speaks HTTP
-        page = _consumers(context).page(context.task.id, self.journal, self.start, is_bare=is_bare)
+        page = _consumers(context).page(
+            context.task.id, self.journal, self.start, is_bare=is_bare, is_legacy=self.is_legacy
+        )
         return checked_result(context, self.journal, page)
 
-    def as_released(self, answer: str) -> str:
-        """Return the page as release 0.9 wrote it."""
-        line, newline, texts = answer.partition("\n")
-        response = json.loads(line)
-        page = response if newline else json.loads(response["body"])
-        older = _compact({key: page[key] for key in page if key not in ("place", "extras")})
-        return f"{older}\n{texts}" if newline else _compact(response | {"body": older})
+    def legacy_read(self) -> Self:
+        return replace(self, is_legacy=True)
 
     def answered(self, context: CallContext, answer: str) -> None:
         if answer.startswith(_LAST_PAGE_PREFIXES):

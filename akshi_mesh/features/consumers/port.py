@@ -29,7 +29,15 @@ class ConsumerAdapter:
         self._consumers = journals.consumers
         self._reports = journals.store.tombstones.reports
 
-    def page(self, task_id: bytes, journal: str, start: int, *, is_bare: bool = False) -> str:
+    def page(
+        self,
+        task_id: bytes,
+        journal: str,
+        start: int,
+        *,
+        is_bare: bool = False,
+        is_legacy: bool = False,
+    ) -> str:
         consumer = self._consumers.of_task(task_id)
         if consumer is None or consumer.journal != journal:
             why = f"this task was not started by a consumer of the journal {journal!r}"
@@ -51,7 +59,11 @@ class ConsumerAdapter:
         while True:
             end = start + len(entries)
             next_start = end if end < count_of(consumer.batch) else None
-            columns = _columns(authors, entries, places)
+            columns = (
+                _stored_columns(authors, entries)
+                if is_legacy
+                else _columns(authors, entries, places)
+            )
             response = page_response(columns, next_start, is_bare=is_bare)
             if len(response.encode()) <= TEXT_BYTES_MAX:
                 return response
@@ -102,6 +114,11 @@ def _columns(
             content = content_of(entry[3], entry[4], entry[5])
             entries[index] = {**entry, 3: content.originator, 5: content.text}
             extras.append((index, content.extras()))
+    return _stored_columns(authors, entries) | {"place": places[: len(entries)], "extras": extras}
+
+
+def _stored_columns(authors: Sequence[bytes], entries: Sequence[Any]) -> dict[str, object]:
+    """Return the columns of release 0.9. A replay compares their hash, so they must not change."""
     writers: dict[tuple[bytes, str], int] = {}
     indexes = [
         writers.setdefault((author, entry[3]), len(writers))
@@ -114,6 +131,4 @@ def _columns(
         "text": [entry[5] for entry in entries],
         "writer": indexes,
         "writers": [(str(Did(author)), originator) for author, originator in writers],
-        "place": places[: len(entries)],
-        "extras": extras,
     }

@@ -9,9 +9,11 @@ import pytest
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.base import Allow, Deny, Unreadable
 from sandbox.capabilities.entries import URL, page_response
-from sandbox.gate import decide, keep
+from sandbox.errors import Nondeterministic
+from sandbox.gate import decide, host_call, keep
+from sandbox.ports import RememberedAnswer
 from tests.sandbox.fakes import asked
-from tests.sandbox.gate_driver import STATE
+from tests.sandbox.gate_driver import STATE, told
 
 READER = AgentSpec("clerk", "clerk.wasm", journals_allowed=("log",))
 COLUMNS = {"text": ["Zoë"]}
@@ -36,7 +38,7 @@ def test_malformed_start_is_refused(start):
 @pytest.mark.parametrize("next_start", [None, 1])
 async def test_only_the_last_page_counts_as_receipt(is_native, next_start):
     columns = {"text": ['{"next":null' * 100]}
-    port = Mock(page=lambda *_, is_bare: page_response(columns, next_start, is_bare=is_bare))
+    port = Mock(page=lambda *_, is_bare, **__: page_response(columns, next_start, is_bare=is_bare))
     context = Mock(agent=Mock(command=is_native), ports=Mock(consumers=port))
     call = request(bare=True).call
     page = await call.perform(context, "log")
@@ -48,7 +50,7 @@ async def test_only_the_last_page_counts_as_receipt(is_native, next_start):
 
 async def test_page_starts_at_the_first_entry_and_is_an_http_response_by_default():
     port = Mock(
-        page=Mock(side_effect=lambda *_, is_bare: page_response(COLUMNS, 1, is_bare=is_bare))
+        page=Mock(side_effect=lambda *_, is_bare, **__: page_response(COLUMNS, 1, is_bare=is_bare))
     )
     context = Mock(agent=READER, ports=Mock(consumers=port, labels=None))
     page = await request().call.perform(context, "log")
@@ -57,8 +59,14 @@ async def test_page_starts_at_the_first_entry_and_is_an_http_response_by_default
     assert "Zoë" in page, "escapes would make the page up to six times as long"
 
 
-@pytest.mark.parametrize("is_bare", [False, True])
-def test_page_that_release_0_9_hashed_still_replays(is_bare):
-    older = {"tag": ["a\n"], "text": ["Zoë\n"]}
-    page = page_response(older | {"place": ["a"], "extras": []}, None, is_bare=is_bare)
-    assert request().call.as_released(page) == page_response(older, None, is_bare=is_bare)
+@pytest.mark.parametrize("stored", ["current", "legacy", "changed"])
+def test_page_that_release_0_9_hashed_still_replays(stored):
+    read = request()
+    script = told(host_call(read, READER))
+    next(script)
+    script.send(RememberedAnswer(read.hash, keep(read, stored * 999)))
+    step = script.send(True)
+    with pytest.raises(Nondeterministic if stored == "changed" else StopIteration) as end:  # noqa: PT012
+        while True:
+            step = script.send(("legacy" if step.request.call.is_legacy else "current") * 999)
+    assert stored == "changed" or end.value.value == stored * 999

@@ -36,4 +36,8 @@ def test_batch_and_read_have_no_marks_and_agree_on_places():
         1: {"record": "17", "files": []},
         2: {"record": None, "files": [asdict(FILE)]},
     }
+    response = ConsumerAdapter(journals).page(*node.open_tasks(), "notes", 0, is_legacy=True)
+    legacy = json.loads(json.loads(response)["body"])
+    assert list(legacy) == ["next", "id", "at_ms", "tag", "text", "writer", "writers"]
+    assert legacy["text"][-1] == text_with_files("c", [FILE])
     assert all(extras.items() <= entries[index].items() for index, extras in batch["extras"])
