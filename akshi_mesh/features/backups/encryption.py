@@ -6,6 +6,7 @@ This is gzip inside libsodium's secretstream, which tags the final chunk.
 """
 
 import gzip
+import struct
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -22,15 +23,18 @@ _HEADER_BYTES: Final = sodium.crypto_secretstream_xchacha20poly1305_HEADERBYTES
 _OVERHEAD_BYTES: Final = sodium.crypto_secretstream_xchacha20poly1305_ABYTES
 _TAG_FINAL: Final = sodium.crypto_secretstream_xchacha20poly1305_TAG_FINAL
 _TAG_MESSAGE: Final = sodium.crypto_secretstream_xchacha20poly1305_TAG_MESSAGE
+_GZIP_HEADER: Final = bytes.fromhex("1f8b08000000000004ff")  # RFC 1952, without a name or a time
+_SAMPLE_BYTES: Final = 1_024  # of each chunk, so that sampling costs under 2% of compressing
+_RATIO_MAX: Final = 0.97  # a smaller saving is not worth the time
 
 
 @contextmanager
 def encrypting(write: Callable[[bytes], object], key: bytes) -> Iterator[IO[bytes]]:
     """Yield a file whose content is compressed, encrypted and passed to `write`."""
     encrypted = _Encryptor(write, key)
-    file = cast("IO[bytes]", encrypted)
-    with gzip.GzipFile(fileobj=file, mode="wb", compresslevel=1) as compressed:
-        yield cast("IO[bytes]", compressed)
+    compressed = _GzipWriter(encrypted.write)
+    yield cast("IO[bytes]", compressed)
+    compressed.finish()
     encrypted.push(_TAG_FINAL)
 
 
@@ -55,6 +59,41 @@ def decrypting(
         raise UsageError(f"{name}: invalid backup: its content is not gzip data") from failure
     while decrypted.read(CHUNK_BYTES):
         pass
+
+
+class _GzipWriter:
+    """Writes one gzip member. Unlike `GzipFile`, it only stores data such as photos."""
+
+    def __init__(self, write: Callable[[bytes], object]) -> None:
+        self._write = write
+        self._level = zlib.Z_BEST_SPEED
+        self._deflate = zlib.compressobj(self._level, wbits=-zlib.MAX_WBITS)
+        self._crc = 0
+        self._size_bytes = 0
+        write(_GZIP_HEADER)
+
+    def write(self, data: bytes) -> int:
+        level = zlib.Z_BEST_SPEED if _may_shrink(data) else zlib.Z_NO_COMPRESSION
+        if level != self._level:
+            # The flush ends on a byte boundary, where another compressor can continue the stream.
+            self._write(self._deflate.flush(zlib.Z_SYNC_FLUSH))
+            self._deflate = zlib.compressobj(level, wbits=-zlib.MAX_WBITS)
+            self._level = level
+        self._write(self._deflate.compress(data))
+        self._crc = zlib.crc32(data, self._crc)
+        self._size_bytes += len(data)
+        return len(data)
+
+    def finish(self) -> None:
+        self._write(self._deflate.flush() + struct.pack("<II", self._crc, self._size_bytes % 2**32))
+
+
+def _may_shrink(data: bytes) -> bool:
+    # The odd stride varies the offset within a database's pages.
+    starts = range(CHUNK_BYTES // 2, len(data), CHUNK_BYTES + _SAMPLE_BYTES)
+    sample = b"".join(data[start : start + _SAMPLE_BYTES] for start in starts)
+    is_short = len(sample) < _SAMPLE_BYTES
+    return is_short or len(zlib.compress(sample, zlib.Z_BEST_SPEED)) < _RATIO_MAX * len(sample)
 
 
 class _Encryptor:
