@@ -15,6 +15,7 @@ from akshi_mesh.features.journal.record_use import (
     RECORD_USE,
     count_trimmed,
     has_used_records,
+    holds_records,
     keep_warnings,
     note_use,
 )
@@ -89,7 +90,7 @@ class RecordService:
                         next(steps)
                 except StopIteration as end:
                     is_new = self.journals.mesh and not has_used_records(index.database, journal)
-                    if is_new and index.has_patches():
+                    if is_new and index.has_patches() and holds_records(index.database, journal):
                         note_use(index.database, journal)
                     return cast("ResultT", end.value)
                 except (JournalError, ControlError) as error:

@@ -42,7 +42,6 @@ async def journals(view: View) -> Response:
     is_first = "after" not in view.query and "skip" not in view.query
     is_overview = is_first and not (query or author)
     patches = sum(entry["record"] is not None for entry in found.entries)
-    # Reading records rules out a later `keep`, so a stray patch among entries must not cause it.
     has_only_patches = 0 < patches == len(found.entries)
     show = view.query.get("show", "records" if is_overview and has_only_patches else "entries")
     table = None

@@ -7,11 +7,14 @@ import pytest
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied
+from akshi_mesh.api.operation import OWNER
 from akshi_mesh.config.model import JournalConfig
 from akshi_mesh.features.journal.record_use import in_effect
+from akshi_mesh.features.journal.writes import NewEntry
 from akshi_mesh.features.records import reading, service
 from sync.clock import Moment
 from sync.errors import JournalError, RecordRefused, UnknownPosition
+from sync.journal.content import PATCH_MARK
 from sync.keep import Keep
 from sync.records.patch import RANK_MAX
 from sync.records.queries import RecordQuery
@@ -268,3 +271,13 @@ async def test_key_of_an_unchanged_update_confirms_no_guess_after_an_erasure(des
     desk.erase_places(write["places"])
     for guess in ("Ada", "Bob"):
         assert (await desk.update("17", {"name": guess}, idempotency_key="k"))["is_erased"]
+
+
+@pytest.mark.parametrize("marks", [[""], ["", PATCH_MARK], [PATCH_MARK], [PATCH_MARK, ""]])
+async def test_read_rules_out_keep_only_in_a_journal_of_records(desk, marks):
+    entries = [NewEntry("a", patch(1, {"n": 1}), mark) for mark in marks]
+    desk.journals.writes.commit(OWNER, "notes", entries)
+    for read in (desk.ids(), desk.get("a"), desk.history("a"), desk.changes()):
+        await read
+    (config,) = in_effect(desk.database, [JournalConfig("notes", keep=Keep.parse("1d"))])
+    assert (config.keep is None) == (marks[0] == PATCH_MARK)
