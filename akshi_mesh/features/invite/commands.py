@@ -414,7 +414,7 @@ def _print_next_steps(session: Session, joined: Joined) -> None:
             model = shlex.quote(f"{joined.name or joined.did}/{target}")
             output.hint(f"akshi-node models add {model}")
         elif target in joined.unshared:
-            output.note(f"the journal {target!r} is private; to let the other node read it:")
+            output.note(f"the journal {target!r} is private, so it does not sync; to share it:")
             output.hint(f"akshi-node journal share {target} --with {joined.name or joined.did}")
         else:
             output.hint(f"akshi-node journal read {target}")

@@ -42,6 +42,7 @@ from akshi_mesh.features.journal.operations import (
     SharedJournal,
     WriterInfo,
 )
+from akshi_mesh.features.node import operations as node_operations
 from sandbox.capabilities.journal import Mode
 from sandbox.formats.hints import run_on
 
@@ -195,7 +196,11 @@ def wait_synced(
         places = [match.place for match in found if match.everywhere] or [found[0].place]
     subject = {"journal": journal, "places": places}
     if not session.node().wait_synced(subject, peer, wait_s=wait, files=files):
-        raise Unreachable(f"{peer} has not confirmed the entry", hint="akshi-node peers")
+        why = f"{peer} has not confirmed the entry"
+        for info in session.call(node_operations.peers):
+            if peer in (info["name"], info["did"]) and info["why"]:
+                why += f" ({info['why']})"
+        raise Unreachable(why, hint="akshi-node peers")
     session.answer({**subject, "peer": peer}, text=f"{peer} has the entry")
 
 

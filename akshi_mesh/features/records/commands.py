@@ -296,6 +296,8 @@ def erase(
     lines += [f"{peer['name']}: {peer['reason']}" for peer in report["keeping"]]
     session.answer(report, text=lines)
     print_notes(report["notes"])
+    if report["confirmed"]:
+        output.note("a peer confirms only the edits that this node had, and keeps any others")
     output.note("backups, task results, agents' databases and indirect peers may keep copies")
 
 

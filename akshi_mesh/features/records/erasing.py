@@ -145,6 +145,7 @@ class RecordEraser:
         ]
         if not has_patches:
             texts.append(
-                f"this node has no values of {self.record_id!r}; it erases any that arrive"
+                f"this node has no values of {self.record_id!r}, and erases any that arrive; "
+                "check the ID, which is now blocked permanently"
             )
         return [{"text": text, "hint": ""} for text in texts]

@@ -315,3 +315,13 @@ def test_blocked_eraser_does_not_erase_a_patch_that_arrives_later(mesh):
     mesh.ann.engine.erasures.may_release = lambda _, node: node != mesh.office.id
     mesh.link(mesh.ann, mesh.ben)
     mesh.assert_has(mesh.ann, [SECRET])
+
+
+def test_confirmation_covers_only_the_patches_that_the_eraser_had(mesh):
+    unseen = mesh.patch(mesh.ann, OTHER)
+    mesh.patch(mesh.ann, SECRET)
+    with mesh.office.database.transaction():
+        mesh.office.engine.erase("notes", [unseen], mesh.now)  # only there
+    mesh.retire()
+    assert mesh.confirmations() == {mesh.ann.id: True}
+    assert mesh.ann.texts(mesh.now) == [OTHER]

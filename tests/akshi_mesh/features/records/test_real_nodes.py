@@ -285,3 +285,37 @@ def test_member_of_a_fleet_updates_and_watches_the_keepers_records():
             assert next(batch for batch in batches if batch.changes).changes[0]["id"] == "17"
         call(member, records.update, "orders", "17", {"n": 2})
         wait_until(lambda: get(keeper, "orders")["value"] == {"n": 2}, "the member's update")
+
+
+def test_erasing_a_mistyped_id_says_that_it_was_unknown_and_is_blocked(pair):
+    office, _ = pair
+    call(office, records.update, "typos", "17", {"n": 1})
+    erase = ("records", "erase", "--yes", "typos")
+    assert "check the ID, which is now blocked" in office.must(*erase, "71").err
+    for _ in range(2):
+        assert "check the ID" not in office.must(*erase, "17").err
+
+
+def test_join_says_how_to_sync_existing_records_and_a_wait_says_why_sync_ended():
+    with world.directory() as parent:
+        office, laptop = (world.node(parent, name) for name in ("office", "laptop"))
+        with world.running(office, laptop):
+            for node in (office, laptop):
+                call(node, records.update, "orders", node.name, {"n": 1})
+            line = office.must("invite", "--name", "laptop", "--allow", "journal:orders").out
+            said = laptop.join(line, "--name", "office", "--all-writers", "--allow-erase").err
+            laptop.must(*said.rpartition("akshi-node ")[2].split())
+            wait_until(lambda: get(office, "orders", "laptop"), "the laptop's record")
+            wait_until(lambda: get(laptop, "orders", "office"), "the office's record")
+            erase = ("records", "erase", "orders", "laptop", "--yes")
+            wait_until(lambda: "laptop: confirmed" in office.must(*erase).out, "the erasure")
+
+            office.must("trust", "remove", "laptop")
+            wait_until(lambda: call(laptop, nodes.peers)[0]["cause"] == "unanswered", "a dial")
+            (place,) = call(laptop, records.update, "orders", "late", {})["places"]
+            waited = laptop.type(
+                "journal", "wait-synced", "orders", place, "--peer=office", "--wait=0"
+            )
+            assert waited.code == 4
+            assert "may not trust this node" in waited.err
+            assert "does not sync" in said
