@@ -37,6 +37,8 @@ class NotCompleted(CommandFailed):
         super().__init__(f"task {task['id']} {state}: {why}", hint=task["hint"])
         self.task = task
         self.may_have_run = not task.get("never_ran")
+        if self.hint:
+            self.add_note(f"hint: {self.hint}")  # for the traceback
 
 
 class InputRequired(NotCompleted):
