@@ -125,7 +125,7 @@ test-conformance: $(DEV) $(CLIENTS) ## run the client scenarios of MCP's conform
 	$(BIN)/python -m pytest --slow conformance
 
 # Needs micromamba, and downloads about 1 GB. Under root, the node runs as an ordinary user.
-test-native-libraries: $(DEV) ## run twelve current libraries in tier 2, and the embeddings and clinics examples
+test-native-libraries: $(DEV) ## run twelve current libraries in tier 2, their examples, and the tutorial as a new user
 	$(BIN)/python -m pytest --slow libraries
 
 # Needs micromamba, downloads about 600 MB, and takes several minutes.

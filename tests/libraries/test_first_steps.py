@@ -12,7 +12,8 @@ from tests.howto import tutorial
 from tests.howto.workbench import Workbench, ports_for
 from tests.libraries.users import IDENTITY, User, public_folder
 
-pytestmark = pytest.mark.slow("libraries")
+# Each user installs the node and compiles the Python runtime.
+pytestmark = [pytest.mark.slow("libraries"), pytest.mark.timeout(1_800)]
 
 # The node and the client. Neither is installed from a working tree.
 SOURCES = {
