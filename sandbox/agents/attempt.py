@@ -430,10 +430,10 @@ class Attempt:
                     elif step.request.function.is_synchronous:
                         await call.wait_flushed()
                         with share:
-                            reply = await call.perform(step.request, step.target)
+                            reply = await call.perform(step.target, step.request)
                     else:
                         self._before_slow(call)
-                        reply = await call.perform(step.request, step.target)
+                        reply = await call.perform(step.target, step.request)
                 except (PortRefused, AuditUnavailable) as failure:
                     # The next step throws this into the gate's generator, which rolls back and
                     # audits it.

@@ -103,12 +103,13 @@ class OpenHostCall:
             raise
         await self.wait_admitted()
 
-    async def perform(self, request: Request, target: str) -> str:
+    async def perform(self, target: str, request: Request | None = None) -> str:
         """Perform the host call on its already authorized `target`, and return the result.
 
         Raises:
             PortRefused: The call had no effect, or, with code `unknown`, may have had one.
         """
+        request = request or self.request  # a replay may pass the call's `legacy_read`
         self.spent = None
         with self._counted(target):
             await self._refuse_leak()
