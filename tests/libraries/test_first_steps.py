@@ -38,7 +38,7 @@ def newcomer(request):
     node, client = SOURCES[request.param]
     with public_folder() as folder:
         user = User(folder)
-        clone = ["git", "clone", "-q", "--depth=1", installs.ROOT.as_uri(), user.home / "clone"]
+        clone = ["git", "clone", "-q", "--no-hardlinks", installs.ROOT, user.home / "clone"]
         subprocess.run(clone, check=True)
         shutil.copy(installs.UV, user.home)
         if request.param == "wheel":
