@@ -32,7 +32,7 @@ import structlog
 import trio
 
 from akshi_mesh.api.shapes import HeldInfo, LoopInfo
-from akshi_mesh.process.stacks import place_of, stack_of
+from akshi_mesh.process.stacks import place_of, stack_of_thread
 from sandbox.pacing.rate import LineLimit
 
 if TYPE_CHECKING:
@@ -177,7 +177,7 @@ class LoopMonitor(trio.abc.Instrument):
                 continue
             # Read the first stack without a sleep: a call that holds the GIL may have delayed this
             # thread, and the turn may end right after that call.
-            stack = stack_of(sys._current_frames().get(self._thread))
+            stack = stack_of_thread(self._thread)
             self._samples.append((began_s, stack))
             if took_s >= HANGS_S and reported_s != began_s:
                 reported_s = began_s
