@@ -3,9 +3,14 @@
 Run it with `make test-soak`. The seed determines the work and the faults, but not their timing
 relative to each other. Start reading at `__main__.py`.
 
-    mesh.py     the nodes, their agents and their links
-    work.py     tasks, entries, erasures, copies and batches
-    faults.py   kills, restarts, restores, and cut or slow links
-    record.py   what the nodes confirmed, and the server that sees each run of a task
-    checks.py   compares the nodes with the record
+    mesh.py           the nodes, their agents and their links
+    broker.py         the nats-server
+    work.py           tasks, entries, erasures, copies and batches
+    order_work.py     edits of shared records, called orders here, and their files
+    faults.py         kills, restarts, restores, and cut or slow links
+    record.py         what the nodes confirmed, and the server that sees each run of a task
+    orders.py         reads a node's orders and files
+    checks.py         compares the nodes with the record
+    order_checks.py   the same for orders and files
+    activity.py       fails a run in which a feature did no work
 """

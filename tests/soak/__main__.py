@@ -7,6 +7,7 @@ import tempfile
 import threading
 import time
 import traceback
+import warnings
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
@@ -15,9 +16,11 @@ from pathlib import Path
 from anyio.from_thread import start_blocking_portal
 
 from testnet.processes import ended_by_signals
+from tests.soak.activity import work_done
 from tests.soak.checks import Checks, has_converged
-from tests.soak.faults import disturb_links, disturb_nodes
+from tests.soak.faults import disturb_broker, disturb_links, disturb_nodes
 from tests.soak.mesh import Mesh, wait_until
+from tests.soak.order_work import OrderUser
 from tests.soak.record import Record, Witness
 from tests.soak.work import User
 
@@ -41,6 +44,9 @@ def _work_under_faults(mesh: Mesh, seed: int, duration_s: float) -> None:
     for node in mesh.nodes.values():
         for job in (User.send_tasks, User.append_entries, User.erase_entries):
             jobs.append(partial(job, user(), node))
+        for job in (OrderUser.edit_orders, OrderUser.erase_orders):
+            jobs.append(partial(job, OrderUser(mesh, next(seeds), stopping), node))
+    jobs.append(partial(disturb_broker, mesh, next(seeds), stopping))
     threads = [threading.Thread(target=guarded, args=(job,), daemon=True) for job in jobs]
     for thread in threads:
         thread.start()
@@ -56,8 +62,11 @@ def _soak(folder: Path, record: Record, seed: int, duration_s: float) -> None:
         threading.Thread(target=witness.serve_forever, daemon=True).start()
         mesh = Mesh(folder, record, portal)
         with mesh.running(witness.url):
+            print("the nodes are set up", flush=True)
             began_s = time.monotonic()
-            _work_under_faults(mesh, seed, duration_s)
+            with warnings.catch_warnings():  # Entries are often on their way.
+                warnings.filterwarnings("ignore", ".* entries are missing", RuntimeWarning)
+                _work_under_faults(mesh, seed, duration_s)
             ended_s = time.monotonic()
             try:
                 wait_until(partial(has_converged, mesh), "the nodes to converge")
@@ -78,6 +87,7 @@ def _print_counts(record: Record) -> None:
             f"{what} {'confirmed' if item.confirmed_ms else 'unconfirmed'}"
             for item in items.values()
         )
+    counts.update(work_done(record))
     counts["batches"] = len(record.batches)
     counts["batch inputs"] = sum(len(batch.inputs) for batch in record.batches)
     for what, count in sorted(counts.items()):

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 from akshi_mesh.features.schedule import operations as schedule
 from testnet.processes import NodeProcess
+from tests.soak.activity import idle_features
 from tests.soak.mesh import (
     ECHOED_CHARS,
     JOURNAL,
@@ -18,7 +19,9 @@ from tests.soak.mesh import (
     search,
     tasks_of,
 )
-from tests.soak.record import Batch, Item, Restore, key_of
+from tests.soak.order_checks import OrderChecks
+from tests.soak.orders import files_in, orders_of, read_files
+from tests.soak.record import ANALYST, Batch, Item, Restore, key_of
 from tests.soak.work import BATCH_JOBS
 
 SEARCHED_ENTRIES = 50
@@ -37,7 +40,22 @@ def has_converged(mesh: Mesh) -> bool:
         return False
     if len({frozenset(entry["id"] for entry in entries_of(node)) for node in nodes}) > 1:
         return False
+    if any(_order_differences(mesh)):
+        return False
     return not any(node.client.call(schedule.consumers, JOURNAL)[0].backlog for node in nodes)
+
+
+def _order_differences(mesh: Mesh) -> Iterator[str]:
+    views = orders_of(mesh.nodes["hub"])
+    checks = OrderChecks(mesh.record, views)
+    for name, node in mesh.nodes.items():
+        own = orders_of(node)
+        for order_id in sorted({*own, *views}):
+            if own.get(order_id) != views.get(order_id):
+                yield f"{order_id} differs on {name} and hub"
+        home = node.home.path
+        for problem in checks.disk_problems(files_in(home), files_in(home, incoming=True)):
+            yield f"{problem} on {name}"
 
 
 class Checks:
@@ -60,6 +78,8 @@ class Checks:
             if [entry["text"] for entry in journals[name]] != texts:
                 yield f"the journals of {name} and hub differ"
             yield from self._searches(node, texts)
+        yield from self._orders()
+        yield from idle_features(self._record)
         yield from self._tasks()
         for key in list(self._record.runs):
             yield from self._repeats(key)
@@ -69,6 +89,16 @@ class Checks:
             yield from self._consumer(node, texts)
             run(node, "fsck")
             run(node, "audit", "verify")
+
+    def _orders(self) -> Iterator[str]:
+        yield from _order_differences(self._mesh)  # first, because a read fetches a missing file
+        views = orders_of(self._mesh.nodes["hub"])
+        checks = OrderChecks(self._record, views)
+        yield from checks.problems()
+        for name, node in self._mesh.nodes.items():
+            for problem in checks.content_problems(read_files(node, views)):
+                yield f"{problem} on {name}"
+        self.allowed |= checks.allowed
 
     def _restores_after(self, item: Item) -> list[Restore]:
         """Return the restores whose copy was made before `item`, on the node that confirmed it."""
@@ -164,6 +194,8 @@ class Checks:
     def _result(self, text: str, result: dict) -> Iterator[str]:
         key = key_of(text)
         outcome, _, echo = result.get("text", "").partition(" ")
+        if key.startswith(ANALYST):
+            echo = echo[::-1]
         is_right = outcome in ("posted", "unknown") and echo == text[:ECHOED_CHARS]
         if result["state"] != "TASK_STATE_COMPLETED" or not is_right:
             why = result.get("why") or result.get("error") or outcome

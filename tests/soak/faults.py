@@ -1,4 +1,4 @@
-"""Kill, restart and restore nodes, and cut or slow down their links."""
+"""Kill, restart and restore nodes, cut or slow down their links, and kill the broker."""
 
 import json
 import random
@@ -20,13 +20,17 @@ from tests.soak.mesh import (
     tasks_of,
     wait_until,
 )
-from tests.soak.record import Restore, key_of, now_ms
+from tests.soak.orders import files_in, orders_of
+from tests.soak.record import ANALYST, Restore, deletion_key, key_of, now_ms
+from tests.soak.work import User
 
 
 def disturb_links(mesh: Mesh, seed: int, stopping: threading.Event) -> None:
     choices = random.Random(seed)
     work = Workload(seed)
     while not stopping.wait(choices.uniform(5, 30)):
+        if mesh.is_calm:
+            continue
         name = choices.choice(DEVICES)
         path = mesh.paths[name]
         if choices.random() < 0.5:
@@ -40,6 +44,18 @@ def disturb_links(mesh: Mesh, seed: int, stopping: threading.Event) -> None:
         path.heal()
 
 
+def disturb_broker(mesh: Mesh, seed: int, stopping: threading.Event) -> None:
+    choices = random.Random(seed)
+    while not stopping.wait(choices.uniform(30, 120)):
+        while mesh.is_calm:
+            if stopping.wait(5):
+                return
+        mesh.broker.kill()
+        mesh.record.note("broker killed", mesh.broker.address)
+        stopping.wait(choices.uniform(0, 15))
+        mesh.portal.call(mesh.broker.start)  # The portal's thread outlives this one.
+
+
 def disturb_nodes(mesh: Mesh, seed: int, stopping: threading.Event, duration_s: float) -> None:
     """Apply each fault to each node in turn, and restore each device once, for `duration_s`."""
     choices = random.Random(seed)
@@ -49,7 +65,10 @@ def disturb_nodes(mesh: Mesh, seed: int, stopping: threading.Event, duration_s: 
     while not stopping.wait(choices.uniform(5, 30)):
         progress = (time.monotonic() - began_s) / duration_s
         if unrestored and progress > 1 - len(unrestored) / (len(DEVICES) + 1):
-            _restore(mesh, mesh.nodes[unrestored.pop()], copy_age_s=choices.uniform(5, 20))
+            name = unrestored.pop()
+            _restore(mesh, mesh.nodes[name], copy_age_s=choices.uniform(5, 20))
+            user = User(mesh, seed, stopping)
+            user.send_task(mesh.nodes["hub"], f"{name}/{ANALYST}", f"{ANALYST}restored{name}")
             continue
         if progress >= 1:
             return
@@ -68,7 +87,28 @@ def disturb_nodes(mesh: Mesh, seed: int, stopping: threading.Event, duration_s: 
             assert node.process.wait(TIMEOUT_S) == 0, f"{node.name} did not shut down cleanly"
         node.kill()
         time.sleep(choices.uniform(0, 8))
+        _note_mail(mesh)
         mesh.start(node)
+
+
+def _note_mail(mesh: Mesh) -> None:
+    for node in mesh.nodes.values():
+        if not node.has_ended:
+            posted = [task for task in tasks_of(node, "open") if task["delivery"] == "posted"]
+            mesh.record.posted.update(key_of(task["title"]) for task in posted)
+
+
+def _has_erased(mesh: Mesh, node: NodeProcess) -> bool:
+    views = orders_of(node)
+    return all(
+        order_id in views and set(views[order_id].history) == {deletion_key(order_id)}
+        for order_id in mesh.record.erased_orders
+    ) and all(key_of(entry["text"]) not in mesh.record.erased for entry in entries_of(node))
+
+
+def _stored_keys(node: NodeProcess) -> set[str]:
+    edits = {key for view in orders_of(node).values() for key in view.history}
+    return edits | {key_of(entry["text"]) for entry in entries_of(node)}
 
 
 def _restore(mesh: Mesh, node: NodeProcess, *, copy_age_s: float) -> None:
@@ -83,8 +123,8 @@ def _restore(mesh: Mesh, node: NodeProcess, *, copy_age_s: float) -> None:
         held = [copy for copy in copies if copy["did"] == node.did and copy["path"]]
         return max(held, key=lambda copy: copy["at_ms"])
 
-    def have_erased(other: NodeProcess) -> bool:
-        return all(key_of(entry["text"]) not in record.erased for entry in entries_of(other))
+    def only_here(files: set[str]) -> set[str]:
+        return files.difference(*(files_in(other.home.path) for other in others))
 
     def is_copied() -> bool:
         return any(delivery.has_copy for delivery in node.client.call(backups.copy).deliveries)
@@ -93,31 +133,38 @@ def _restore(mesh: Mesh, node: NodeProcess, *, copy_age_s: float) -> None:
         return mesh.paths[node.name].shape == FAST and len(linked_peers(node)) == len(others)
 
     # A recent copy and a good link keep the restore from excusing much.
+    mesh.is_calm = True  # On a slow machine, a copy takes longer than the time between faults.
     wait_until(lambda: is_well_linked() and is_copied(), f"a copy of {node.name}")
+    mesh.is_calm = False
+    older = files_in(node.home.path)
     time.sleep(copy_age_s)
+    wait_until(lambda: not only_here(older & files_in(node.home.path)), "files older than the copy")
     with mesh.restore_lock:
         # An erasure that has not left the node would be lost with its disk.
-        wait_until(lambda: all(map(have_erased, others)), "the erasures to reach the peers")
+        wait_until(lambda: all(_has_erased(mesh, other) for other in others), "erasures to spread")
         wait_until(is_well_linked, f"the links of {node.name}")
         node.kill()
         lost_ms = now_ms()
-        node.home.path.rename(mesh.folder / f"{node.name}-lost")
+        lost_home = node.home.path.rename(mesh.folder / f"{node.name}-lost")
+        (mesh.folder / f".{node.name}-environments").rename(lost_home / "environments")
         wait_until(
             lambda: all(node.name not in linked_peers(other) for other in others), "links to close"
         )
-        surviving = {key_of(entry["text"]) for other in others for entry in entries_of(other)}
+        surviving = {key for other in others for key in _stored_keys(other)}
+        lost_files = only_here(files_in(lost_home, incoming=True))
         unfinished = [task for other in others for task in tasks_of(other, "open")]
         path = newest_copy()["path"]
         restored = run(node, "restore", path, "--yes", "--json", typed=mesh.recovery_code)
         (mesh.folder / f"{node.name}-restore.txt").write_text(restored.stderr)
         assert "a task that arrived after the backup runs again" in restored.stderr
         assert "may be handled again" in restored.stderr
+        _note_mail(mesh)
         mesh.start(node)
         paused = node.client.call(tasks.resume_all)
         unfinished += [node.client.call(tasks.get, task_id) for task_id in paused]
         run(node, "schedule", "run", "ledger")
         copied_ms = json.loads(restored.stdout)["made_ms"]
         keys = {key_of(task["title"]) for task in unfinished}
-        record.restores.append(Restore(node.name, copied_ms, lost_ms, surviving, keys))
+        record.restores.append(Restore(node.name, copied_ms, lost_ms, surviving, keys, lost_files))
     age_s = (lost_ms - copied_ms) / 1_000
     record.note("restore", f"{node.name}, copy {age_s:.0f} s old, {len(paused)} tasks paused")

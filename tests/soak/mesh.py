@@ -1,17 +1,22 @@
-"""Set up a hub and three devices of one owner. Each has a worker agent and a consumer.
+"""Set up a hub and three devices of one owner. Each has two worker agents and a consumer.
 
 Devices tell each other where they listen, and would bypass a proxy. So only the hub listens, and it
-is not in their group. Each device dials it over a `SlowPath`, and reaches the others through it.
+is not in their group. Two devices dial it, and reach each other through it. The third has only the
+broker, which all nodes use. All connections of a device take its `SlowPath`.
 """
 
 import contextlib
 import json
+import os
+import re
 import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
+from unittest import mock
 
 from anyio.from_thread import BlockingPortal
 
@@ -19,27 +24,36 @@ from akshi_mesh.features.journal import operations as journal
 from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.trust import operations as trust
+from testnet.broker import mesh_broker
 from testnet.processes import COMMAND, NodeProcess, mesh_journal
 from testnet.slow_path import SlowPath
 from testnet.workload import FASTEST_KBIT_PER_S, LinkShape
-from tests.soak.record import Record, key_of
+from tests.environments import pip_variables, real_wheels
+from tests.soak.broker import SoakBroker
+from tests.soak.orders import ORDERS
+from tests.soak.record import ANALYST, Record, key_of
 
 DEVICES = ("desk", "laptop", "server")
+BROKERED = "server"
 JOURNAL = "log"
+SHARED = (f"journal:{JOURNAL}", f"journal:{ORDERS}", f"eraser:{ORDERS}")
 FAST = LinkShape(FASTEST_KBIT_PER_S, round_trip_s=0.001)
 TIMEOUT_S = 300.0
 ECHOED_CHARS = 40_000  # a longer result would be a file
-CONFIG = '[telemetry]\nlog_format = "json"\n' + mesh_journal(JOURNAL)
+CONFIG = '[telemetry]\nlog_format = "json"\n' + mesh_journal(JOURNAL) + mesh_journal(ORDERS)
 CLERK = """
-import akshi
+import {modules}
 
 def answer(task):
+    text = task.text[:{chars}]
+    echo = {echo}
     try:
         akshi.http.fetch("{url}/" + task.text.partition(" ")[0], method="POST")
     except akshi.Fault as fault:
-        return f"{{fault.code}} {{task.text[:{chars}]}}"
-    return "posted " + task.text[:{chars}]
+        return f"{{fault.code}} {{echo}}"
+    return "posted " + echo
 """
+REVERSED = "numpy.flip(numpy.frombuffer(text.encode(), numpy.uint8)).tobytes().decode()"
 LEDGER = """
 import akshi
 
@@ -80,12 +94,13 @@ def entries_of(node: NodeProcess) -> Iterator[journal.EntryInfo]:
 
 
 def tasks_of(node: NodeProcess, state: str | None = None) -> Iterator[tasks.TaskInfo]:
-    before = ""
-    while page := node.client.call(
-        tasks.list_, state=state, agent="clerk", before=before, limit=100
-    ):
-        yield from page
-        before = page[-1]["cursor"]
+    for agent in ("clerk", ANALYST):
+        before = ""
+        while page := node.client.call(
+            tasks.list_, state=state, agent=agent, before=before, limit=100
+        ):
+            yield from page
+            before = page[-1]["cursor"]
 
 
 def search(node: NodeProcess, key: str) -> list[journal.EntryInfo]:
@@ -94,7 +109,10 @@ def search(node: NodeProcess, key: str) -> list[journal.EntryInfo]:
 
 
 def linked_peers(node: NodeProcess) -> set[str]:
-    return {peer["name"] for peer in node.client.call(node_api.peers) if peer["state"] == "linked"}
+    peers = [peer for peer in node.client.call(node_api.peers) if peer["state"] == "linked"]
+    if node.name == BROKERED:
+        assert all("nats://" in str(peer["via"]) for peer in peers), f"not by the broker: {peers}"
+    return {peer["name"] for peer in peers}
 
 
 class Mesh:
@@ -108,7 +126,9 @@ class Mesh:
             name: NodeProcess.create(name, folder / name, CONFIG) for name in ("hub", *DEVICES)
         }
         self.paths = {name: SlowPath(FAST) for name in DEVICES}
+        self.broker = SoakBroker(folder / "broker")
         self.restore_lock = threading.Lock()
+        self.is_calm = False  # no new network fault or copy begins
         self.recovery_code = ""
         # On 127.0.0.1, an outgoing connection could take the port while the hub is down.
         self._hub_address = "127.0.0.77:0"
@@ -122,30 +142,53 @@ class Mesh:
     @contextlib.contextmanager
     def running(self, witness_url: str) -> Iterator[None]:
         with contextlib.ExitStack() as stack:
-            for node in self.nodes.values():
+
+            def reach(name: str, address: str) -> str:
+                if name not in self.paths:
+                    return address
+                proxy = self.paths[name].proxy(address)
+                return stack.enter_context(self.portal.wrap_async_context_manager(proxy))
+
+            stack.enter_context(mock.patch.dict(os.environ, pip_variables(real_wheels())))
+            stack.callback(self.broker.kill)
+            self.broker.start()
+            brokers = {name: f"nats://{reach(name, self.broker.address)}" for name in self.nodes}
+            for name, node in self.nodes.items():
+                node.config.write_text(mesh_broker(brokers[name]) + CONFIG)
                 stack.callback(node.stop)
                 self.start(node)
-                self._add_agents(node, witness_url)
-            for name, path in self.paths.items():
-                proxy = self.portal.wrap_async_context_manager(path.proxy(self._hub_address))
-                self._link_to_hub(self.nodes[name], stack.enter_context(proxy))
+            with ThreadPoolExecutor() as threads:
+                add = partial(self._add_agents, witness_url=witness_url)
+                list(threads.map(add, self.nodes.values()))
+            for name in DEVICES:
+                address = None if name == BROKERED else reach(name, self._hub_address)
+                self._link_to_hub(self.nodes[name], address)
             self._form_group()
+            for name in ("laptop", "server"):
+                _keep_only_broker(self.nodes[name], brokers[name])
             yield
 
     def _add_agents(self, node: NodeProcess, witness_url: str) -> None:
         code = self.folder / f"{node.name}-code"
         code.mkdir()
         clerk = code / "clerk.py"
-        clerk.write_text(CLERK.format(url=f"{witness_url}/{node.name}", chars=ECHOED_CHARS))
-        run(node, "agents", "add", str(clerk), "--cap", f"http_fetch:private POST {witness_url}")
+        source = partial(CLERK.format, url=f"{witness_url}/{node.name}", chars=ECHOED_CHARS)
+        may_post = ("--cap", f"http_fetch:private POST {witness_url}")
+        clerk.write_text(source(modules="akshi", echo="text"))
+        run(node, "agents", "add", str(clerk), *may_post)
+        analyst = self.folder / f"{node.name}-library-code" / f"{ANALYST}.py"
+        analyst.parent.mkdir()
+        analyst.write_text(source(modules="akshi, numpy", echo=REVERSED))
+        analyst.with_name("requirements.txt").write_text("numpy\n")
+        run(node, "agents", "add", str(analyst), "--tier", "2", *may_post)
         ledger = code / "ledger.py"
         ledger.write_text(LEDGER)
         run(node, "agents", "add", str(ledger), "--cap", "database", "--cap", f"journal:{JOURNAL}")
         run(node, "schedule", "add", "ledger", "--on-journal", JOURNAL, "--entries")
 
-    def _link_to_hub(self, device: NodeProcess, address: str) -> None:
+    def _link_to_hub(self, device: NodeProcess, address: str | None) -> None:
         hub = self.nodes["hub"]
-        rights = {"allow": ["a2a:clerk", f"journal:{JOURNAL}"], "caps": ["http_fetch"]}
+        rights = {"allow": ["a2a:clerk", f"a2a:{ANALYST}", *SHARED], "caps": ["http_fetch"]}
         hub.client.call(trust.add, device.did, name=device.name, **rights)
         device.client.call(trust.add, hub.did, name="hub", address=address, **rights)
         wait_until(lambda: linked_peers(device), f"{device.name} to reach the hub")
@@ -163,7 +206,7 @@ class Mesh:
             node = self.nodes[name]
             wait_until(lambda node=node: len(linked_peers(node)) == len(DEVICES), "all links")
             for other in sorted(set(DEVICES) - {name}):
-                run(node, "trust", "add", other, "--allow", f"journal:{JOURNAL}")
+                run(node, "trust", "add", other, *(f"--allow={right}" for right in SHARED))
             run(node, "backup", "--automatic", "--yes", typed=self.recovery_code)
 
     def _log(self, name: str, line: str) -> None:
@@ -171,6 +214,13 @@ class Mesh:
             print(line, file=log)
         if _is_internal_error(line):
             self.record.problems.append(f"{name} logged {line}")
+
+
+def _keep_only_broker(node: NodeProcess, url: str) -> None:
+    """Remove the inviter's proxy, which `join` saved, and which would bypass this node's path."""
+    config = re.sub(r"brokers = \[[^]]*]", f'brokers = ["{url}"]', node.config.read_text())
+    node.config.write_text(config)
+    run(node, "restart")
 
 
 def _is_internal_error(line: str) -> bool:

@@ -8,6 +8,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 RESPONSE_DELAY_S_MAX = 0.6  # so that most faults hit tasks that are running
+ANALYST = "analyst"  # the agent with a library; the keys of its tasks start with its name
 
 
 def now_ms() -> int:
@@ -23,6 +24,26 @@ class Item:
     confirmed_ms: int | None = None
 
 
+@dataclass(slots=True)
+class Edit:
+    """A write of one field of an order, or without `field` a delete.
+
+    Attributes:
+        seen: The keys of the edits that its user saw, and meant to replace.
+        sha256: The hash of the value, if that is a file.
+    """
+
+    node: str
+    order: str
+    field: str | None
+    seen: list[str]
+    sha256: str = ""
+    began_ms: int = field(default_factory=now_ms)
+    ended_ms: int = 0
+    confirmed_ms: int | None = None
+    is_refused: bool = False
+
+
 @dataclass(frozen=True, slots=True)
 class Batch:
     inputs: list[str]
@@ -36,8 +57,9 @@ class Restore:
     """A node that lost its disk at `lost_ms`, and was restored from the copy of `copied_ms`.
 
     Attributes:
-        surviving: The entries that any other node had while this node was down.
+        surviving: The entries and edits that any other node had while this node was down.
         unfinished: The tasks that a sender still waited for, or that the restore paused.
+        lost_files: The files that were only on the lost disk.
     """
 
     node: str
@@ -45,6 +67,7 @@ class Restore:
     lost_ms: int
     surviving: set[str]
     unfinished: set[str]
+    lost_files: set[str]
 
     def covers(self, node: str, at_ms: int) -> bool:
         return node == self.node and self.copied_ms <= at_ms <= self.lost_ms
@@ -52,11 +75,15 @@ class Restore:
 
 @dataclass(slots=True)
 class Record:
-    """Tasks, entries and batch inputs are identified by a key: the first word of their text."""
+    """Tasks, entries, edits and batch inputs have a key: the first word of their text."""
 
     tasks: dict[str, Item] = field(default_factory=dict)
     entries: dict[str, Item] = field(default_factory=dict)
     erased: set[str] = field(default_factory=set)
+    orders: list[str] = field(default_factory=list)
+    edits: dict[str, Edit] = field(default_factory=dict)
+    erased_orders: set[str] = field(default_factory=set)
+    posted: set[str] = field(default_factory=set)
     batches: list[Batch] = field(default_factory=list)
     restores: list[Restore] = field(default_factory=list)
     runs: dict[str, list[tuple[str, int]]] = field(default_factory=lambda: defaultdict(list))
@@ -70,6 +97,10 @@ class Record:
 
 def key_of(text: str) -> str:
     return text.partition(" ")[0]
+
+
+def deletion_key(order_id: str) -> str:
+    return f"delete-{order_id}"
 
 
 class Witness(ThreadingHTTPServer):

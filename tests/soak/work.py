@@ -1,4 +1,4 @@
-"""Give the nodes work until the soak ends. Each public method runs in a thread of its own."""
+"""Give the nodes work until the soak ends. Each loop runs in a thread of its own."""
 
 import contextlib
 import itertools
@@ -16,7 +16,7 @@ from akshi_mesh.features.task import operations as tasks
 from testnet.processes import COMMAND, NodeProcess, leash
 from testnet.workload import Workload
 from tests.soak.mesh import DEVICES, JOURNAL, Mesh, search, wait_until
-from tests.soak.record import Batch, Item, now_ms
+from tests.soak.record import ANALYST, Batch, Item, now_ms
 
 BATCH_JOBS = 4
 ERASURES_MAX = 90  # peers apply only 100 erasures a day from one node without approval
@@ -41,16 +41,19 @@ class User:
 
     def send_tasks(self, node: NodeProcess) -> None:
         others = [name for name in self._mesh.nodes if name != node.name]
-        for number in self._turns(1.5):
-            key = f"task{node.name}{number}"
-            item = self._record.tasks[key] = Item(node.name, f"{key} {self._work.task_text()}")
-            target = f"{self._random.choice(others)}/clerk"
-            with contextlib.suppress(*NODE_DOWN):
-                node.client.call(tasks.send, target, item.text)
-                item.confirmed_ms = now_ms()
+        for number in self._turns(3):
+            agent = self._random.choice(["clerk", "clerk", ANALYST])
+            target = f"{self._random.choice(others)}/{agent}"
+            self.send_task(node, target, f"{agent}{node.name}{number}")
+
+    def send_task(self, node: NodeProcess, target: str, key: str) -> None:
+        item = self._record.tasks[key] = Item(node.name, f"{key} {self._work.task_text()}")
+        with contextlib.suppress(*NODE_DOWN):
+            node.client.call(tasks.send, target, item.text)
+            item.confirmed_ms = now_ms()
 
     def append_entries(self, node: NodeProcess) -> None:
-        for number in self._turns(3):
+        for number in self._turns(6):
             items = []
             for index, text in enumerate(self._work.batch(entries_max=15)):
                 key = f"entry{node.name}{number}x{index}"
@@ -85,7 +88,9 @@ class User:
             self._record.note("erasure", key)
 
     def make_copies(self) -> None:
-        for number in self._turns(25):
+        for number in self._turns(75):
+            if self._mesh.is_calm:
+                continue
             name = DEVICES[number % len(DEVICES)]
             with contextlib.suppress(*NODE_DOWN):
                 result = self._mesh.nodes[name].client.call(backups.copy)
@@ -94,7 +99,7 @@ class User:
                     self._record.note(event, f"{name} to {delivery.holder} {delivery.why}")
 
     def run_batches(self) -> None:
-        for number in self._turns(12):
+        for number in self._turns(40):
             count = self._random.randint(20, 300)
             inputs = [f"input{number}x{index} {self._work.text(4_000)}" for index in range(count)]
             source = self._mesh.folder / f"batch{number}.txt"

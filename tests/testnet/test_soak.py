@@ -1,0 +1,117 @@
+"""The soak's checks notice a planted loss, and excuse only what a restore explains."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.soak.activity import idle_features
+from tests.soak.order_checks import UNSYNCED_EDITS, UNSYNCED_FILES, OrderChecks
+from tests.soak.orders import OrderView, files_in
+from tests.soak.record import Edit, Record, Restore
+
+HISTORY = ["new", "left", "right", "roof"]
+FIELDS = {"status": ["right", "left"], "photo": ["roof"]}
+RESTORE = Restore("desk", 35, 45, surviving=set(), unfinished=set(), lost_files=set())
+
+
+def edit(at_ms, field, seen=(), sha256="", order="17"):
+    return Edit("desk", order, field, list(seen), sha256, at_ms, at_ms, confirmed_ms=at_ms)
+
+
+@pytest.fixture
+def record():
+    edits = [edit(10, "status"), edit(20, "status", ["new"]), edit(30, "status", ["new"])]
+    return Record(edits=dict(zip(HISTORY, [*edits, edit(40, "photo", sha256="ab")], strict=True)))
+
+
+def checks_of(record, history=HISTORY, fields=FIELDS):
+    return OrderChecks(record, {"17": OrderView(history, fields)})
+
+
+@pytest.mark.parametrize(
+    ("history", "fields", "expected"),
+    [
+        (HISTORY[1:], FIELDS, "new is lost"),
+        ([*HISTORY, "new"], FIELDS, "stored 2 times"),
+        ([*HISTORY, "other"], FIELDS, "nobody made"),
+        (HISTORY, FIELDS | {"status": ["right"]}, "instead of"),
+        (HISTORY, FIELDS | {"status": ["right", "left", "new"]}, "instead of"),
+        (HISTORY, None, "is hidden"),
+    ],
+)
+def test_damaged_order_is_reported(record, history, fields, expected):
+    assert not list(checks_of(record).problems())
+    [problem] = checks_of(record, history, fields).problems()
+    assert expected in problem
+
+
+def test_refused_edit_must_not_be_stored(record):
+    record.edits["left"].is_refused = True
+    assert list(checks_of(record).problems()) == ["left is stored 1 times; refused: True"]
+
+
+@pytest.mark.parametrize(
+    ("seen", "right", "wrong"), [(HISTORY, None, FIELDS), (HISTORY[:3], FIELDS, None)]
+)
+def test_delete_hides_order_unless_it_missed_an_edit(record, seen, right, wrong):
+    record.edits["delete-17"] = edit(50, None, seen)
+    assert not list(checks_of(record, [*HISTORY, "delete-17"], right).problems())
+    assert list(checks_of(record, [*HISTORY, "delete-17"], wrong).problems())
+
+
+@pytest.mark.parametrize(
+    "change", [{}, {"node": "laptop"}, {"copied_ms": 41}, {"lost_ms": 39}, {"surviving": {"roof"}}]
+)
+def test_restore_excuses_only_its_own_unsynced_edits(record, change):
+    record.restores.append(replace(RESTORE, **change))
+    checks = checks_of(record, HISTORY[:3], {"status": FIELDS["status"]})
+    assert list(checks.problems()) == (["roof is lost"] if change else [])
+    assert checks.allowed[UNSYNCED_EDITS] == (0 if change else 1)
+
+
+def test_missing_or_changed_file_is_reported(record):
+    record.restores.append(RESTORE)
+    checks = checks_of(record)
+    assert not [*checks.disk_problems({"roof"}, {"roof"}), *checks.content_problems({"roof": "ab"})]
+    assert list(checks.disk_problems(set(), {"roof"}))
+    assert list(checks.content_problems({}))
+    assert list(checks.content_problems({"roof": "cd"}))
+
+
+def test_file_that_was_only_on_a_lost_disk_is_counted(record):
+    record.restores.append(replace(RESTORE, lost_files={"roof"}))
+    checks = checks_of(record)
+    assert not [*checks.disk_problems(set(), set()), *checks.content_problems({})]
+    assert checks.allowed[UNSYNCED_FILES] == 1
+
+
+def test_remains_of_erased_order_are_reported(record, tmp_path):
+    record.erased_orders.add("17")
+    assert list(checks_of(record, ["delete-17", "left"], None).problems())
+    checks = checks_of(record, ["delete-17"], None)
+    assert not [*checks.problems(), *checks.disk_problems(set(), set())]
+    (tmp_path / "entry-files/incoming").mkdir(parents=True)
+    (tmp_path / "entry-files/incoming/part").write_bytes(b"roof \xff")
+    problems = checks.disk_problems(files_in(tmp_path), files_in(tmp_path, incoming=True))
+    assert list(problems) == ["the erased file roof remains"]
+
+
+@pytest.mark.parametrize("part", ["edits", "erased_orders", "runs", "events", "posted"])
+def test_feature_without_work_is_reported(record, part):
+    record.edits["door"] = edit(50, "photo", ["a", "b"], "cd", order="18")
+    record.edits["delete-18"] = edit(60, None, order="18")
+    record.erased_orders.add("18")
+    record.runs["analysthub1"].append(("desk", 40))
+    record.events.append("broker killed")
+    record.posted.add("clerkhub2")
+    assert not list(idle_features(record))
+    getattr(record, part).clear()
+    assert list(idle_features(record))
+
+
+def test_library_agent_must_run_after_a_restore():
+    record = Record(restores=[RESTORE], runs={"analysthub1": [("desk", 40)]})
+    problem = "there were no runs with a library on the restored desk"
+    assert problem in idle_features(record)
+    record.runs["analysthub2"] = [("desk", 50)]
+    assert problem not in idle_features(record)
