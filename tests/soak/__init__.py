@@ -5,6 +5,7 @@ relative to each other. Start reading at `__main__.py`.
 
     mesh.py           the nodes, their agents and their links
     broker.py         the nats-server
+    mailbox.py        reads the mail that a lost node has left there
     work.py           tasks, entries, erasures, copies and batches
     order_work.py     edits of shared records, called orders here, and their files
     faults.py         kills, restarts, restores, and cut or slow links

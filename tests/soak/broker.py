@@ -1,6 +1,7 @@
 """Run a real nats-server that keeps its address and its mail when it is killed."""
 
 import contextlib
+import threading
 from pathlib import Path
 
 from testnet.broker import running_broker
@@ -13,6 +14,7 @@ class SoakBroker:
 
     def __init__(self, folder: Path) -> None:
         self.address = "127.0.0.78:-1"  # no outgoing connection takes a port of this address
+        self.outage_lock = threading.Lock()
         self._folder = folder
         self._running = contextlib.ExitStack()
 

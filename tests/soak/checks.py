@@ -26,6 +26,7 @@ from tests.soak.work import BATCH_JOBS
 
 SEARCHED_ENTRIES = 50
 REPEATED = "tasks that ran again, having first run after the copy"
+REMAILED = "finished tasks that ran again from unread mail, having first run after the copy"
 RECONSUMED = "entries consumed again, having first been consumed while the copy was made"
 FORGOTTEN = "tasks that completed, but that their sender's copy is too old to list"
 UNSENT = "tasks lost with a disk, stored after its copy and before any delivery"
@@ -65,7 +66,7 @@ class Checks:
         self._mesh = mesh
         self._record = mesh.record
         self.allowed = dict.fromkeys(
-            (REPEATED, RECONSUMED, FORGOTTEN, UNSENT, UNSYNCED, UNKNOWN, INTERRUPTED), 0
+            (REPEATED, REMAILED, RECONSUMED, FORGOTTEN, UNSENT, UNSYNCED, UNKNOWN, INTERRUPTED), 0
         )
 
     def problems(self) -> Iterator[str]:
@@ -212,13 +213,14 @@ class Checks:
             return
         first, *later = runs
         node, at_ms = later[-1]
-        if len(later) == 1 and any(
-            restore.covers(*first)
-            and node == restore.node
-            and at_ms > restore.lost_ms
-            and key in restore.unfinished
+        restores = [
+            restore
             for restore in self._record.restores
-        ):
+            if restore.covers(*first) and node == restore.node and at_ms > restore.lost_ms
+        ]
+        if len(later) == 1 and any(key in restore.unfinished for restore in restores):
             self.allowed[REPEATED] += 1
+        elif len(later) == 1 and any(key in restore.unread for restore in restores):
+            self.allowed[REMAILED] += 1
         else:
             yield f"{key} ran {len(runs)} times: {runs}"

@@ -9,6 +9,7 @@ from akshi_mesh.features.backups import operations as backups
 from akshi_mesh.features.task import operations as tasks
 from testnet.processes import NodeProcess
 from testnet.workload import Workload
+from tests.soak.mailbox import unread_tasks
 from tests.soak.mesh import (
     DEVICES,
     FAST,
@@ -50,10 +51,11 @@ def disturb_broker(mesh: Mesh, seed: int, stopping: threading.Event) -> None:
         while mesh.is_calm:
             if stopping.wait(5):
                 return
-        mesh.broker.kill()
-        mesh.record.note("broker killed", mesh.broker.address)
-        stopping.wait(choices.uniform(0, 15))
-        mesh.portal.call(mesh.broker.start)  # The portal's thread outlives this one.
+        with mesh.broker.outage_lock:
+            mesh.broker.kill()
+            mesh.record.note("broker killed", mesh.broker.address)
+            stopping.wait(choices.uniform(0, 15))
+            mesh.portal.call(mesh.broker.start)  # The portal's thread outlives this one.
 
 
 def disturb_nodes(mesh: Mesh, seed: int, stopping: threading.Event, duration_s: float) -> None:
@@ -158,13 +160,17 @@ def _restore(mesh: Mesh, node: NodeProcess, *, copy_age_s: float) -> None:
         (mesh.folder / f"{node.name}-restore.txt").write_text(restored.stderr)
         assert "a task that arrived after the backup runs again" in restored.stderr
         assert "may be handled again" in restored.stderr
+        assert "still in a broker's mailbox" in restored.stderr
         _note_mail(mesh)
+        with mesh.broker.outage_lock:
+            unread = unread_tasks(mesh.broker.address, lost_home)
         mesh.start(node)
         paused = node.client.call(tasks.resume_all)
         unfinished += [node.client.call(tasks.get, task_id) for task_id in paused]
         run(node, "schedule", "run", "ledger")
         copied_ms = json.loads(restored.stdout)["made_ms"]
         keys = {key_of(task["title"]) for task in unfinished}
-        record.restores.append(Restore(node.name, copied_ms, lost_ms, surviving, keys, lost_files))
+        restore = Restore(node.name, copied_ms, lost_ms, surviving, keys, lost_files, unread)
+        record.restores.append(restore)
     age_s = (lost_ms - copied_ms) / 1_000
     record.note("restore", f"{node.name}, copy {age_s:.0f} s old, {len(paused)} tasks paused")

@@ -49,7 +49,7 @@ class OrderChecks:
                     self.allowed[UNSYNCED_EDITS] += 1
                 else:
                     yield f"{key} is lost"
-        yield from (f"nobody made the stored edit {key}" for key in stored)
+        yield from (f"no user made the stored edit {key}" for key in stored)
 
     def disk_problems(self, complete: set[str], with_incoming: set[str]) -> Iterator[str]:
         yield from (f"the file {key} is missing" for key in self._files - complete)

@@ -60,6 +60,7 @@ class Restore:
         surviving: The entries and edits that any other node had while this node was down.
         unfinished: The tasks that a sender still waited for, or that the restore paused.
         lost_files: The files that were only on the lost disk.
+        unread: The tasks in its mailbox, which a link may have delivered too.
     """
 
     node: str
@@ -68,6 +69,7 @@ class Restore:
     surviving: set[str]
     unfinished: set[str]
     lost_files: set[str]
+    unread: set[str]
 
     def covers(self, node: str, at_ms: int) -> bool:
         return node == self.node and self.copied_ms <= at_ms <= self.lost_ms

@@ -1,17 +1,19 @@
 """The soak's checks notice a planted loss, and excuse only what a restore explains."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from tests.soak.activity import idle_features
+from tests.soak.checks import REMAILED, Checks
 from tests.soak.order_checks import UNSYNCED_EDITS, UNSYNCED_FILES, OrderChecks
 from tests.soak.orders import OrderView, files_in
 from tests.soak.record import Edit, Record, Restore
 
 HISTORY = ["new", "left", "right", "roof"]
 FIELDS = {"status": ["right", "left"], "photo": ["roof"]}
-RESTORE = Restore("desk", 35, 45, surviving=set(), unfinished=set(), lost_files=set())
+RESTORE = Restore("desk", 35, 45, surviving=set(), unfinished=set(), lost_files=set(), unread=set())
 
 
 def edit(at_ms, field, seen=(), sha256="", order="17"):
@@ -33,7 +35,7 @@ def checks_of(record, history=HISTORY, fields=FIELDS):
     [
         (HISTORY[1:], FIELDS, "new is lost"),
         ([*HISTORY, "new"], FIELDS, "stored 2 times"),
-        ([*HISTORY, "other"], FIELDS, "nobody made"),
+        ([*HISTORY, "other"], FIELDS, "no user made"),
         (HISTORY, FIELDS | {"status": ["right"]}, "instead of"),
         (HISTORY, FIELDS | {"status": ["right", "left", "new"]}, "instead of"),
         (HISTORY, None, "is hidden"),
@@ -107,6 +109,23 @@ def test_feature_without_work_is_reported(record, part):
     assert not list(idle_features(record))
     getattr(record, part).clear()
     assert list(idle_features(record))
+
+
+@pytest.mark.parametrize(
+    ("unread", "times_ms", "is_excused"),
+    [
+        ("a", [40, 50], True),
+        ("b", [40, 50], False),
+        ("a", [30, 50], False),
+        ("a", [40, 50, 60], False),
+    ],
+)
+def test_unread_mail_excuses_one_repeat_of_a_run_after_the_copy(unread, times_ms, is_excused):
+    record = Record(restores=[replace(RESTORE, unread={unread})])
+    record.runs["a"] = [("desk", at_ms) for at_ms in times_ms]
+    checks = Checks(SimpleNamespace(record=record))
+    assert any(checks._repeats("a")) != is_excused
+    assert checks.allowed[REMAILED] == is_excused
 
 
 def test_library_agent_must_run_after_a_restore():

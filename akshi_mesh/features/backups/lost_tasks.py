@@ -14,7 +14,7 @@ from sync.tasks.schema import SCHEMA
 
 REPEAT_NOTE: Final = (
     "peers resend their unfinished tasks; a task that arrived after the backup runs again, and may "
-    "repeat its actions"
+    "repeat its actions; that includes a finished task that is still in a broker's mailbox"
 )
 
 
