@@ -27,3 +27,12 @@ def test_no_collection_runs_while_frames_are_read():
     assert sum(frame.endswith(" nested") for frame in stack) == 21
     assert stack_of.__code__ not in [frame.f_code for frame in interrupted if frame]
     assert gc.isenabled()
+
+
+def test_paused_collection_stays_paused():
+    gc.disable()
+    try:
+        stack_of_thread(threading.get_ident())
+        assert not gc.isenabled()
+    finally:
+        gc.enable()

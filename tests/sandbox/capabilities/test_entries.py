@@ -7,12 +7,14 @@ from unittest.mock import Mock
 import pytest
 
 from sandbox.agent_spec import AgentSpec
+from sandbox.agents.attempt import Attempt
 from sandbox.capabilities.base import Allow, Deny, Unreadable
 from sandbox.capabilities.entries import URL, page_response
 from sandbox.errors import Nondeterministic
 from sandbox.gate import decide, host_call, keep
 from sandbox.ports import RememberedAnswer
-from tests.sandbox.fakes import asked
+from tests.sandbox.agents.scripted_guest import Guest
+from tests.sandbox.fakes import FakeNode, asked, spec, task
 from tests.sandbox.gate_driver import STATE, told
 
 READER = AgentSpec("clerk", "clerk.wasm", journals_allowed=("log",))
@@ -70,3 +72,22 @@ def test_page_that_release_0_9_hashed_still_replays(stored):
         while True:
             step = script.send(("legacy" if step.request.call.is_legacy else "current") * 999)
     assert stored == "changed" or end.value.value == stored * 999
+
+
+async def test_attempt_after_an_upgrade_gets_the_page_of_release_0_9(monkeypatch):
+    node = FakeNode()
+    agent = spec(journals_allowed=("log",))
+    port = Mock()
+    monkeypatch.setattr("sandbox.capabilities.entries._consumers", lambda _: port)
+
+    async def read_in_new_attempt():
+        guest = Guest(Attempt(node.host_context().agent_context(agent), task()))
+        page = await guest("http-fetch.fetch", *request().arguments)
+        await guest("journal.append", "tag", "text")  # a read is stored only before an effect
+        return page
+
+    old, new = (page_response({"text": [text * 999]}, 1, is_bare=False) for text in ("old", "new"))
+    port.page.return_value = old
+    assert await read_in_new_attempt() == old
+    port.page.side_effect = lambda *_, is_legacy, **__: old if is_legacy else new
+    assert await read_in_new_attempt() == old
