@@ -65,10 +65,10 @@ invitation.
 """
 # The commands that --help lists, so that it fits on one screen. --help-all uses HEADINGS.
 COMMON = {
-    "The mesh": (
-        "init run whoami trust invite join peers journal records testnet status stop doctor"
+    "The mesh": "init run whoami trust invite join peers journal records testnet status stop",
+    "Agents and the assistant": (
+        "agents task approvals doctor models chat dashboard devices channels"
     ),
-    "Agents and the assistant": "agents task approvals models chat dashboard devices channels",
 }
 HEADINGS = {
     "Getting started": "chat init run 'models add' 'agents add' dashboard status stop restart",
