@@ -40,7 +40,7 @@ OptionalPeer = Annotated[str | None, Argument(metavar="PEER")]
 
 @command(app, "tour")
 def tour(session: Session) -> None:
-    """Demonstrate trust, sandboxing, approvals, crash recovery and records.
+    """Show trust, sandboxing, approvals, crash recovery and records.
 
     The tour needs no model, network or input, and fails if a step has an unexpected result.
 
