@@ -18,7 +18,12 @@ class OrderChecks:
         self._views = views
         stored = {key for view in views.values() for key in view.history}
         attached = {key for key, edit in record.edits.items() if edit.sha256 and key in stored}
-        self._lost = attached & {key for restore in record.restores for key in restore.lost_files}
+        self._lost = {
+            key
+            for restore in record.restores
+            for key in restore.lost_files & attached
+            if record.edits[key].node == restore.node
+        }
         self._files = attached - self._lost
         self.allowed = {UNSYNCED_EDITS: 0, UNSYNCED_FILES: len(self._lost)}
 

@@ -87,6 +87,11 @@ def test_file_that_was_only_on_a_lost_disk_is_counted(record):
     assert checks.allowed[UNSYNCED_FILES] == 1
 
 
+def test_another_nodes_lost_disk_does_not_excuse_a_file(record):
+    record.restores.append(replace(RESTORE, node="laptop", lost_files={"roof"}))
+    assert list(checks_of(record).disk_problems(set(), set())) == ["the file roof is missing"]
+
+
 def test_remains_of_erased_order_are_reported(record, tmp_path):
     record.erased_orders.add("17")
     assert list(checks_of(record, ["delete-17", "left"], None).problems())
