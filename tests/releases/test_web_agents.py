@@ -49,6 +49,7 @@ wasm_path = "caller.wasm"
 [[agents]]
 name = "buyer"
 source = "links.py"
+limits.wall_clock_s = 600  # the tests are about fuel, and a busy machine needs over 30 s
 {rights}
 """
 
