@@ -1,4 +1,4 @@
-"""A program that does not catch a failed task still shows its user the remedy."""
+"""A program that does not catch a failed task still shows its user the hint."""
 
 import pickle
 import traceback
