@@ -14,11 +14,15 @@ PAGES = (
 )
 # The columns are the key, the result, a description and the baseline, which may be empty.
 ROW = re.compile(r"^\| `(?P<key>\w+)` \| [^|]* \|(?P<rest>[^|]*\|(?P<baseline>[^|]*)\|)$", re.M)
-_MEASURED = re.compile(r"^Measured on .*$", re.M)
+_MEASURED = re.compile(r"^Measured on (?P<machines>.*)\.$", re.M)
+_ALSO = "; partly on "
 
 
 def with_results(page: str, results: Mapping[Promise, Sample], machine: str) -> str:
-    """Return `page` with `results` in their rows, and with `machine` if it has any such row."""
+    """Return `page` with `results` in their rows, and with `machine` if it has any such row.
+
+    The page keeps naming its earlier machines, unless every row is replaced.
+    """
     by_key = {promise.key: (promise.unit, sample) for promise, sample in results.items()}
 
     def updated(row: re.Match[str]) -> str:
@@ -30,9 +34,12 @@ def with_results(page: str, results: Mapping[Promise, Sample], machine: str) -> 
             result += f" ({_rounded(sample.ratio)} ×)"
         return f"| `{row['key']}` | {result} |{row['rest']}"
 
-    if not any(row["key"] in by_key for row in ROW.finditer(page)):
-        return page
-    return _MEASURED.sub(lambda _: f"Measured on {machine}.", ROW.sub(updated, page))
+    def named(line: re.Match[str]) -> str:
+        earlier = [] if all(is_replaced) else line["machines"].split(_ALSO)
+        return f"Measured on {_ALSO.join(dict.fromkeys([*earlier, machine]))}."
+
+    is_replaced = [row["key"] in by_key for row in ROW.finditer(page)]
+    return _MEASURED.sub(named, ROW.sub(updated, page)) if any(is_replaced) else page
 
 
 def this_machine() -> str:

@@ -23,13 +23,20 @@ def promise(key):
     return Promise(key, "ms", NO_GOAL, NO_GOAL, lambda: Sample(0))
 
 
-def test_run_replaces_only_its_rows_and_names_its_machine():
+def test_run_replaces_only_its_rows():
     results = {promise("alone"): Sample(1234567.0), promise("beside"): Sample(3.0, 7.0)}
-    assert table.with_results(PAGE, results, "an abacus") == (
-        PAGE.replace("a slide rule", "an abacus")
-        .replace("| 1 ms |", "| 1,230,000 ms |")
-        .replace("1 ms (1 ×)", "3 ms (0.429 ×)")
+    assert table.with_results(PAGE, results, "a slide rule") == (
+        PAGE.replace("| 1 ms |", "| 1,230,000 ms |").replace("1 ms (1 ×)", "3 ms (0.429 ×)")
     )
+
+
+def test_page_names_each_machine_until_one_run_replaces_all_rows():
+    some = {promise("alone"): Sample(1.0)}
+    mixed = table.with_results(PAGE, some, "an abacus")
+    assert mixed.startswith("Measured on a slide rule; partly on an abacus.\n")
+    assert table.with_results(mixed, some, "an abacus") == mixed
+    every = {promise(key): Sample(1.0, 1.0) for key in ("alone", "beside", "other")}
+    assert table.with_results(mixed, every, "an abacus").startswith("Measured on an abacus.\n")
 
 
 def test_page_without_a_measured_row_keeps_its_machine():
