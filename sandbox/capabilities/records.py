@@ -38,7 +38,6 @@ from sandbox.capabilities.named_journals import (
     response,
 )
 from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput
-from sandbox.formats import guest_json
 from sandbox.rules.labels import Flow, Label
 from sandbox.rules.permissions import Use, refusal
 
@@ -81,9 +80,6 @@ class RecordRead(JournalRead):
     defaults: ClassVar[Json]
 
     options: Json
-
-    def __post_init__(self) -> None:
-        guest_json.write(self.options)  # refuses a lone surrogate
 
     @classmethod
     def read(cls, request: object) -> Self:
@@ -137,9 +133,6 @@ class PlannedCall(JournalWrite):
 
     options: Json
     plan: StagingPlan = field(default_factory=StagingPlan, compare=False)
-
-    def __post_init__(self) -> None:
-        guest_json.write(self.options)  # refuses a lone surrogate
 
     @property
     def shown_arguments(self) -> tuple[str, ...]:
