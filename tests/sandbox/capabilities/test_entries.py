@@ -11,7 +11,7 @@ from sandbox.agents.attempt import Attempt
 from sandbox.capabilities.base import Allow, Deny, Unreadable
 from sandbox.capabilities.entries import URL, page_response
 from sandbox.errors import Nondeterministic
-from sandbox.gate import decide, host_call, keep
+from sandbox.gate import BEGUN, Begin, decide, host_call, keep
 from sandbox.ports import RememberedAnswer
 from tests.sandbox.agents.scripted_guest import Guest
 from tests.sandbox.fakes import FakeNode, asked, spec, task
@@ -91,3 +91,12 @@ async def test_attempt_after_an_upgrade_gets_the_page_of_release_0_9(monkeypatch
     assert await read_in_new_attempt() == old
     port.page.side_effect = lambda *_, is_legacy, **__: old if is_legacy else new
     assert await read_in_new_attempt() == old
+
+
+def test_interrupted_read_returns_the_current_page():
+    read = request()
+    script = told(host_call(read, READER))
+    next(script)
+    script.send(RememberedAnswer(read.hash, BEGUN))
+    assert not script.send(True).request.call.is_legacy
+    assert script.send("current") == Begin()

@@ -8,8 +8,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from sandbox.agents.lasting_calls import is_lasting
-from sandbox.capabilities import records
+from sandbox.capabilities import journal, records
 from sandbox.capabilities.base import Allow, Deny, Unreadable
+from sandbox.capabilities.blobs import CALL_MS
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.gate import keep
 from tests.sandbox.capabilities.journal_calls import (
@@ -22,10 +23,12 @@ from tests.sandbox.capabilities.journal_calls import (
     posted,
     verdict,
 )
+from tests.sandbox.fakes import asked
 
 READS = ("record-get", "record-list", "record-history", "file-open", "file-read")
 WRITES = ("record-update", "file-append", "file-write/log/")
-UPDATE = {"id": "1", "fields": {"a": ['pass"word']}, "files": {"b": {"upload": "1"}}}
+SECRET = 'pass"wo\\rd'  # both JSON and `repr` escape it
+UPDATE = {"id": "1", "fields": {"a": [SECRET]}, "files": {"b": {"upload": "1"}}}
 
 
 def request(path, **fields):
@@ -77,7 +80,28 @@ async def test_only_an_opened_file_can_be_read_and_it_is_outside_and_private():
 async def test_upload_is_named_after_its_first_call():
     served = serving()
     served.number = 7
-    assert json.loads(await request(WRITES[2]).call.perform(served, "log"))["body"] == "7"
+    for upload, name in ("", "7"), ("3", "3"):
+        call = request(WRITES[2] + upload).call
+        assert json.loads(await call.perform(served, "log"))["body"] == name
+
+
+@pytest.mark.parametrize(("method", "is_last"), [("PUT", False), ("POST", True)])
+def test_only_post_ends_an_upload(method, is_last):
+    fetch = {"url": records.ORIGIN.decode() + WRITES[2], "method": method, "body": "roof"}
+    call = asked(1, "http-fetch.fetch", (json.dumps(fetch),)).call
+    assert call == records.WriteFilePiece("log", "", b"roof", is_last)
+
+
+def test_reading_starts_at_the_first_byte_of_the_first_file():
+    assert request("file-read", place="a").call == records.ReadFilePiece("log", "a", 0, 0)
+
+
+@pytest.mark.parametrize("path", ["file-read", WRITES[2]])
+async def test_each_piece_is_charged_to_the_task(path):
+    served = serving()
+    served.opened_files.add(("log", "", 0))
+    await request(path).call.perform(served, "log")
+    served.charge.assert_called_once_with(CALL_MS)
 
 
 def test_update_is_a_read_and_a_write_under_the_rule_for_appending():
@@ -95,10 +119,31 @@ async def test_secret_is_found_although_json_escapes_it():
     served = serving()
     await call.prepare(served)
     assert json.loads(await call.perform(served, "log"))["body"] == "{}"
-    leaks = AsyncMock(side_effect=lambda _, text, **__: b'pass"word' in text and "key")
+    leaks = AsyncMock(side_effect=lambda _, text, **__: SECRET.encode() in text and "key")
     served.ports.secrets = Mock(leaks=leaks)
     with pytest.raises(ActFailed, match="secret key"):
         await call.prepare(served)
+    assert leaks.call_args.kwargs == {"are_sent": False}
+    served.ports.records().plan.assert_awaited_once_with(served, call)  # only without the secret
+
+
+def test_update_is_neither_forced_nor_a_delete_unless_it_says_so():
+    call = request("record-update", updates=[{"id": "1", "version": "v1"}]).call
+    (update,) = call.options["updates"]
+    assert (update["version"], update["force"], update["delete"]) == ("v1", False, False)
+
+
+def test_updates_and_their_files_share_one_limit():
+    updates = [{"id": str(number)} for number in range(records.PATCHES_MAX)]
+    assert isinstance(request("record-update", updates=updates).call, records.UpdateRecords)
+    updates[0]["files"] = UPDATE["files"]
+    assert isinstance(request("record-update", updates=updates).call, Unreadable)
+
+
+async def test_record_is_returned_without_escaping_its_letters():
+    served = serving()
+    served.ports.records().read.return_value = {"name": "Zoë"}
+    assert "Zoë" in await request("record-get").call.perform(served, "log")
 
 
 @pytest.mark.parametrize(
@@ -110,6 +155,7 @@ async def test_secret_is_found_although_json_escapes_it():
         ("record-update", {"updates": [{"fields": {"a": "\ud800"}}]}),
         ("record-list", {"after": "\ud800"}),
         ("file-append", {"files": ["/etc/hosts"]}),
+        ("file-append", {"tag": "a" * (journal.TAG_CHARS_MAX + 1)}),
         ("file-read", {"offset": -1}),
         ("file-write/log", {}),
     ],

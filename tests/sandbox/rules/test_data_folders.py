@@ -59,6 +59,7 @@ def test_every_party_needs_every_folder():
     why = why_refused(AGENT, MOUNTS, [party("filesystem:patients", hint="trust")], RISKS)
     assert why.endswith("trust --cap filesystem:labs")
     assert "/srv" not in why
+    assert why_refused(AGENT, MOUNTS, [party()], RISKS).endswith("has mounted")
 
 
 def test_earlier_code_gets_no_mount():
@@ -135,5 +136,10 @@ def test_advice_for_an_import_has_no_host_path_and_is_given_once():
     assert advice(AGENT, why) == ""
 
 
+def test_only_a_database_gets_advice_about_its_journal_mode():
+    assert "WAL" not in advice(AGENT, "Permission denied: '/labs/a'")
+
+
 def test_other_errors_get_no_advice():
+    assert advice(AGENT, "could not mount /labs: Permission denied") == ""
     assert advice(AGENT, "KeyError: /labs") == advice(AGENT, "No such file: a.csv") == ""
