@@ -174,11 +174,12 @@ def test_setup_check_and_restore_say_that_the_key_needs_its_passphrase(directory
         assert (done.code, "a passphrase of its own" in done.err) == (0, bool(passphrase)), done
 
 
+# The sleeps are short, because Python 3.15 handles a signal from just before one only after it.
 PAUSED_CHECK = """
 import sys, time
 from akshi_mesh.cli.main import main
 from sync.storage.database import Database
-Database.check = lambda _: (print("unpacked", flush=True), time.sleep(600))
+Database.check = lambda _: (print("unpacked", flush=True), [time.sleep(0.1) for _ in range(6_000)])
 sys.exit(main(sys.argv[1:]))
 """
 
