@@ -174,7 +174,7 @@ def test_setup_check_and_restore_say_that_the_key_needs_its_passphrase(directory
         assert (done.code, "a passphrase of its own" in done.err) == (0, bool(passphrase)), done
 
 
-# The sleeps are short, because Python 3.15 handles a signal from just before one only after it.
+# Python 3.15 may handle a signal only after the next sleep has ended, so each sleep is short.
 PAUSED_CHECK = """
 import sys, time
 from akshi_mesh.cli.main import main
