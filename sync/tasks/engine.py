@@ -132,6 +132,7 @@ class TaskEngine:
         self._progress: dict[bytes, _Progress] = {}
         self._sweep_at = -math.inf
         self._purge_at = -math.inf
+        self._free_at = -math.inf
         self._unpark_at = math.inf
         self._new_tasks = 0  # tasks added since the last purge
 
@@ -143,6 +144,8 @@ class TaskEngine:
         unpark_at = -math.inf if self._store.parked.has_woken else self._unpark_at
         at = min(self._outbox.deadline, self._sweep_at, unpark_at, self._previews.deadline)
         at = min(at, self._steps.deadline, self._confirmations.deadline)
+        if self._store.running.has_leftovers:
+            at = min(at, self._free_at)
         for progress in self._progress.values():
             if progress.text is not None:
                 at = min(at, progress.next_at)
@@ -243,8 +246,11 @@ class TaskEngine:
             if is_unread:
                 self._sweep_at = now.mono_s + MAIL_PAUSE_S
             is_behind = self._purge_at <= now.mono_s
-            if self.receiver.free() or self._store.running.free() or is_behind:
+            if self.receiver.free() or is_behind:
                 self._sweep_at = min(self._sweep_at, now.mono_s + _FREE_PAUSE_S)
+        if self._store.running.has_leftovers and self._free_at <= now.mono_s:
+            self._free_at = now.mono_s + _FREE_PAUSE_S
+            self._store.running.free()
         parked = self._store.parked
         # Also check after every sweep, because the wall clock may have jumped.
         while parked.has_woken or is_swept or self._unpark_at <= now.mono_s:

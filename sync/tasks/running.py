@@ -25,7 +25,7 @@ TRACES_BYTES_MAX.
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Final
+from typing import Final, Literal
 
 from sync.errors import TooManyCalls
 from sync.sql import SqlConnection
@@ -76,6 +76,8 @@ CALLS_MAX: Final = 100_000
 ANSWER_BYTES_MAX: Final = (8 << 20) + 1  # the largest host call result, plus its tag byte
 TASK_BYTES_MAX: Final = 64 << 20  # total results per task; then TooManyCalls
 DELETED_AT_ONCE: Final = 4_096  # results deleted per event loop step; takes 3 ms
+# SQLite overwrites deleted data, so a batch also ends at this size.
+BYTES_DELETED_AT_ONCE: Final = 512 << 10
 # The number of an empty `task_calls` row that marks a task started before release 0.5. The task may
 # have caught the refusal of an upload over 512 KiB, so replay needs the same limit.
 OLD_UPLOADS_MARK: Final = -1
@@ -238,15 +240,11 @@ class RunningTasks:
         Only the first batch of recorded host calls is deleted now. `free` deletes the others.
         """
         self.release(task_id)
-        self._db.execute(
-            "DELETE FROM task_calls WHERE task_id = ? AND number < ?", (task_id, DELETED_AT_ONCE)
-        )
-        deleted = self._db.changes()
-        if deleted >= DELETED_AT_ONCE:
-            self._to_free.add(task_id)
-        if deleted:
+        if self._delete_oldest(task_id, BYTES_DELETED_AT_ONCE):
             self._db.execute("DELETE FROM task_calls_in_doubt WHERE task_id = ?", (task_id,))
             self._db.execute("DELETE FROM task_lasting_calls WHERE task_id = ?", (task_id,))
+            if self.last_call(task_id) >= 0:
+                self._to_free.add(task_id)
 
     def drop_recording(self, task_id: bytes, *, containing: bytes = b"") -> None:
         """Delete a task's recording, if it has the bytes `containing`."""
@@ -276,21 +274,53 @@ class RunningTasks:
             (agent,),
         )
 
+    @property
+    def has_leftovers(self) -> bool:
+        """Whether `free` may have recorded calls to delete."""
+        return bool(self._to_free)
+
     def free(self) -> bool:
         """Delete one batch of finished tasks' recorded calls. Return whether there may be more."""
         while self._to_free:
             task_id = min(self._to_free)
-            # Check that the task really finished. After a rollback, it still needs its log.
-            self._db.execute(
-                "DELETE FROM task_calls WHERE rowid IN (SELECT rowid FROM task_calls"
-                " WHERE task_id = ?1 LIMIT ?2) AND NOT EXISTS"
-                " (SELECT 1 FROM tasks_received WHERE id = ?1 AND finished_ms IS NULL)",
-                (task_id, DELETED_AT_ONCE),
-            )
-            if self._db.changes():
+            if self._delete_leftovers(task_id, BYTES_DELETED_AT_ONCE):
                 return True
             self._to_free.remove(task_id)
         return False
+
+    def _delete_leftovers(self, task_id: bytes, size_bytes: int) -> bool:
+        # Check that the task really finished. After a rollback, it still needs its log.
+        sql = "SELECT 1 FROM tasks_received WHERE id = ? AND finished_ms IS NULL"
+        return not self._db.value(sql, (task_id,)) and self._delete_oldest(task_id, size_bytes)
+
+    def _delete_oldest(self, task_id: bytes, size_bytes: int) -> bool:
+        """Delete a batch of the task's oldest calls. Return False if it has no calls."""
+        last = self._batch_end(task_id, size_bytes, "ASC")
+        if last is None:
+            return False
+        sql = "DELETE FROM task_calls WHERE task_id = ? AND number <= ?"
+        self._db.execute(sql, (task_id, last))
+        return True
+
+    def _batch_end(
+        self, task_id: bytes, size_bytes: int, order: Literal["ASC", "DESC"]
+    ) -> int | None:
+        """Return the number of the call that completes a batch, or None if there are no calls.
+
+        A batch is complete at DELETED_AT_ONCE calls, or when its results reach `size_bytes`.
+        """
+        calls = self._db.execute(
+            "SELECT number, length(answer) FROM task_calls"  # noqa: S608 - constants
+            f" WHERE task_id = ? ORDER BY number {order} LIMIT ?",
+            (task_id, DELETED_AT_ONCE),
+        )
+        last: int | None = None
+        for number, answer_bytes in calls:
+            last = number
+            size_bytes -= answer_bytes
+            if size_bytes <= 0:
+                break
+        return last
 
     # --- held tasks -----------------------------------------------------------------------------
 
@@ -345,6 +375,10 @@ class RunningTasks:
                     task_id, f"its recorded host call results exceed {TASK_BYTES_MAX} bytes"
                 )
         self._bytes[task_id] += len(answer)
+        # Delete as much as is added, or a fast agent could outpace `free` and fill the disk.
+        for finished in sorted(self._to_free):
+            if self._delete_leftovers(finished, len(answer)):
+                break
         if lasts:
             sql = "UPDATE task_lasting_calls SET number = ?2 WHERE task_id = ?1 AND number < ?2"
             self._db.execute(sql, (task_id, number))
@@ -364,8 +398,8 @@ class RunningTasks:
         """Delete the newest batch of calls after the last lasting one. Return False if none."""
         self._db.execute(
             "DELETE FROM task_calls WHERE task_id = ?1"
-            " AND number > (SELECT max(number, ?2) FROM task_lasting_calls WHERE task_id = ?1)",
-            (task_id, self.last_call(task_id) - DELETED_AT_ONCE),
+            " AND number > (SELECT max(number, ?2 - 1) FROM task_lasting_calls WHERE task_id = ?1)",
+            (task_id, self._batch_end(task_id, BYTES_DELETED_AT_ONCE, "DESC")),
         )
         has_deleted = bool(self._db.changes())
         if self.last_call(task_id) < 0:  # `forget` skips the position of a task without calls

@@ -10,6 +10,7 @@ from sync.storage.database import MEMORY, Database
 from sync.tasks import running as module
 from sync.tasks.running import (
     ANSWER_BYTES_MAX,
+    BYTES_DELETED_AT_ONCE,
     CALLS_MAX,
     DIED,
     STOPPED,
@@ -251,3 +252,71 @@ def test_stored_answers_are_deleted_in_batches_after_the_task_ends(
     with database.transaction():
         assert [running.free() for _ in range(3)] == [True, True, False]
     assert [database.value(left, (task_id,)) for task_id in (ONE, TWO)] == [0, 7]
+
+
+def store_large_answers(database, running, task_id, *, lasts=True):
+    """Record five results, of which two fill a batch."""
+    with database.transaction():
+        for number in range(5):
+            running.remember(task_id, number, b"", bytes(BYTES_DELETED_AT_ONCE // 2), lasts=lasts)
+
+
+def finish(database, running, task_id):
+    with database.transaction():
+        database.execute("UPDATE tasks_received SET finished_ms = 1 WHERE id = ?", (task_id,))
+        running.forget(task_id)
+
+
+def stored_numbers(database, task_id):
+    sql = "SELECT number FROM task_calls WHERE task_id = ? ORDER BY number"
+    return [number for (number,) in database.rows(sql, (task_id,))]
+
+
+def test_batches_of_large_answers_are_limited_by_their_size(database):
+    running = RunningTasks(database)
+    store_large_answers(database, running, ONE)
+    finish(database, running, ONE)
+    for left in ([2, 3, 4], [4]):
+        assert stored_numbers(database, ONE) == left
+        with database.transaction():
+            assert running.free()
+    with database.transaction():
+        assert not running.free()
+    assert not running.has_leftovers
+    assert stored_numbers(database, ONE) == []
+
+
+def test_rewind_deletes_large_answers_in_batches(database):
+    running = RunningTasks(database)
+    store_large_answers(database, running, ONE, lasts=False)
+    for left in ([0, 1, 2], [0], []):
+        with database.transaction():
+            assert running.rewind(ONE)
+        assert stored_numbers(database, ONE) == left
+    with database.transaction():
+        assert not running.rewind(ONE)
+
+
+def test_new_answers_displace_as_many_bytes_of_finished_tasks(database):
+    """Otherwise, an agent could record results faster than the node deletes them."""
+    running = RunningTasks(database)
+    store_large_answers(database, running, ONE)
+    finish(database, running, ONE)
+    with database.transaction():
+        running.remember(TWO, 0, b"", b"o")
+        assert stored_numbers(database, ONE) == [3, 4]
+        running.remember(TWO, 1, b"", bytes(BYTES_DELETED_AT_ONCE))
+    assert stored_numbers(database, ONE) == []
+    assert stored_numbers(database, TWO) == [0, 1]
+
+
+def test_task_whose_end_was_rolled_back_keeps_its_answers(database):
+    running = RunningTasks(database)
+    store_large_answers(database, running, ONE)
+    with suppress(InterruptedError), database.transaction():
+        finish(database, running, ONE)
+        raise InterruptedError
+    store_large_answers(database, running, TWO)
+    with database.transaction():
+        assert not running.free()
+    assert stored_numbers(database, ONE) == [0, 1, 2, 3, 4]

@@ -5,7 +5,7 @@ import pytest
 from identity.cbor import dumps
 from identity.envelope import Kind, open_envelope
 from sync import errors
-from sync.tasks.events import AttemptEnded, EnvelopeArrived, TaskLimits
+from sync.tasks.events import AttemptEnded, EnvelopeArrived
 from sync.tasks.messages import Completed, split_traceparent, text_parts
 from sync.tasks.running import DELETED_AT_ONCE
 from sync.tasks.sender import Origin
@@ -105,8 +105,9 @@ def test_stored_answers_of_a_long_task_are_all_deleted_after_it_ends() -> None:
     with bob.db.transaction():
         for number in range(2 * DELETED_AT_ONCE + 1):
             bob.store.running.remember(task, number, b"", b"o")
+    pass_time(1, ann, bob)  # the next sweep is now a minute away
     bob.finish(task, "world")
-    pass_time(2 * TaskLimits().sweep_s, ann, bob)
+    pass_time(1, ann, bob)
     assert bob.db.value("SELECT count(*) FROM task_calls") == 0
 
 
