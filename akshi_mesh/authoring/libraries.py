@@ -20,7 +20,7 @@ import re
 import shutil
 import sys
 import tempfile
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -33,6 +33,13 @@ from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 from akshi_mesh.authoring.confined_pip import RUNTIME, pip, run_python
+from akshi_mesh.authoring.environments.index import (
+    IndexUnreachable,
+    index_environment,
+    pip_indexes,
+    restricting,
+)
+from akshi_mesh.authoring.environments.survey import index_notes, require_access, survey
 from akshi_mesh.authoring.limits import NEW_MEMORY_MB
 from akshi_mesh.authoring.own_packages import is_ours
 from akshi_mesh.authoring.requirements import (
@@ -43,6 +50,12 @@ from akshi_mesh.authoring.requirements import (
     read_requirements,
     read_text,
     required_python,
+)
+from akshi_mesh.authoring.sources import (
+    LibrarySource,
+    named_indexes,
+    refuse_unknown_sources,
+    unchecked_lock_note,
 )
 from akshi_mesh.cli import output
 from akshi_mesh.errors import UsageError
@@ -134,9 +147,15 @@ def install_libraries(source: Path) -> None:
             listed = folder / REQUIREMENTS
             output.note(f"{source.name} imports {names}: list any required libraries in {listed}")
         return
-    made_for = f"{_LOCK_HEADER}{hashlib.sha256(wanted.text.encode()).hexdigest()}\n"
+    made_for = _lock_header(wanted.text + wanted.sources_text)
     locked = read_text(lock) if lock.exists() else ""
-    if not locked.startswith(made_for):
+    sources = wanted.on_python(RUNTIME).sources if wanted.sources else []
+    if wanted.sources_text and locked.startswith(_lock_header(wanted.text)):
+        names_locked = {canonicalize_name(line.partition("==")[0]) for line in locked.splitlines()}
+        if unchecked := {source.library for source in sources} & names_locked:
+            output.note(unchecked_lock_note(LOCK, wanted.file, unchecked))
+        sources = []
+    elif not locked.startswith(made_for):
         if locked and not locked.startswith(_LOCK_HEADER):
             raise UsageError(f"refusing to overwrite {lock}, which was not created by akshi-node")
         try:
@@ -156,7 +175,8 @@ def install_libraries(source: Path) -> None:
     if unpacked.exists() and read_text(unpacked) == locked:
         return
     with replacing_folder(folder / LIBRARIES, prefix=".libraries") as new:
-        unpack(locked, new)
+        with _using_sources(sources) as settings:
+            unpack(locked, new, settings)
         if refused := try_imports(new, [line for line, _ in imports]):
             reasons = (f"{line}it failed" if line.endswith(": ") else line for line in refused)
             why = f"the agent cannot use a library: {'; '.join(reasons)}"
@@ -167,6 +187,10 @@ def install_libraries(source: Path) -> None:
     with tempfile.TemporaryDirectory(dir=folder, prefix=".libraries") as work:
         Path(work, LOCK).write_text(locked)
         Path(work, LOCK).replace(lock)
+
+
+def _lock_header(requirements: str) -> str:
+    return f"{_LOCK_HEADER}{hashlib.sha256(requirements.encode()).hexdigest()}\n"
 
 
 def requirements_of(source: Path) -> Requirements:
@@ -208,7 +232,9 @@ def make_environment(folder: Path, requirements: Requirements) -> None:
         named = ", ".join(map(str, wanted.wanted)) or "nothing"
         output.note(escape_text(f"installing {named}{pinned} into {environment}"))
         with _checking_python(folder, python_version):
-            _check_against_lock(wanted, _install(wanted, into=environment, python=venv_python))
+            found = _install(wanted, into=environment, python=venv_python)
+            _check_against_lock(wanted, found)
+        _check_origins(wanted, found)
         if (folder / "src").is_dir():  # emulate `pip install -e .`, which would run project code
             for libraries in environment.glob("lib/*/site-packages"):
                 (libraries / "project.pth").write_text("../../../../src\n")
@@ -287,7 +313,37 @@ def resolve(requirements: Requirements) -> list[Library]:
     except UsageError:  # some library has no pure-Python wheel
         found = [_pure(lib, wanted) if lib.is_native else lib for lib in _install(wanted, *_ANY)]
     _check_against_lock(wanted, found)
+    _check_origins(wanted, found)
     return found
+
+
+@contextmanager
+def _using_sources(sources: Sequence[LibrarySource]) -> Iterator[Mapping[str, str]]:
+    """Yield the settings that make pip follow `sources`, and explain a failure that they cause."""
+    environment = index_environment() if sources else {}
+    named = named_indexes(sources, pip_indexes(environment))
+    try:
+        yield restricting(named)
+    except UsageError as failure:
+        # pip reports a library as missing if its index has denied access.
+        words = set(map(canonicalize_name, re.findall(r"[\w.-]*\w", str(failure))))
+        try:
+            require_access(
+                survey((pair for pair in named.items() if pair[0] in words), environment)
+            )
+        except IndexUnreachable as denied:
+            raise UsageError(str(denied), hint=denied.hint) from failure
+        raise
+
+
+def _check_origins(wanted: Requirements, found: Iterable[Library]) -> None:
+    """Note each library that could be a namesake. Raises UsageError for an untrusted source."""
+    names: set[str] = {canonicalize_name(library.name) for library in found}
+    environment = index_environment()
+    refuse_unknown_sources(wanted.sources, names, wanted.file, environment)
+    named = named_indexes(wanted.sources, pip_indexes(environment))
+    for note in index_notes(names - named.keys(), environment):
+        output.note(note)
 
 
 def _pure(library: Library, among: Requirements) -> Library:
@@ -295,7 +351,8 @@ def _pure(library: Library, among: Requirements) -> Library:
     name = canonicalize_name(library.name)
     named = (lib for lib in (*among.wanted, *among.constraints) if lib.name == name)
     hashes = tuple(digest for lib in named for digest in lib.hashes)
-    alone = Requirements(wanted=[WantedLibrary(Requirement(f"{name}=={library.version}"), hashes)])
+    pinned = WantedLibrary(Requirement(f"{name}=={library.version}"), hashes)
+    alone = Requirements(wanted=[pinned], sources=among.sources)
     try:
         return _install(alone, *_PURE, "--no-deps")[0]
     except UsageError:
@@ -338,13 +395,22 @@ def _install(
         more += ("--dry-run", "--target", "unused", "--ignore-installed")
     if wanted.allows_pre:
         more += ("--pre",)
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as folder, _using_sources(wanted.sources) as settings:
         for flag, listed in (("-r", wanted.wanted), ("-c", limits)):
             lines = (" --hash=".join([str(lib), *lib.hashes]) for lib in listed)
             Path(folder, flag[1]).write_text("\n".join(lines))
             more += (flag, str(Path(folder, flag[1])))
         report = json.loads(
-            pip("install", "--report", "-", *options, *more, into=into, python=python)
+            pip(
+                "install",
+                "--report",
+                "-",
+                *options,
+                *more,
+                into=into,
+                python=python,
+                settings=settings,
+            )
         )
     return sorted(
         Library(
@@ -379,7 +445,7 @@ def _digest(download: Any, options: Sequence[str], python: Path | None) -> str:
             return hashlib.file_digest(wheel, "sha256").hexdigest()
 
 
-def unpack(locked: str, into: Path) -> None:
+def unpack(locked: str, into: Path, settings: Mapping[str, str] | None = None) -> None:
     """Install exactly the locked wheels, stripping native code and scripts.
 
     Raises:
@@ -392,14 +458,14 @@ def unpack(locked: str, into: Path) -> None:
     (into / _INSTALLED).write_text(locked)
     install = partial(pip, "install", "--no-deps", "--no-compile", "--target", str(into), *_ANY)
     try:
-        install("--require-hashes", "-r", str(into / _INSTALLED), into=into)
+        install("--require-hashes", "-r", str(into / _INSTALLED), into=into, settings=settings)
     except UsageError as failure:
         if "HASHES" not in str(failure):
             raise
         # If the index lists no SHA-256, pip prefers a native wheel over the locked one.
         with tempfile.TemporaryDirectory() as wheels:
             for line in locked.splitlines()[1:]:
-                _download(line, Path(wheels))
+                _download(line, Path(wheels), settings)
             install(*map(str, sorted(Path(wheels).glob("*.whl"))), into=into)
     for unused in (into / "bin", *into.glob("*.libs")):  # scripts and bundled C libraries
         shutil.rmtree(unused, ignore_errors=True)
@@ -408,15 +474,15 @@ def unpack(locked: str, into: Path) -> None:
             path.write_bytes(b"")  # keep the file, so that a failed import can report the cause
 
 
-def _download(pin: str, into: Path) -> None:
+def _download(pin: str, into: Path, settings: Mapping[str, str] | None) -> None:
     """Download the wheel for one line of the lock file. Raises UsageError."""
     listed = into / "pin"
     listed.write_text(pin)
     options = ("--require-hashes", "--no-deps", "--dest", str(into), "-r", str(listed))
     try:
-        pip("download", *options, *_PURE, into=into)
+        pip("download", *options, *_PURE, into=into, settings=settings)
     except UsageError:
-        pip("download", *options, *_ANY, into=into)
+        pip("download", *options, *_ANY, into=into, settings=settings)
 
 
 # --- imports --------------------------------------------------------------------------------------

@@ -5,16 +5,17 @@ pyproject.toml (PEP 621 or Poetry), Pipfile, pylock.toml. A lock file in the sam
 versions and hashes.
 
 pip, `packaging` and poetry-core do the parsing, but never open a file or URL. The result contains
-only names, versions and hashes. URLs, paths and other indexes are rejected, because they would let
-the project's author run code outside the jail or choose where this machine connects.
+only names, versions, hashes and sources (see `sources.py`). URLs, paths and other indexes are
+rejected, because they would let the project's author run code outside the jail or choose where this
+machine connects.
 """
 
 import json
 import os
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from importlib import import_module
 from itertools import takewhile
@@ -29,7 +30,17 @@ from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 from akshi_mesh.authoring import locks
+from akshi_mesh.authoring.environments.index import bare_url
 from akshi_mesh.authoring.own_packages import is_ours, name_at
+from akshi_mesh.authoring.sources import (
+    AS_DEFAULT,
+    AS_EXTRA,
+    AS_FOLDER,
+    AS_SOURCE,
+    LibrarySource,
+    default_index,
+    refuse_index,
+)
 from akshi_mesh.config.toml_text import toml_values
 from akshi_mesh.errors import UsageError
 from sandbox.errors import InvalidAgent
@@ -43,7 +54,8 @@ FILES: Final = (PYPROJECT, REQUIREMENTS, PIPFILE, locks.PYLOCK)
 FILES_MAX: Final = 64  # files included with `-r` and `-c`
 BY_HAND: Final = (
     "use a release from the package index instead or, if you trust the project, build the "
-    "library with `pip wheel`, list it by name, and set PIP_FIND_LINKS to the wheel's folder"
+    "library with `pip wheel`, list it by name and exact version, and set PIP_FIND_LINKS to the "
+    "wheel's folder"
 )
 _ELSEWHERE: Final = frozenset({"git", "path", "url", "file", "workspace"})
 _NODE: Final = "akshi-node"  # projects list this for the SDK, which every agent already has
@@ -76,6 +88,7 @@ class Requirements:
         text: a string that changes whenever the dependencies do, for detecting a stale lock.
         allows_pre: whether pre-releases may be selected.
         python: the `requires-python` of inline script metadata.
+        sources: the indexes that the project names for single libraries, even indirect ones.
     """
 
     file: str = REQUIREMENTS
@@ -85,6 +98,20 @@ class Requirements:
     lock: locks.LockFile = field(default_factory=locks.LockFile)
     allows_pre: bool = False
     python: str = ""
+    sources: list[LibrarySource] = field(default_factory=list)
+
+    @property
+    def sources_text(self) -> str:
+        """What a lock's hash of the requirements includes for `sources`.
+
+        Locks of 0.10 and earlier ignored sources, and remain valid, so a hash without this text is
+        also accepted. For a file that could name sources, the text is therefore never empty:
+        otherwise, the first source that a user adds would leave the lock as it is.
+        """
+        if not self.sources and self.file in (REQUIREMENTS, locks.PYLOCK):
+            return ""
+        listed = sorted(f"{source.library} {source.url} {source.marker}" for source in self.sources)
+        return f"sources {listed}"
 
     def on_python(self, version: str) -> "Requirements":
         """Return the requirements whose markers match this machine and Python `version`."""
@@ -105,7 +132,8 @@ class Requirements:
         wanted = [lib for lib in self.wanted if holds(lib.requirement.marker)]
         constraints = [lib for lib in self.constraints if holds(lib.requirement.marker)]
         lock = self.lock.choose(holds)
-        return Requirements(self.file, self.text, wanted, constraints, lock, self.allows_pre)
+        sources = [source for source in self.sources if holds(source.marker)]
+        return replace(self, wanted=wanted, constraints=constraints, lock=lock, sources=sources)
 
 
 def read_requirements(folder: Path, main: Path | None = None) -> Requirements:
@@ -164,7 +192,7 @@ def script_requirements(script: Path) -> Requirements:
         with _reading(script.name):
             about = toml_values(found.text, file=f"{script.name}, below `# /// script`,")
             _add(found, _strings(about.get("dependencies", [])))
-            _refuse_uv_sources(about, found)
+            _read_uv_sources(about, found, ())
             found.python = str(about.get("requires-python", ""))
     return found
 
@@ -232,10 +260,6 @@ def _read_inside(folder: Path, path: Path) -> str:
     return text
 
 
-def default_index() -> str:
-    return str(import_module("pip._internal.models.index").PyPI.simple_url)
-
-
 def _pip_parser() -> Any:
     """Import pip's internal parser for requirements files, a format with no other specification."""
     return import_module("pip._internal.req.req_file")
@@ -292,19 +316,6 @@ def _add_lock(found: Requirements, lock: locks.LockFile) -> None:
     found.text += "".join(f"{pin.requirement()} {sorted(pin.digests)}\n" for pin in lock.pins)
 
 
-def _refuse_index(url: str, where: str) -> None:
-    """Raise UsageError unless `url` is PyPI or an index that the user has chosen."""
-    names = ("PIP_INDEX_URL", "PIP_EXTRA_INDEX_URL", "PIP_FIND_LINKS")
-    chosen = [index.rstrip("/") for name in names for index in os.environ.get(name, "").split()]
-    default = default_index()
-    former = default.replace(".", ".python.", 1)  # old projects still use this URL
-    if url.rstrip("/") not in (default, former, *chosen):
-        raise UsageError(
-            f"{where}: a project cannot choose its own package index; if you trust "
-            f"{url[:200]!r}, add it to PIP_EXTRA_INDEX_URL or PIP_FIND_LINKS"
-        )
-
-
 # --- requirements.txt -----------------------------------------------------------------------------
 
 
@@ -328,6 +339,7 @@ class _PipFiles:
             with _reading(PYPROJECT):
                 _read_project(settings(self._folder, PYPROJECT), own, self._extras)
             self._found.wanted += own.wanted
+            self._found.sources += own.sources
             self._found.text += "".join(f"{lib.requirement}\n" for lib in own.wanted)
 
     def _read(self, path: Path, *, is_constraint: bool) -> None:
@@ -381,9 +393,13 @@ class _PipFiles:
                 f"{line[:200]!r}; a source build would run code outside the jail, so delete "
                 "the line"
             )
-        for url in (options.index_url, *options.extra_index_urls, *options.find_links):
-            if url:
-                _refuse_index(url, where)
+        for urls, remedy in (
+            ([options.index_url], AS_DEFAULT),
+            (options.extra_index_urls, AS_EXTRA),
+            (options.find_links, AS_FOLDER),
+        ):
+            for url in filter(None, urls):
+                refuse_index(url, where, remedy)
         if options.no_index and not os.environ.get("PIP_NO_INDEX"):
             raise UsageError(
                 f"{where}: a project cannot disable the package index; set PIP_NO_INDEX=1"
@@ -415,21 +431,21 @@ def _read_pyproject(folder: Path, found: Requirements) -> None:
         reader.read(reader.named(folder / PYPROJECT, file, PYPROJECT))
 
 
-def _read_project(about: Table, found: Requirements, extras: Iterable[str]) -> None:
+def _read_project(about: Table, found: Requirements, extras: Collection[str]) -> None:
     project = table(about, "project")
     poetry = table(about, "tool", "poetry")
     _add(found, _strings(project.get("dependencies", [])))
     for extra in sorted(extras):
         _add(found, _strings(table(project, "optional-dependencies").get(extra, [])))
-    # If [project] lists dependencies, this only validates their sources.
-    of_poetry = list(_read_poetry(poetry))
+    # If [project] lists dependencies, Poetry's table only adds their sources.
+    of_poetry = list(_read_poetry(poetry, found))
     if "dependencies" not in project:
         _add(found, of_poetry)
-    _refuse_uv_sources(about, found)
+    _read_uv_sources(about, found, extras)
 
 
-def _refuse_uv_sources(about: Table, found: Requirements) -> None:
-    """Raise UsageError if `[tool.uv]` takes a dependency from an untrusted source.
+def _read_uv_sources(about: Table, found: Requirements, extras: Collection[str]) -> None:
+    """Add the sources in `[tool.uv]`. Raises UsageError if a dependency has an untrusted one.
 
     Ignoring the source would be unsafe: the index may have a different library with that name.
     """
@@ -437,12 +453,34 @@ def _refuse_uv_sources(about: Table, found: Requirements) -> None:
     indexes = {entry.get("name"): entry for entry in table(about, "tool", "uv").get("index", [])}
     for index in indexes.values():
         if not index.get("explicit"):
-            _refuse_index(index["url"], found.file)
+            refuse_index(index["url"], found.file, _uv_remedy(index, AS_EXTRA))
     for name, sources in table(about, "tool", "uv", "sources").items():
-        if canonicalize_name(name) in names and not is_ours(name):
-            for source in sources if isinstance(sources, list) else [sources]:
+        if is_ours(name):
+            continue
+        for source in sources if isinstance(sources, list) else [sources]:
+            if canonicalize_name(name) in names:
                 _refuse_elsewhere(name, source, found.file)
-                _refuse_index(indexes[source["index"]]["url"], found.file)
+                index = indexes[source["index"]]
+                refuse_index(index["url"], found.file, _uv_remedy(index, AS_SOURCE))
+            is_enabled = "group" not in source and (
+                "extra" not in source or source["extra"] in extras
+            )
+            if is_enabled and "index" in source:
+                url = indexes.get(source["index"], {}).get("url", "")
+                _add_source(found, name, url, source.get("marker"))
+
+
+def _uv_remedy(index: Table, otherwise: str) -> str:
+    if index.get("format") == "flat":
+        return AS_FOLDER
+    return AS_DEFAULT if index.get("default") and not index.get("explicit") else otherwise
+
+
+def _add_source(found: Requirements, name: str, url: str, marker: str | None) -> None:
+    library = canonicalize_name(name, validate=True)
+    source = LibrarySource(library, bare_url(url), Marker(marker) if marker else None)
+    if source not in found.sources:
+        found.sources.append(source)
 
 
 def _refuse_elsewhere(name: str, terms: Table, file: str) -> None:
@@ -451,34 +489,47 @@ def _refuse_elsewhere(name: str, terms: Table, file: str) -> None:
         raise UsageError(f"{file}: {name} comes from a {kinds[0]} source; {BY_HAND}")
 
 
-def _read_poetry(poetry: Table) -> Iterator[str]:
-    indexes = {
-        entry["name"]: entry.get("url", default_index()) for entry in poetry.get("source", [])
-    }
+def _read_poetry(poetry: Table, found: Requirements) -> Iterator[str]:
+    """Yield the requirements in Poetry's table, and add their sources to `found`."""
+    indexes = {"pypi": default_index()}
     for source in poetry.get("source", []):
+        url = indexes[source["name"].lower()] = source.get("url", default_index())
         if source.get("priority") != "explicit":
-            _refuse_index(indexes[source["name"]], PYPROJECT)
+            # A primary source replaces PyPI, unless the project lists both.
+            is_alone = len(poetry["source"]) == 1 and source.get("priority") != "supplemental"
+            refuse_index(url, PYPROJECT, AS_DEFAULT if is_alone else AS_EXTRA)
     for name, choices in table(poetry, "dependencies").items():
         for choice in choices if isinstance(choices, list) else [choices]:
             terms = {"version": choice} if isinstance(choice, str) else {"version": "*", **choice}
             if is_ours(name) and _ELSEWHERE & terms.keys():
                 continue
             _refuse_elsewhere(name, terms, PYPROJECT)
-            _refuse_index(indexes.get(terms.pop("source", None), default_index()), PYPROJECT)
-            if name.lower() != "python" and not terms.get("optional"):
-                # PEP 508 cannot express "or". The last alternative usually has the newest versions.
-                terms["version"] = terms["version"].rpartition("|")[2].strip()
-                factory = import_module("poetry.core.factory").Factory
-                yield factory.create_dependency(name, terms).to_pep_508()
+            source_name = terms.pop("source", "").lower()
+            refuse_index(indexes.get(source_name, default_index()), PYPROJECT, AS_SOURCE)
+            is_optional = terms.get("optional")
+            if name.lower() == "python" or (is_optional and not source_name):
+                continue
+            # PEP 508 cannot express "or". The last alternative usually has the newest versions.
+            terms["version"] = terms["version"].rpartition("|")[2].strip()
+            factory = import_module("poetry.core.factory").Factory
+            text = factory.create_dependency(name, terms).to_pep_508()
+            if source_name:
+                _add_source(found, name, indexes.get(source_name, ""), text.partition(";")[2])
+            if not is_optional:
+                yield text
 
 
 def _read_pipfile(folder: Path, found: Requirements) -> None:
     about = settings(folder, PIPFILE)
-    for source in about.get("source", []):
-        _refuse_index(source["url"], PIPFILE)
+    sources = about.get("source", [])
+    for source in sources:  # Pipenv searches only the first, unless a library names another
+        refuse_index(source["url"], PIPFILE, AS_DEFAULT if source is sources[0] else AS_SOURCE)
+    indexes = {"pypi": default_index()} | {source.get("name"): source["url"] for source in sources}
     for name, given in table(about, "packages").items():
         terms = {"version": given} if isinstance(given, str) else given
         _refuse_elsewhere(name, terms, PIPFILE)
+        if "index" in terms:
+            _add_source(found, name, indexes.get(terms["index"], ""), None)
         version = terms.get("version", "*")
         extras = ",".join(terms.get("extras", []))
         markers = [f"{key} {terms[key]}" for key in ("sys_platform", "os_name") if key in terms]

@@ -10,7 +10,7 @@ from typing import Any
 import trio
 
 from akshi_mesh.authoring import locks
-from akshi_mesh.authoring.environments.resolve import update_lock
+from akshi_mesh.authoring.environments.resolve import locked_sources, update_lock
 from akshi_mesh.authoring.environments.store import CodeStore, StoredCode
 from akshi_mesh.authoring.libraries import ImportFailed
 from akshi_mesh.authoring.limits import with_new_limits
@@ -64,11 +64,13 @@ def install_code(home: Home, spec: AgentSpec) -> RunnerCode:
     Call `require_jail` first, so that nothing is downloaded in vain.
     """
     source = Path(spec.source)
+    sources = []
     if not source.resolve().is_relative_to(home.packages_path.resolve()):  # that lock is signed
-        update_lock(source)
+        update_lock(source, output.note)
+        sources = locked_sources(source)
     store = CodeStore(home)
     code = store.copy(spec)
-    store.install(code, output.note)
+    store.install(code, output.note, sources=sources)
     return code
 
 

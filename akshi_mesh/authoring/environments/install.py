@@ -14,9 +14,10 @@ import sys
 import sysconfig
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
+from http import HTTPStatus
 from pathlib import Path
 from typing import Final
 
@@ -27,7 +28,10 @@ from akshi_mesh.authoring.confined_pip import PIP_S_MAX, pip_command
 from akshi_mesh.authoring.environments.index import (
     IndexUnreachable,
     NoWheel,
+    PipIndex,
     index_environment,
+    pip_indexes,
+    restricting,
     without_urls,
 )
 from akshi_mesh.authoring.environments.lock import (
@@ -43,6 +47,8 @@ from akshi_mesh.authoring.environments.space import (
     LibraryQuota,
     require_room,
 )
+from akshi_mesh.authoring.environments.survey import Listing, failure_note, require_access, survey
+from akshi_mesh.authoring.sources import LibrarySource, named_indexes
 from akshi_mesh.errors import CommandFailed, OperatorError, UsageError
 from akshi_mesh.process.installer import POLL_S, follow_installer, make_world_readable
 from identity.files import flush_path, replacing
@@ -58,6 +64,9 @@ _INDEX_FAILURE: Final = re.compile(
     r"Could not fetch URL \S{1,2000} (?!404)|HTTP error (?!404)|Max retries exceeded"
     r"|error: (?:incomplete-download|connection-|ssl-|proxy-)|Read timed out|Connection broken"
 )
+_DENIED: Final = re.compile(r"Could not fetch URL (\S{1,2000})/([\w.-]{1,200})/: 401 ")
+_WRONG_HASH: Final = "DO NOT MATCH THE HASHES"
+_ATTEMPTS_MAX: Final = 8  # each one downloads again, and a peer can choose the lock
 _MENTIONED: Final = re.compile(r"(?:the requirement|Collecting|\n   ) ([\w.-]{1,200})==")
 _AVAILABLE: Final = re.compile(r"\(from versions: (\d[^()]{0,20000})\)")
 
@@ -84,12 +93,17 @@ def install(
     on_progress: Callable[[str], object] = lambda _: None,
     check_cancelled: Callable[[], object] = lambda: None,
     quota: LibraryQuota | None = None,
+    *,
+    sources: Sequence[LibrarySource] = (),
 ) -> None:
     """Create the environment `folder` atomically and durably, unless it is installed already.
 
     This blocks. `on_progress` gets one line for each step, and `check_cancelled` is called several
     times a second. Either can raise to cancel. The work happens in the sibling `.NAME.partial`,
     which is locked with `flock` while in use, and remains only after a kill.
+
+    A library in `sources` is requested only from its own index. A lock has no sources, so a node
+    that has only the lock asks all of its indexes, and the hashes keep a namesake out.
 
     Raises:
         NoWheel: A library does not support this Python or platform, or is not in the index.
@@ -110,7 +124,13 @@ def install(
             if libraries:
                 with _limited(folder.parent, quota) as bytes_max:
                     _unpack(
-                        libraries, packages, work, on_progress, check_cancelled, bytes_max=bytes_max
+                        libraries,
+                        packages,
+                        work,
+                        on_progress,
+                        check_cancelled,
+                        bytes_max=bytes_max,
+                        sources=sources,
                     )
                 if quota:
                     quota.charge(new, folder.parent)
@@ -208,8 +228,64 @@ def _unpack(
     check_cancelled: Callable[[], object],
     *,
     bytes_max: int,
+    sources: Sequence[LibrarySource],
 ) -> None:
+    """Install `libraries` from the indexes that have their locked wheels.
+
+    If an index lists no hashes, pip cannot tell its wheel from a namesake with the same version,
+    and gives up after downloading the wrong one. Then each index that has this version is tried.
+    """
+    environment = index_environment()
+    indexes = pip_indexes(environment)
+    named = named_indexes(sources, indexes)
+    chosen = dict(named)
+    untried: dict[str, list[PipIndex]] = {}
+    listings: dict[str, list[Listing]] = {}
+    for _ in range(_ATTEMPTS_MAX):
+        variables = environment | restricting(chosen)
+        errors = _run_pip(
+            libraries,
+            packages,
+            work,
+            on_progress,
+            check_cancelled,
+            bytes_max=bytes_max,
+            environment=variables,
+        )
+        if errors is None:
+            return
+        last = _MENTIONED.findall(errors)[-1:]  # the library that failed
+        failed = [library for library in libraries if library.name in last]
+        if not failed or not (_WRONG_HASH in errors or _AVAILABLE.search(errors)):
+            raise _explain(errors, failed or libraries, is_listed=False)
+        name = failed[0].name
+        if name not in listings:
+            searched = [named[name]] if name in named else indexes
+            listings[name] = survey(
+                ((name, index) for index in searched), environment, check_cancelled
+            )
+        holders = [found.index for found in listings[name] if failed[0].version in found.versions]
+        remaining = untried.setdefault(name, holders.copy() if len(holders) > 1 else [])
+        if _WRONG_HASH not in errors or not remaining:
+            break
+        chosen[name] = remaining.pop()
+    require_access(listings[name])  # the right wheel may be on that index
+    raise _explain(errors or "", failed, is_listed=bool(holders))
+
+
+def _run_pip(
+    libraries: list[LockedLibrary],
+    packages: Path,
+    work: Path,
+    on_progress: Callable[[str], object],
+    check_cancelled: Callable[[], object],
+    *,
+    bytes_max: int,
+    environment: Mapping[str, str],
+) -> str | None:
+    """Run pip once, and return its output if it fails."""
     pending = list(libraries)  # pip fetches them in order
+    denied: dict[str, set[str]] = {}  # the libraries that each index has refused to list
 
     def on_line(line: str) -> None:
         if line.startswith(("Collecting ", "Processing ")) and pending:
@@ -218,13 +294,15 @@ def _unpack(
             on_progress(f"fetching {library.name} {library.version} ({count})")
         elif line.startswith("Installing collected"):
             on_progress("unpacking and compiling the libraries")
+        elif denial := _DENIED.search(line):
+            denied.setdefault(str(PipIndex(denial[1])), set()).add(denial[2])
 
     def check() -> None:
         check_cancelled()
         require_room(work)  # downloads, bytecode and other programs also fill the disk
 
     scratch = work / "pip"
-    scratch.mkdir()
+    scratch.mkdir(exist_ok=True)
     (scratch / "pins").write_text("\n".join(str(replace(lib, marker="")) for lib in libraries))
     options = ("--require-hashes", "--no-deps", "--compile", "--progress-bar=off", "-r", "pins")
     prelude = _LOG_INDEX_FAILURES + LIMIT_PIP.format(bytes_max=bytes_max)
@@ -233,37 +311,41 @@ def _unpack(
         "pip",
         [*argv, *options, "--target", str(packages)],
         folder=scratch,
-        environment=index_environment(),
+        environment=environment,
         on_line=on_line,
         check_cancelled=check,
         timeout_s=PIP_S_MAX,
     )
-    if errors is not None:
-        for code in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
-            if f"[Errno {code}]" in errors:
-                raise OSError(code, os.strerror(code))
-        raise _explain(errors, libraries)
+    if errors is None:
+        for index, names in denied.items():
+            on_progress(failure_note(index, HTTPStatus.UNAUTHORIZED, names))
+        return None
+    for code in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
+        if f"[Errno {code}]" in errors:
+            raise OSError(code, os.strerror(code))
+    return errors
 
 
-def _explain(errors: str, libraries: list[LockedLibrary]) -> OperatorError:
-    """Translate pip's output. The last library that it mentions is the one that failed."""
-    last = _MENTIONED.findall(errors)[-1:]
-    failed = [library for library in libraries if library.name in last] or libraries
+def _explain(errors: str, failed: list[LockedLibrary], *, is_listed: bool) -> OperatorError:
+    """Translate pip's output. `is_listed` says that an index has files of the failed version."""
     named = ", ".join(f"{library.name} {library.version}" for library in failed)
-    if "DO NOT MATCH THE HASHES" in errors:
+    if _WRONG_HASH in errors:
         return UsageError(
             f"the wheel of {named} has a hash that is not in the lock",
-            hint=f"if you trust the index, delete the {LOCK_SUFFIX} file, update any hashes in "
-            "the project's own files, and add the agent again",
+            hint="if the library is private, this wheel may be a namesake, so add its own index to "
+            f"pip's settings; otherwise, if you trust the index, delete the {LOCK_SUFFIX} file, "
+            "update any hashes in the project's own files, and add the agent again",
         )
     if _INDEX_FAILURE.search(errors):
         return IndexUnreachable(named, errors)
     if "No matching distribution" in errors or "requires a different Python" in errors:
         hint = (
-            "check the index in `pip config list`; if no such wheel exists, build one, set "
+            "check that `pip config list` has the library's index, which may be a private index; "
+            "if no such wheel exists, build one, set "
             f"PIP_FIND_LINKS to its folder, and delete the {LOCK_SUFFIX} file"
         )
-        if available := _AVAILABLE.search(errors):
+        # If no index has the locked version at all, the other versions may be a namesake's.
+        if is_listed and (available := _AVAILABLE.search(errors)):
             hint = f"require {failed[0].name}=={available[1].split()[-1]}, which has a wheel"
         machine = f"Python {PYTHON_VERSION} on {sysconfig.get_platform()}"
         return NoWheel(f"the package index has no wheel of {named} for {machine}", hint=hint)

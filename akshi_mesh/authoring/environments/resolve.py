@@ -6,19 +6,24 @@ import re
 import sys
 import tempfile
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
+from urllib.parse import unquote
 
+from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
 from uv import find_uv_bin
 
 from akshi_mesh.authoring.environments.index import (
     IndexUnreachable,
     NoWheel,
+    PipIndex,
+    bare_url,
     index_environment,
+    pip_indexes,
     without_urls,
 )
 from akshi_mesh.authoring.environments.lock import (
@@ -31,6 +36,7 @@ from akshi_mesh.authoring.environments.lock import (
     plain,
     read_lock,
 )
+from akshi_mesh.authoring.environments.survey import index_notes, require_access, survey
 from akshi_mesh.authoring.locks import PYLOCK, READERS, Pin
 from akshi_mesh.authoring.own_packages import OWN_NAMES
 from akshi_mesh.authoring.requirements import (
@@ -42,14 +48,20 @@ from akshi_mesh.authoring.requirements import (
     required_python,
     script_requirements,
 )
+from akshi_mesh.authoring.sources import (
+    LibrarySource,
+    named_indexes,
+    refuse_unknown_sources,
+    unchecked_lock_note,
+)
 from akshi_mesh.errors import UsageError
 from akshi_mesh.process.installer import follow_installer
 from identity.files import replace_file
 
 # Only the pylock format has the hash of every wheel if the index lists none, as a folder does.
-_COMPILE: Final = """pip compile wanted.txt --constraints limits.txt --excludes ours.txt
-    --output-file pylock.toml --universal --generate-hashes --no-build --cache-dir cache --quiet
-    --no-python-downloads --system-certs --color never"""
+_COMPILE: Final = """pip compile wanted.txt pyproject.toml --constraints limits.txt
+    --excludes ours.txt --output-file pylock.toml --universal --generate-hashes --no-build
+    --cache-dir cache --quiet --no-python-downloads --system-certs --color never"""
 _LIKE_PIP: Final = "--index-strategy=unsafe-best-match"  # the best version among all indexes
 _PROOF_CHARS_MAX: Final = 600  # uv explains a conflict release by release
 _GROUP: Final = re.compile(r'"([\w.-]{1,200})" in (dependency_groups|extras)')
@@ -61,10 +73,11 @@ _UNBUILT: Final = re.compile(r"Wheels are required for `([\w.-]{1,200})`")
 _INDEX_FAILURES: Final = ("Failed to fetch", "error sending request", "Unauthorized", "Forbidden")
 
 
-def update_lock(source: Path) -> Lock:
+def update_lock(source: Path, on_note: Callable[[str], object] = lambda _: None) -> Lock:
     """Return the lock of the agent at `source`, after rewriting it if its requirements changed.
 
-    Libraries keep their locked versions wherever the new requirements allow it.
+    Libraries keep their locked versions wherever the new requirements allow it. `on_note` is told
+    when a library could be a namesake from the wrong index.
 
     Raises:
         UsageError: The requirements are invalid or cannot be satisfied. See also `NoWheel`.
@@ -80,10 +93,15 @@ def update_lock(source: Path) -> Lock:
     if any(library.name == UNRELATED_PACKAGE for library in needs.wanted):
         raise _unrelated_package(needs.file, f"remove {UNRELATED_PACKAGE} from {needs.file}")
     try:
-        python, made_for = _inputs(main, needs)
-        if made_for == old.made_for:
+        python, made_for, without_sources = _inputs(main, needs)
+        if old.made_for == made_for:
             return old
-        lock = replace(_resolve(needs, python, old), made_for=made_for)
+        if old.made_for == without_sources:
+            locked = {library.name for library in old.libraries}
+            if unchecked := locked & {named.library for named in needs.sources}:
+                on_note(unchecked_lock_note(lock_path(source).name, needs.file, unchecked))
+            return old
+        lock = replace(_resolve(needs, python, old, on_note), made_for=made_for)
     except ValueError as failure:
         raise UsageError(f"could not lock the libraries in {needs.file}: {failure}") from failure
     replace_file(lock_path(source), str(lock).encode(), mode=0o644)
@@ -98,19 +116,35 @@ def is_lock_stale(source: Path) -> bool:
     main = main_file(source)
     needs = read_requirements(main.parent, main)
     try:
-        return _inputs(main, needs)[1] != lock.made_for if needs.wanted else bool(lock.libraries)
+        return (
+            lock.made_for not in _inputs(main, needs)[1:] if needs.wanted else bool(lock.libraries)
+        )
     except ValueError:  # `update_lock` explains it
         return True
 
 
-def _inputs(main: Path, needs: Requirements) -> tuple[SpecifierSet, str]:
-    """Return the required Pythons, and a hash of what a lock depends on. Raises ValueError."""
+def locked_sources(source: Path) -> list[LibrarySource]:
+    """Return this machine's sources for the agent's lock. Call `update_lock` first."""
+    main = main_file(source)
+    needs = read_requirements(main.parent, main)
+    if needs.wanted and needs.sources and read_lock(source).made_for == _inputs(main, needs)[1]:
+        return needs.on_python(PYTHON_VERSION).sources
+    return []
+
+
+def _inputs(main: Path, needs: Requirements) -> tuple[SpecifierSet, str, str]:
+    """Return the required Pythons, and the hash of a lock's inputs with and without the sources.
+
+    Raises ValueError.
+    """
     python = SpecifierSet(script_requirements(main).python) or required_python(main.parent)
     inputs = [
         sorted((_line(library, needs), sorted(library.hashes)) for library in listed)
         for listed in (needs.wanted, _limits(needs))
     ]
-    return python, hashlib.sha256(f"{inputs} {python} {needs.allows_pre}".encode()).hexdigest()
+    text = f"{inputs} {python} {needs.allows_pre}"
+    made_for = hashlib.sha256(f"{text}{needs.sources_text}".encode()).hexdigest()
+    return python, made_for, hashlib.sha256(text.encode()).hexdigest()
 
 
 def _limits(needs: Requirements) -> list[WantedLibrary]:
@@ -142,36 +176,75 @@ def _targets(python: SpecifierSet) -> Iterator[tuple[SpecifierSet, list[str]]]:
     yield python & f"~={PYTHON_VERSION}", linux
 
 
-def _resolve(needs: Requirements, python: SpecifierSet, old: Lock) -> Lock:
+def _resolve(
+    needs: Requirements, python: SpecifierSet, old: Lock, on_note: Callable[[str], object]
+) -> Lock:
     if PYTHON_VERSION not in python:
         raise NoWheel(
             f"the project needs Python {python}, but the node runs on {PYTHON_VERSION}",
             hint="change `requires-python`, or install the node with a matching Python",
         )
     environment = index_environment()
+    indexes = pip_indexes(environment)
+    named = named_indexes(needs.sources, indexes)
+    while True:
+        lock = _compile(needs, python, old, environment)
+        # uv applies a source only to a direct requirement. So if another library needs one that
+        # has a source, require that one directly, and resolve again.
+        indirect = named.keys() - {library.name for library in needs.wanted}
+        added = [
+            WantedLibrary(Requirement(f"{lib.name} ; {lib.marker}" if lib.marker else lib.name))
+            for lib in lock.libraries
+            if lib.name in indirect
+        ]
+        if not added:
+            break
+        needs = replace(needs, wanted=needs.wanted + added)
+    resolved = {library.name for library in lock.libraries}
+    refuse_unknown_sources(needs.sources, resolved, needs.file, environment)
+    tied = named_indexes(needs.on_python(PYTHON_VERSION).sources, indexes) if named else {}
+    for note in index_notes(resolved - tied.keys(), environment):
+        on_note(note)
+    return lock
+
+
+def _compile(
+    needs: Requirements, python: SpecifierSet, old: Lock, environment: Mapping[str, str]
+) -> Lock:
+    indexes = pip_indexes(environment)
+    named = named_indexes(needs.sources, indexes)
     argv = [find_uv_bin(), *_COMPILE.split(), "--python", sys.executable, "--python-version=3.11"]
-    if "PIP_NO_INDEX" in environment:
+    if "PIP_NO_INDEX" in environment and not named:
         argv.append("--no-index")
     if needs.allows_pre:
         argv.append("--prerelease=allow")
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        _write_inputs(folder, needs, old)
+        _write_inputs(folder, needs, old, named)
         # `environments` works only in a pyproject.toml, which --no-config would disable. These
         # variables hide the user's settings, and the workspace table hides any parent project.
-        environment |= {"XDG_CONFIG_HOME": name, "UV_NO_SYSTEM_CONFIG": "1"}
-        run = partial(follow_installer, "uv", folder=folder, environment=environment)
+        variables = {**environment, "XDG_CONFIG_HOME": name, "UV_NO_SYSTEM_CONFIG": "1"}
+        variables |= _credentials(indexes)
+        if "PIP_NO_INDEX" in environment and named:
+            # --no-index would also disable a source's folder of wheels, so use an empty index.
+            (folder / "empty").mkdir()
+            variables["UV_DEFAULT_INDEX"] = (folder / "empty").as_uri()
+            variables.pop("UV_INDEX", None)
+        run = partial(follow_installer, "uv", folder=folder, environment=variables)
         for supported, platform in _targets(python):
             bounds = [f"python_full_version {end.operator} '{end.version}'" for end in supported]
             marker = json.dumps(" and ".join(bounds + platform))
             settings = f"[tool.uv]\nenvironments = [{marker}]\n[tool.uv.workspace]\n"
-            (folder / PYPROJECT).write_text(settings)
+            (folder / PYPROJECT).write_text(settings + _project(needs, indexes))
             errors = run([*argv, _LIKE_PIP])
             if errors is None:
                 pins = READERS[PYLOCK](tomllib.loads((folder / PYLOCK).read_text())).pins
                 return Lock(tuple(_locked(pin, needs) for pin in pins), str(supported))
             _check_index(errors, needs)
-        _check_index(run(argv) or "", needs)  # with pip's strategy, uv hides a denied access
+        mentioned = named.keys() & re.findall(r"[\w-]+", errors or "")
+        require_access(survey(((library, named[library]) for library in mentioned), environment))
+        if not mentioned:  # otherwise, another index's denial is not the cause
+            _check_index(run(argv) or "", needs)  # with pip's strategy, uv hides a denied access
     raise _explain(without_urls(errors or ""), needs)
 
 
@@ -180,10 +253,52 @@ def _check_index(errors: str, needs: Requirements) -> None:
         raise IndexUnreachable(", ".join(library.name for library in needs.wanted), errors)
 
 
-def _write_inputs(folder: Path, needs: Requirements, old: Lock) -> None:
+def _project(needs: Requirements, indexes: list[PipIndex]) -> str:
+    """Return the TOML tables that tie libraries to their indexes. Raises ValueError.
+
+    uv never sees the project's own file, and all URLs here are pip's.
+    """
+    sources: dict[str, list[str]] = {}
+    tables: dict[int, str] = {}
+    for source in needs.sources:
+        if index := source.among(indexes):
+            number = indexes.index(index)
+            marker = f", marker = {json.dumps(plain(str(source.marker)))}" if source.marker else ""
+            sources.setdefault(source.library, []).append(f'{{index = "pip{number}"{marker}}}')
+            url = json.dumps(bare_url(index.url), ensure_ascii=False)
+            kind = "flat" if index.is_flat else "simple"
+            tables[number] = (
+                f'name = "pip{number}"\nurl = {url}\nformat = "{kind}"\nexplicit = true'
+            )
+    wanted = [_line(library, needs).strip() for library in needs.wanted if library.name in sources]
+    lines = [
+        '[project]\nname = "akshi-agent-libraries"\nversion = "0"',
+        f"dependencies = {json.dumps(wanted)}",
+        "[tool.uv.sources]",
+        *(f"{library} = [{', '.join(choices)}]" for library, choices in sources.items()),
+        *(f"[[tool.uv.index]]\n{table}" for table in tables.values()),
+    ]
+    return "\n".join(lines)
+
+
+def _credentials(indexes: list[PipIndex]) -> dict[str, str]:
+    """Return the variables that give uv the credentials for the indexes of `_project`."""
+    variables = {}
+    for number, index in enumerate(indexes):
+        user, _, password = index.credentials.partition(":")
+        for kind, value in (("USERNAME", user), ("PASSWORD", password)):
+            if value:
+                variables[f"UV_INDEX_PIP{number}_{kind}"] = unquote(value)
+    return variables
+
+
+def _write_inputs(
+    folder: Path, needs: Requirements, old: Lock, named: Mapping[str, PipIndex]
+) -> None:
     limits = "".join(_line(library, needs) for library in _limits(needs))
     (folder / "limits.txt").write_text(f"{limits}{UNRELATED_PACKAGE}<0")
-    (folder / "wanted.txt").write_text("".join(_line(library, needs) for library in needs.wanted))
+    unnamed = (library for library in needs.wanted if library.name not in named)
+    (folder / "wanted.txt").write_text("".join(_line(library, needs) for library in unnamed))
     (folder / "ours.txt").write_text("\n".join(OWN_NAMES))
     # uv prefers the versions that are already in its output file.
     pins = ",".join(f'{{name="{lib.name}", version="{lib.version}"}}' for lib in old.libraries)

@@ -21,7 +21,7 @@ import shutil
 import tempfile
 import time
 import weakref
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -39,6 +39,7 @@ from akshi_mesh.authoring.environments.source import (
     source_files,
 )
 from akshi_mesh.authoring.environments.space import LibraryQuota
+from akshi_mesh.authoring.sources import LibrarySource
 from akshi_mesh.process.home import Home
 from identity.files import flush_path, make_private_directory, replace_file, replacing
 from sandbox.agent_spec import AgentSpec
@@ -123,11 +124,14 @@ class CodeStore:
         code: RunnerCode,
         on_progress: Callable[[str], object] = lambda _: None,
         check_cancelled: Callable[[], object] = lambda: None,
+        *,
+        sources: Sequence[LibrarySource] = (),
     ) -> None:
         """Build the missing folders. This also raises the errors of `install.install`."""
         with self._locked():
             self.kept(code.cid)
-            install(self._read(code.cid).lock, code.environment, on_progress, check_cancelled)
+            lock = self._read(code.cid).lock
+            install(lock, code.environment, on_progress, check_cancelled, sources=sources)
 
     def install_lock(
         self,
