@@ -15,6 +15,7 @@ from sandbox.fingerprint import NOT_HASHED
 from sandbox.rules.defaults import HASHED_IF_SET
 
 # The same rule as for agents: the name appears in log lines and in `AGENT/SERVER`.
+SECRET_PLACES: Final = "https://mcp.invalid/"  # noqa: S105 - see `McpServerSpec.secret_place`
 SERVER_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
 # The MCP specification's rule for tool names (2025-11-25, server/tools), except that a leading dot
 # is rejected. Allowing only ASCII prevents homoglyph attacks.
@@ -161,7 +162,7 @@ class McpServerSpec:
         The vault binds every secret to a URL. This one has a `.invalid` host name, which no real
         server can have or get a certificate for (RFC 6761 §6.4).
         """
-        return f"https://mcp.invalid/{self.name}/{variable}"
+        return f"{SECRET_PLACES}{self.name}/{variable}"
 
     def _check_program(self) -> None:
         if len(self.argv) > ARGUMENTS_MAX:

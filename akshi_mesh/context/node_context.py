@@ -123,6 +123,9 @@ class NodeContext(Providers, ABC):
         self.warnings: list[Callable[[], Iterable[str]]] = []  # lines for `akshi-node status`
         # Each returns whether an untrusted key might present an invitation or a grant.
         self.expects: list[Callable[[bytes], bool]] = []
+        # Called when a secret may have been stored, replaced, removed, revoked or restored. A
+        # feature that keeps a value in a process or a connection must look it up again.
+        self.secrets_changed: list[Callable[[], None]] = []
         self.followers: list[UseConfig] = []
         self.late_followers: list[UseConfig] = []
 

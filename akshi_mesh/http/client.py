@@ -142,7 +142,7 @@ class HttpClient:
     ) -> None:
         self._tls = tls or node_tls
         self._lookup = lookup or Resolver()
-        self._idle: dict[tuple[str, bool, Proxy | None], list[HttpConnection]] = {}
+        self._idle: dict[tuple[str, bool, Proxy | None, object], list[HttpConnection]] = {}
         # A separate budget for large transfers, so that they do not delay small requests.
         self.bulk_share = BulkShare()
         self.idle_max = KEPT_MAX  # the size of the pool
@@ -161,7 +161,8 @@ class HttpClient:
             RequestFailed: No connection could be made, and nothing was sent.
         """
         proxy = proxy_for(url)
-        place = (url.origin, is_private, proxy)
+        # A proxy checks the login only when a tunnel opens, so a new login needs a new tunnel.
+        place = (url.origin, is_private, proxy, proxy and proxy.stored_login())
         kept = self._idle.setdefault(place, [])
         while kept and not kept[-1].is_fresh(KEPT_S):
             kept.pop().close()

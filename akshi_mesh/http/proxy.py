@@ -10,7 +10,7 @@ from typing import Final, Self
 
 from sandbox.errors import MalformedInput
 from sandbox.rules.endpoint import EndpointRule, Url
-from sandbox.rules.secrets import OF_NODE
+from sandbox.rules.secrets import OF_NODE, Injection
 
 SECRETS_USER: Final = f"{OF_NODE}proxy"
 
@@ -63,12 +63,15 @@ class Proxy:
         direct: Hosts that bypass the proxy, in addition to loopback.
         resolves: Whether the owner trusts the proxy to resolve names and block private addresses.
         credentials: Returns the Proxy-Authorization value, or None. May raise `PortRefused`.
+        stored_login: Returns the secret that `credentials` would use now, or None if there is no
+            usable one. It is not audited, and only serves to detect a change.
     """
 
     url: Url
     direct: tuple[DirectHosts, ...] = ()
     resolves: bool = False
     credentials: Callable[[], str | None] = field(default=lambda: None, compare=False)
+    stored_login: Callable[[], Injection | None] = field(default=lambda: None, compare=False)
 
 
 _in_use: Proxy | None = None

@@ -150,6 +150,9 @@ class Telegram:
             options["offset"] = int(cursor)
         self._is_polling_well = False
         updates = await self._call("getUpdates", allowed_updates=_UPDATE_KINDS, **options)
+        # The token may have been revoked during the long poll. This then raises, and the updates
+        # stay unconfirmed at Telegram.
+        self._token()
         self._is_polling_well = True
         match updates:
             case []:

@@ -116,6 +116,16 @@ class PromptContext:
     client: HttpClient = field(kw_only=True)
 
 
+def headers_with_key(
+    spec: RouteSpec, route: Route, secrets: SecretsPort, *, is_audited: bool = True
+) -> dict[str, str]:
+    """Return a route's headers, with its current API key. Raises PortRefused."""
+    injected = secrets.injections(spec.user, spec.url, "POST", are_sent=is_audited)
+    if spec.needs_key and not injected:
+        raise ActFailed(FaultCode.UNAVAILABLE, f"the API key for model {route.name} is missing")
+    return spec.headers | {key.header: key.value for key in injected}
+
+
 class _OverReservation(Exception):
     """A model request was not sent, because it could cost more than the budget reserved for it."""
 

@@ -7,6 +7,7 @@ format, or simpler schemas. `failures.py` explains whatever cannot be retried.
 
 import math
 from dataclasses import replace
+from functools import partial
 from http import HTTPStatus
 from typing import Final
 
@@ -14,7 +15,7 @@ import structlog
 import trio
 
 from akshi_mesh.features.inference.answers import Redact
-from akshi_mesh.features.inference.exchange import Exchange, PromptContext
+from akshi_mesh.features.inference.exchange import Exchange, PromptContext, headers_with_key
 from akshi_mesh.features.inference.failures import HTTP_LOADING, FailureReporter, unanswered
 from akshi_mesh.features.inference.limits import lower_limit
 from akshi_mesh.features.inference.passing import may_rebuild_request
@@ -83,6 +84,7 @@ class RetryLoop:
             await self._state.pacer.wait_turn()
             self._sent_s = trio.current_time()
             self._retry_deadline += self._sent_s - queued_s  # as for the route's concurrency limit
+            self._follow_key()
             context = self._context
             if SIMPLE_SCHEMAS in self._workarounds:
                 context = replace(context, prompt=with_simple_schemas(context.prompt))
@@ -96,6 +98,13 @@ class RetryLoop:
                 await self._recover_from_failure(failure)
             else:
                 return self._complete(exchange)
+
+    def _follow_key(self) -> None:
+        """Apply a rotation of the API key since the prompt began. Raises if it was withdrawn."""
+        context = self._context
+        current = partial(headers_with_key, self._spec, self.route, context.secrets)
+        if current(is_audited=False) != context.headers:
+            self._context = replace(context, headers=current())
 
     async def _recover_from_refusal(self, exchange: Exchange, refusal: ErrorBody) -> None:
         """Prepare the next attempt after an HTTP error response, or raise ActFailed."""

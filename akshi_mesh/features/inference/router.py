@@ -19,7 +19,7 @@ from akshi_mesh.features.inference.answers import Redact, redacted_answer
 from akshi_mesh.features.inference.config import RouteProfile
 from akshi_mesh.features.inference.connections import ProviderConnections
 from akshi_mesh.features.inference.encoder import VECTORS, EncoderRoute
-from akshi_mesh.features.inference.exchange import PromptContext
+from akshi_mesh.features.inference.exchange import PromptContext, headers_with_key
 from akshi_mesh.features.inference.failures import HTTP_WRONG_KEY, ProviderUnreachable, unanswered
 from akshi_mesh.features.inference.limits import route_for
 from akshi_mesh.features.inference.passing import needs_cache_breakpoints, passed_to
@@ -350,10 +350,7 @@ class Router:
         self, agent: str, state: RouteState, route: Route, prompt: Prompt, sent: RequestContext
     ) -> PromptContext:
         spec = state.spec
-        injected = self._secrets.injections(spec.user, spec.url, "POST")
-        if spec.needs_key and not injected:
-            raise ActFailed(FaultCode.UNAVAILABLE, f"the API key for model {route.name} is missing")
-        headers = spec.headers | {key.header: key.value for key in injected}
+        headers = headers_with_key(spec, route, self._secrets)
 
         def redactors() -> list[Redactor]:
             return [self._secrets.redactor(user, spec.url) for user in (agent, spec.user)]

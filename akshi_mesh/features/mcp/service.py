@@ -6,6 +6,10 @@
 If a call is cancelled, times out or loses its permission, its server is closed, so that abandoned
 work cannot continue. A call that a remote server rejects because the session expired is retried
 once, in a new session.
+
+A process keeps the secrets that it started with, and so may a remote session. If one of them is
+revoked or removed, the server is closed at once. If one gets a new value while calls are running,
+the server is retired: a new `Server` takes later calls, and the old one closes after its last call.
 """
 
 import json
@@ -26,6 +30,7 @@ from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.features.mcp import pins
+from akshi_mesh.features.mcp.credentials import Credentials
 from akshi_mesh.features.mcp.http import over_http
 from akshi_mesh.features.mcp.local import (
     cause_in,
@@ -87,7 +92,7 @@ LACKS_S: Final = 30.0  # how long after its backoff a failed server still counts
 AnswerT = TypeVar("AnswerT")
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Server:
     """The state of one agent's MCP server, whether or not it is running."""
 
@@ -108,6 +113,9 @@ class Server:
     listing: trio.Lock = field(default_factory=trio.Lock)
     named: frozenset[str] = frozenset()  # refused tools that were already logged
     share: LoopShare | None = None  # limits the event loop time that this server can use
+    credentials: Credentials | None = None  # as of the last start, or the last change since
+    calls: int = 0  # host calls and operations that are using it
+    why_stopped: str = ""  # why the current run was stopped, if a secret was withdrawn
 
     @property
     def state(self) -> Literal["up", "down", "failed"]:
@@ -134,7 +142,7 @@ class Server:
             self.session.forget_listing()
 
     def reset(self) -> None:
-        """After a new login, clear the error and backoff, and expire the current session."""
+        """After a new login or secret, clear the error and backoff, and expire the session."""
         self.error = None
         self.failures = 0
         self.not_before_s = -math.inf
@@ -175,6 +183,7 @@ class McpService:
         logins: Logins | None = None,
     ) -> None:
         self._servers: dict[tuple[str, str], Server] = {}
+        self._retired: list[Server] = []  # replaced, but still finishing calls
         self.change(agents)
         self.pins = pins
         # Sets up the proxy and logging for outbound requests. A running node already has both.
@@ -201,10 +210,65 @@ class McpService:
                 self._servers[key] = before.pop(key) if is_same else Server(agent.name, spec)
         for server in before.values():
             server.close()
+        for server in self._retired:
+            if (server.agent, server.spec.name) in before:
+                server.close()
+
+    def follow_secrets(self) -> None:
+        """Stop or replace each server whose secrets have changed since it started."""
+        for server in (*self._servers.values(), *self._retired):
+            before = server.credentials
+            if before is None:
+                continue
+            server.credentials = current = Credentials.of(server.agent, server.spec, self._secrets)
+            changed = current.changed_since(before)
+            if server.over is None:
+                if changed:  # the last failure may have been the old value's
+                    server.reset()
+            elif why := current.why_withdrawn(before):
+                server.why_stopped = f"{server.spec.name} was stopped: {why}"
+                if server.session is not None:
+                    server.session.close(f"was stopped: {why}")
+                server.close()
+            elif changed - self._renewed_secrets(server):
+                self._retire(server)
+
+    def _renewed_secrets(self, server: Server) -> set[str]:
+        """Return the OAuth access token's name. Its routine renewals must keep the session."""
+        if server.spec.url is None or self._logins is None:
+            return set()
+        return {self.login_of(server).secret_name}
+
+    def _retire(self, server: Server) -> None:
+        """Make later calls start a new process or session, and let the running ones finish."""
+        key = server.agent, server.spec.name
+        if not server.calls:
+            server.close()
+        elif self._servers.get(key) is server:
+            self._retired.append(server)
+            self._servers[key] = Server(
+                server.agent,
+                server.spec,
+                refused=server.refused,
+                named=server.named,
+                share=server.share,
+            )
+
+    @contextmanager
+    def _using(self, server: Server) -> Iterator[None]:
+        """Count a call to `server`, and close a retired server after its last call."""
+        server.calls += 1
+        try:
+            yield
+        finally:
+            server.calls -= 1
+            if not server.calls and server in self._retired:
+                self._retired.remove(server)
+                server.close()
 
     def stop_agent(self, agent: str) -> None:
         """Stop an agent's servers. A later call starts them again."""
-        for server in self._servers.values():
+        for server in (*self._servers.values(), *self._retired):
             if server.agent == agent:
                 server.close()
 
@@ -281,7 +345,9 @@ class McpService:
 
     async def pin_tools(self, agent: str, server: str, *, stop_reason: StopCheck) -> None:
         """Connect to an MCP server. The first tool list seen from it is recorded as approved."""
-        await self._refresh(self._named(agent, server), stop_reason, lists=False)
+        found = self._named(agent, server)
+        with self._using(found):
+            await self._refresh(found, stop_reason, lists=False)
 
     async def list_tools(self, agent: str, server_name: str, *, stop_reason: StopCheck) -> str:
         """Return, as JSON, the tools that `agent` may call and why any others are refused.
@@ -293,7 +359,8 @@ class McpService:
             names = [name for owner, name in self._servers if owner == agent]
             return json.dumps({"tools": [{"name": name} for name in names], "refused": []})
         server = self._named(agent, server_name)
-        await self._refresh(server, stop_reason, lists=True)
+        with self._using(server):
+            await self._refresh(server, stop_reason, lists=True)
         tools = [server.tools[name].to_json() for name in sorted(server.tools)]
         refused = [{"name": n, "why": why} for n, why in sorted(server.refused.items())]
         listed = {"tools": tools, "refused": refused}
@@ -326,15 +393,16 @@ class McpService:
         Raises:
             ActFailed: the tool was not called or, with the code `unknown`, its result was lost.
         """
-        server = self._named(agent, request.server)
         if self._secrets:
             leak = await self._secrets.leaks(agent, request.arguments_json.encode())
             if leak is not None:
                 raise ActFailed(FaultCode.NOT_ALLOWED, f"the arguments contain the secret {leak}")
-        try:
-            answer = await self._call(server, request, stop_reason)
-        except _Expired:
-            answer = await self._call(server, request, stop_reason)
+        server = self._named(agent, request.server)  # only now: the scan can yield
+        with self._using(server):
+            try:
+                answer = await self._call(server, request, stop_reason)
+            except _Expired:
+                answer = await self._call(server, request, stop_reason)
         with refusals_as_unknown():
             return await self._without_secrets(server, answer, FaultCode.UNKNOWN, RESULT_BYTES_MAX)
 
@@ -443,7 +511,8 @@ class McpService:
         Raises:
             ActFailed: the server is unavailable.
         """
-        await self._refresh(server, lambda: None, lists=True)
+        with self._using(server):
+            await self._refresh(server, lambda: None, lists=True)
 
     async def _check_tools(self, server: Server, session: McpSession) -> None:
         tools, broken = await session.list_tools()
@@ -486,6 +555,8 @@ class McpService:
     ) -> None:
         """Run a server once, from start to shutdown. Failures are recorded in `server.error`."""
         server.over = over = trio.Event()
+        server.credentials = Credentials.of(server.agent, server.spec, self._secrets)
+        server.why_stopped = ""
         server.share = server.share or LoopShare()
         try:
             with server.share.charged():
@@ -532,7 +603,9 @@ class McpService:
         if server.scope.cancelled_caught and trio.current_time() >= server.scope.deadline:
             error = f"{server.spec.name} did not start within {START_S_MAX:g} s"
         self._note_end(server, error)
-        if session is None and not error:
+        if server.why_stopped:
+            server.error = error = server.why_stopped
+        elif session is None and not error:
             server.error = f"{server.spec.name} was stopped before it responded"
         log.info("mcp.down", why=error, **who)
         return session
@@ -628,6 +701,7 @@ def build(node: NodeContext) -> McpService:
     node.ports.tools = service
     node.hooks.needs.append(service.lacks)
     node.agent_stopped.append(service.stop_agent)
+    node.secrets_changed.append(service.follow_secrets)
     node.runs.append(service.run)
     return service
 

@@ -6,10 +6,13 @@ from typing import Final
 
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.http.broker import broker_access, broker_login
+from akshi_mesh.http.proxy import proxy_for
 from akshi_mesh.transport.broker_access import BrokerAccess
 from akshi_mesh.transport.broker_url import BrokerUrl
+from akshi_mesh.transport.errors import BrokerLost
 from akshi_mesh.transport.iroh_relay import IrohAccess
 from sandbox.formats.hints import RunOn
+from sandbox.rules.endpoint import Url
 
 IN_A_FLEET: Final = f"these credentials come from the fleet; {RunOn.REGISTRAR} akshi-node doctor"
 REVOKED: Final = "this node was revoked from its fleet: akshi-node fleet leave"
@@ -30,6 +33,7 @@ def use_brokers(node: NodeContext) -> None:
     links.brokers.access = access
     links.use_brokers(node.config.mesh.brokers)
     node.follow(lambda config: links.use_brokers(config.mesh.brokers))
+    _follow_logins(node)
 
     def warnings() -> Iterator[str]:
         for error in filter(None, links.brokers.errors().values()):
@@ -39,6 +43,38 @@ def use_brokers(node: NodeContext) -> None:
                 yield f"the process for {url} holds this node's key without a jail: {relay.no_jail}"
 
     node.warnings.append(warnings)
+
+
+def _follow_logins(node: NodeContext) -> None:
+    """Reconnect to a broker or relay when its stored login, or that of its proxy, changes.
+
+    A server checks a login only once, so the connection would outlive a revoked secret.
+    """
+    known: dict[BrokerUrl, object] = {}
+
+    def recheck() -> None:
+        urls = node.config.mesh.brokers
+        current = {url: _stored_logins(node, url) for url in urls}
+        kept = [url for url, logins in current.items() if known.get(url, logins) == logins]
+        known.clear()
+        known.update(current)
+        if len(kept) < len(urls):
+            node.links.use_brokers(kept)
+            node.links.use_brokers(urls)
+
+    node.starts.append(recheck)
+    node.secrets_changed.append(recheck)
+    node.follow(lambda _config: recheck())
+
+
+def _stored_logins(node: NodeContext, url: BrokerUrl) -> object:
+    """Return a value that changes with the secrets for the connection to `url`."""
+    try:
+        login = broker_login(node.secrets, url, is_sent=False)
+    except BrokerLost:
+        return None
+    proxy = None if url.is_iroh else proxy_for(Url.parse(url.origin))
+    return login, proxy and proxy.stored_login()
 
 
 def iroh_access(node: NodeContext) -> IrohAccess:

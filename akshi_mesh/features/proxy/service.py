@@ -10,7 +10,9 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.proxy.config import ProxyConfig
 from akshi_mesh.features.proxy.environment import unused_proxy
 from akshi_mesh.http.proxy import SECRETS_USER, Proxy, use_proxy
+from sandbox.errors import PortRefused
 from sandbox.ports import SecretsPort
+from sandbox.rules.secrets import Injection
 
 log = structlog.get_logger()
 
@@ -34,8 +36,20 @@ def use_config(secrets: SecretsPort, config: Config) -> None:
         use_proxy(None)
         return
 
-    def credentials() -> str | None:
-        found = secrets.injections(SECRETS_USER, url, "GET") if section.secret else ()
-        return next((secret.value for secret in found if secret.name == section.secret), None)
+    def login(*, is_sent: bool) -> Injection | None:
+        if not section.secret:
+            return None
+        found = secrets.injections(SECRETS_USER, url, "GET", are_sent=is_sent)
+        return next((secret for secret in found if secret.name == section.secret), None)
 
-    use_proxy(Proxy(url, section.direct, section.resolves, credentials))
+    def credentials() -> str | None:
+        secret = login(is_sent=True)
+        return secret.value if secret else None
+
+    def stored_login() -> Injection | None:
+        try:
+            return login(is_sent=False)
+        except PortRefused:
+            return None
+
+    use_proxy(Proxy(url, section.direct, section.resolves, credentials, stored_login))

@@ -126,9 +126,11 @@ def _print_secret(rows: Sequence[SecretInfo], *, what: str) -> None:
     for row in rows:
         state = "" if row.state == "ready" else f" ({row.state})"
         who = row.agent or "every agent"
-        output.print_lines(
-            f"{what}: {row.name} for {who} at {row.endpoint}, as {row.header}{state}"
-        )
+        place = f"at {row.endpoint}, as {row.header}"
+        if filled := _server_variable(row):
+            server, variable = filled
+            place = f"in the MCP server {server}, as ${variable}"
+        output.print_lines(f"{what}: {row.name} for {who} {place}{state}")
         if row.state == "revoked" and what != "revoked":
             output.note(f"{row.name} is still revoked, so its requests are refused")
             output.hint(f"akshi-node secrets restore {row.name}")
@@ -138,6 +140,16 @@ def _print_secret(rows: Sequence[SecretInfo], *, what: str) -> None:
                 "read the secrets"
             )
     _warn_of_weak(rows)
+
+
+def _server_variable(row: SecretInfo) -> tuple[str, str] | None:
+    """Return the local MCP server and the environment variable that the secret fills, if any."""
+    from sandbox.mcp_server_spec import SECRET_PLACES
+
+    if not row.endpoint.startswith(SECRET_PLACES):
+        return None
+    server, _, variable = row.endpoint.removeprefix(SECRET_PLACES).partition("/")
+    return server, variable
 
 
 def _warn_of_weak(rows: Sequence[SecretInfo]) -> None:
@@ -154,12 +166,15 @@ def _print_list(rows: Sequence[SecretInfo]) -> None:
 
 
 def _row(row: SecretInfo) -> Sequence[str]:
+    place = (row.endpoint, row.header)
+    if filled := _server_variable(row):
+        server, variable = filled
+        place = (f"mcp:{server}", f"${variable}")
     return (
         row.name,
         row.agent or "*",
         ",".join(row.methods) if len(row.methods) < 7 else "*",
-        row.endpoint,
-        row.header,
+        *place,
         row.state,
         f"revoked for {','.join(row.revoked)}" if row.revoked else "-",
         output.plural(row.uses, "use"),

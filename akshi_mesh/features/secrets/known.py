@@ -216,12 +216,19 @@ class KnownSecrets:
         self._for_others: dict[frozenset[str], Search] = {}
         self._places: dict[str, list[EndpointRule]] = {}
         self._fresh_until_ms: float = 0
+        self.listeners: Sequence[Callable[[], None]] = ()  # see `NodeContext.secrets_changed`
         self.refresh()
 
     def refresh(self) -> None:
         """Reload the secrets and their allowed endpoints after the vault has changed."""
         self.held: Mapping[SecretBinding, Held] = all_held(self.vault, self.sources, self.environ)
         self._fresh_until_ms = 0
+        self.announce_change()
+
+    def announce_change(self) -> None:
+        """Tell the features that hold a secret's value to look it up again."""
+        for listener in self.listeners:
+            listener()
 
     def change(self, sources: tuple[SecretSource, ...], passed: tuple[str, ...] = ()) -> None:
         """Switch to the secrets of a reloaded configuration.

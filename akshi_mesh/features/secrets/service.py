@@ -202,6 +202,8 @@ class SecretsService:
             # A revocation must be saved even on a full disk, so borrow the reserved space.
             with self.reserve.lent():
                 self._revoke(row)
+        finally:  # it applies even if it was not saved
+            self.broker.known.announce_change()
         return self.listed(name)
 
     def _revoke(self, row: Revocation) -> None:
@@ -232,6 +234,7 @@ class SecretsService:
                     self._record(name, "restored", agent=row.agent, detail=row.place)
         finally:
             self.broker.grants.reload()
+            self.broker.known.announce_change()
         return self.listed(name)
 
     def listed(self, name: str | None = None) -> list[SecretInfo]:
@@ -400,6 +403,7 @@ def build(node: "NodeContext", known: KnownSecrets) -> SecretsService:
     reloaded = Signal()
     service = _service(node, known)
     node.vault = service
+    known.listeners = node.secrets_changed
     node.hooks.needs.append(
         lambda agent: (
             service.missing(agent.name, {rule.host for rule in agent.endpoints})

@@ -108,6 +108,11 @@ class Login:
         self._renewals = TokenBucket(burst=RENEWALS_AT_ONCE, per_s=1, now_s=self._now_s())
 
     @property
+    def secret_name(self) -> str:
+        """The name of the secret that holds the access token."""
+        return self._name
+
+    @property
     def target(self) -> LoginTarget:
         """The details that `mcp login` needs to start signing in."""
         assert self.spec.url is not None, "only remote servers have a login"

@@ -25,7 +25,9 @@ TOKEN = "Bearer a-token-that-is-long-enough"
 class Secrets:
     """One credential, bound to one address."""
 
-    def injections(self, agent: str, url: Any, method: str) -> tuple[Injection, ...]:
+    def injections(
+        self, agent: str, url: Any, method: str, are_sent: bool = True
+    ) -> tuple[Injection, ...]:
         assert agent == "reader"
         return (Injection("token", "Authorization", TOKEN),)
 
@@ -113,8 +115,11 @@ class LimitedSecrets(Secrets):
     def __init__(self, times: int) -> None:
         self.left = times
 
-    def injections(self, agent: str, url: Any, method: str) -> tuple[Injection, ...]:
-        self.left -= 1
+    def injections(
+        self, agent: str, url: Any, method: str, are_sent: bool = True
+    ) -> tuple[Injection, ...]:
+        if are_sent:
+            self.left -= 1
         if self.left < 0:
             raise PortRefused(FaultCode.NOT_ALLOWED, "access to secret 'token' is revoked")
         return super().injections(agent, url, method)
@@ -142,7 +147,9 @@ class WithheldAnswers(Secrets):
     def __init__(self, texts: int) -> None:
         self.left = texts
 
-    def injections(self, agent: str, url: Any, method: str) -> tuple[Injection, ...]:
+    def injections(
+        self, agent: str, url: Any, method: str, are_sent: bool = True
+    ) -> tuple[Injection, ...]:
         if self.left <= 0:
             raise PortRefused(FaultCode.RATE_LIMITED, "too many secrets were found")
         return super().injections(agent, url, method)

@@ -22,6 +22,8 @@ def test_refused_login_hint_mentions_known_revocation(monkeypatch, revoked, hint
         trust=SimpleNamespace(members=SimpleNamespace(is_revoked=revoked.__contains__)),
         config=SimpleNamespace(mesh=SimpleNamespace(brokers=())),
         follow=lambda _follower: None,
+        starts=[],
+        secrets_changed=[],
         warnings=[],
     )
     brokers.use_brokers(node)
