@@ -194,15 +194,25 @@ _ZERO_COPY: Final[dict[str, _Numbers]] = {
     "splice": (275, 76),
     "vmsplice": (278, 75),
 }
-# These calls take a PID at the given argument index. Only 0, the caller itself, is allowed.
+# These calls take a PID as their first argument. Only 0, the caller itself, is allowed.
 _TAKING_PID: Final = {
-    "prlimit64": ((302, 261), 0),
-    "sched_setparam": ((142, 118), 0),
-    "sched_setscheduler": ((144, 119), 0),
-    "sched_setaffinity": ((203, 122), 0),
-    "sched_setattr": ((314, 274), 0),
-    "setpriority": ((141, 140), 1),
-    "ioprio_set": ((251, 30), 1),
+    "prlimit64": (302, 261),
+    "sched_setparam": (142, 118),
+    "sched_setscheduler": (144, 119),
+    "sched_setaffinity": (203, 122),
+    "sched_setattr": (314, 274),
+}
+_PRIO_PROCESS = 0
+_IOPRIO_WHO_PROCESS = 1
+# These calls take a kind of target (process, process group or user) and then its ID. An ID of 0
+# means the caller's own, so with the wrong kind it reaches every process of the node's owner. Each
+# is listed with the one kind that is allowed.
+#
+# `fcntl(F_SETOWN_EX)` and `prctl(PR_SCHED_CORE)` take such a pair too, but Landlock already
+# confines the signals of the first and the ptrace access that the second needs.
+_TAKING_KIND_AND_ID: Final = {
+    "setpriority": ((141, 140), _PRIO_PROCESS),
+    "ioprio_set": ((251, 30), _IOPRIO_WHO_PROCESS),
 }
 
 _NEW_NAMESPACES: Final = 0x7E02_0000  # all CLONE_NEW* flags of clone
@@ -293,8 +303,7 @@ def denylist(
     # clone3 passes its flags in memory, which the filter cannot read. libc falls back to clone.
     program += _always([_CLONE3], which, ENOSYS)
     program += unless_any_bit(_CLONE[which], 0, _NEW_NAMESPACES, EPERM)
-    for number, argument in _TAKING_PID.values():
-        program += _unless_any(number[which], argument, (0,))
+    program += _only_own_process(which)
     program += _if_any(_IOCTL[which], 1, (_TIOCSTI, _TIOCLINUX, _TIOCSETD))
     # A lease blocks anyone who opens the file for up to 45 s, even outside the jail.
     program += _if_any(_FCNTL[which], 1, (_F_SETLEASE, _F_SETDELEG))
@@ -312,6 +321,17 @@ def denylist(
         # send() is sendto() with a null address, and must keep working on socketpairs.
         program += _unless_null(_SENDTO[which], 4)
     return [*program, (RETURN, 0, 0, ALLOW)]
+
+
+def _only_own_process(which: int) -> Program:
+    """Return seccomp rules that let a process change no limits or priorities but its own."""
+    program: Program = []
+    for numbers in _TAKING_PID.values():
+        program += _unless_any(numbers[which], 0, (0,))
+    for numbers, process in _TAKING_KIND_AND_ID.values():
+        program += _when(numbers[which], ALLOW, (0, _ALL, process), (1, _ALL, 0))
+        program += _always([numbers], which, EPERM)
+    return program
 
 
 def _workspace_overrides(which: int) -> Program:

@@ -28,6 +28,8 @@ PTRACE, PROCESS_VM_READV, PIDFD_GETFD = (101, 310, 438) if X86 else (117, 270, 4
 PIDFD_OPEN = 434  # some builds of Python have no function for it
 MOUNT, UNSHARE, SETNS, BPF = (165, 272, 308, 321) if X86 else (40, 97, 268, 280)
 KEYCTL, PERF, USERFAULTFD, IO_URING = (250, 298, 323, 425) if X86 else (219, 241, 282, 425)
+IOPRIO_SET = 251 if X86 else 30
+IDLE_IO = 3 << 13
 TIOCSTI, CLONE_NEWUSER = 0x5412, 0x1000_0000
 
 
@@ -140,6 +142,16 @@ def starve(pid: int) -> object:
     import resource
 
     return resource.prlimit(pid, resource.RLIMIT_NOFILE, (0, 0))
+
+
+def priorities() -> dict[str, object]:
+    """Lower the CPU and disk priority of this process, of its group, and of its user."""
+    kinds = {"process": os.PRIO_PROCESS, "group": os.PRIO_PGRP, "user": os.PRIO_USER}
+    found: dict[str, object] = {}
+    for name, kind in kinds.items():
+        found[f"cpu of {name}"] = attempt(lambda k=kind: os.setpriority(k, 0, 19))
+        found[f"disk of {name}"] = attempt(lambda k=kind: syscall(IOPRIO_SET, k + 1, 0, IDLE_IO))
+    return found
 
 
 def kernel() -> dict[str, object]:
@@ -321,6 +333,7 @@ ATTACKS: dict[str, Callable[..., dict[str, object]]] = {
     "look around": look_around,
     "reach network": reach_network,
     "other processes": other_processes,
+    "priorities": priorities,
     "kernel": kernel,
     "type into terminal": type_into_terminal,
     "descriptors": descriptors,

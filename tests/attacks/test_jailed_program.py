@@ -253,6 +253,22 @@ async def test_jailed_program_cannot_reach_other_processes(
             neighbour.wait()
 
 
+@pytest.mark.skipif(not IS_ROOT, reason="only root can give the attacker a user of its own")
+async def test_jailed_program_lowers_only_its_own_priority() -> None:
+    """The user has no other process than the neighbor, so a failure harms nothing else."""
+    user = 54_321
+    command = [SYSTEM_PYTHON, "-c", "import time; time.sleep(600)"]
+    with subprocess.Popen(command, user=user, group=user, extra_groups=[]) as neighbor:
+        try:
+            before = os.getpriority(os.PRIO_PROCESS, neighbor.pid)
+            found = await attack((launcher_as(user), "no-namespaces"), policy("priorities"))
+            assert os.getpriority(os.PRIO_PROCESS, neighbor.pid) == before
+        finally:
+            neighbor.kill()
+    allowed = {name for name, result in found.items() if result != "no: EPERM"}
+    assert allowed == {"cpu of process", "disk of process"}
+
+
 async def test_jailed_program_inherits_no_descriptors(
     way: tuple[tuple[str, ...], Level], home: Path
 ) -> None:

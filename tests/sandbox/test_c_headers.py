@@ -27,7 +27,7 @@ HEADERS = """
     sys/mount.h sys/resource.h sys/socket.h sys/stat.h sys/syscall.h sys/timerfd.h linux/audit.h
     linux/capability.h linux/close_range.h linux/filter.h linux/fs.h linux/btrfs.h linux/f2fs.h
     linux/landlock.h linux/mman.h linux/openat2.h linux/prctl.h linux/seccomp.h linux/sockios.h
-    linux/tcp.h linux/netlink.h sys/shm.h
+    linux/tcp.h linux/netlink.h linux/ioprio.h sys/shm.h
 """
 KERNEL_MODULES = (
     "sandbox.jail.calls",
@@ -168,7 +168,7 @@ def system_calls(which):
     pairs = [*seccomp._FILES.items(), ("fcntl", seccomp._FCNTL)]
     pairs += zip(("open", "openat", "creat"), (entry[0] for entry in calls._CREATING), strict=True)
     for name, value in vars(calls).items():
-        if name in ("_MODES", "_TAKING_PID"):
+        if name in ("_MODES", "_TAKING_KIND_AND_ID"):
             pairs += [(call, pair) for call, (pair, _) in value.items()]
         elif name.isupper() and isinstance(value, dict):
             pairs += value.items()

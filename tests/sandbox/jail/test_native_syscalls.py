@@ -70,7 +70,8 @@ def test_no_call_is_listed_twice() -> None:
                 *calls._KILLED.values(),
                 *calls._REFUSED.values(),
                 *calls._NETWORK.values(),
-                *(pair for pair, _ in calls._TAKING_PID.values()),
+                *calls._TAKING_PID.values(),
+                *(pair for pair, _ in calls._TAKING_KIND_AND_ID.values()),
                 *(calls._SOCKET, calls._SOCKETPAIR, calls._SENDTO),
                 *(calls._CLONE, calls._CLONE3, calls._PRCTL, calls._IOCTL),
                 *(calls._MMAP, calls._FCNTL, calls._SETSOCKOPT, calls._CLOSE_RANGE),
@@ -173,10 +174,23 @@ def test_clone_allows_threads_but_no_namespaces(table: Table, network: bool) -> 
 def test_changing_limits_or_priority_of_other_processes_is_refused(
     table: Table, network: bool
 ) -> None:
-    for pair, argument in calls._TAKING_PID.values():
-        for pid, wanted in ((0, ALLOW), (1, EPERM), (4711, EPERM), (HIGH, ALLOW)):
-            words = (0,) * argument + (pid,)
-            assert asked(table, pair, *words, network=network) == wanted
+    for pid, wanted in ((0, ALLOW), (1, EPERM), (4711, EPERM), (HIGH, ALLOW)):
+        for pair in calls._TAKING_PID.values():
+            assert asked(table, pair, pid, network=network) == wanted
+        for pair, process in calls._TAKING_KIND_AND_ID.values():
+            assert asked(table, pair, process | HIGH, pid, network=network) == wanted
+
+
+@tables
+@pytest.mark.parametrize("is_agent", [False, True])
+def test_changing_the_priority_of_a_group_or_a_user_is_refused(
+    table: Table, is_agent: bool
+) -> None:
+    for pair, process in calls._TAKING_KIND_AND_ID.values():
+        allowed = [
+            kind for kind in range(5) if asked(table, pair, kind, 0, is_agent=is_agent) == ALLOW
+        ]
+        assert allowed == [process]
 
 
 @tables
