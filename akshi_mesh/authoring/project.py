@@ -133,6 +133,57 @@ def needs_process(source: Path) -> bool:
 
 def is_sdk_agent(source: Path) -> bool:
     """Return whether `source` defines `answer` for the node to call, instead of being a program."""
+    return _offers_answer(source) and not _server_beside_agent(source)
+
+
+def _server_beside_agent(folder: Path) -> Path | None:
+    """Return the file that calls `akshi_agent.serve` in a directory that also offers `answer`."""
+    agent = _first(folder, *MAIN_NAMES)
+    if agent is None:
+        return None
+    # A program has no SDK, so it could not import an agent that imports `akshi` unconditionally.
+    imports = [
+        node for node in _parsed(agent).body if isinstance(node, ast.Import | ast.ImportFrom)
+    ]
+    needs_sdk = any("akshi" in _names_in(statement) for statement in imports)
+    for path in (folder / name for name in _PYTHON_MAINS):
+        module = _parsed(path)
+        if path != agent and _calls_serve(module):
+            imported = {name for statement in module.body for name in _names_in(statement)}
+            if not (needs_sdk and agent.stem in imported):
+                return path
+    return None
+
+
+def _parsed(path: Path) -> ast.Module:
+    """Parse a Python file. A missing or invalid one gives an empty module."""
+    try:
+        return ast.parse(read_text(path) if path.is_file() else "")
+    except (SyntaxError, ValueError, RecursionError, MemoryError, InvalidAgent, OSError):
+        return ast.Module([], [])
+
+
+def _calls_serve(module: ast.Module) -> bool:
+    """Return whether `module` uses `akshi_agent.serve`, under any name and also as a decorator."""
+    spellings = set()
+    used = set()
+    for node in ast.walk(module):
+        match node:
+            case ast.alias("akshi_agent", alias):
+                spellings.add(f"{alias or 'akshi_agent'}.serve")
+            case ast.ImportFrom("akshi_agent", names):
+                spellings |= {
+                    name.asname or "serve" for name in names if name.name in ("serve", "*")
+                }
+            case ast.Attribute(ast.Name(owner), "serve"):
+                used.add(f"{owner}.serve")
+            case ast.Name(name):
+                used.add(name)
+    return bool(spellings & used)
+
+
+def _offers_answer(source: Path) -> bool:
+    """Return whether the main file of `source` defines `answer`, and does not run it itself."""
     main = _first(source, *MAIN_NAMES) if source.is_dir() else source
     if main is None or main.suffix != ".py":
         return False
@@ -233,6 +284,8 @@ def recognise(source: Path, command: str | None = None) -> NativeProject:
 def _python(source: Path, folder: Path) -> NativeProject:
     if source != folder:
         command = _run_file(source)
+    elif (server := _server_beside_agent(folder)) and _offers_answer(folder):
+        command = _run_file(server)
     else:
         main = _first(folder, *_PYTHON_MAINS)
         command = _python_start(folder) or (_run_file(main) if main else ())

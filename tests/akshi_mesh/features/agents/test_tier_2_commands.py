@@ -94,6 +94,20 @@ def test_directory_that_starts_from_another_file_stays_a_program(tmp_path):
     assert not is_sdk_agent(tmp_path)
 
 
+def test_main_that_serves_an_agent_with_an_optional_sdk_answers_tasks(node, tmp_path):
+    (tmp_path / "served").mkdir()
+    (tmp_path / "served/agent.py").write_text(
+        "try:\n    import akshi\nexcept ImportError:\n    akshi = None\n"
+        "def answer(text):\n    return text.upper()\n"
+    )
+    (tmp_path / "served/main.py").write_text(
+        "import agent, akshi_agent\nakshi_agent.serve(lambda task: agent.answer(task.text))\n"
+    )
+    node.must("agents", "add", "served", *TIER_2)
+    assert node.ask("self/served", "hello")["text"] == "HELLO"
+    node.must("agents", "remove", "served", "--purge", "--yes")
+
+
 def test_refusal_of_a_library_gives_the_whole_command(node, tmp_path, wheels):
     publish(wheels, "stone", code="import ctypes")
     (tmp_path / "requirements.txt").write_text("stone")
