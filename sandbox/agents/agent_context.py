@@ -127,7 +127,7 @@ class AgentContext:
         now_s = trio.current_time()
         self.host_context = host_context
         self.spec = spec
-        self.mounts = {root: Mount(root, host_context.hidden) for root in spec.filesystem_allowed}
+        self.mounts = self._mounts_of(spec)
         self.audit_writer = AuditWriter(host_context.ports.audit, now_s=now_s)
         self.log_chars = TokenBucket(burst=LOG_CHARS_BURST, per_s=LOG_CHARS_PER_S, now_s=now_s)
         self.log_left_out = 0  # lines dropped since the last written one
@@ -161,10 +161,16 @@ class AgentContext:
         """Apply a new configuration, including to calls made by running tasks."""
         if spec.rates != self.spec.rates:
             self.rates = budgets(spec.rates, now_s=trio.current_time())
-        for root in spec.filesystem_allowed:  # keep old mounts, which a call may still be using
-            self.mounts.setdefault(root, Mount(root, self.host_context.hidden))
+        self.mounts |= self._mounts_of(spec)  # keep old mounts, which a call may still be using
         self.spec = spec
         alarm.ring()
+
+    def _mounts_of(self, spec: AgentSpec) -> dict[str, Mount]:
+        hidden = self.host_context.hidden
+        return {
+            root: Mount(root, hidden, hides_credentials=root in spec.filesystem_mounted)
+            for root in spec.filesystem_allowed
+        }
 
     def note(
         self, event: AuditEvent, *, code: str, detail: str, task: TaskRun | None = None

@@ -23,6 +23,7 @@ from sandbox.errors import ActFailed, FaultCode
 from sandbox.formats import guest_json
 from sandbox.kernel import beneath
 from sandbox.rules.secrets import Mask
+from sandbox.runtimes.credential_files import may_open_credential
 
 FILE_BYTES_MAX = 1 << 20
 ANSWER_BYTES_MAX = 1 << 20
@@ -43,10 +44,15 @@ _FAULTS: dict[int | None, tuple[FaultCode, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class Mount:
-    """A directory that an agent may read, and the paths below it that stay hidden from agents."""
+    """A directory that an agent may read, and the paths below it that stay hidden from agents.
+
+    `hides_credentials` is set if the agent's jail mounts the directory too. The gate then refuses
+    names such as `.env`, and this class refuses the other spellings that open those files.
+    """
 
     root: str
     hidden: Sequence[str] = ()
+    hides_credentials: bool = False
 
     def read(self, path: GuestPath, mask: Mask | None = None) -> str:
         """Return a file as JSON: `{"text": …}` if it is UTF-8, else `{"base64": …}`.
@@ -143,6 +149,10 @@ class Mount:
                 raise ActFailed(FaultCode.INVALID, f"{path} is not a regular file")
             if found.st_nlink > 1 and self._is_hidden(found):
                 raise ActFailed(FaultCode.NOT_ALLOWED, f"{path} belongs to the node itself")
+            top = Path(self.root)
+            if self.hides_credentials and may_open_credential(str(top / path.below), top):
+                why = f"{path.mount_word} is mounted, which hides files such as .env"
+                raise ActFailed(FaultCode.NOT_ALLOWED, why)
             file = place.open()
             try:
                 yield file

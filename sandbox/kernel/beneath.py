@@ -3,8 +3,8 @@
 On Linux, openat2 resolves the path and opens it with O_PATH, which neither activates a device nor
 blocks on a FIFO. On macOS, each component is opened relative to its parent, and only if it is a
 directory or a regular file. macOS file systems ignore case and Unicode normalization, so hidden
-paths are compared by inode there. On both systems, the file cannot be swapped between check and
-use.
+paths are compared by inode there. Linux has such file systems too; see `spellings.py`. On both
+systems, the file cannot be swapped between check and use.
 """
 
 import ctypes
@@ -16,7 +16,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, suppre
 from pathlib import Path
 from typing import Final, Protocol
 
-from sandbox.kernel import libc
+from sandbox.kernel import libc, spellings
 
 _RESOLVE: Final = 0x01 | 0x02 | 0x04 | 0x08  # NO_XDEV, NO_MAGICLINKS, NO_SYMLINKS, BENEATH
 _PLACE: Final[int] = getattr(os, "O_PATH", 0) | os.O_CLOEXEC
@@ -65,16 +65,19 @@ class _ResolvedPath:
     def __init__(self, descriptor: int, hidden: Sequence[str]) -> None:
         self._link = f"/proc/self/fd/{descriptor}"
         self._hidden = hidden
-        self._real = real = str(Path(self._link).readlink())
+        self._real = str(Path(self._link).readlink())
         self.found = os.fstat(descriptor)
-        self.is_hidden = any(real == path or real.startswith(f"{path}/") for path in hidden)
+        self.is_hidden = self._is_hidden(self._real)
 
     def open(self) -> int:
         # Reopen through /proc, which yields the file that was checked even if its name has changed.
         return os.open(self._link, _READ)
 
     def hides(self, entry: os.DirEntry[str]) -> bool:
-        return f"{self._real}/{entry.name}" in self._hidden
+        return self._is_hidden(f"{self._real}/{entry.name}")
+
+    def _is_hidden(self, real: str) -> bool:
+        return any(spellings.is_within(real, path) for path in self._hidden)
 
 
 @contextmanager

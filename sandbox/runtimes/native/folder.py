@@ -14,7 +14,7 @@ from typing import Final
 
 from identity.cid import wasm_cid
 from sandbox.errors import InvalidAgent
-from sandbox.rules.data_folders import CREDENTIALS
+from sandbox.runtimes.credential_files import exposed_among, is_credential
 
 FILES_MAX: Final = 200_000  # a large virtual environment has 50,000
 # The search path for bare program names: first in the agent's directory, then on the system.
@@ -66,7 +66,7 @@ class ProgramFolder:
         Raises the same errors as `cid`, and `InvalidAgent` if there are too many.
         """
         root = self.path.resolve()
-        named = (root / name for name, _ in self._files() if CREDENTIALS.search(f"/{name}"))
+        named = (root / name for name, _ in self._files() if is_credential(f"{root}/{name}", root))
         real = {path.resolve() for path in named if os.path.isfile(path)}  # noqa: PTH113 - never raises
         if len(real) > CREDENTIALS_MAX:
             why = (
@@ -75,6 +75,10 @@ class ProgramFolder:
             )
             raise InvalidAgent(str(self.path), why=why)
         return tuple(sorted(str(path) for path in real if path.is_relative_to(root)))
+
+    def exposed(self) -> list[str]:
+        """Return those of `credentials` that the jail cannot hide. Raises the same errors."""
+        return exposed_among(self.credentials(), self.path.resolve())
 
     def program(self, name: str) -> str:
         """Return the absolute path of the program `name`.

@@ -19,6 +19,7 @@ from sandbox.jail.disk import Tally, Uncountable, files_in
 from sandbox.jail.policy import SYSTEM, WORK_DIRECTORIES, JailPolicy
 from sandbox.jail.public_files import public_files
 from sandbox.kernel import libc
+from sandbox.kernel.spellings import is_within
 from sandbox.runtimes import obstacles
 from sandbox.runtimes.native.program import COMMAND, USE_LINUX, probe_lines
 from sandbox.runtimes.obstacles import Obstacle
@@ -243,4 +244,4 @@ def _needs_look(entry: os.DirEntry[str]) -> bool:
 
 
 def _overlap(path: Path, other: Path) -> bool:
-    return path.is_relative_to(other) or other.is_relative_to(path)
+    return is_within(str(path), str(other)) or is_within(str(other), str(path))

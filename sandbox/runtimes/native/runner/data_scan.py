@@ -9,7 +9,8 @@ from pathlib import Path
 
 from sandbox.errors import InvalidAgent
 from sandbox.jail.policy import SYSTEM
-from sandbox.rules.data_folders import CREDENTIALS, jail_path
+from sandbox.rules.data_folders import jail_path
+from sandbox.runtimes.credential_files import exposed_among, is_credential
 from sandbox.runtimes.native.folder import CREDENTIALS_MAX
 from sandbox.runtimes.native.workspace_jail import why_not_readable
 
@@ -24,6 +25,11 @@ class DataFolder:
     target: str  # the path in the jail
     file_id: _FileId
     blanks: dict[str, _FileId]  # the files that must appear empty, by their paths in the jail
+
+    def exposed(self) -> list[str]:
+        """Return the host's paths of the `blanks` that the jail cannot hide in every spelling."""
+        blanked = (self.source + path.removeprefix(self.target) for path in self.blanks)
+        return exposed_among(blanked, Path(self.source))
 
     def is_at(self, folder: str) -> bool:
         """Return whether the path `folder` still leads to this folder."""
@@ -73,7 +79,7 @@ def _blanks(real: Path, target: str, hidden: Sequence[str]) -> dict[str, _FileId
     private: set[_FileId] = set()
     linked: dict[str, _FileId] = {}
     for path, state in _files(str(real), is_strict=True):
-        if CREDENTIALS.search(path):
+        if is_credential(path, real):
             file = Path(os.path.realpath(path))
             if file.is_relative_to(real) and file.is_file():
                 linked[str(file)] = _id(file.stat())
