@@ -204,9 +204,14 @@ def describe(seen: PackagePreview) -> None:
 
 def accept_tier(
     session: Session, upload: str, seen: PackagePreview, tier: int | None, *, is_asked: bool = True
-) -> int:
-    """Return the tier that the owner accepts. If it is the package's, install its libraries."""
-    accepted = tier or seen.old_tier or 1
+) -> int | None:
+    """Return the tier that the owner accepts. If it is the package's, install its libraries.
+
+    The result is None for the tier that the node assumes anyway. A node that has not restarted
+    since an upgrade may not know the parameter.
+    """
+    assumed = seen.old_tier or 1
+    accepted = tier or assumed
     if tier is None and accepted != seen.tier and is_asked and sys.stdin.isatty():
         click.confirm(f"Run {seen.name} in tier {seen.tier}?", abort=True, err=True)
         accepted = seen.tier
@@ -215,7 +220,7 @@ def accept_tier(
         lock = read_package(Uploads(session.home).path(upload).read_bytes()).lock
         assert lock is not None
         CodeStore(session.home).install_lock(lock, output.note)
-    return accepted
+    return None if accepted == assumed else accepted
 
 
 def add(session: Session, upload: str, choices: Choices, *, file: str) -> InstalledAgent:
