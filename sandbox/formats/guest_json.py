@@ -66,14 +66,15 @@ def write(value: object, *, is_long: bool = False) -> str:
 
 
 def rounding_note(text: str) -> str:
-    """Describe the first long number in the valid JSON `text` that `read` rounds, or return ""."""
+    """Describe the first number in the valid JSON `text` that `read` rounds, or return ""."""
     from decimal import Context
 
     numbers: list[str] = []
     json.loads(text, parse_float=numbers.append)
     for digits in numbers:
-        if len(digits) > sys.float_info.dig and (sent := repr(float(digits))) != digits:
-            exact = Context(prec=len(digits), traps=[]).create_decimal
+        may_round = len(digits) > sys.float_info.dig or "e" in digits.lower()
+        if may_round and (sent := repr(float(digits))) != digits:
+            exact = Context(prec=len(digits) + len(sent), traps=[]).create_decimal
             if exact(digits) != exact(sent):
                 return f"{digits[:60]} is sent as the float {sent}; for a Decimal, put it in quotes"
     return ""

@@ -295,7 +295,6 @@ def test_caller_cannot_set_another_field_without_init(agent):
 @pytest.mark.parametrize(
     ("kind", "digits", "advice"),
     [
-        (Decimal, "1.123456789012345678", "as a string"),
         (int, "1234567890123456789", "JSON as text"),
         (int | None, "-9007199254740993.0", "JSON as text"),
     ],
@@ -310,7 +309,17 @@ def test_rounded_number_is_refused_and_text_keeps_its_digits(agent, kind, digits
             assert repr(agent.receives(unchanged, part)) == repr(float(digits))
 
 
+@pytest.mark.parametrize(
+    ("number", "digits"), [(19.90 * 3, "59.699999999999996"), (100 / 3, "33.333333333333336")]
+)
+def test_computed_float_is_a_decimal_with_its_shortest_digits(agent, number, digits):
+    assert str(agent.receives(Decimal, {"data": number})) == digits
+    assert str(from_json(Decimal, agent.returns(Decimal, number))) == digits
+
+
 def test_text_keeps_digits_that_a_float_would_hide(agent):
+    long = "1.123456789012345678"
+    assert agent.receives(Box[list[Decimal]], row(item=f"[{long}]")).item == [Decimal(long)]
     digits = "1.000000000000000001"
     assert agent.receives(Decimal, {"text": digits}) == Decimal(digits)
     for kind, text in ((int, digits), (Decimal, "1e-" + "9" * 30)):

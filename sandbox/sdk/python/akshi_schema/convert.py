@@ -23,7 +23,6 @@ from uuid import UUID
 from .hints import field_hints, has_aliases, is_model, is_qualified, is_record, is_tag
 from .plain import (
     DECIMAL,
-    FLOAT_DIGITS,
     PROBLEMS_MAX,
     Json,
     Literals,
@@ -512,8 +511,7 @@ def _decimal(value: Any, mode: Mode) -> Any:
         return MISSING
     if not mode.builds:
         return value
-    if type(written) is float and float(f"{value:.{FLOAT_DIGITS}g}") != value:
-        raise Mismatch(("", f"the float {value} may have lost digits; send it as a string"))
+    # A computed float, such as `100 / 3`, cannot be told from a long number that was rounded.
     shortest = Decimal(str(value))
     return shortest if written is value or shortest == Decimal(written) else Decimal(written)
 
