@@ -3,12 +3,15 @@
 Neither library is imported: a caller that passes a frame has already loaded its library.
 """
 
+import logging
 import math
 import sys
 from collections.abc import Iterator
 from typing import Any
 
 from akshi_mesh.errors import UsageError
+
+log = logging.getLogger("akshi_mesh.client")
 
 
 def rows_of(inputs: Any) -> Iterator[object]:
@@ -30,7 +33,13 @@ def _is_instance(value: object, library: str, name: str) -> bool:
 
 def _pandas_rows(frame: Any) -> Iterator[dict[Any, Any]]:
     # Read by column, because `iterrows` would turn the integers beside a float into floats.
-    levels = map(frame.index.get_level_values, range(frame.index.nlevels))
+    levels = list(map(frame.index.get_level_values, range(frame.index.nlevels)))
+    # Unnamed integers are row numbers, even after a filter or a sort. Anything else is data.
+    if any(level.name is None and len(level) and level.dtype.kind not in "iu" for level in levels):
+        log.warning(
+            "the frame's index has no name, so its values are not sent; "
+            "to send them as a column, pass frame.reset_index()"
+        )
     index = [(level.name, level) for level in levels if level.name is not None]
     columns: dict[Any, Any] = {}
     for label, column in [*index, *frame.items()]:

@@ -1,5 +1,6 @@
 """Real pandas and polars frames give their rows."""
 
+import logging
 from datetime import date
 
 import pytest
@@ -14,6 +15,14 @@ def pandas():
     import pandas
 
     return pandas
+
+
+@pytest.fixture
+def logged(monkeypatch):
+    messages = []
+    logger = logging.getLogger("akshi_mesh.client")
+    monkeypatch.setattr(logger, "handle", lambda record: messages.append(record.getMessage()))
+    return messages
 
 
 def rows(frame):
@@ -71,3 +80,24 @@ def test_polars_frame_gives_rows_without_nan():
     assert rows(frame["level"]) == [None, None]
     with pytest.raises(TypeError, match="collect"):
         rows(frame.lazy())
+
+
+@pytest.mark.filterwarnings("error")
+def test_unnamed_index_of_labels_is_left_out_with_a_note(pandas, logged):
+    days = pandas.date_range("2026-01-01", periods=2)
+    mixed = pandas.MultiIndex.from_arrays([[1, 2], ["a", "b"]], names=["id", None])
+    for index in (days, ["a", "b"], mixed):
+        logged.clear()
+        frame = pandas.DataFrame({"level": [3, 4]}, index=index)
+        assert [row["level"] for row in rows(frame)] == [3, 4]
+        (note,) = logged
+        assert "reset_index()" in note
+    followed = rows(pandas.DataFrame({"level": [3, 4]}, index=days).reset_index())
+    assert followed[0] == {"index": "2026-01-01T00:00:00", "level": 3}
+
+
+def test_row_numbers_and_a_named_index_need_no_note(pandas, logged):
+    frame = pandas.DataFrame({"city": ["a", "b", "c"], "level": [3, 4, 5]})
+    for kept in (frame, frame.iloc[[2, 0]], frame.set_index("city")):
+        assert all(row.keys() == {"city", "level"} for row in rows(kept))
+    assert logged == []
