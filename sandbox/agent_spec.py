@@ -6,7 +6,7 @@ Only the configuration loader creates these objects. Do not rename their classes
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import PurePosixPath
 from typing import ClassVar, Final, Literal, get_args
 
@@ -226,6 +226,9 @@ class AgentSpec:
     # Whether `a.json.gz` is decompressed if its server labels it `Content-Encoding: gzip`. None
     # means no, unless the agent predates 0.6.
     decode_gzip_files: bool | None = field(default=None, metadata=NOT_HASHED, kw_only=True)
+    # How many dataclass fields a journal entry has in Python. None means 10, unless the agent
+    # predates 0.10.
+    entry_fields: Literal[7, 10] | None = field(default=None, metadata=NOT_HASHED, kw_only=True)
 
     def __post_init__(self) -> None:
         self._check_name()
@@ -359,6 +362,16 @@ class AgentSpec:
     @property
     def release_defaults(self) -> ReleaseDefaults:
         return defaults_of(self.defaults)
+
+    @property
+    def sdk_defaults(self) -> ReleaseDefaults:
+        """`release_defaults`, with the settings that the Python SDK reads in the same way."""
+        return replace(self.release_defaults, long_entries=self.entry_fields != 7)
+
+    @property
+    def gets_entry_objects(self) -> bool:
+        """Whether the agent can read a journal through a Python module that the node supplies."""
+        return bool(self.source) and Capability.JOURNAL in self.used_capabilities
 
     @property
     def has_renewing_fuel(self) -> bool:

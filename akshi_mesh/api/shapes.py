@@ -127,6 +127,7 @@ class AgentInfo(TypedDict):
         reading: How far the built-in `documents` agent is with indexing its files.
         large_responses: Whether the agent may receive HTTP responses over 1 MiB.
         decode_gzip_files: Whether a gzip file with `Content-Encoding: gzip` arrives decompressed.
+        entry_fields: How many dataclass fields a journal entry has in the agent's Python code.
         mcp_servers: The names of the agent's MCP servers.
         folders: The directories that the agent may read.
         writable: The directories in which the owner's tasks may write notes.
@@ -172,6 +173,7 @@ class AgentInfo(TypedDict):
     tier: NotRequired[int]
     large_responses: NotRequired[bool]
     decode_gzip_files: NotRequired[bool]
+    entry_fields: NotRequired[int]
     mcp_servers: NotRequired[list[str]]
     folders: NotRequired[list[str]]
     writable: NotRequired[list[str]]

@@ -10,8 +10,9 @@ The names are stored in node.db, so backups include them and runtime.toml is nev
 Release 0.3 restored fewer old defaults for the values "0.1" and "0.2". A key written under 0.3
 keeps that meaning until it is changed.
 
-Releases 0.5 and 0.6 each changed HTTP responses for every value of `defaults`, so those changes are
-recorded separately. An agent that predates one gets the implicit setting in `_OLD_SETTINGS`.
+Releases 0.5 and 0.6 each changed HTTP responses, and 0.10 changed journal entries, for every value
+of `defaults`, so those changes are recorded separately. An agent that predates one gets the
+implicit setting in `_OLD_SETTINGS`.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.rules.defaults import NEW_DEFAULTS, Defaults
 from sync.errors import StorageUnavailable
 from sync.storage.database import Database
-from sync.storage.migrations import DECODED_GZIP, SMALL_RESPONSES
+from sync.storage.migrations import DECODED_GZIP, SEVEN_FIELDS, SMALL_RESPONSES
 
 if TYPE_CHECKING:
     from akshi_mesh.config.model import Config
@@ -47,6 +48,7 @@ _MEANT_IN_0_3: Final[Mapping[Defaults | None, Defaults]] = {"0.1": _UNNAMED, "0.
 _OLD_SETTINGS: Final[Mapping[str, tuple[str, Any]]] = {
     SMALL_RESPONSES: ("large_responses", False),
     DECODED_GZIP: ("decode_gzip_files", True),
+    SEVEN_FIELDS: ("entry_fields", 7),
 }
 
 
@@ -148,7 +150,8 @@ class KeptDefaults:
     def _with_old_settings(self, spec: AgentSpec) -> AgentSpec:
         for mark, (key, value) in _OLD_SETTINGS.items():
             is_old = (mark, spec.name) in self._marks and not spec.ships_with_node
-            if is_old and getattr(spec, key) is None:
+            has_effect = mark != SEVEN_FIELDS or spec.gets_entry_objects
+            if is_old and has_effect and getattr(spec, key) is None:
                 spec = replace(spec, **{key: value})
         return spec
 

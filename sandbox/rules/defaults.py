@@ -37,6 +37,8 @@ class ReleaseDefaults:
         keeps_temperature: A prompt's temperature is passed on to Claude.
         holds_status: A streamed model response does not start until its first chunk arrives.
         brief_notices: Notifications omit the summary sentence, link and node name.
+        long_entries: `place`, `record` and `files` are dataclass fields of a journal entry. An
+            agent's `entry_fields` sets this, and its `defaults` does not.
     """
 
     release: str = NEW_DEFAULTS
@@ -54,6 +56,7 @@ class ReleaseDefaults:
     keeps_temperature: bool = False
     holds_status: bool = False
     brief_notices: bool = False
+    long_entries: bool = True
 
 
 def _as_before_0_2(later: ReleaseDefaults) -> ReleaseDefaults:

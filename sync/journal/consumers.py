@@ -239,15 +239,27 @@ class JournalConsumers:
         """Mark the batch of a completed task as handled, if it has one."""
         if consumer := self.of_task(task_id):
             self._finish(consumer, consumer.batch)
-            self.recheck(self.save(replace(consumer, batch=(), halt="", failures=0)))
+            # Without suspects, the paid failures belong to an outage, which has now ended.
+            paid = consumer.paid_failures if consumer.suspects else 0
+            committed = replace(consumer, batch=(), halt="", failures=0, paid_failures=paid)
+            self.recheck(self.save(committed))
             (self.appending.add if has_appended else self.appending.discard)(consumer.name)
 
     # --- failures ---------------------------------------------------------------------------------
 
     def fail(
-        self, consumer: Consumer, cause: Cause = "unclear", *, denied: Iterable[bytes] = ()
+        self,
+        consumer: Consumer,
+        cause: Cause = "unclear",
+        *,
+        denied: Iterable[bytes] = (),
+        paid_retries: int | None = None,
     ) -> Consumer:
-        """Record that the consumer's task has ended without committing its batch."""
+        """Record that the consumer's task has ended without committing its batch.
+
+        `paid_retries` limits the retries after failures that cost money. If it is None, an entry
+        gets `PAID_RETRIES_MAX`, and an outage any number.
+        """
         if not consumer.changes and self.has_lost_entries(consumer):  # the rest is not to blame
             return self.recheck(self.save(replace(consumer, batch=(), halt="")))
         is_single = count_of(consumer.batch) == 1
@@ -263,11 +275,16 @@ class JournalConsumers:
             # The owner can skip a single entry, in case it is what makes a server fail.
             suspects = consumer.batch if is_single else consumer.suspects
             failed = replace(failed, halt=cause, suspects=suspects, failures=consumer.failures + 1)
+            if cause == "outage" and consumer.has_spent and paid_retries is not None:
+                failed = replace(failed, paid_failures=consumer.paid_failures + 1)
+                if failed.paid_failures > paid_retries:
+                    failed = replace(failed, halt="spent", suspects=suspects or consumer.batch)
         elif cause == "denied" and is_single:
             failed = replace(failed, halt="denied")
         elif not is_narrowing:
             paid = consumer.paid_failures + int(consumer.has_spent)
-            halt: Halt = "spent" if paid > PAID_RETRIES_MAX else "failed"
+            allowed = PAID_RETRIES_MAX if paid_retries is None else paid_retries
+            halt: Halt = "spent" if paid > allowed else "failed"
             failed = replace(failed, halt=halt, failures=consumer.failures + 1, paid_failures=paid)
         if is_single:  # the search is over, so a retry may ask again
             self._forget_denials(consumer)

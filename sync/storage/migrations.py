@@ -37,6 +37,9 @@ KEPT_DEFAULTS: Final = """CREATE TABLE IF NOT EXISTS kept_defaults (
 # Kinds of row in `kept_defaults` that name the agents which keep the old value of one setting.
 SMALL_RESPONSES: Final = "small-responses"
 DECODED_GZIP: Final = "decoded-gzip"
+SEVEN_FIELDS: Final = "seven-fields"
+# The row in `consumer_sizing` of a consumer from release 0.9; see `BatchSizer.was_whole`.
+WHOLE_BATCHES: Final = '{"was_whole": true}'
 _FOUND: Final = """
     SELECT t.name, group_concat(c.name, ' ') FROM sqlite_schema t, pragma_table_info(t.name) c
     WHERE t.type = 'table' AND t.name NOT LIKE 'sqlite~_%' ESCAPE '~' GROUP BY t.name"""
@@ -351,8 +354,21 @@ def _erasures_and_batches(database: "Database") -> None:
         _add_columns(database, "journal_logs", f"{name} INTEGER NOT NULL DEFAULT 0")
 
 
-def _journal_peers(_database: "Database") -> None:
-    """Format 19: the schema creates `journal_peers`."""
+def _journal_peers(database: "Database") -> None:
+    """Format 19: the schema creates `journal_peers`.
+
+    Only homes of release 0.9 or earlier run this migration, so it also records two things that
+    release 0.10 changed. Their agents keep journal entries with seven fields, and their consumers
+    keep whole batches.
+    """
+    _mark_agents(database, SEVEN_FIELDS)
+    if _columns(database, "consumers"):
+        database.execute(
+            "CREATE TABLE IF NOT EXISTS consumer_sizing"
+            " (consumer TEXT PRIMARY KEY, json TEXT NOT NULL) STRICT, WITHOUT ROWID"
+        )
+        sql = "INSERT OR IGNORE INTO consumer_sizing SELECT name, ? FROM consumers"
+        database.execute(sql, (WHOLE_BATCHES,))
 
 
 def _journal_marks(_database: "Database") -> None:
@@ -457,6 +473,10 @@ def _records(_database: "Database") -> None:
     """Format 32: the schema creates the record index, and `record_use`."""
 
 
+def _kept_from_0_9(_database: "Database") -> None:
+    """Format 33: `kept_defaults` and `consumer_sizing` have rows that 0.10 would misread."""
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -511,6 +531,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _entry_files,
     _agent_records,
     _records,
+    _kept_from_0_9,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

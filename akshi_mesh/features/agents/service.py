@@ -581,6 +581,7 @@ class AgentService(StoppedAgents):
             "defaults": spec.release_defaults.release,
             "large_responses": spec.large_responses is not False,
             "decode_gzip_files": bool(spec.decode_gzip_files),
+            "entry_fields": spec.entry_fields or 10,
             "mcp_servers": [server.name for server in spec.mcp_servers],
             "folders": list(spec.filesystem_allowed),
             "writable": list(spec.filesystem_writable),

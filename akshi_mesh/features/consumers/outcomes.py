@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from akshi_mesh.features.consumers.reports import reason_of
 from akshi_mesh.features.consumers.sizing import BatchPlan, BatchSizer, Supply
-from akshi_mesh.features.schedule.config import agent_of
+from akshi_mesh.features.schedule.config import ScheduleConfig, agent_of
 from sandbox.call_report import MONEY, CallReport
 from sync.journal.consumers import Cause, Consumer, JournalConsumers, NextBatch, count_of
 from sync.tasks.states import TaskState
@@ -54,13 +54,16 @@ class BatchOutcomes:
         budget = self.supplies_of(agent_of(consumer.schedule)).get(MONEY)
         return budget.left if budget else 0
 
-    def plan(self, consumer: Consumer, code: str) -> BatchPlan:
+    def plan(
+        self, consumer: Consumer, code: str, *, whole_batches: bool | None = None
+    ) -> BatchPlan:
         """Size the next batch, for the agent's code `code`."""
         sizer = self._sizer(consumer)
         if code and sizer.code not in ("", code):
-            sizer = self._sizers[consumer.name] = BatchSizer()
+            sizer = self._sizers[consumer.name] = sizer.for_new_code()
         sizer.code = code or sizer.code
-        supplies = self.supplies_of(agent_of(consumer.schedule))
+        is_whole = sizer.keeps_whole(whole_batches)
+        supplies = {} if is_whole else self.supplies_of(agent_of(consumer.schedule))
         backlog = self.consumers.waiting(consumer) if supplies else 0
         return sizer.plan(supplies if backlog else {}, backlog)
 
@@ -86,7 +89,13 @@ class BatchOutcomes:
             self.consumers.save_sizing(consumer, str(sizer))
 
     def fail(
-        self, consumer: Consumer, task: TaskView | None, *, code: str, sets_aside: bool, now_ms: int
+        self,
+        consumer: Consumer,
+        task: TaskView | None,
+        *,
+        code: str,
+        schedule: ScheduleConfig,
+        now_ms: int,
     ) -> tuple[Consumer, bool]:
         """Record that a task did not commit. Also return whether its entry was set aside."""
         report = self.report_of(consumer)
@@ -97,11 +106,14 @@ class BatchOutcomes:
             return self.consumers.wait_for_file(consumer, report.missing_file, now_ms), False
         sizer = self._sizer(consumer)
         sizer.failed(report, count_of(consumer.batch))
+        sets_aside = schedule.on_failure == "set-aside"
         is_set_aside = sets_aside and self.consumers.may_set_aside(consumer, cause)
         if is_set_aside:
             failed = self.consumers.set_aside(consumer, why=reason_of(task))
         else:
-            failed = self.consumers.fail(consumer, cause, denied=report.denied)
+            failed = self.consumers.fail(
+                consumer, cause, denied=report.denied, paid_retries=schedule.paid_retries
+            )
         is_costly = consumer.has_spent or failed.failures >= WHOLE_TRIES_MAX
         if is_set_aside or (failed.is_waiting and is_costly):
             sizer.limit = 1  # bad entries come in runs, and one entry is the cheapest probe

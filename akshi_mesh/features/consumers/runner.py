@@ -169,7 +169,7 @@ class ConsumerRunner:
                 consumer,
                 self._runs.task(consumer.task),
                 code=self.code_of(agent_of(schedule_id)),
-                sets_aside=schedule.on_failure == "set-aside",
+                schedule=schedule,
                 now_ms=self._runs.clock().wall_ms,
             )
         pace = self._pace_of(consumer)
@@ -237,12 +237,13 @@ class ConsumerRunner:
             return pace.batch_at_s - now_s
         if pace.was_full and consumer.name not in self._consumers.appending:
             pace.agents_at_s = -math.inf
-        plan = self.outcomes.plan(consumer, code)
+        schedule = self.configured.schedules[consumer.schedule]
+        plan = self.outcomes.plan(consumer, code, whole_batches=schedule.whole_batches)
         self.reports.lacking[consumer.name] = plan.lacking
         if plan.lacking:
             self._notices.announce(consumer)
             return min(plan.wait_s, RECHECK_S)
-        size = min(plan.size, self.configured.schedules[consumer.schedule].batch or ENTRIES_MAX)
+        size = min(plan.size, schedule.batch or ENTRIES_MAX)
         is_paused = now_s < pace.agents_at_s and pace.unpaused <= 0
         with self._mesh.transaction():
             batch = self._consumers.next_batch(

@@ -20,6 +20,7 @@ from sync.tasks.messages import NAME_CHARACTERS_MAX
 
 TEXT_CHARACTERS_MAX = 8_000  # at most 32 KB, which fit into a task
 SCHEDULES_MAX = 64  # per agent; each is checked on every poll
+PAID_RETRIES_LIMIT = 1_000  # six weeks of hourly retries
 TEXT_DEFAULT = "Do your scheduled task."
 ONE_RULE = 'a schedule needs exactly one rule: every = "15m", cron or on_journal'
 _ON_JOURNAL = "on journal "
@@ -54,6 +55,8 @@ class ScheduleConfig:
     on_failure: Literal["stop", "set-aside"] = "stop"
     batch: int | None = None
     erasures: bool = False
+    whole_batches: bool | None = None  # None means no, unless the consumer predates 0.10
+    paid_retries: int | None = None
 
     def __post_init__(self) -> None:
         if sum(rule is not None for rule in (self.every, self.cron, self.on_journal)) > 1:
@@ -63,9 +66,13 @@ class ScheduleConfig:
         if (self.from_now or self.erasures) and not self.entries:
             key = "from_now" if self.from_now else "erasures"
             raise WrongValue(key, why=f"{key} only applies with entries = true")
-        if not self.entries and (self.batch is not None or self.on_failure != "stop"):
-            key = "on_failure" if self.batch is None else "batch"
-            raise WrongValue(key, why=f"{key} only applies with entries = true")
+        for key in ("batch", "whole_batches", "paid_retries"):
+            if getattr(self, key) is not None and not self.entries:
+                raise WrongValue(key, why=f"{key} only applies with entries = true")
+        if self.on_failure != "stop" and not self.entries:
+            raise WrongValue("on_failure", why="on_failure only applies with entries = true")
+        if self.paid_retries is not None and not 0 <= self.paid_retries <= PAID_RETRIES_LIMIT:
+            raise WrongValue("paid_retries", why=f"expected 0 to {PAID_RETRIES_LIMIT} retries")
         if self.batch is not None and not 1 <= self.batch <= ENTRIES_MAX:
             raise WrongValue("batch", why=f"expected 1 to {ENTRIES_MAX} entries")
         if self.watch and self.conversation is None:

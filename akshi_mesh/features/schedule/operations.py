@@ -135,6 +135,10 @@ EachEntry = Annotated[
 BatchSize = Annotated[
     int | None, Option(min=1, max=4_096, help="The most entries that a consumer's task gets.")
 ]
+PaidRetries = Annotated[
+    int | None,
+    Option(min=0, max=1_000, help="Stop a consumer after this many retries that cost money."),
+]
 Writer = Annotated[str | None, Option(metavar="NODE", help="Only the entries of this node.")]
 EntryId = Annotated[str | None, Option(metavar="ID", help="Only this entry.")]
 AllEntries = Annotated[bool, "All entries that were set aside."]
@@ -254,6 +258,7 @@ async def add(
     on_failure: OnFailure = None,
     batch: BatchSize = None,
     erasures: Annotated[bool, "With --entries, report erased entries in task.erasures."] = False,
+    paid_retries: PaidRetries = None,
 ) -> ScheduleInfo:
     """Send an agent a prompt on a schedule, or set a reminder.
 
@@ -282,6 +287,7 @@ async def add(
         on_failure=on_failure,
         batch=batch,
         erasures=erasures,
+        paid_retries=paid_retries,
     )
     return await schedule.add(agent, options, device=device)
 
@@ -296,6 +302,7 @@ async def change(
     on_failure: OnFailure = None,
     batch: BatchSize = None,
     erasures: Annotated[bool, "Start to report erased entries in task.erasures."] = False,
+    paid_retries: PaidRetries = None,
 ) -> ScheduleInfo:
     """Change a schedule's options. A consumer keeps its progress.
 
@@ -303,6 +310,7 @@ async def change(
     """
     values = {"text": text, "notify": notify, "on_failure": on_failure, "batch": batch}
     values["erasures"] = erasures or None
+    values["paid_retries"] = paid_retries
     given = {key: value for key, value in values.items() if value is not None}
     return await schedule.change_options(agent, given)
 

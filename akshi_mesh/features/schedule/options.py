@@ -18,7 +18,9 @@ from sync.tasks.device_context import DeviceContext
 
 CONVERSATION_DEFAULT: Final = "scheduled"
 CONVERSATION_CHARS_MAX: Final = 72  # with a device's key, the longest context ID
-NEEDS_ENTRIES: Final = "--on-failure and --batch only apply to a schedule with --entries"
+NEEDS_ENTRIES: Final = (
+    "--on-failure, --batch and --paid-retries only apply to a schedule with --entries"
+)
 _ZONE_NEEDS_CLOCK: Final = (
     "--timezone only applies with --cron or --at, or a time of day in --every"
 )
@@ -44,6 +46,7 @@ class AddOptions:
     on_failure: str | None = None
     batch: int | None = None
     erasures: bool = False
+    paid_retries: int | None = None
     now_ms: int = field(default_factory=wall_ms)
 
     def __post_init__(self) -> None:
@@ -90,7 +93,7 @@ class AddOptions:
             raise UsageError("--from-now only applies with --entries")
         if self.erasures and not self.entries:
             raise UsageError("--erasures only applies with --entries")
-        if (self.on_failure or self.batch) and not self.entries:
+        if (self.on_failure or self.batch or self.paid_retries is not None) and not self.entries:
             raise UsageError(NEEDS_ENTRIES)
         if self.watch and self.at is not None:
             raise UsageError("a watcher must repeat", hint="use --every or --cron instead of --at")
@@ -103,7 +106,8 @@ class AddOptions:
 
     def table(self, device: bytes, *, me: bytes) -> dict[str, object]:
         """Return the [[agents.schedules]] table. `device` started the conversation."""
-        table = {key: value for key, value in asdict(self).items() if value not in (None, False)}
+        given = asdict(self).items()
+        table = {key: value for key, value in given if value is not None and value is not False}
         del table["now_ms"]
         if self.entries and not self.text:
             del table["text"]

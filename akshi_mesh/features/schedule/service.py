@@ -340,12 +340,15 @@ class ScheduleService(StoppedSchedules):
         """Set keys of a schedule in runtime.toml. Raises NotFound or UsageError."""
         assert self.editor is not None, "a running node can edit its configuration"
         if not values:
-            raise UsageError("expected --text, --notify, --on-failure, --batch or --erasures")
+            raise UsageError(
+                "expected --text, --notify, --on-failure, --batch, --paid-retries or --erasures"
+            )
         if stored := self._find_stored(name):
             why = f"{stored.id} is not in runtime.toml; to change it, remove it and add it again"
             raise UsageError(why, hint=f"akshi-node schedule remove {stored.id}")
         schedule_id = self._find(name)
-        if values.keys() & {"on_failure", "batch"} and not self.schedules[schedule_id].entries:
+        for_consumers = values.keys() & {"on_failure", "batch", "paid_retries"}
+        if for_consumers and not self.schedules[schedule_id].entries:
             raise UsageError(NEEDS_ENTRIES)
         if "erasures" in values and not self.schedules[schedule_id].entries:
             raise UsageError("--erasures only applies with --entries")

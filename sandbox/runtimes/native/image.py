@@ -88,7 +88,7 @@ class NativeImage:
     hide_thoughts: bool = False  # if true, an A2A server's reasoning is left out of its results
     code: "RunnerCode | None" = None  # set if the runner loads the agent
     processes: WarmProcesses | None = None  # likewise
-    defaults: ReleaseDefaults = TODAY  # for the runner's SDK
+    defaults: ReleaseDefaults = TODAY  # for the runner's SDK, and for `akshi_agent`
     data: "tuple[DataFolder, ...]" = ()  # only set in the copy for one of the runner's processes
 
     @property
@@ -137,6 +137,8 @@ class NativeImage:
             descriptors=DESCRIPTORS_MAX,
             processes_max=THREADS_MAX,
         )
+        if not self.defaults.long_entries:  # `akshi_agent` reads this
+            program = program._replace(env=(*program.env, ("AKSHI_ENTRY_FIELDS", "7")))
         if self.a2a_port:  # `akshi_agent` raises the limit when it needs to
             program = program._replace(processes=THREADS_MAX)
         if self.code:

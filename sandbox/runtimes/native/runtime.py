@@ -98,6 +98,7 @@ class NativeRuntime:
             speaks_acp=agent.protocol == "acp",
             readable=agent.read,
             disk_bytes=agent.disk_mb << 20,
+            defaults=agent.sdk_defaults,
         )
 
     def image_of(self, agent: AgentSpec, code: "RunnerCode") -> NativeImage:
@@ -120,7 +121,7 @@ class NativeRuntime:
             capabilities=agent.used_capabilities,
             environment=(*variables.items(), *agent.environment),
             code=code,
-            defaults=agent.release_defaults,
+            defaults=agent.sdk_defaults,
         )
         if self.code is None:  # the caller starts the jail itself
             return image

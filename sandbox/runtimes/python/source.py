@@ -69,7 +69,7 @@ def agent_source(agent: AgentSpec) -> Source:
         Path(agent.source),
         url=agent.url,
         hide_thoughts=agent.hide_thoughts,
-        defaults=agent.release_defaults,
+        defaults=agent.sdk_defaults,
         settings=_SETTINGS[agent.builtin](agent) if agent.builtin in _SETTINGS else "",
     )
 
@@ -168,7 +168,9 @@ def read_source(
 
 def kept_defaults(defaults: ReleaseDefaults) -> str:
     """Return the source of the module `akshi_kept_defaults`."""
-    return "".join(f"{name} = {getattr(defaults, name)}\n" for name in _GUEST_DEFAULTS)
+    text = "".join(f"{name} = {getattr(defaults, name)}\n" for name in _GUEST_DEFAULTS)
+    # Without that setting, the module is the one that earlier releases stored with a task's code.
+    return text if defaults.long_entries else f"{text}long_entries = False\n"
 
 
 def released_a2a_order(url: str) -> bytes:

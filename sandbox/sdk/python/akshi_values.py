@@ -23,7 +23,7 @@ def default_of(name: str, *, today: bool) -> bool:
     """
     if importlib.util.find_spec("akshi_kept_defaults") is None:  # the node adds this module
         return today
-    return bool(getattr(importlib.import_module("akshi_kept_defaults"), name))
+    return bool(getattr(importlib.import_module("akshi_kept_defaults"), name, today))
 
 
 class Fault(Exception):

@@ -1,4 +1,4 @@
-"""Agents keep the old value of an HTTP setting only if they never ran with its new default."""
+"""Agents keep the old value of a setting only if they never ran with its new default."""
 
 import lzma
 from contextlib import closing, contextmanager
@@ -65,3 +65,25 @@ def test_removing_an_agent_forgets_its_settings(tmp_path):
         kept_after_start(database, "echo", "clerk")
         KeptDefaults(database).forget_agent("echo")
         assert kept_after_start(database, "echo", "clerk") == {"clerk": OF_0_4}
+
+
+READER = 'source = "a.py"\ncapabilities.journal = true'
+
+
+def test_journal_readers_of_release_0_9_keep_seven_fields(tmp_path):
+    kept = {"echo": {"entry_fields": 7}}
+    with migrated(tmp_path, 18) as database:
+        assert kept_after_start(database, "echo", setting=READER) == kept
+        assert kept_after_start(database, "echo", "added-later", setting=READER) == kept
+        assert kept_after_start(database, "echo", setting=f"{READER}\nentry_fields = 10") == {}
+
+
+@pytest.mark.parametrize("setting", ['source = "a.py"', "capabilities.journal = true"])
+def test_seven_fields_are_not_reported_for_an_agent_without_entries_in_python(setting, tmp_path):
+    with migrated(tmp_path, 18) as database:
+        assert kept_after_start(database, "echo", setting=setting) == {}
+
+
+def test_agents_of_release_0_10_keep_ten_fields(tmp_path):
+    with migrated(tmp_path, 32) as database:
+        assert kept_after_start(database, "echo", setting=READER) == {}

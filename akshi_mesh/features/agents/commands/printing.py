@@ -1,6 +1,7 @@
 """Print an agent's state, resource usage and capabilities in human-readable form."""
 
 import json
+from typing import Final, NamedTuple
 
 from akshi_mesh.api.readiness import FAILING, lacks_of, readiness
 from akshi_mesh.api.shapes import AgentInfo
@@ -11,6 +12,45 @@ from sandbox.rules.defaults import BY_RELEASE, NEW_DEFAULTS, TODAY
 MIB = 1 << 20
 
 
+class _OldSetting(NamedTuple):
+    """A setting whose old value an upgrade keeps, and the words that `agents show` has for it."""
+
+    key: str
+    old_value: object
+    new_value: str  # in TOML
+    label: str
+    effect: str  # of the old value
+    purpose: str  # of the new value
+
+
+_OLD_SETTINGS: Final = (
+    _OldSetting(
+        "large_responses",
+        False,
+        "true",
+        "responses",
+        "up to 1 MiB",
+        "allow HTTP responses of 32 MiB",
+    ),
+    _OldSetting(
+        "decode_gzip_files",
+        True,
+        "false",
+        "gzip files",
+        "decoded, except tarballs",
+        "download gzip files as they are stored",
+    ),
+    _OldSetting(
+        "entry_fields",
+        7,
+        "10",
+        "entries",
+        "seven fields",
+        "include place, record and files in an entry's astuple and asdict",
+    ),
+)
+
+
 def print_usage(agent: AgentInfo) -> None:
     calls = sum(agent["calls"].values())
     refused = sum(agent["calls_refused"].values())
@@ -18,16 +58,14 @@ def print_usage(agent: AgentInfo) -> None:
     early_call = agent.get("early_call")  # earlier releases do not report this
     defaults = BY_RELEASE.get(agent.get("defaults", ""), TODAY)
     has_old_defaults = defaults != TODAY
-    has_small_responses = not agent.get("large_responses", True)
-    decodes_gzip = agent.get("decode_gzip_files", False)
+    old_settings = [row for row in _OLD_SETTINGS if agent.get(row.key) == row.old_value]
     kept = f"of release {defaults.release}: {defaults.summary}"
     output.print_table(
         [
             ("state", ability_text(agent)),
             *((("version", agent["version"]),) if agent.get("version") else ()),
             *((("defaults", kept),) if has_old_defaults else ()),
-            *((("responses", "up to 1 MiB"),) if has_small_responses else ()),
-            *((("gzip files", "decoded, except tarballs"),) if decodes_gzip else ()),
+            *((setting.label, setting.effect) for setting in old_settings),
             ("module", agent["wasm_cid"] or "-"),
             *_schema_rows(agent),
             *((("schedule", agent["schedule"]),) if agent["schedule"] else ()),
@@ -62,12 +100,9 @@ def print_usage(agent: AgentInfo) -> None:
     )
     for lack in lacks_of(agent):
         output.hint(lack["hint"])
-    if has_small_responses:
-        key = f"set large_responses = true in the [[agents]] table of {agent['name']}"
-        output.hint(f"to allow HTTP responses of 32 MiB, {key}, then: akshi-node reload")
-    if decodes_gzip:
-        key = f"set decode_gzip_files = false in the [[agents]] table of {agent['name']}"
-        output.hint(f"to download gzip files as they are stored, {key}, then: akshi-node reload")
+    for setting in old_settings:
+        key = f"set {setting.key} = {setting.new_value} in the [[agents]] table of {agent['name']}"
+        output.hint(f"to {setting.purpose}, {key}, then: akshi-node reload")
     if has_old_defaults:
         key = f'set defaults = "{NEW_DEFAULTS}" in the [[agents]] table of {agent["name"]}'
         output.hint(f"to use the current defaults, {key}, then: akshi-node reload")

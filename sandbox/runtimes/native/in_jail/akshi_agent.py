@@ -197,6 +197,14 @@ class JournalEntry:
     files: list[dict[str, Any]] = field(default_factory=list, compare=False, repr=False)
 
 
+_ENTRY_KEYS = [key.name for key in fields(JournalEntry)]
+if os.environ.get("AKSHI_ENTRY_FIELDS") == "7":
+    # The agent has `entry_fields = 7`. `astuple` and `asdict` then leave out the other three
+    # fields, which the constructor still sets as attributes.
+    for _name in _ENTRY_KEYS[7:]:
+        del JournalEntry.__dataclass_fields__[_name]
+
+
 @dataclass
 class Journal:
     """A journal that `journal.open` returned. Methods can raise `RefusedByNode`."""
@@ -239,9 +247,7 @@ class journal:
 
 def _entries_of(page: dict[str, Any]) -> list[JournalEntry]:
     return [
-        JournalEntry(
-            **{key.name: entry[key.name] for key in fields(JournalEntry) if key.name in entry}
-        )
+        JournalEntry(**{key: entry[key] for key in _ENTRY_KEYS if key in entry})
         for entry in page["entries"]
     ]
 

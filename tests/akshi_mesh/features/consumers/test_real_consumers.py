@@ -238,6 +238,16 @@ def test_native_agent_gets_all_pages(base):
     assert (count, last["id"], last["text"], last["author"]) == (1_200, ids[-1], "399", base.did)
 
 
+def test_paid_retries_are_written_even_if_there_are_none(base):
+    add_consumer(base, "thrifty")
+    base.must("schedule", "remove", "thrifty")
+    options = ("--on-journal", "thrifty-in", "--entries", "--paid-retries", "0")
+    base.must("schedule", "add", "thrifty", *options)
+    assert "paid_retries = 0" in (base.home / "runtime.toml").read_text()
+    base.must("schedule", "change", "thrifty", "--paid-retries", "7")
+    assert "paid_retries = 7" in (base.home / "runtime.toml").read_text()
+
+
 def test_add_refuses_a_missing_grant_and_a_second_consumer(base):
     add_consumer(base, "picky")
     for options, expected in {

@@ -1,0 +1,73 @@
+"""Consumers that ran under release 0.9 give the same results after an upgrade."""
+
+import json
+
+import pytest
+
+from tests.akshi_mesh.features.deploy.packing import package
+from tests.releases.nodes import Node, python_of, wait_for
+
+pytestmark = pytest.mark.slow("releases")
+
+# Each task returns the length of each entry's tuple, so the result shows the batch's size too.
+WASM = """import dataclasses, json
+
+def answer(task):
+    assert all(getattr(entry, "place", "0.9 has none") for entry in task.entries)
+    return json.dumps([len(dataclasses.astuple(entry)) for entry in task.entries])
+"""
+PROGRAMS = {"wasm": WASM, "native": f"{WASM}\nimport akshi_agent\nakshi_agent.serve(answer)\n"}
+
+
+def add_consumer(node, name, program):
+    folder = node.home.parent / name
+    folder.mkdir()
+    (folder / "main.py").write_text(PROGRAMS[program])
+    tier = ("--tier", "2") if program == "native" else ()
+    caps = ("--cap", f"journal:{name}-in", "--budget", "1.00USD")
+    node.command("agents", "add", folder, "--name", name, *caps, *tier)
+    node.command("schedule", "add", name, "--on-journal", f"{name}-in", "--entries")
+
+
+def batches(node, name, count):
+    """Append `count` entries at once, and return the results of the tasks that handle them."""
+    earlier = {task["id"] for task in node.post("task_list", agent=name, limit=99)}
+    node.post("journal_append_batch", journal=f"{name}-in", texts=["x"] * count)
+    wait_for(lambda: node.post("schedule_list", agent=name)[0]["backlog"] == 0)
+    tasks = [task["id"] for task in node.post("task_list", agent=name, limit=99)]
+    return [json.loads(node.answer(task)) for task in tasks if task not in earlier]
+
+
+@pytest.fixture(scope="module")
+def upgraded(tmp_path_factory):
+    """The upgraded node, and what each of its consumers returned under 0.9."""
+    old = Node(tmp_path_factory.mktemp("consumers") / "home", python_of("0007e003"))
+    old.command("init")
+    with old.running("--listen", "off"):
+        for name in PROGRAMS:
+            add_consumer(old, name, name)
+        before = {name: batches(old, name, 100) for name in PROGRAMS}
+        # The command is upgraded, but the node has not restarted yet.
+        Node(old.home).command("agents", "add", package(old.home.parent, "clerk", "1"))
+        newer = package(old.home.parent, "clerk", "2")
+        Node(old.home).command("agents", "update", newer)
+    with Node(old.home).running("--listen", "off") as node:
+        yield node, before
+
+
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_consumer_with_a_budget_keeps_whole_batches_of_seven_fields(upgraded, name):
+    node, before = upgraded
+    assert batches(node, name, 100) == before[name] == [[7] * 100]
+    assert "entry_fields = 10" in node.run("agents", "show", name).stderr
+
+
+def test_new_consumer_has_sized_batches_of_ten_fields(upgraded):
+    node, _ = upgraded
+    add_consumer(node, "new", "wasm")
+    assert sorted(batches(node, "new", 5)) == [[10], [10] * 4]
+
+
+def test_new_command_adds_and_updates_a_package_on_a_running_node_of_0_9(upgraded):
+    node, _ = upgraded
+    assert node.post("agents_show", agent="clerk")["version"] == "2"
