@@ -188,6 +188,16 @@ class BodySink(Protocol):
     async def write(self, piece: bytes) -> None: ...
 
 
+class Caller(Protocol):
+    """The client in a native agent that waits for a call's result, and may give up."""
+
+    async def wait_closed(self) -> None:
+        """Return once the client has stopped waiting. May raise OSError."""
+
+    async def has_given_up(self) -> bool:
+        """After `wait_closed`, return False if the client only left because it was killed."""
+
+
 @dataclass(frozen=True, slots=True)
 class Call:
     """A worker's message that asks the node to run a host function.
@@ -210,6 +220,7 @@ class Call:
     # The node sets these two for a native agent's prompt; see `sandbox.agents.prompt_records`.
     has_overlapped: Callable[[], bool] | None = field(default=None, compare=False, repr=False)
     replaced_hash: bytes | None = None  # of the stored prompt that it matches by position
+    caller: Caller | None = field(default=None, compare=False, repr=False)  # only the node sets it
 
     @classmethod
     def of_guest(cls, number: int, function: str, arguments: tuple[str | int, ...]) -> Self:

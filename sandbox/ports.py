@@ -325,6 +325,12 @@ class ApprovalPort(Protocol):
     def withdraw(self, task_id: bytes, why: str) -> None:
         """Withdraw a task's pending approval requests."""
 
+    def withdraw_call(self, task_id: bytes, number: int, why: str) -> None:
+        """Withdraw one call's request, whether it is queued, pending, or approved but unused."""
+
+    def has_unused(self, task_id: bytes, number: int) -> bool:
+        """Return whether a call is queued, or has a request in any state other than `used`."""
+
 
 class SecretsPort(Protocol):
     """Access to the node's secrets, which agents can use but never see.

@@ -9,7 +9,7 @@ later attempt makes the call again, and the result replaces the mark.
 
 import itertools
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final, Self
@@ -18,8 +18,8 @@ import trio
 
 from sandbox.agents import lasting_calls, prompt_records
 from sandbox.agents.job_mark import ACTED, may_act
-from sandbox.errors import PortRefused, SandboxError
-from sandbox.gate import AGAIN, BEGUN, Kept, Request, read_kept, whole
+from sandbox.errors import Fault, FaultCode, PortRefused, SandboxError
+from sandbox.gate import AGAIN, BEGUN, Kept, Request, keep_fault, read_kept, whole
 from sandbox.hostcall import STARTED_MAX, Answer
 from sandbox.ports import CallMemory, RememberedAnswer
 from sandbox.runtimes.base import UNMATCHED_HASH
@@ -31,6 +31,10 @@ READ_CHARS_MAX: Final = 11 << 20
 # `prompt_records` adds two kinds of success.
 _MARK: Final = b"w"
 _UNKNOWN: Final = b"funknown "  # the start of a stored fault with this code
+# The results of withdrawn calls (`unsent_calls.py`). Replay recognizes a stored one by its text,
+# which therefore must not change.
+GIVEN_UP: Final = Fault(FaultCode.CANCELLED, "not sent: the client did not wait for the approval")
+REPLACED: Final = Fault(FaultCode.CANCELLED, "not sent: a later attempt made another call instead")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,12 +65,15 @@ class AnswerMemory:
             not treated as real results.
         is_replayed: False for a workspace task, which is never replayed. Its result bodies are
             not stored; instead, a marker records whether it had side effects.
+        given_up: The hashes of the calls that were given up in earlier attempts. They are loaded
+            together with `earlier_calls`.
     """
 
     def __init__(self, store: CallMemory, task_id: bytes) -> None:
         self.is_replayed = True
         self.size_bytes = 0
         self.is_closed = False
+        self.given_up: set[bytes] = set()
         self._store = store
         self._task_id = task_id
         self._new_from = math.inf  # no earlier attempt got past this call number
@@ -146,7 +153,7 @@ class AnswerMemory:
         self._rewound = {}
         for number in range(last + 1):
             if (found := self._store.recall(self._task_id, number)) is not None:
-                is_matched = found.request_hash != UNMATCHED_HASH
+                is_matched = found.request_hash != UNMATCHED_HASH and not self._note_unsent(found)
                 self._rewound[number] = found.request_hash if is_matched else None
             if number % STORED_AT_ONCE == 0:
                 await trio.lowlevel.checkpoint()
@@ -164,10 +171,29 @@ class AnswerMemory:
         while number <= last + 1 + STARTED_MAX:  # only open calls leave gaps
             if (found := self._store.recall(self._task_id, number)) is not None:
                 is_repeated = self.is_replayed and found.answer != whole("")
-                calls[number] = found.request_hash if is_repeated else None
+                is_required = is_repeated and not self._note_unsent(found)
+                calls[number] = found.request_hash if is_required else None
                 last = number
             number += 1
         return calls
+
+    def _note_unsent(self, stored: RememberedAnswer) -> bool:
+        """Return whether a stored call was withdrawn, and add it to `given_up` if that is why."""
+        if stored.answer == keep_fault(GIVEN_UP):
+            self.given_up.add(stored.request_hash)
+            return True
+        return stored.answer == keep_fault(REPLACED)
+
+    def is_waiting(self, number: int) -> bool:
+        """Return whether call `number` is stored as a `WaitMark`."""
+        stored = self._store.recall(self._task_id, number)
+        return stored is not None and stored.answer[:1] == _MARK
+
+    def end_waits(self, numbers: Sequence[int], fault: Fault) -> None:
+        """Store `fault` as the result of calls that an earlier attempt left waiting."""
+        with self._store.transaction():
+            for number in numbers:
+                self._store.conclude(self._task_id, number, keep_fault(fault))
 
     def remember(self, request: Request, answer: bytes) -> None:
         """Buffer a host call's result for replay, and write the buffer if a transaction is open."""

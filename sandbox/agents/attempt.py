@@ -29,6 +29,7 @@ from sandbox.agents.lasting_calls import MISMATCH
 from sandbox.agents.open_call import OpenHostCall
 from sandbox.agents.task_context import MS_PER_MIB, TaskContext
 from sandbox.agents.trace import CALLS_MAX, TRACE_BYTES_MAX, AnsweredCall, Trace
+from sandbox.agents.unsent_calls import UnsentCalls
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.capabilities.base import Effect, Unreadable, WaitTerms
 from sandbox.capabilities.inference.ask_model import AskModel
@@ -226,6 +227,7 @@ class Attempt:
             return _CALL_LIMIT
         self.agent_context.usage.calls[request.function.name] += 1
         opened = self.context.open(request, is_started=call.is_started)
+        opened.caller = call.caller
         if (completed := request.call.completed(opened)) is not request.call:
             request = opened.request = replace(request, call=completed)
         try:
@@ -579,12 +581,15 @@ class Attempt:
         await self._require_displayable(question, state.exit)
         if isinstance(step.request.call, AskModel):
             question = await self._with_whole_prompt(question, step.request.call)
-        if self.context.agent.uses_runner:
+        if self.context.agent.is_native:
             # The request belongs to this call's number, which no other call may get after a crash.
             await self.context.store_earlier_answers()
             with self.context.storing([call]):
                 pass
-        answer = call.waited(self._ports.approvals.ask(question))
+        if call.caller is None:
+            answer = call.waited(self._ports.approvals.ask(question))
+        else:
+            answer = call.waited(UnsentCalls(self.context).ask(question, call.caller))
         keys = (question.subject.nonce,)
         waiting = WaitTerms("a person's approval", keys, is_long=True, is_for_person=True)
         with call.parkable(waiting), trio.move_on_after(max(0.0, call.left_s()) + _EXPIRY_SLACK_S):

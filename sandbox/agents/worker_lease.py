@@ -40,6 +40,7 @@ from sandbox.agent_spec import WORKERS_MAX, AgentSpec
 from sandbox.agents.attempt import Attempt
 from sandbox.agents.frames import FrameLog
 from sandbox.agents.pool import Lease, WorkerPool
+from sandbox.agents.unsent_calls import UnsentCalls
 from sandbox.agents.worker_session import WorkerSession
 from sandbox.capabilities.base import LONG_WAIT_MS, WaitTerms
 from sandbox.errors import ActFailed, PortRefused, WorkerLost
@@ -199,6 +200,7 @@ class WorkerLease:
             task.allows_large_uploads,
             context.answers.is_lone_prompt,
             delays_new_calls=self._spec.uses_runner,
+            unsent=UnsentCalls(context),
         )
 
     def cancel(self) -> None:

@@ -6,6 +6,7 @@ Start with `rate.py`.
     threads.py            runs heavy work in a thread, and charges for it
     ticks.py              aligns periodic checks, to reduce wakeups
     signal.py, alarm.py   wake tasks when something changes
+    race.py               waits for a result, unless something else happens first
     backoff.py            retry delays
     drain.py              graceful shutdown of external actions
     background.py         a nursery for a service without its own loop

@@ -7,7 +7,7 @@ gate, the audit log and the owner's commands work with each.
 """
 
 import signal
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol, runtime_checkable
@@ -127,6 +127,19 @@ class ProcessLabel:
     label: Label = CLEAN
 
 
+class UnsentPort(Protocol):
+    """The calls of a task's earlier attempts that were never sent. Methods raise `PortRefused`."""
+
+    def was_given_up(self, request_hash: bytes) -> bool:
+        """Return whether such a call was withdrawn because its client stopped waiting."""
+
+    def awaited_approval(self, number: int) -> bool:
+        """Return whether stored call `number` was waiting for approval when its attempt ended."""
+
+    def replace(self, numbers: Sequence[int]) -> None:
+        """Withdraw the requests of such calls, and record that no attempt need repeat them."""
+
+
 @dataclass(frozen=True, slots=True)
 class Assignment:
     """The context that a native agent's worker needs to run its next task.
@@ -135,7 +148,7 @@ class Assignment:
         whose: An isolation key. Only tasks with the same key may reuse the process.
         rights: The task's permissions. Tasks only run in one process at once if these are equal.
         earlier_calls: Returns the hashes of the host calls from earlier attempts, by call number.
-            None marks a call with an empty result, which may be made again.
+            None marks a call that was withdrawn or has an empty result, and may be made again.
         store_answers: Flushes buffered call results to storage. Raises `PortRefused`.
         free_slot: Lets the agent start its next task.
         join_process: Called whenever the task enters a process, with the untrusted and private
@@ -145,6 +158,7 @@ class Assignment:
         allows_large_uploads: See `TaskRun`.
         is_lone_prompt: See `AnswerMemory.is_lone_prompt`.
         delays_new_calls: See `TaskCalls`.
+        unsent: See `TaskCalls`.
     """
 
     whose: str
@@ -158,6 +172,7 @@ class Assignment:
     allows_large_uploads: bool = True
     is_lone_prompt: Callable[[int, int | None], bool] = lambda _number, _following: False
     delays_new_calls: bool = False
+    unsent: UnsentPort | None = None
 
 
 @runtime_checkable

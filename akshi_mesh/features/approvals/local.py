@@ -48,6 +48,7 @@ from sandbox.rules.approvals import (
     TooMany,
     Withdrawn,
     bounded,
+    nonce_of,
     question_limit,
 )
 from sandbox.rules.permissions import client_in
@@ -250,6 +251,26 @@ class LocalApprovals:
             self.queue.remove_task(task_id)
             for row in self.table.open_of_task(task_id):
                 changed.append(self._keep(row.withdrawn(why, now_ms=now_ms)))
+
+    def withdraw_call(self, task_id: bytes, number: int, why: str) -> None:
+        """Cancel one host call's open or queued request. Call this outside a transaction."""
+        with refuse_without_storage(), self._changes() as changed:
+            self.queue.remove(nonce_of(task_id, number))
+            for row in self.table.open_of_task(task_id):
+                if row.number == number:
+                    changed.append(self._keep(row.withdrawn(why, now_ms=self.clock.ms())))
+        self._changed.notify()  # the call may have reserved a place that the next one can take
+
+    def has_unused(self, task_id: bytes, number: int) -> bool:
+        """Return whether a host call has asked for approval, and has not used one."""
+        with refuse_without_storage():
+            if self.queue.is_called(nonce_of(task_id, number)) is not None:
+                return True
+            try:
+                last = self.table.last_of_call(task_id, number)
+            except MalformedApproval:
+                return False
+        return last is not None and last.state is not ApprovalState.USED
 
     def purge(self, agent: str, task_id: bytes | None, why: str) -> None:
         """See `ApprovalsProvider.purge`."""

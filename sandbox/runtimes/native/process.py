@@ -115,7 +115,12 @@ class ProgramProcess:
         self._finder = TaskFinder(self._table, is_runner=self.image.code is not None)
         self._log = ProgramLog(self.jailer.lines, self.image.agent)
         self._share = LoopShare(takes_idle_time=lambda: len(self._table.tasks) > 1)
-        self._network = ProgramNetwork(self.image.authority, self._respond, self._share)
+        self._network = ProgramNetwork(
+            self.image.authority,
+            self._respond,
+            self._share,
+            is_relayed=self.image.machine is not None,
+        )
         self._idle = trio.CancelScope()  # has a deadline between two tasks
         self._sockets: JailSockets | None = None
         self._keep_alives = 0

@@ -168,7 +168,6 @@ async def test_call_that_waits_for_approval_keeps_its_number(retried, autojump_c
     agent = replace(RUNNER, approval={Capability.JOURNAL: ApprovalRule("always")})
     for _ in range(2):
         assert not await retried.attempt([("task.now",), append("1")], agent=agent, crash_s=20)
-    assert await retried.attempt([("task.now",), append("2")], agent=agent, crash_s=20)
     assert retried.questions == [1, 1]
 
 

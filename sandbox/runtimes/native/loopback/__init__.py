@@ -6,6 +6,7 @@ Each HTTP request becomes a host call, so it passes through the gate. Start at `
     names.py         DNS: gives each hostname its own address, so the node knows the destination
     certificates.py  a private CA per agent, so that the node can terminate HTTPS
     server.py        parses HTTP requests and writes responses
+    hangup.py        notices a client that gives up while its request waits for approval
     endpoints.py     routes requests to models.py, tools.py (MCP), peers.py (A2A) or the web
     calls.py         converts requests to host calls; downloads.py streams their bodies
     tasks.py         hands tasks to the agent's process and collects the results

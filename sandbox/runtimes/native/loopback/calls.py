@@ -9,8 +9,8 @@ import heapq
 import io
 import json
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
-from contextlib import closing
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import closing, suppress
 from dataclasses import KW_ONLY, dataclass, replace
 from itertools import chain
 from typing import Final
@@ -26,16 +26,23 @@ from sandbox.formats.stored_body import INLINE_BYTES_MAX, READ_BYTES, StoredBody
 from sandbox.gate import read_request
 from sandbox.hostcall import STARTED_MAX, TEXT_BYTES_MAX, Answer, Argument, Call, Frame
 from sandbox.pacing.keep_alive import Write
+from sandbox.pacing.race import result_unless
 from sandbox.pacing.rate import settle
 from sandbox.pacing.signal import Signal
-from sandbox.runtimes.base import RETRY_MARK, UNMATCHED_FUNCTIONS, UNMATCHED_HASH
+from sandbox.runtimes.base import RETRY_MARK, UNMATCHED_FUNCTIONS, UNMATCHED_HASH, UnsentPort
 from sandbox.runtimes.native.loopback.downloads import INDEX_HEADERS, BodyPipe
-from sandbox.runtimes.native.loopback.server import BODY_BYTES_MAX, WebRequest, WebResponse
+from sandbox.runtimes.native.loopback.server import (
+    BODY_BYTES_MAX,
+    WaitClosed,
+    WebRequest,
+    WebResponse,
+)
 
 JSON_HEADERS: Final = (("content-type", "application/json"),)
 TASK_HEADER: Final = "akshi-task"  # identifies a request's task; never forwarded
 ENDED: Final = Fault(FaultCode.CANCELLED, "the task of this request has ended")
 _CUT_OFF: Final = Fault(FaultCode.UNKNOWN, "the request was cut off because its task has ended")
+_NOT_SENT: Final = Fault(FaultCode.CANCELLED, "not sent, as in the task's earlier attempt")
 _FETCH: Final = "http-fetch.fetch"
 _PROMPT: Final = "inference.prompt"
 _RANGES: Final = "accept-ranges"  # removed, as Range headers are not forwarded to package indexes
@@ -47,6 +54,7 @@ _WITHDRAWAL: Final = ("task.ask", (json_cbor.dumps({"withdraw": True}),))
 # One thread can take another's stored result of these calls, so a retry may make more of them.
 _HARMLESS: Final = ("task.now", "task.wait", _RANDOM)
 REPLAY_IDLE_S: Final = 5.0  # allows for computing between two calls, and delays a real mismatch
+EXIT_NOTICED_S: Final = 1.0  # the node notices a program's exit within this, usually in 10 ms
 # Release 0.4 sent this response without recording it, so replay needs the same text.
 _OLD_UPLOAD_REFUSAL: Final = WebResponse(
     400, (("content-type", "text/plain"),), b"a request over %d bytes\n" % BODY_BYTES_MAX
@@ -130,6 +138,14 @@ class HostCalls(ABC):
         """
 
 
+@dataclass(frozen=True, slots=True)
+class _Client:
+    """Implements `Caller`."""
+
+    wait_closed: WaitClosed
+    has_given_up: Callable[[], Awaitable[bool]]
+
+
 @dataclass(eq=False, repr=False)
 class TaskCalls(HostCalls):
     """Makes one task's host calls concurrently, by sending them to `frames`.
@@ -141,9 +157,14 @@ class TaskCalls(HostCalls):
     matched to a stored call by its hash. While unmatched stored calls remain, a new call fails the
     task, unless it is a prompt that can be matched by position (`sandbox.agents.prompt_records`).
 
+    There is one more exception. If all of the unmatched calls were still waiting for approval, none
+    of them was sent, so the new call replaces them (`sandbox.agents.unsent_calls`). That is how an
+    order with a random idempotency key survives a restart.
+
     Attributes:
         delays_new_calls: whether a new call first waits for other threads to repeat the stored
             calls. None of those can depend on it, or its result would have been stored too.
+        unsent: the earlier attempts' calls that were never sent.
         waiting: the number of pending calls, excluding those that the node answers immediately.
         active_s: when such a call last started or ended, or else when the task started.
         has_diverged: whether a call did not match the earlier attempt.
@@ -156,14 +177,17 @@ class TaskCalls(HostCalls):
     allows_large_uploads: bool = True
     is_lone_prompt: Callable[[int, int | None], bool] = lambda _number, _following: False
     delays_new_calls: bool = False
+    unsent: UnsentPort | None = None
 
     def __post_init__(self) -> None:
         self.waiting = 0
         self.active_s = trio.current_time()
-        self.has_ended = self.has_diverged = False
+        self.has_ended = self.has_diverged = self._is_interrupted = False
         self._next = -1  # the next call number; -1 until the stored calls are loaded
         self._unrepeated: dict[bytes, list[int]] = {}  # the numbers of stored calls, by hash
         self._replay_ended = trio.Event()
+        self._ended = trio.Event()
+        self._heard = Signal()  # the program has made a call, or the task has ended
         self._open: dict[int, tuple[OpenCall, trio.Semaphore]] = {}
         self._quick, self._sql, self._question = (trio.Semaphore(1) for _ in range(3))
         self._others = trio.Semaphore(STARTED_MAX - 3)
@@ -177,14 +201,70 @@ class TaskCalls(HostCalls):
         *arguments: Argument,
         streams: bool = False,
         original: Original | None = None,
+        wait_closed: WaitClosed | None = None,
     ) -> OpenCall:
+        """See `HostCalls.start`. `wait_closed` returns once the client has stopped waiting."""
+        self._heard.notify()
         digest = _RANDOM_BYTE_HASH if (function, arguments) == (_RANDOM, (1,)) else None
         if self.delays_new_calls and (function, arguments) == _WITHDRAWAL:
             digest = UNMATCHED_HASH  # a replayed question ends before it can be withdrawn
         call = Call(0, function, arguments, original=original, replaced_hash=digest)
         if self.delays_new_calls and self._read_earlier() and call.size > TEXT_BYTES_MAX:
             call = replace(call, replaced_hash=await trio.to_thread.run_sync(_hash_of, call))
+        if wait_closed is not None:
+            call = replace(call, caller=_Client(wait_closed, self._has_given_up))
+            if self._must_time_out(call):
+                with suppress(OSError):
+                    await result_unless(self._ended.wait, wait_closed)
+                raise ActFailed(_NOT_SENT.code, _NOT_SENT.why)
         return await self._start(call, streams=streams)
+
+    async def _has_given_up(self) -> bool:
+        """Return whether a connection was closed by the program, and not by a kill.
+
+        When a program is killed, the kernel closes its connections before the node learns of the
+        exit. So we wait a moment for the task to end. A further call, which is usually the retry,
+        shows at once that the program is alive.
+        """
+        if not self.has_ended:
+            with trio.move_on_after(EXIT_NOTICED_S):
+                await self._heard.watch().wait()
+        return not self._is_interrupted
+
+    def _must_time_out(self, call: Call) -> bool:
+        """Return whether `call` repeats one that was given up, after which the task went on.
+
+        The program may have retried with another key, and that request may have been sent. Sending
+        this one too would place the order twice. Left without a response, the client gives up as it
+        did before, and the program goes on to repeat the stored calls.
+        """
+        if self.unsent is None or not self._must_match(call):
+            return False
+        digest = _hash_of(call)
+        if digest in self._unrepeated or not self.unsent.was_given_up(digest):
+            return False
+        is_marked = any(stored.startswith(RETRY_MARK) for stored in self._unrepeated)
+        return not (is_marked or self._may_replace())
+
+    def _may_replace(self) -> bool:
+        """Return whether all the stored calls that are left were waiting for approval.
+
+        A retry marker is a stored call that is never repeated and never waits, so it prevents this.
+        """
+        numbers = chain.from_iterable(self._unrepeated.values())
+        try:
+            return self.unsent is not None and all(map(self.unsent.awaited_approval, numbers))
+        except PortRefused as refused:
+            raise ActFailed(refused.code, refused.why) from refused
+
+    def _replace_unrepeated(self) -> None:
+        assert self.unsent is not None, "`_may_replace` comes first"
+        try:
+            self.unsent.replace(sorted(chain.from_iterable(self._unrepeated.values())))
+        except PortRefused as refused:
+            raise ActFailed(refused.code, refused.why) from refused
+        self._unrepeated.clear()
+        self._replay_ended.set()
 
     async def _start(self, call: Call, *, streams: bool = False) -> OpenCall:
         function = call.function
@@ -204,7 +284,11 @@ class TaskCalls(HostCalls):
         if function == _PROMPT:
             call = replace(call, has_overlapped=lambda: opened.has_overlapped)
         is_chat = call.original is not None  # a request for embeddings has none
-        call = self._numbered(call, is_lone_prompt=is_chat and not opened.has_overlapped)
+        try:
+            call = self._numbered(call, is_lone_prompt=is_chat and not opened.has_overlapped)
+        except ActFailed:
+            self._release(slots)
+            raise
         self._open[call.number] = (opened, slots)
         self.frames.send_nowait(call)
         return opened
@@ -240,12 +324,19 @@ class TaskCalls(HostCalls):
         return call.original is None or not self.is_lone_prompt(*self._next_unrepeated())
 
     async def _wait_for_replay(self) -> None:
-        """Wait until all stored calls are repeated, or the task has stopped making calls."""
+        """Wait until all stored calls are repeated, or the task has stopped making calls.
+
+        If the rest could be replaced, wait only once. Otherwise, a client that keeps timing out and
+        retrying would keep the task active, and its call would never be made.
+        """
         active_s = None
         while not self._replay_ended.is_set() and (self._open or active_s != self.active_s):
             active_s = self.active_s
+            is_last_wait = self._may_replace()
             with trio.move_on_after(REPLAY_IDLE_S):
                 await self._replay_ended.wait()
+            if is_last_wait:
+                return
 
     def _note_overlap(self, opened: OpenCall) -> None:
         for other, slots in self._open.values():
@@ -269,9 +360,12 @@ class TaskCalls(HostCalls):
             self._release(slots)
             opened.end(frame.result)
 
-    def end(self) -> None:
-        """Fail the open calls and all later ones."""
+    def end(self, *, is_interrupted: bool = False) -> None:
+        """Fail the open calls and all later ones. An interrupted task may get another attempt."""
         self.has_ended = True
+        self._is_interrupted = is_interrupted
+        self._ended.set()
+        self._heard.notify()
         self._replay_ended.set()
         for number in list(self._open):
             self.answered(Answer(number, _CUT_OFF))
@@ -304,8 +398,7 @@ class TaskCalls(HostCalls):
     def _numbered(self, call: Call, *, is_lone_prompt: bool) -> Call:
         """Return `call` with the number of the stored call that it repeats, or a new number."""
         if not self._must_match(call):
-            self._next += 1
-            return replace(call, number=self._next - 1)
+            return self._with_new_number(call)
         digest = _hash_of(call)
         if digest in self._unrepeated:
             return replace(call, number=self._take_number(digest))
@@ -313,8 +406,17 @@ class TaskCalls(HostCalls):
         if is_lone_prompt and self.is_lone_prompt(first, following):
             stored = next(key for key, numbers in self._unrepeated.items() if numbers[0] == first)
             return replace(call, number=self._take_number(stored), replaced_hash=stored)
+        # A marker stands for a request that may be another task's, so it replaces nothing.
+        if not digest.startswith(RETRY_MARK) and self._may_replace():
+            self._replace_unrepeated()
+            # An approval is tied to a number, so a new number cannot use an old call's approval.
+            return self._with_new_number(call)
         self.has_diverged = True  # reusing another call's number makes the gate fail the task
         return replace(call, number=first)
+
+    def _with_new_number(self, call: Call) -> Call:
+        self._next += 1
+        return replace(call, number=self._next - 1)
 
     def _next_unrepeated(self) -> tuple[int, int | None]:
         first, *later = heapq.nsmallest(2, chain.from_iterable(self._unrepeated.values()))
@@ -327,6 +429,28 @@ class TaskCalls(HostCalls):
         if not self._unrepeated:
             self._replay_ended.set()
         return number
+
+
+@dataclass(frozen=True, slots=True)
+class ClientCalls(HostCalls):
+    """Makes a task's host calls for one client, which may stop waiting for them."""
+
+    calls: TaskCalls
+    wait_closed: WaitClosed | None
+
+    async def body_store(self) -> BodyStore | None:
+        return await self.calls.body_store()
+
+    async def start(
+        self,
+        function: str,
+        *arguments: Argument,
+        streams: bool = False,
+        original: Original | None = None,
+    ) -> OpenCall:
+        return await self.calls.start(
+            function, *arguments, streams=streams, original=original, wait_closed=self.wait_closed
+        )
 
 
 def _hash_of(call: Call) -> bytes:

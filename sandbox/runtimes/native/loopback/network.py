@@ -47,6 +47,7 @@ class ProgramNetwork:
     authority: Authority
     respond: Respond
     share: LoopShare
+    is_relayed: bool = False  # the program runs in a microVM
 
     def __post_init__(self) -> None:
         self._names = NameServer()
@@ -130,7 +131,13 @@ class ProgramNetwork:
             host = self._names.name_of(address) or address
             to = Destination(host, port, lambda: self.authority.context(host))
             await serve_connection(
-                connected, to, self.respond, self.share, self._turns, long=self._long
+                connected,
+                to,
+                self.respond,
+                self.share,
+                self._turns,
+                long=self._long,
+                is_relayed=self.is_relayed,
             )
         finally:
             self._connections.release_on_behalf_of(slot)

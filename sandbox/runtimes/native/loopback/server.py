@@ -19,6 +19,7 @@ import trio
 from sandbox.errors import MalformedInput
 from sandbox.pacing.keep_alive import COMMENT, StreamWork, send_stream
 from sandbox.pacing.rate import BulkShare, LoopShare, settle
+from sandbox.runtimes.native.loopback.hangup import HangupWatch
 
 REQUESTS_MAX: Final = 64  # concurrent requests per process; matches a task's limit on open calls
 HEAD_BYTES_MAX: Final = 32 << 10
@@ -36,6 +37,8 @@ _SIGN_S: Final = 3.0
 _TOKEN: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]+")
 _TLS_HANDSHAKE: Final = b"\x16"  # the first byte of a TLS connection
 
+WaitClosed = Callable[[], Awaitable[None]]
+
 
 @dataclass(frozen=True, slots=True)
 class WebRequest:
@@ -44,6 +47,7 @@ class WebRequest:
     Attributes:
         read_more: set if `body` is only the start of a large upload. It returns the next chunk, or
             empty bytes at the end, and raises MalformedInput if the upload is cut off.
+        wait_closed: returns once the agent has closed the request's connection.
     """
 
     scheme: str
@@ -54,6 +58,7 @@ class WebRequest:
     headers: tuple[tuple[str, str], ...] = ()
     body: bytes = b""
     read_more: Callable[[], Awaitable[bytes]] | None = None
+    wait_closed: WaitClosed | None = field(default=None, compare=False)
 
     @property
     def path(self) -> str:
@@ -131,10 +136,12 @@ async def serve_connection(
     turns: trio.CapacityLimiter,
     *,
     long: LongBodies | None = None,
+    is_relayed: bool = False,
 ) -> None:
     """Serve requests on a connection until either side ends it, then close the socket.
 
-    `share` is charged for the event loop time, and `turns` limits concurrent requests.
+    `share` is charged for the event loop time, and `turns` limits concurrent requests. For
+    `is_relayed`, see `HangupWatch`.
     """
     stream: trio.abc.Stream = trio.SocketStream(connected)
     with share.charged():
@@ -145,7 +152,8 @@ async def serve_connection(
                     stream, to.context(), server_side=True, https_compatible=True
                 )
             origin = ("https" if is_tls else "http", to.host, to.port)
-            requests = _RequestStream(stream, origin, long or LongBodies())
+            hangup = HangupWatch(connected, is_relayed=is_relayed)
+            requests = _RequestStream(stream, origin, long or LongBodies(), hangup.wait_closed)
             await requests.serve(respond, turns)
         except* (trio.BrokenResourceError, trio.ClosedResourceError, OSError):
             pass  # the agent disconnected, or does not trust the certificate
@@ -161,7 +169,9 @@ class _RequestStream:
         stream: trio.abc.Stream,
         origin: tuple[str, str, int],
         long: LongBodies,
+        wait_closed: WaitClosed,
     ) -> None:
+        self._wait_closed = wait_closed
         self._stream = stream
         self._origin = origin  # scheme, host, port
         self._long = long
@@ -252,7 +262,15 @@ class _RequestStream:
         if host == LOOPBACK and dict(headers).get("host", "").partition(":")[0] == "localhost":
             host = "localhost"  # resolved by /etc/hosts, so our DNS server never saw it
         return WebRequest(
-            scheme, host, port, self._method, head.target.decode(), headers, bytes(body), read_more
+            scheme,
+            host,
+            port,
+            self._method,
+            head.target.decode(),
+            headers,
+            bytes(body),
+            read_more,
+            self._wait_closed,
         )
 
     async def _read_more(self) -> bytes:

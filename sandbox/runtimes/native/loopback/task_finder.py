@@ -14,8 +14,14 @@ from sandbox.capabilities.reserved_urls import url_starts_with
 from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.formats.original import Original
 from sandbox.hostcall import Argument
-from sandbox.runtimes.native.loopback.calls import ENDED, TASK_HEADER, HostCalls, OpenCall
-from sandbox.runtimes.native.loopback.server import WebRequest
+from sandbox.runtimes.native.loopback.calls import (
+    ENDED,
+    TASK_HEADER,
+    ClientCalls,
+    HostCalls,
+    OpenCall,
+)
+from sandbox.runtimes.native.loopback.server import WaitClosed, WebRequest
 from sandbox.runtimes.native.loopback.tasks import HOST, PATHS, ProgramTask, TaskTable, name_in
 
 CANCELLED_MAX: Final = 1_024  # after this many cancellations, new tasks get a new process
@@ -80,11 +86,11 @@ class TaskFinder:
         Raises ActFailed if its task was cancelled.
         """
         if task := self.named_in(request):
-            return task.calls
+            return ClientCalls(task.calls, request.wait_closed)
         if name_in(request)[0] in self._cancelled:
             self.is_worn = True
             raise ActFailed(ENDED.code, ENDED.why)
-        return _UnnamedCalls(self)
+        return _UnnamedCalls(self, request.wait_closed)
 
     async def wait_candidates(self) -> list[ProgramTask]:
         """Return the tasks that the agent is working on, waiting until there is at least one."""
@@ -104,8 +110,9 @@ class TaskFinder:
 class _UnnamedCalls(HostCalls):
     """Makes the host calls for a request that does not identify its task."""
 
-    def __init__(self, finder: TaskFinder) -> None:
+    def __init__(self, finder: TaskFinder, wait_closed: WaitClosed | None) -> None:
         self._finder = finder
+        self._wait_closed = wait_closed
 
     async def body_store(self) -> BodyStore | None:
         tasks = await self._finder.wait_candidates()
@@ -118,11 +125,13 @@ class _UnnamedCalls(HostCalls):
         streams: bool = False,
         original: Original | None = None,
     ) -> OpenCall:
+        async def start_in(task: ProgramTask) -> OpenCall:
+            calls = ClientCalls(task.calls, self._wait_closed)
+            return await calls.start(function, *arguments, streams=streams, original=original)
+
         tasks = await self._finder.wait_candidates()
         if len(tasks) == 1:
-            return await tasks[0].calls.start(
-                function, *arguments, streams=streams, original=original
-            )
+            return await start_in(tasks[0])
         is_journal = any(
             url_starts_with(first, (named_journals.ORIGIN,)) for first in arguments[:1]
         )
@@ -141,7 +150,7 @@ class _UnnamedCalls(HostCalls):
                 "the request may have been sent before an interruption, and is not repeated",
             )
         carrier = max(tasks, key=_likelihood)
-        call = await carrier.calls.start(function, *arguments, streams=streams, original=original)
+        call = await start_in(carrier)
         carrier.carried = [earlier for earlier in carrier.carried if not earlier.ended.is_set()]
         carrier.carried.append(call)
         return call

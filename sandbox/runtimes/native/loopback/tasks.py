@@ -84,6 +84,7 @@ class ProgramTask:
             allows_large_uploads=assignment.allows_large_uploads,
             is_lone_prompt=assignment.is_lone_prompt,
             delays_new_calls=assignment.delays_new_calls,
+            unsent=assignment.unsent,
         )
         self.cancelled = trio.Event()
         self.is_taken = self.is_killed = self.is_marked = self.is_resting = self.blocks = False
@@ -113,7 +114,7 @@ class ProgramTask:
         An outcome of None means the worker was lost.
         """
         if not self.calls.has_ended:
-            self.calls.end()
+            self.calls.end(is_interrupted=outcome is None or self.is_killed)
             if outcome is not None and not self.is_killed:
                 self._frames.send_nowait(outcome)
             self._frames.close()
