@@ -12,7 +12,7 @@ from sandbox import hostcall
 from sandbox.errors import ProtocolBroken
 from sandbox.hostcall import Answer, Call, Chunk, FrameKind
 from sandbox.runtimes.base import Assignment
-from sandbox.runtimes.native.in_jail.runner.frames import AddressedParser, addressed
+from sandbox.runtimes.native.in_jail.runner.frames import AddressedParser, addressed, given_up
 from sandbox.runtimes.native.loopback.tasks import ProgramTask, TaskTable
 from sandbox.runtimes.native.runner import channel
 
@@ -65,6 +65,31 @@ async def test_channel_reads_no_call_beyond_its_limits(with_five_calls, monkeypa
             assert task.calls.waiting == 2
             task.calls.answered(Answer(call.number, ""))
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(("frame", "closed"), [(given_up(1), [1]), (given_up(7), [])])
+async def test_runner_gives_up_only_the_call_that_it_names(frame, closed):
+    table = TaskTable(pytest.fail)
+    task = ProgramTask({"id": "11" * 32}, Assignment("", None, dict, dict, dict), dict)
+    task.is_taken = True
+    table.add(task)
+    found = []
+
+    async def watch(call):
+        await call.caller.wait_closed()
+        found.append(call.number)
+
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        for sent in (Call(0, "task.wait", (9,)), Call(1, "task.wait", (9,)), frame):
+            theirs.sendall(addressed(task.id, sent))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(channel.RunnerChannel(ours, table, pytest.fail, log=None).serve)
+            for _ in range(2):
+                nursery.start_soon(watch, await task.frames.receive())
+            await trio.testing.wait_all_tasks_blocked()
+            nursery.cancel_scope.cancel()
+    assert found == closed
 
 
 async def test_channel_ends_if_results_stay_unread(with_five_calls, monkeypatch):

@@ -16,6 +16,7 @@ from sandbox.hostcall import (
     Answer,
     AttemptLimits,
     Call,
+    Chunk,
     Frame,
     FrameKind,
     GuestReturned,
@@ -24,8 +25,13 @@ from sandbox.hostcall import (
 from sandbox.pacing.rate import settle
 from sandbox.pacing.signal import Signal
 from sandbox.pacing.socket_stream import FastSocketStream
-from sandbox.runtimes.native.in_jail.runner.frames import CANCEL, AddressedParser, addressed
-from sandbox.runtimes.native.loopback.calls import ENDED
+from sandbox.runtimes.native.in_jail.runner.frames import (
+    CANCEL,
+    GIVEN_UP_BYTES,
+    AddressedParser,
+    addressed,
+)
+from sandbox.runtimes.native.loopback.calls import ENDED, ClientCalls
 from sandbox.runtimes.native.loopback.tasks import ProgramTask, TaskTable
 from sandbox.runtimes.native.output import ProgramLog
 
@@ -65,6 +71,7 @@ class RunnerChannel:
         self._sending = trio.Lock()
         self._open_calls = self._open_bytes = self._unread_chars = 0
         self._call_ended = Signal()
+        self._given_up: dict[int, trio.Event] = {}  # for each open call, by the runner's number
 
     async def hello(self) -> RunnerHello:
         """Wait for the import. Schemas are public, so they must precede the first task."""
@@ -93,8 +100,12 @@ class RunnerChannel:
                         task.blocks |= blocks
                     self._open_calls += 1
                     self._open_bytes += frame.size
-                    nursery.start_soon(self._answer, task_id, task, frame)
+                    given_up = self._given_up[frame.number] = trio.Event()
+                    nursery.start_soon(self._answer, task_id, task, frame, given_up)
                     await trio.lowlevel.checkpoint()  # so that calls start in order
+                elif isinstance(frame, Chunk) and len(frame.data) == GIVEN_UP_BYTES:
+                    if (number := int.from_bytes(frame.data)) in self._given_up:
+                        self._given_up[number].set()
                 elif not isinstance(frame, GuestReturned):
                     raise ProtocolBroken("worker", why="expected a host call or a result")
                 elif task:
@@ -108,8 +119,11 @@ class RunnerChannel:
             else:
                 await self._send(event.id, Run(_NO_LIMITS, json.dumps(event.facts)))
 
-    async def _answer(self, task_id: str, task: ProgramTask | None, call: Call) -> None:
-        result = await self._result(task, call) if task else ENDED
+    async def _answer(
+        self, task_id: str, task: ProgramTask | None, call: Call, given_up: trio.Event
+    ) -> None:
+        result = await self._result(task, call, given_up) if task else ENDED
+        self._given_up.pop(call.number, None)
         chars = len(result) if isinstance(result, str) else 0
         self._unread_chars += chars
         if self._unread_chars > UNREAD_CHARS_MAX:
@@ -120,7 +134,7 @@ class RunnerChannel:
         self._open_bytes -= call.size
         self._call_ended.notify()
 
-    async def _result(self, task: ProgramTask, call: Call) -> str | Fault:
+    async def _result(self, task: ProgramTask, call: Call, given_up: trio.Event) -> str | Fault:
         try:
             # These two are not recorded, because a retry could not be expected to repeat them.
             match call.function, call.arguments:
@@ -130,7 +144,7 @@ class RunnerChannel:
                     return ""
                 case "task.is-cancelled", _:
                     return "true" if task.cancelled.is_set() else "false"
-            return await task.calls.call(call.function, *call.arguments)
+            return await ClientCalls(task.calls, given_up.wait).call(call.function, *call.arguments)
         except MalformedInput as malformed:
             return Fault(FaultCode.INVALID, malformed.why)
         except ActFailed as refused:

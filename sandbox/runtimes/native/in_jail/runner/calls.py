@@ -16,7 +16,7 @@ import akshi_agent
 
 from sandbox.errors import Fault, FaultCode
 from sandbox.hostcall import FUNCTIONS, STARTABLE, STARTED_MAX, Call, Frame, arguments_bytes_max
-from sandbox.runtimes.native.in_jail.runner.frames import addressed
+from sandbox.runtimes.native.in_jail.runner.frames import addressed, given_up
 
 _FETCH = "http-fetch.fetch"
 _WITHDRAWAL_S = 1.0  # between tries, because a withdrawal can overtake its question
@@ -106,10 +106,10 @@ def call(function: str, *arguments: Any) -> str:
     pending = _start(task, function, *arguments)
     turn = _job.turn
     if turn is None or not _may_wait(function, arguments):
-        return _result(pending)
+        return _result_or_give_up(task, pending)
     turn.release()
     try:
-        return _result(pending)
+        return _result_or_give_up(task, pending)
     finally:
         turn.acquire()
 
@@ -166,6 +166,20 @@ def _result(pending: Future[Any]) -> str:
     if isinstance(result := pending.result(), str):
         return result
     raise Err(result)
+
+
+def _result_or_give_up(task: RunnerTask, pending: Future[Any]) -> str:
+    """Like `_result`, but tell the node if the coroutine is cancelled, as by `asyncio.wait_for`.
+
+    The node then withdraws a call that waits for approval, which a retry would otherwise duplicate.
+    """
+    try:
+        return _result(pending)
+    except asyncio.CancelledError:
+        for number, result in link.results.copy().items():
+            if result is pending:
+                link.send(task.id, given_up(number))
+        raise
 
 
 def _ask(task: RunnerTask, question: str) -> str:

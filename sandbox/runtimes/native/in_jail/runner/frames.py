@@ -9,6 +9,12 @@ from sandbox.hostcall import Chunk, Frame, FrameKind
 
 NO_TASK: Final = "00" * 32
 CANCEL: Final = Chunk(b"")
+GIVEN_UP_BYTES: Final = 4
+
+
+def given_up(number: int) -> Chunk:
+    """Return the runner's message that nothing waits for the result of call `number` anymore."""
+    return Chunk(number.to_bytes(GIVEN_UP_BYTES))
 
 
 def addressed(task_id: str, frame: Frame, *, flag: bool = False) -> bytes:
