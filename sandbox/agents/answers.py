@@ -190,7 +190,7 @@ class AnswerMemory:
         return stored is not None and stored.answer[:1] == _MARK
 
     def end_waits(self, numbers: Sequence[int], fault: Fault) -> None:
-        """Store `fault` as the result of calls that an earlier attempt left waiting."""
+        """Store `fault` at once as the result of calls that are stored as a `WaitMark`."""
         with self._store.transaction():
             for number in numbers:
                 self._store.conclude(self._task_id, number, keep_fault(fault))

@@ -53,6 +53,9 @@ class UnsentCalls:
         if not await caller.has_given_up():
             return await ask()  # this finds the same request, which the next attempt may need
         approvals.withdraw_call(question.task_id, question.number, _CLOSED)
+        # The gate only buffers a refusal. If a crash lost it, the replay of an identical retry
+        # would match this call, and not find the retry's own request.
+        context.answers.end_waits([question.number], GIVEN_UP)
         what = question.summary.partition("?")[0]  # a query string may contain sensitive data
         context.log(
             "warning",

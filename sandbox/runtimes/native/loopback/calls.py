@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing, suppress
 from dataclasses import KW_ONLY, dataclass, replace
 from itertools import chain
-from typing import Final
+from typing import Final, Literal
 
 import trio
 
@@ -42,7 +42,7 @@ JSON_HEADERS: Final = (("content-type", "application/json"),)
 TASK_HEADER: Final = "akshi-task"  # identifies a request's task; never forwarded
 ENDED: Final = Fault(FaultCode.CANCELLED, "the task of this request has ended")
 _CUT_OFF: Final = Fault(FaultCode.UNKNOWN, "the request was cut off because its task has ended")
-_NOT_SENT: Final = Fault(FaultCode.CANCELLED, "not sent, as in the task's earlier attempt")
+_NOT_SENT: Final = Fault(FaultCode.CANCELLED, "not sent: the client stopped waiting")
 _FETCH: Final = "http-fetch.fetch"
 _PROMPT: Final = "inference.prompt"
 _RANGES: Final = "accept-ranges"  # removed, as Range headers are not forwarded to package indexes
@@ -272,7 +272,7 @@ class TaskCalls(HostCalls):
         await self._acquire(slots)
         if self.delays_new_calls and self._is_early(call):
             self._release(slots)
-            await self._wait_for_replay()
+            await self._delay(call)
             await self._acquire(slots)
         opened = OpenCall(self.bodies)
         call = replace(call, on_text=opened.add_text if streams else None, is_started=True)
@@ -323,7 +323,23 @@ class TaskCalls(HostCalls):
             return False
         return call.original is None or not self.is_lone_prompt(*self._next_unrepeated())
 
-    async def _wait_for_replay(self) -> None:
+    async def _delay(self, call: Call) -> None:
+        """Hold back a new call, so that other threads can repeat the stored calls first.
+
+        If the call would replace them, and its client gives up during the delay, raise ActFailed.
+        Otherwise the call and its retry would both be sent when the delay ends.
+        """
+        caller = call.caller
+        if caller is not None and self._may_replace():
+            with suppress(OSError):  # the connection cannot be watched
+                if await result_unless(self._wait_for_replay, caller.wait_closed):
+                    return
+                if await caller.has_given_up() and self._may_replace():
+                    self._replace_unrepeated()  # so that the retry is not delayed too
+                raise ActFailed(_NOT_SENT.code, _NOT_SENT.why)
+        await self._wait_for_replay()
+
+    async def _wait_for_replay(self) -> Literal[True]:
         """Wait until all stored calls are repeated, or the task has stopped making calls.
 
         If the rest could be replaced, wait only once. Otherwise, a client that keeps timing out and
@@ -336,7 +352,8 @@ class TaskCalls(HostCalls):
             with trio.move_on_after(REPLAY_IDLE_S):
                 await self._replay_ended.wait()
             if is_last_wait:
-                return
+                break
+        return True
 
     def _note_overlap(self, opened: OpenCall) -> None:
         for other, slots in self._open.values():

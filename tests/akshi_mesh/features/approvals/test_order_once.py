@@ -1,13 +1,25 @@
 """An order with a fresh idempotency key reaches the shop once, despite timeouts and a restart."""
 
+# ruff: noqa: F811 - fixtures
+import os
+import signal
 import threading
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
+import trio
+import trio.testing
 
 from akshi_mesh.features.task import operations as tasks
+from sandbox.runtimes.native.loopback import calls
+from sandbox.runtimes.native.program import COMMAND
+from tests.akshi_mesh.features.approvals.local_world import World, only, yes
 from tests.promises import world
-from tests.sandbox.runtimes.native_world import needs_jail
+from tests.sandbox.fakes import NOW_MS
+from tests.sandbox.runtimes.loopback.shop_world import COMMAND as BUYER
+from tests.sandbox.runtimes.loopback.shop_world import until
+from tests.sandbox.runtimes.native_world import Clerk, folder, native, needs_jail  # noqa: F401
 
 pytestmark = [pytest.mark.slow, needs_jail]
 
@@ -17,7 +29,7 @@ URLLIB = """import urllib.request, uuid
 def answer(task):
     for timeout in (1, None):
         key = str(uuid.uuid4())
-        order = urllib.request.Request(URL, b"tea", {"Idempotency-Key": key})
+        order = urllib.request.Request(f"{URL}?timeout={timeout}", b"tea", {"Idempotency-Key": key})
         try:
             return urllib.request.urlopen(order, timeout=timeout).read().decode()
         except TimeoutError:
@@ -28,7 +40,8 @@ SDK = """import akshi, asyncio, uuid
 async def answer(task):
     for timeout in (1, None):
         headers = {"Idempotency-Key": str(uuid.uuid4())}
-        order = akshi.http.fetch_async(URL, method="POST", body="tea", headers=headers)
+        url = f"{URL}?timeout={timeout}"
+        order = akshi.http.fetch_async(url, method="POST", body="tea", headers=headers)
         try:
             return (await asyncio.wait_for(order, timeout)).text
         except TimeoutError:
@@ -82,31 +95,52 @@ def test_order_is_placed_once_after_a_timeout_and_a_restart(shop, kind):
         node = world.node(directory, "n", CONFIG.format(code=code, url=url))
 
         def pending():
-            return [row["id"] for row in node.must("approvals", "list", "--json").objects]
+            return node.must("approvals", "list", "--json").objects
 
-        def wait_for_retry():
+        def wait_for_retry(earlier=""):
+            """Return the ID of the second try's request, once no other request is pending."""
+
             def has_retried():
                 task = node.process.client.call(tasks.get, task_id)
                 assert not task["final"], task["why"]
-                return len(asked) + 2 == len(seen()) and pending() == seen()[-1:]
+                rows = [(row["id"] != earlier, "timeout=None" in str(row)) for row in pending()]
+                return rows == [(True, True)]
 
             world.wait_until(has_retried, "retry")
-            asked[:] = seen()
+            return pending()[0]["id"]
 
-        def seen():
-            events = (event["approval"] for event in node.events("approval.asked"))
-            return list(dict.fromkeys([*asked, *events]))
-
-        asked = []
         with world.running(node):
             task_id = node.process.client.call(tasks.send, "self/buyer", "hi")["id"]
-            wait_for_retry()
+            before_restart = wait_for_retry()
             assert "raise the client's timeout" in node.must("agents", "logs", "buyer").out
             node.start()
-            wait_for_retry()
+            after_restart = wait_for_retry(before_restart)
             assert not shop.orders
-            for approval in pending():
-                node.must("approvals", "approve", approval)
+            node.must("approvals", "approve", after_restart)
             task = node.process.client.call(tasks.wait, task_id, wait_s=world.WAIT_S)
             assert "placed" in str(task), task
             assert (shop.orders, pending()) == ([b"tea"], [])
+
+
+async def test_program_that_is_killed_keeps_its_request(nursery, folder, monkeypatch):
+    monkeypatch.setattr(calls, "EXIT_NOTICED_S", world.WAIT_S)
+    approvals = World(wall_ms=NOW_MS).approvals()
+    clerk = Clerk(nursery, COMMAND)
+    clerk.node.host_context = partial(clerk.node.host_context, approvals=approvals)
+    code = "import urllib.request as r; print(r.urlopen('https://shop.example', b'tea').read())"
+    rules = {"endpoints": BUYER.endpoints, "approval": BUYER.approval}
+    await clerk.start(native(folder, code, **rules))
+
+    async def kill_and_approve():
+        await until(approvals.table.open)
+        (process,) = clerk.runtime._processes.running
+        (init,) = world.children(process.pid)
+        (program,) = world.children(init)
+        os.kill(program, signal.SIGKILL)
+        await process.ended.wait()
+        await trio.testing.wait_all_tasks_blocked()
+        yes(approvals, only(approvals))
+
+    nursery.start_soon(kill_and_approve)
+    assert "tea" in (await clerk.run()).parts_json
+    assert [row.state.value for row in approvals.table.closed(limit=9)] == ["used"]

@@ -1,8 +1,10 @@
 """A request that waits for approval is sent once, although its client retries or its node stops."""
 
+import select
 import socket
 import sys
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -238,13 +240,25 @@ async def test_withdrawn_call_keeps_its_number_and_is_not_required(shop, agent):
 
 
 @both_kinds
+async def test_identical_retry_keeps_its_approval_across_a_restart(shop, agent):
+    async with shop.attempt(agent) as program:
+        await program.order("tea")
+        await shop.wait_states("pending")
+        await program.order("tea")
+        await shop.wait_states("pending", "pending")
+        program.clients[0].socket.close()
+        await shop.wait_states("withdrawn", "pending")
+    shop.approve_pending()
+    await crash_while_waiting(shop, "tea", agent=agent)
+    assert (shop.states, shop.orders) == (["withdrawn", "used"], ["tea"])
+
+
+@both_kinds
 async def test_replay_does_not_return_the_refusal_of_a_withdrawn_call(shop, agent):
     async with shop.attempt(agent) as program:
         await give_up(shop, program, "tea")
         await place(shop, program, "tea")
         await give_up(shop, program, "milk")
-        with program.attempt.context.storing([]):
-            pass
     async with shop.attempt(agent) as program:
         assert "placed" in await (await program.order("tea")).response()
         await place(shop, program, "milk")
@@ -432,3 +446,24 @@ async def test_new_call_is_refused_if_the_old_request_cannot_be_withdrawn(shop):
         shop.world.audit_full = False
         assert "placed" in await (await program.order("tea 3")).response()
     assert (shop.states, shop.orders) == (["withdrawn"], ["tea 3"])
+
+
+async def test_runner_drops_a_delayed_replacement_whose_client_gave_up(shop, monkeypatch):
+    monkeypatch.setattr(calls, "REPLAY_IDLE_S", 3_600)
+    await crash_while_waiting(shop, "tea 1", agent=RUNNER)
+    async with shop.attempt(replace(RUNNER, approval=ASKS_NOTHING.approval)) as program:
+        (await program.order("tea 2")).socket.close()
+        await settle()
+        assert "placed" in await (await program.order("tea 3")).response()
+        await settle()
+    assert (shop.states, shop.orders) == (["withdrawn"], ["tea 3"])
+
+
+async def test_request_stands_if_its_connection_cannot_be_watched(shop, monkeypatch):
+    monkeypatch.setattr(select, "epoll", Mock(side_effect=OSError("too many open files")))
+    async with shop.attempt() as program:
+        client = await program.order("tea")
+        await until(lambda: shop.node.said)
+        shop.approve_pending()
+        assert "placed" in await client.response()
+    assert "too many open files" in shop.node.said[0]
