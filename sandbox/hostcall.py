@@ -188,7 +188,7 @@ class BodySink(Protocol):
     async def write(self, piece: bytes) -> None: ...
 
 
-class Caller(Protocol):
+class WaitingClient(Protocol):
     """The client in a native agent that waits for a call's result, and may give up."""
 
     async def wait_closed(self) -> None:
@@ -220,7 +220,9 @@ class Call:
     # The node sets these two for a native agent's prompt; see `sandbox.agents.prompt_records`.
     has_overlapped: Callable[[], bool] | None = field(default=None, compare=False, repr=False)
     replaced_hash: bytes | None = None  # of the stored prompt that it matches by position
-    caller: Caller | None = field(default=None, compare=False, repr=False)  # only the node sets it
+    caller: WaitingClient | None = field(
+        default=None, compare=False, repr=False
+    )  # only the node sets it
 
     @classmethod
     def of_guest(cls, number: int, function: str, arguments: tuple[str | int, ...]) -> Self:

@@ -26,7 +26,7 @@ from sandbox.capabilities.base import (
 from sandbox.capabilities.confirmations import IS_CALL_APPROVED
 from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.gate import Request, decide, holds
-from sandbox.hostcall import Caller, answer_bytes_max
+from sandbox.hostcall import WaitingClient, answer_bytes_max
 from sandbox.ports import Grants
 from sandbox.rules import destinations
 from sandbox.rules.budget import KILL_SWITCH, Money
@@ -72,7 +72,7 @@ class OpenHostCall:
         self.is_started = is_started
         self.is_marked = self.is_replayed = self.is_woken = self.needs_flush = False
         self.is_approved = False
-        self.caller: Caller | None = None
+        self.caller: WaitingClient | None = None
         self._may_carry_private_data = False
         self.has_rate: bool | None = None
         self.waiting: WaitTerms | None = None

@@ -19,7 +19,7 @@ import trio
 from sandbox.agents.answers import GIVEN_UP, REPLACED
 from sandbox.agents.task_context import TaskContext
 from sandbox.errors import ActFailed, AuditUnavailable, FaultCode, PortRefused
-from sandbox.hostcall import Caller
+from sandbox.hostcall import WaitingClient
 from sandbox.pacing.race import result_unless
 from sandbox.rules.approvals import Decision, Question
 
@@ -33,7 +33,7 @@ class UnsentCalls:
 
     context: TaskContext
 
-    async def ask(self, question: Question, caller: Caller) -> Decision:
+    async def ask(self, question: Question, caller: WaitingClient) -> Decision:
         """Request approval and wait for the decision, for as long as `caller` waits too.
 
         Whichever comes first counts. An approval that follows the close does not send the request,
@@ -64,7 +64,7 @@ class UnsentCalls:
         )
         raise ActFailed(GIVEN_UP.code, GIVEN_UP.why)
 
-    async def _wait_closed(self, caller: Caller) -> None:
+    async def _wait_closed(self, caller: WaitingClient) -> None:
         try:
             await caller.wait_closed()
         except OSError as failure:

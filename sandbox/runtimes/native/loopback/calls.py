@@ -140,7 +140,7 @@ class HostCalls(ABC):
 
 @dataclass(frozen=True, slots=True)
 class _Client:
-    """Implements `Caller`."""
+    """Implements `WaitingClient`."""
 
     wait_closed: WaitClosed
     has_given_up: Callable[[], Awaitable[bool]]
