@@ -17,7 +17,7 @@ type byte and a body. Frames carry no permissions: the node knows which agent ow
 """
 
 import struct
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 from typing import Final, Protocol, Self
@@ -188,14 +188,17 @@ class BodySink(Protocol):
     async def write(self, piece: bytes) -> None: ...
 
 
-class WaitingClient(Protocol):
-    """The client in a native agent that waits for a call's result, and may give up."""
+@dataclass(frozen=True, slots=True)
+class WaitingClient:
+    """The client in a native agent that waits for a call's result, and may give up.
 
-    async def wait_closed(self) -> None:
-        """Return once the client has stopped waiting. May raise OSError."""
+    Attributes:
+        wait_closed: Returns once the client has stopped waiting. May raise OSError.
+        has_given_up: After that, returns False if the client only left because it was killed.
+    """
 
-    async def has_given_up(self) -> bool:
-        """After `wait_closed`, return False if the client only left because it was killed."""
+    wait_closed: Callable[[], Awaitable[None]]
+    has_given_up: Callable[[], Awaitable[bool]]
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ import heapq
 import io
 import json
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
 from dataclasses import KW_ONLY, dataclass, replace
 from itertools import chain
@@ -24,7 +24,15 @@ from sandbox.formats import guest_json, json_cbor
 from sandbox.formats.original import Original
 from sandbox.formats.stored_body import INLINE_BYTES_MAX, READ_BYTES, StoredBody
 from sandbox.gate import read_request
-from sandbox.hostcall import STARTED_MAX, TEXT_BYTES_MAX, Answer, Argument, Call, Frame
+from sandbox.hostcall import (
+    STARTED_MAX,
+    TEXT_BYTES_MAX,
+    Answer,
+    Argument,
+    Call,
+    Frame,
+    WaitingClient,
+)
 from sandbox.pacing.keep_alive import Write
 from sandbox.pacing.race import result_unless
 from sandbox.pacing.rate import settle
@@ -138,14 +146,6 @@ class HostCalls(ABC):
         """
 
 
-@dataclass(frozen=True, slots=True)
-class _Client:
-    """Implements `WaitingClient`."""
-
-    wait_closed: WaitClosed
-    has_given_up: Callable[[], Awaitable[bool]]
-
-
 @dataclass(eq=False, repr=False)
 class TaskCalls(HostCalls):
     """Makes one task's host calls concurrently, by sending them to `frames`.
@@ -212,7 +212,7 @@ class TaskCalls(HostCalls):
         if self.delays_new_calls and self._read_earlier() and call.size > TEXT_BYTES_MAX:
             call = replace(call, replaced_hash=await trio.to_thread.run_sync(_hash_of, call))
         if wait_closed is not None:
-            call = replace(call, caller=_Client(wait_closed, self._has_given_up))
+            call = replace(call, caller=WaitingClient(wait_closed, self._has_given_up))
             if self._must_time_out(call):
                 with suppress(OSError):
                     await result_unless(self._ended.wait, wait_closed)
