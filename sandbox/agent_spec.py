@@ -229,6 +229,8 @@ class AgentSpec:
     # How many dataclass fields a journal entry has in Python. None means 10, unless the agent
     # predates 0.10.
     entry_fields: Literal[7, 10] | None = field(default=None, metadata=NOT_HASHED, kw_only=True)
+    # Whether to remove request headers that no server needs, before the request's risk is rated.
+    drop_unneeded_headers: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
 
     def __post_init__(self) -> None:
         self._check_name()

@@ -46,7 +46,7 @@ from sandbox.capabilities.http_fetch import (
     visible_headers,
 )
 from sandbox.errors import ActFailed, AuditUnavailable, FaultCode, MalformedInput, PortRefused
-from sandbox.formats import long_json, stored_body
+from sandbox.formats import compressed_body, long_json, stored_body
 from sandbox.formats.stored_body import StoredBody
 from sandbox.pacing.rate import settle
 from sandbox.pacing.ticks import wait_tick
@@ -66,7 +66,9 @@ _REDIRECTS = frozenset({301, 302, 303, 307, 308})
 _BODILESS = frozenset({204, 304})
 _WRITING = ("POST", "PUT", "PATCH", "DELETE")
 # Headers that survive a cross-origin redirect. Any other header could be a credential.
-_HARMLESS = frozenset({"accept", "accept-language", "content-type", "user-agent"})
+_HARMLESS = frozenset(
+    {"accept", "accept-language", "content-encoding", "content-type", "user-agent"}
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,8 +191,11 @@ class Fetcher:
         if request.stored_body is not None:
             client.bulk_share.take_over()
             body = _upload(request, request.stored_body, limit)
-            await self._refuse_streamed_leaks(request, body)
-        sending = _Sending(request.url, request.method, request.headers, body, rule)
+            await self._refuse_streamed_leaks(request, body.chunks())
+        headers = request.headers
+        if request.compression and not await self._scan_decompressed(request, body, limit):
+            headers = tuple(pair for pair in headers if pair[0].lower() != "content-encoding")
+        sending = _Sending(request.url, request.method, headers, body, rule)
         cookies = CookieJar()
         for _ in range(HOPS_MAX + 1):
             sent = replace(sending, headers=sending.headers + cookies.headers_for(sending.url))
@@ -214,16 +219,48 @@ class Fetcher:
         if found is not None:
             raise ActFailed(FaultCode.NOT_ALLOWED, f"the request contains the secret {found}")
 
-    async def _refuse_streamed_leaks(self, request: OutboundRequest, body: StreamedBody) -> None:
-        """Raise ActFailed if `body` contains a secret. Call this before sending any of the body."""
+    async def _refuse_streamed_leaks(
+        self, request: OutboundRequest, chunks: Iterable[bytes]
+    ) -> None:
+        """Raise ActFailed if a body contains a secret. Call this before sending any of the body."""
         overlap = b""
-        for chunk in body.chunks():
-            # As in a small body, guessable passwords are only looked for at the start.
-            found = await self._secrets.leaks(request.agent, overlap + chunk, are_sent=not overlap)
-            if found is not None:
-                raise ActFailed(FaultCode.NOT_ALLOWED, f"the request contains the secret {found}")
-            overlap = chunk[-OVERLAP_BYTES:]
+        for batch in _batches(chunks):
+            if batch:
+                text = overlap + batch
+                # As in a small body, guessable passwords are only looked for at the start.
+                found = await self._secrets.leaks(request.agent, text, are_sent=not overlap)
+                if found is not None:
+                    why = f"the request contains the secret {found}"
+                    raise ActFailed(FaultCode.NOT_ALLOWED, why)
+                overlap = text[-OVERLAP_BYTES:]
             await settle()
+
+    async def _scan_decompressed(
+        self, request: OutboundRequest, body: bytes | StreamedBody, limit: _Timeout
+    ) -> bool:
+        """Scan the content of a compressed body for secrets, and return whether that was all of it.
+
+        Raises ActFailed if there is a secret, even in a body that turns out to be corrupt.
+        """
+        chunks = body.chunks() if isinstance(body, StreamedBody) else [body]
+        bytes_max = compressed_body.CONTENT_BYTES_MAX
+        problem = ""
+
+        def content() -> Iterator[bytes]:
+            nonlocal problem
+            try:
+                for piece in compressed_body.pieces_of(
+                    chunks, request.compression, bytes_max=bytes_max
+                ):
+                    limit.count(piece.content)
+                    yield piece.content
+            except MalformedInput as malformed:
+                problem = malformed.why
+
+        await self._refuse_streamed_leaks(request, content())
+        if problem:
+            request.on_unchecked_body(problem)
+        return not problem
 
     def _refuse_parts(self, request: OutboundRequest) -> None:
         """Reject a request for partial content if the server knows one of the node's credentials.
@@ -375,6 +412,8 @@ class Fetcher:
         redactor = self._secrets.redactor(request.agent, request.url, url)
         body = await without_secrets(redactor, answer.body)
         headers = _clean_headers(redactor, answer.raw)
+        if request.method == "HEAD" and answer.status not in _BODILESS:
+            headers |= _declared_framing(redactor, answer.raw)
         offers = self._offers(request, url, answer, redactor)
 
         async def serialized(content: bytes | StoredBody) -> str:
@@ -447,6 +486,22 @@ def _upload(request: OutboundRequest, body: StoredBody, limit: _Timeout) -> Stre
     return StreamedBody(body.size_bytes, chunks)
 
 
+def _batches(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Join short chunks, because each scan repeats its overlap.
+
+    Yields empty bytes while a batch is incomplete, so that the caller can let other tasks run.
+    """
+    batch = bytearray()
+    for chunk in chunks:
+        batch += chunk
+        if len(batch) < 2 * OVERLAP_BYTES:
+            yield b""
+        else:
+            yield bytes(batch)
+            batch.clear()
+    yield bytes(batch)
+
+
 def _may_compress(request: OutboundRequest, sending: _Sending) -> bool:
     """Return whether it is safe to request a gzip-compressed response on the agent's behalf."""
     # Servers change the ETag of a compressed response, which breaks conditional requests. Only
@@ -480,6 +535,18 @@ async def _write_redacted(
 def _clean_headers(redactor: Redactor, raw: Headers) -> dict[str, str]:
     visible = visible_headers(raw).items()
     return {redactor.text(name): redactor.text(value) for name, value in visible}
+
+
+def _declared_framing(redactor: Redactor, raw: Headers) -> dict[str, str]:
+    """Return the header that gives the length in a HEAD response, or says that it is unknown.
+
+    A result always has one of the two. Release 0.10 stored neither, and the guest's proxy reported
+    a length of 0. It must do so again when it replays such a result, or the task could diverge.
+    """
+    length = next((value for name, value in raw if name.lower() == "content-length"), "")
+    if length and redactor.text(length) == length:
+        return {"content-length": length}
+    return {"transfer-encoding": "chunked"}
 
 
 async def without_secrets(redactor: Redactor, data: bytes) -> bytes:

@@ -5,6 +5,11 @@
     {"status": 200, "headers": {"content-type": "text/plain"}, "body": "…", "url": "…"}
 
 A guest cannot control framing, routing or credentials: headers for these are refused by name.
+
+A compressed body keeps its `Content-Encoding` only if the scan for secrets and any approval have
+seen its content (`sandbox.formats.compressed_body`). Otherwise a request with that header is
+refused. The proxy for native agents passes the header as `content_encoding` instead, and such a
+request is sent without the header, because programs have always had those requests sent.
 """
 
 import base64
@@ -13,7 +18,7 @@ import encodings.aliases
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
 from identity.trust import Capability
@@ -31,11 +36,13 @@ from sandbox.capabilities.base import (
     require_port,
 )
 from sandbox.capabilities.body_store import BodyStore
-from sandbox.errors import FaultCode, MalformedInput, MissingRight
-from sandbox.formats import json_cbor
+from sandbox.capabilities.confirmations import IS_CALL_APPROVED
+from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput, MissingRight, PortRefused
+from sandbox.formats import compressed_body, guest_json, json_cbor
 from sandbox.formats.stored_body import INLINE_BYTES_MAX, StoredBody
 from sandbox.hostcall import BodySink
 from sandbox.pacing.spans import current_traceparent
+from sandbox.rules.approvals import SHOWN_BYTES_MAX, UnsentField
 from sandbox.rules.endpoint import METHODS, URL_CHARS_MAX, WEB, EndpointRule, Url, named_rules
 from sandbox.rules.labels import Egress, Flow, Label, Reach
 from sandbox.rules.permissions import Use
@@ -51,6 +58,7 @@ HEADERS_CHARS_MAX = 8_192  # many servers refuse more than 8 KiB of headers
 TIMEOUT_MS_DEFAULT = 30_000
 TIMEOUT_MS_MAX = 300_000
 SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})  # RFC 9110 §9.2.1
+ENCODING_KEY: Final = "content_encoding"
 
 body_sink: ContextVar[BodySink | None] = ContextVar("body_sink", default=None)  # set per call
 
@@ -63,7 +71,10 @@ _KEYS = _INLINE_KEYS | {
     "timeout_ms",
     "payment",
     "as_page",
+    ENCODING_KEY,
 }
+_ENCODING_HEADER: Final = "Content-Encoding"
+_COPY_KEY: Final = "decompressed"  # only occurs in approval requests
 # No underscore: many servers treat X_Api_Key and X-Api-Key as the same header.
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9-]{0,63}")
 _VALUE = re.compile(r"(?:[\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?)?")
@@ -83,9 +94,10 @@ _USUAL_HEADER: Final = re.compile(
 # Headers that a guest may not set, with the reasons.
 _REFUSED: Final = {
     "controls message framing, so only the node may set it": re.compile(
-        r"accept-encoding|connection|content-(encoding|length)|expect|http2-settings|keep-alive"
+        r"accept-encoding|connection|content-length|expect|http2-settings|keep-alive"
         r"|te|trailer|transfer-encoding|upgrade"
     ),
+    "must be gzip or deflate, and is not allowed with GET or HEAD": re.compile(r"content-encoding"),
     "is not allowed: only the URL may determine the destination": re.compile(
         r"forwarded|host|proxy-.*|via|x-forwarded-.*|x-original-.*|x-real-ip|x-rewrite-.*"
     ),
@@ -133,6 +145,21 @@ class FetchRequest:
 
 
 @dataclass(frozen=True, slots=True)
+class BodyEncoding:
+    """The `Content-Encoding` of a request body.
+
+    Attributes:
+        name: The header's value, in lowercase.
+        is_optional: Whether a body that cannot be checked is sent without the header.
+        arguments: The guest's JSON request without the encoding, for an approval request.
+    """
+
+    name: str
+    is_optional: bool
+    arguments: Mapping[str, Any] = field(compare=False)
+
+
+@dataclass(frozen=True, slots=True)
 class OutboundRequest:
     """An allowed HTTP request, with the rules to enforce while sending it.
 
@@ -148,6 +175,9 @@ class OutboundRequest:
         allows_large_response: Whether the response may exceed the size of the result.
         decodes_gzip_files: Whether to decompress a gzip file that has `Content-Encoding: gzip`.
         as_page: As in `FetchRequest`.
+        compression: How the body is compressed (one of `compressed_body.ENCODINGS`), or empty.
+        on_unchecked_body: Called with the reason if the compressed body cannot be scanned to its
+            end. Unless this raises, the request is sent without `Content-Encoding`.
     """
 
     agent: str
@@ -167,6 +197,8 @@ class OutboundRequest:
     allows_large_response: bool = True
     decodes_gzip_files: bool = False
     as_page: bool = False
+    compression: str = ""
+    on_unchecked_body: Callable[[str], None] = lambda _why: None
 
     @property
     def may_store_response(self) -> bool:
@@ -218,6 +250,31 @@ def read_fetch(table: Any) -> FetchRequest:
         stored_body,
         as_page,
     )
+
+
+def _split_encoding(table: Any) -> tuple[Any, BodyEncoding | None]:
+    """Return a guest's JSON request without the encoding of its body, and that encoding.
+
+    A `Content-Encoding` header that is not supported stays, so that `read_fetch` refuses it.
+    """
+    if not isinstance(table, dict):
+        return table, None
+    has_body = table.get("method", "GET") not in ("GET", "HEAD")
+    if ENCODING_KEY in table:
+        name = table[ENCODING_KEY]
+        if not (isinstance(name, str) and has_body):
+            raise MalformedInput(f"{ENCODING_KEY} must be a string, and needs a method with a body")
+        rest = {key: value for key, value in table.items() if key != ENCODING_KEY}
+        return rest, BodyEncoding(name.lower(), is_optional=True, arguments=rest)
+    headers = table.get("headers")
+    if has_body and isinstance(headers, dict):
+        for header, value in headers.items():
+            name = value.lower() if isinstance(value, str) else ""
+            if header.lower() == _ENCODING_HEADER.lower() and name in compressed_body.ENCODINGS:
+                others = {key: text for key, text in headers.items() if key != header}
+                rest = table | {"headers": others}
+                return rest, BodyEncoding(name, is_optional=False, arguments=rest)
+    return table, None
 
 
 def _read_body(table: dict[str, Any]) -> bytes:
@@ -372,10 +429,36 @@ class Fetch(HostCall):
     json_bytes_max = ARGUMENTS_BYTES_MAX
 
     request: FetchRequest
+    encoding: BodyEncoding | None = None
+    dropped_headers: tuple[str, ...] = ()  # the lowercase names that `completed` has removed
+    secret_problem: Fault | None = None  # why `completed` could not get the request's secrets
 
     @classmethod
     def read(cls, request: object) -> Self:
-        return cls(read_fetch(request))
+        table, encoding = _split_encoding(request)
+        return cls(read_fetch(table), encoding)
+
+    def completed(self, context: CallContext) -> Self:
+        """Remove the headers that a secret replaces, if the agent has `drop_unneeded_headers`.
+
+        They are removed here, and not when the secret is added. That way they reach no server after
+        a redirect, or if the secret is deleted in the meantime, so they need no rating.
+        """
+        request = self.request
+        agent = context.agent
+        secrets = context.ports.secrets
+        if not (agent.drop_unneeded_headers and request.headers) or secrets is None:
+            return self
+        if not named_rules(agent.endpoints, request.url, request.method):
+            return self  # the web rule never sends a secret
+        try:
+            injections = secrets.injections(agent.name, request.url, request.method, are_sent=False)
+        except PortRefused as refused:  # the request would fail, so nobody needs to approve it
+            return replace(self, secret_problem=refused.fault)
+        replaced = {injection.header.lower() for injection in injections}
+        kept = tuple(pair for pair in request.headers if pair[0].lower() not in replaced)
+        dropped = tuple(name.lower() for name, _ in request.headers if name.lower() in replaced)
+        return replace(self, request=replace(request, headers=kept), dropped_headers=dropped)
 
     @property
     def target(self) -> str:
@@ -401,13 +484,56 @@ class Fetch(HostCall):
 
     @property
     def has_unseen_content(self) -> bool:
+        if self.encoding is not None and not self.encoding.is_optional:
+            return self._shown_with_copy() is None
         return self.request.stored_body is not None
+
+    @property
+    def shown_arguments(self) -> tuple[str, ...] | None:
+        if self.encoding is None:
+            return None
+        return (self._shown_with_copy() or guest_json.write(self.encoding.arguments),)
+
+    @property
+    def _compression(self) -> str:
+        """The encoding of the body if the node can decompress it, or else an empty string."""
+        name = self.encoding.name if self.encoding else ""
+        return name if name in compressed_body.ENCODINGS else ""
+
+    def _shown_with_copy(self) -> str | None:
+        """Return the request as JSON with its decompressed body, if an approval can show that."""
+        assert self.encoding is not None, "only an encoded body has a copy"
+        request = self.request
+        if not self._compression or request.stored_body or len(request.body) > SHOWN_BYTES_MAX:
+            return None
+        try:
+            members = compressed_body.members_of(
+                request.body, self._compression, bytes_max=SHOWN_BYTES_MAX
+            )
+        except MalformedInput:
+            return None
+        arguments = self.encoding.arguments
+        headers = {**arguments.get("headers", {}), _ENCODING_HEADER: self._compression}
+        shown = guest_json.write({**arguments, "headers": headers, _COPY_KEY: members})
+        # The approval request also holds the function and the target; see `canonical`.
+        whole = guest_json.write([self.name, shown, {"at": str(request.url)}])
+        return shown if len(whole.encode()) <= SHOWN_BYTES_MAX else None
+
+    @classmethod
+    def scope_of_shown(cls, arguments: Sequence[object], target: str) -> str:
+        (shown,) = arguments
+        if isinstance(shown, dict):
+            shown = {key: value for key, value in shown.items() if key != _COPY_KEY}
+        return cls.read(shown).scope(target)
 
     @property
     def risk_fields(self) -> tuple[str, ...]:
         request = self.request
         fields = ["http_fetch.url", f"http_fetch.method.{request.method}"]
         fields += [f"http_fetch.headers.{name.lower()}" for name, _ in request.headers]
+        fields += [UnsentField(f"http_fetch.headers.{name}") for name in self.dropped_headers]
+        if self._compression:
+            fields.append("http_fetch.headers.content-encoding")
         if request.url.query:
             fields.append("http_fetch.query")
         if request.body or request.stored_body:
@@ -490,7 +616,9 @@ class Fetch(HostCall):
         spec = ports.labels.spec_of(agent) if ports.labels else None
         if spec is not None and not named_rules(spec.endpoints, url, method):
             return CallPreview()  # the web rule never sends a secret
-        return CallPreview(fields=("http_fetch.secret",), secrets=names)
+        return CallPreview(
+            fields=("http_fetch.secret",), secrets=names, problem=self.secret_problem
+        )
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         return await context.waited(self._fetch_paid(context), leaves=True)
@@ -502,11 +630,34 @@ class Fetch(HostCall):
         with spend.paying(task_id=context.task.id, number=context.number):
             return await self._fetch(context)
 
+    def _encoding_headers(self, context: CallContext) -> tuple[tuple[str, str], ...]:
+        """Return the `Content-Encoding` header, unless the body is known to be unchecked."""
+        if self.encoding is None:
+            return ()
+        if not self._compression:
+            self._drop_encoding(context, "has an encoding other than gzip or deflate")
+            return ()
+        if IS_CALL_APPROVED.get() and self._shown_with_copy() is None:
+            self._drop_encoding(context, "could not be shown decompressed for approval")
+            return ()
+        return ((_ENCODING_HEADER, self._compression),)
+
+    def _drop_encoding(self, context: CallContext, why: str) -> None:
+        """Log that the body is sent without its encoding, or raise if the guest requires that."""
+        assert self.encoding is not None, "only an encoded body is decompressed"
+        reason = f"the body {why}; send it uncompressed"
+        if not self.encoding.is_optional:
+            raise ActFailed(FaultCode.INVALID, f"could not check the compressed request: {reason}")
+        origin = self.request.url.origin
+        context.log(
+            "warning", f"a request to {origin} is sent without its Content-Encoding: {reason}"
+        )
+
     async def _fetch(self, context: CallContext) -> str:
         request = self.request
 
         def refuse_redirect(url: Url, method: str) -> str | None:
-            return context.refusal(Fetch(replace(request, url=url, method=method)))
+            return context.refusal(Fetch(replace(request, url=url, method=method), self.encoding))
 
         def stop_reason() -> str | None:
             stopped = context.stop_reason()
@@ -519,13 +670,19 @@ class Fetch(HostCall):
         # correlate requests.
         if context.agent.url and (traceparent := current_traceparent()):
             headers = (*headers, ("traceparent", traceparent))
+        encoding_headers = self._encoding_headers(context)
+
+        def on_unchecked_body(why: str) -> None:
+            if encoding_headers:  # otherwise the log already says so
+                self._drop_encoding(context, why)
+
         blobs = context.ports.blobs
         return await http.fetch(
             OutboundRequest(
                 agent=context.task.agent,
                 url=request.url,
                 method=request.method,
-                headers=headers,
+                headers=headers + encoding_headers,
                 body=request.body,
                 rules=context.agent.endpoints,
                 timeout_s=request.timeout_ms / 1_000,
@@ -540,6 +697,8 @@ class Fetch(HostCall):
                 allows_large_response=context.agent.large_responses is not False,
                 decodes_gzip_files=bool(context.agent.decode_gzip_files),
                 as_page=request.as_page,
+                compression=self._compression,
+                on_unchecked_body=on_unchecked_body,
             )
         )
 

@@ -126,6 +126,15 @@ class Risk:
         return (("tier", self.tier.value), ("score", str(self.score)), *named)
 
 
+class UnsentField(str):
+    """A field for something that the node removes from a call, and so only rates by its exact key.
+
+    It cannot cause harm, but an owner who names it in the risk table wants to know about it.
+    """
+
+    __slots__ = ()
+
+
 class RiskTable:
     """Assigns risk tiers to call properties, as in ``http_fetch.method.GET = "medium"``.
 
@@ -177,7 +186,8 @@ class RiskTable:
 
     def assess(self, fields: Sequence[str]) -> Risk:
         """Rate the risk of a host call from its properties, such as `http_fetch.method.GET`."""
-        names = tuple(dict.fromkeys(map(legible, fields)))
+        rated = (name for name in fields if name in self._lines or type(name) is not UnsentField)
+        names = tuple(dict.fromkeys(map(legible, rated)))
         if len(names) > FIELDS_MAX:
             capability = names[0].partition(".")[0]
             kept = sorted(map(self.judge, names), key=_worst_first)[: FIELDS_MAX - 1]

@@ -39,6 +39,7 @@ from sandbox.pacing.rate import settle
 from sandbox.pacing.signal import Signal
 from sandbox.runtimes.base import RETRY_MARK, UNMATCHED_FUNCTIONS, UNMATCHED_HASH, UnsentPort
 from sandbox.runtimes.native.loopback.downloads import INDEX_HEADERS, BodyPipe
+from sandbox.runtimes.native.loopback.encoded_uploads import encoding_of, hash_without_encoding
 from sandbox.runtimes.native.loopback.server import (
     BODY_BYTES_MAX,
     WaitClosed,
@@ -206,6 +207,8 @@ class TaskCalls(HostCalls):
         """See `HostCalls.start`. `wait_closed` returns once the client has stopped waiting."""
         self._heard.notify()
         digest = _RANDOM_BYTE_HASH if (function, arguments) == (_RANDOM, (1,)) else None
+        if function == _FETCH:
+            digest = hash_without_encoding(function, arguments)
         if self.delays_new_calls and (function, arguments) == _WITHDRAWAL:
             digest = UNMATCHED_HASH  # a replayed question ends before it can be withdrawn
         call = Call(0, function, arguments, original=original, replaced_hash=digest)
@@ -485,6 +488,7 @@ async def web(request: WebRequest, calls: HostCalls, *, is_index: bool = False) 
         "method": request.method,
         "headers": {k: v for k, v in headers.items() if k in INDEX_HEADERS or not is_index},
         "timeout_ms": TIMEOUT_MS_MAX,
+        **encoding_of(request),
     }
     store = await calls.body_store() if len(request.body) > INLINE_BYTES_MAX else None
     if store is not None:

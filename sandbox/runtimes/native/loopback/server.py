@@ -29,6 +29,7 @@ REST_BYTES_MAX: Final = 256 << 20  # how much of an oversized prompt is drained 
 LOOPBACK: Final = "127.0.0.1"
 _PIECE_BYTES: Final = 16 << 10  # one TLS record, because TLS buffers never shrink
 _BODILESS: Final = frozenset({204, 304})
+_FRAMING: Final = frozenset({"content-length", "transfer-encoding"})
 # By default, httpx times out after 5 s without data, so it gets keepalives. Other clients wait
 # longer, and some fail on an unexpected 100 Continue.
 _SHORT_TIMEOUT_CLIENT: Final = b"python-httpx/"
@@ -75,6 +76,8 @@ class WebRequest:
 @dataclass(frozen=True, slots=True)
 class WebResponse:
     """An HTTP response to a native agent. Content-Length is added when it is sent.
+
+    The response to a HEAD request keeps the server's own Content-Length or Transfer-Encoding.
 
     Attributes:
         events: writes a streamed body in place of `body`. Raising BrokenResourceError aborts
@@ -313,8 +316,10 @@ class _RequestStream:
         if whole is not None:
             has_body = self._method != "HEAD" and whole.status not in _BODILESS
             body = whole.body if has_body else b""
-            length = ("content-length", str(len(body)))
-            await self._send_head(whole.status, (*whole.headers, length))
+            headers = whole.headers
+            if self._method != "HEAD" or _FRAMING.isdisjoint(dict(headers)):
+                headers = (*headers, ("content-length", str(len(body))))
+            await self._send_head(whole.status, headers)
             await self._send_body(body)
         await self._write(h11.EndOfMessage())
 

@@ -150,8 +150,10 @@ class Connection:
         except akshi.Fault as fault:
             raise ConnectionError(errno.ECONNREFUSED, f"{url}: {fault}") from fault
         kept = [f"{n}: {v}" for n, v in got.headers.items() if n not in _OURS]
-        length = f"content-length: {len(got.body)}"
-        lines = [f"HTTP/1.1 {got.status} ", *kept, length, "connection: close", "", ""]
+        # Only the result of a HEAD request has these headers, for the body that a GET would get.
+        if "transfer-encoding" not in got.headers:
+            kept.append(f"content-length: {got.headers.get('content-length', len(got.body))}")
+        lines = [f"HTTP/1.1 {got.status} ", *kept, "connection: close", "", ""]
         return "\r\n".join(lines).encode("latin-1", "replace") + got.body
 
 
