@@ -90,6 +90,7 @@ def from_file(
     if spec.is_own_python:
         write_new_limits(edit, name, spec.tier)
         spec = with_new_limits(spec, spec.tier)
+    edit.set((*edit.agent(name), "drop_unneeded_headers"), True)
     if terms.budget is not None:
         edit.set((*edit.agent(name), "spend", "daily"), read_budget(terms.budget))
     if terms.defaults:

@@ -132,6 +132,8 @@ def add(
     edit.append(("agents",), entry(name, package.manifest.main or name, {}))
     if not terms.deployer and not package.manifest.main.endswith(COMPILED):
         write_new_limits(edit, name)
+    if not terms.deployer:
+        edit.set((*edit.agent(name), "drop_unneeded_headers"), True)
     return _install(node, edit, name, package, terms, old=None, prepared=prepared)
 
 
