@@ -645,7 +645,7 @@ class Fetch(HostCall):
     def _drop_encoding(self, context: CallContext, why: str) -> None:
         """Log that the body is sent without its encoding, or raise if the guest requires that."""
         assert self.encoding is not None, "only an encoded body is decompressed"
-        reason = f"the body {why}; send it uncompressed"
+        reason = f"the body {why}; send it uncompressed, or in smaller parts"
         if not self.encoding.is_optional:
             raise ActFailed(FaultCode.INVALID, f"could not check the compressed request: {reason}")
         origin = self.request.url.origin

@@ -29,14 +29,14 @@ _TEXT_FLAGS: Final = {"file_name": 8, "comment": 16}
 _FIXED_HEADER_BYTES: Final = 10
 
 
-class Piece(NamedTuple):
+class ContentPiece(NamedTuple):
     """Decompressed `content`, possibly empty, of the member at `member_offset` in the body."""
 
     member_offset: int
     content: bytes
 
 
-def pieces_of(chunks: Iterable[bytes], encoding: str, *, bytes_max: int) -> Iterator[Piece]:
+def pieces_of(chunks: Iterable[bytes], encoding: str, *, bytes_max: int) -> Iterator[ContentPiece]:
     """Decompress a body in short steps, between which the caller can yield to the event loop.
 
     Raises:
@@ -57,7 +57,7 @@ def pieces_of(chunks: Iterable[bytes], encoding: str, *, bytes_max: int) -> Iter
             try:
                 content = stream.decompress(data, PIECE_BYTES)
             except zlib.error:
-                yield Piece(member_offset, _content_before_error(before, data))
+                yield ContentPiece(member_offset, _content_before_error(before, data))
                 raise MalformedInput(f"is not valid {encoding} data") from None
             rest = stream.unused_data if stream.eof else stream.unconsumed_tail
             offset += len(data) - len(rest)
@@ -65,7 +65,7 @@ def pieces_of(chunks: Iterable[bytes], encoding: str, *, bytes_max: int) -> Iter
             # At the limit, zlib may still hold output although it has consumed all input.
             has_output = len(content) == PIECE_BYTES and not stream.eof
             content_bytes += len(content)
-            yield Piece(member_offset, content)
+            yield ContentPiece(member_offset, content)
             if content_bytes > bytes_max:
                 raise MalformedInput(f"decompresses to more than {bytes_max} bytes")
     if stream is not None and not stream.eof:

@@ -42,7 +42,8 @@ def run(text):
             upload("DELETE", "/delete", b"all old orders")
         else:
             try:
-                upload("POST", "/leak", step[::-1].encode() * 9)
+                filler = random.Random(1).randbytes(600_000) + bytes(99_000)
+                upload("POST", "/leak", filler + step[::-1].encode())
             except OSError:
                 said.append("refused")
     return json.dumps(said)
