@@ -16,9 +16,10 @@ from akshi_mesh.cli.preview import print_answer
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import CommandFailed, OperatorError, Refused, UsageError
 from identity.blobs import BLOB_BYTES_MAX, NAMED_BYTES_MAX, NAMED_MAX, SCHEME, kind_of
+from sandbox.formats.file_names import for_saving
 from sync.tasks.states import TaskState
 
-_PLAIN_NAME = re.compile(r"\w[\w .-]{0,59}")  # excludes paths, hidden files and options
+_PLAIN_NAME = re.compile(r"\w.{0,59}")  # excludes hidden files and options
 
 
 IfExists = Literal["rename", "replace", "fail"]
@@ -177,7 +178,7 @@ def save_files(
     failures = list[OperatorError]()
     for number, part in enumerate(parts, start=1):
         name = part.get("filename", "")  # untrusted: chosen by the agent
-        if name in names or not _PLAIN_NAME.fullmatch(name):
+        if name in names or not _PLAIN_NAME.fullmatch(name) or for_saving(name, " .-") != name:
             name = f"part-{number}"
         while name in names:  # the agent may have named an earlier file "part-N"
             name += "_"

@@ -1,5 +1,6 @@
 """Upload local files as a task's attachments, and download the files of its result."""
 
+import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
@@ -13,6 +14,8 @@ from identity.blobs import BLOB_BYTES_MAX, NAMED_BYTES_MAX, NAMED_MAX, kind_of
 
 Files = Iterable[Path | str]
 FETCH_WAIT_S: Final = 30.0  # long enough to dial a peer
+# A drive's colon, control characters, and the bidirectional controls that can disguise a suffix.
+_NOT_IN_NAMES: Final = re.compile(r"[:\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
 
 
 class TransferProgress(NamedTuple):
@@ -47,7 +50,7 @@ async def download_files(requests: RequestSender, task: Mapping[str, Any]) -> li
     files = []
     for part in parts_of(task):
         # Callers will save the file under this name, so it must not lead out of their folder.
-        name = PureWindowsPath(part.get("filename", "")).name.replace(":", "_")
+        name = _NOT_IN_NAMES.sub("_", PureWindowsPath(part.get("filename", "")).name)
         name = name if name.strip(". ") else "file"
         media_type = part.get("mediaType", "")
         kind = kind_of(part)

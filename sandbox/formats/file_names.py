@@ -19,13 +19,35 @@ def with_letters_only(name: str, punctuation: str, filler: str = "_") -> str:
     """
     name = unicodedata.normalize("NFC", name)
     return "".join(
-        letter
-        if unicodedata.category(letter)[0] in "LMN"  # letters, combining marks and numbers
-        or letter in punctuation
-        or JOINER.match(name, at)
-        else filler
+        letter if letter in punctuation or _is_in_word(name, at) else filler
         for at, letter in enumerate(name)
     )
+
+
+def for_saving(name: str, punctuation: str) -> str:
+    """Return a name that another party chose, with "_" in place of each unsafe character.
+
+    Words and non-ASCII punctuation stay, and are not normalized. Of the other characters, only
+    `punctuation` stays, which excludes path separators, line breaks and bidirectional overrides.
+
+    >>> for_saving("../किराया・2\u202e.pdf", ".")
+    '.._किराया・2_.pdf'
+    """
+    return "".join(
+        letter if letter in punctuation or _is_in_word(name, at) or _is_native(letter) else "_"
+        for at, letter in enumerate(name)
+    )
+
+
+def _is_in_word(name: str, at: int) -> bool:
+    # Unlike `\w`, this includes combining marks, with which many scripts write their vowels.
+    return unicodedata.category(name[at])[0] in "LMN" or bool(JOINER.match(name, at))
+
+
+def _is_native(letter: str) -> bool:
+    """Return whether `letter` is non-ASCII punctuation that no normalization turns into ASCII."""
+    is_punctuation = not letter.isascii() and unicodedata.category(letter)[0] == "P"
+    return is_punctuation and unicodedata.is_normalized("NFKC", letter)
 
 
 def portable(name: str) -> str:

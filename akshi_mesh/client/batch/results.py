@@ -1,7 +1,6 @@
 """Turn an ended task into a `MapResult` that stays complete after the node deletes the task."""
 
 import os
-import re
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
@@ -14,6 +13,7 @@ from akshi_mesh.client.requests import RequestSender
 from akshi_mesh.client.values import ResultReader
 from identity import strict_json
 from identity.blobs import kind_of
+from sandbox.formats.file_names import for_saving
 from sync.tasks.states import TaskState
 
 
@@ -44,7 +44,7 @@ async def answer(
             if kind == "url":
                 file["url"] = part["url"]
             else:
-                name = re.sub(r"[^\w.-]", "_", file["name"][-50:])  # the agent chose it
+                name = for_saving(file["name"][-50:], ".-")  # the agent chose it
                 path = folder / f"{index}-{task['id'][:8]}-{number}-{name or 'file'}"
                 await requests.waits.run(partial(_save, path, content))
                 file["path"] = str(path)

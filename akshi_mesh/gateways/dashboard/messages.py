@@ -16,10 +16,11 @@ from akshi_mesh.gateways.dashboard.view import View
 from akshi_mesh.http.server import Stream
 from akshi_mesh.presentation.diff import BYTES_MAX, Diff, is_patch, read_diff
 from identity.blobs import PIECE_BYTES, blob_at, kind_of
+from sandbox.formats.file_names import for_saving
 
 DIFF_LINES_MAX: Final = 2_000
 _NUMBER: Final = re.compile(r"[0-9]{1,16}")
-_NOT_IN_NAMES: Final = re.compile(r"[^\w .()+-]|^[ .-]+")  # sanitizes agent-supplied file names
+_UNSAFE_START: Final = re.compile(r"^[ .-]+")  # of a hidden file, or of a command's option
 
 Parts = Sequence[Mapping[str, Any]]
 
@@ -110,7 +111,7 @@ def as_download(response: Response, name: str) -> Response:
 
 
 def _safe_name(name: str) -> str:
-    return _NOT_IN_NAMES.sub("_", name[-100:])
+    return _UNSAFE_START.sub("_", for_saving(name[-100:], " .()+-"))
 
 
 def _name_of(part: Mapping[str, Any]) -> str:
