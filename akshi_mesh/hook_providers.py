@@ -24,6 +24,7 @@ from akshi_mesh.features.notify import hooks as notify
 from akshi_mesh.features.proxy import hooks as proxy
 from akshi_mesh.features.secrets import hooks as secrets
 from akshi_mesh.features.service import hooks as service
+from akshi_mesh.features.trust import hooks as trust
 
 if HAS_ASSISTANT:
     from akshi_mesh.assistant import hooks as assistant
@@ -45,6 +46,7 @@ def fill(hooks: "HomeHooks") -> None:
     hooks.proxy = proxy
     hooks.secrets = secrets
     hooks.service = service
+    hooks.trust = trust
     hooks.assistant = assistant if HAS_ASSISTANT else None
 
 

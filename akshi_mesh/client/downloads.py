@@ -4,18 +4,19 @@ import io
 import os
 import time
 from collections.abc import AsyncIterator, Iterator, Mapping
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal, Self
+from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, Self
 
 from akshi_mesh.api.connection import NodeConnection, NoNode
-from akshi_mesh.api.errors import FileNotAvailable, NotFound
+from akshi_mesh.api.errors import Damaged, FileNotAvailable, NotFound
 from akshi_mesh.api.operation import BRIEF_WAIT_S
 from akshi_mesh.api.raw import CHUNK_BYTES
+from akshi_mesh.api.running_hash import RunningHash
 from akshi_mesh.client.files import OnProgress, TransferProgress
 from akshi_mesh.client.requests import RequestSender, run_blocking
-from akshi_mesh.errors import UsageError
+from akshi_mesh.errors import Error, UsageError
 from akshi_mesh.features.files import operations
 
 if TYPE_CHECKING:
@@ -31,7 +32,8 @@ class AsyncFileDownload:
     """An open file. ``async for`` yields its chunks, and ``async with`` closes it.
 
     A read resumes after a broken connection. It raises `NoNode` or `NotFound` if it cannot, and
-    never ends early. The file's writer chose `filename` and `media_type`, so distrust them.
+    never ends early. Reading the whole file raises `Damaged` before its last bytes if its hash is
+    wrong. The file's writer chose `filename` and `media_type`, so distrust them.
     """
 
     def __init__(
@@ -56,6 +58,7 @@ class AsyncFileDownload:
         self._connection: NodeConnection | None = None
         self._received = 0  # the offset at which `_buffer` ends
         self._buffer = bytearray()
+        self._hashed = RunningHash()
 
     async def __aenter__(self) -> Self:
         return self
@@ -73,8 +76,13 @@ class AsyncFileDownload:
 
     async def read(self, size: int = -1) -> bytes:
         """Return the next `size` bytes, or all that remain. Cancelling this loses no data."""
-        while self._received < self.size_bytes and not 0 <= size <= len(self._buffer):
-            await self._requests.with_retries(self._receive)
+        try:
+            while self._received < self.size_bytes and not 0 <= size <= len(self._buffer):
+                await self._requests.with_retries(self._receive)
+        except Damaged:
+            self._received = self.tell()  # another read must not return the buffered bytes
+            self._buffer.clear()
+            raise
         data = bytes(memoryview(self._buffer)[: None if size < 0 else size])
         del self._buffer[: len(data)]
         return data
@@ -123,9 +131,13 @@ class AsyncFileDownload:
             chunk = await self._requests.read(connection)
             if len(chunk) > self.size_bytes - self._received or (self.size_bytes and not chunk):
                 raise NoNode(f"the download of {self.filename!r} had the wrong size")
+            self._hashed.add(self._received, chunk)
+            is_last = self._received + len(chunk) == self.size_bytes
+            if is_last and self._hashed.refutes(self.size_bytes, self.sha256):
+                await self._refuse()
             self._buffer += chunk
             self._received += len(chunk)
-            if self._received == self.size_bytes:
+            if is_last:
                 if chunk:
                     await self._requests.read(connection)  # the end frees the connection
                 self.close()
@@ -134,6 +146,19 @@ class AsyncFileDownload:
             raise
         self._requests.note_answer()
         self._report("download", self._received)
+
+    async def _refuse(self) -> NoReturn:
+        """Raise Damaged, after asking the node to check its copy.
+
+        The node cannot check a download that took several requests.
+        """
+        self.close()
+        with suppress(Error):  # an older node lacks the operation
+            await self._requests.call(operations.verify, self._which)
+        raise Damaged(
+            f"the file {self.filename!r} is damaged: its bytes do not match the hash in its entry",
+            hint="download it again; if that fails too, see: akshi-node status",
+        )
 
     async def _request(self) -> NodeConnection:
         """Ask for the rest of the file, and wait for as long as the node's fetch advances."""

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from sandbox.ports import SecretsPort
     from sandbox.rules.endpoint import Url
     from sandbox.rules.secrets import SecretBinding
+    from sync.journal.messages import Policy
     from sync.storage.database import Database
 
 
@@ -96,7 +97,7 @@ class DevicesHomeProvider(Protocol):
 
 class FilesHomeProvider(Protocol):
     def check(
-        self, home: Home, database: Database, *, hashes: bool
+        self, home: Home, config: Config, database: Database, *, hashes: bool
     ) -> tuple[list[Finding], list[str]]:
         """Check the files of entries. Return the findings, and the names of the lost files."""
 
@@ -104,6 +105,9 @@ class FilesHomeProvider(Protocol):
         self, home: Home, config: Config, database: Database, *, everything: bool
     ) -> list[tuple[str, str]]:
         """Return two paths in `files_path` for each file: its own, and one to try first."""
+
+    def absent_holders(self, home: Home, config: Config, database: Database) -> list[str]:
+        """Return a warning for each long absent peer whose files a backup omits."""
 
 
 class GrantHomeProvider(Protocol):
@@ -154,6 +158,11 @@ class ServiceHomeProvider(Protocol):
         """Check the home's systemd unit, for `doctor`."""
 
 
+class TrustHomeProvider(Protocol):
+    def stored_policy(self, home: Home, config: Config, database: Database) -> Policy:
+        """Return who may read and write journals, except through grants. Raises IdentityError."""
+
+
 class AssistantHomeProvider(Protocol):
     def add_note(self, note: CopiedNote, *, is_preview: bool) -> str:
         """Add a note, and return its path below the folder, or "" if it is already there.
@@ -180,6 +189,7 @@ class HomeHooks:
     proxy: ProxyHomeProvider
     secrets: SecretsHomeProvider
     service: ServiceHomeProvider
+    trust: TrustHomeProvider
     assistant: AssistantHomeProvider | None = None  # None if its package is absent
 
     def __init__(self) -> None:

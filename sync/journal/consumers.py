@@ -19,6 +19,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from sync.journal.entry import EntryPlace
 from sync.journal.tables.file_waits import FileWait, FileWaitTable
+from sync.journal.tables.files import FileTable
 from sync.journal.tables.handled import REPORTS, EntryRange, HandledTable
 from sync.journal.tables.set_aside import SET_ASIDE_MAX, SetAsideTable
 from sync.sql import SqlConnection
@@ -90,10 +91,10 @@ class NextBatch(NamedTuple):
 class JournalConsumers:
     """Chooses each consumer's next batch, and records what became of it."""
 
-    def __init__(self, database: SqlConnection) -> None:
+    def __init__(self, database: SqlConnection, files: FileTable | None = None) -> None:
         self._db = database
         self.handled = HandledTable(database)
-        self.aside = SetAsideTable(database)
+        self.aside = SetAsideTable(database, files)
         self.file_waits = FileWaitTable(database)
         self.errors: dict[str, str] = {}  # the failure code of each consumer's latest task
         self.received: set[bytes] = set()  # the tasks whose current attempt has got its entries
@@ -133,6 +134,7 @@ class JournalConsumers:
 
     def remove(self, name: str) -> None:
         self._db.execute("DELETE FROM consumers WHERE name = ?", (name,))
+        self.aside.drop_all(name)
         self.handled.forget(name)
 
     def sizing(self, consumer: Consumer) -> str:

@@ -36,6 +36,7 @@ from sync.journal.entry import (
     is_erasures,
 )
 from sync.journal.erasures import JournalErasures
+from sync.journal.file_copies import FileCopies
 from sync.journal.fork_search import ForkSearch
 from sync.journal.members import MemberPolicy, NoFleets
 from sync.journal.messages import (
@@ -105,7 +106,8 @@ class JournalEngine(JournalWriter):
         receiver = EntryReceiver(store, admission, quotas, self.patches, network=network)
         self.delivered = DeliveredLogs(store, self._sharing, me)
         self._network = network
-        self.retention = JournalRetention(store, quotas)
+        copies = FileCopies(store.database, policy.may_sync, admission.admits_node)
+        self.retention = JournalRetention(store, quotas, copies)
         self.peers = JournalPeers(store, self._sharing, policy)
         # Returns the journals to announce to a peer as shared with all own devices.
         self.device_journals = self._sharing.device_journals

@@ -161,7 +161,8 @@ class JournalErasures:
     def apply(self, journal: str, due: Sequence[tuple[Log, int]]) -> None:
         """Delete the entries at each (log, index), for which the caller stored an erasure."""
         self.store.tombstones.reports.add(journal, (EntryPlace(log.id, seq) for log, seq in due))
-        SetAsideTable(self.store.database).erase(EntryPlace(log.id, seq) for log, seq in due)
+        aside = SetAsideTable(self.store.database, self.store.files)
+        aside.erase(EntryPlace(log.id, seq) for log, seq in due)
         for log, seq in due:
             if freed_bytes := self.store.tombstones.replace_entry(log, seq):
                 self.quotas.release(log.name, freed_bytes)

@@ -9,6 +9,7 @@ from typing import Final
 
 from sync.hook import Hook
 from sync.journal.entry import due_until, time_at
+from sync.journal.file_copies import FileCopies
 from sync.journal.quota import ENTRY_OVERHEAD_BYTES, NodeQuotas
 from sync.journal.store import JournalStore
 from sync.journal.tables.handled import HandledTable
@@ -24,9 +25,10 @@ SPARED_LOGS_MAX: Final = 64  # examined per call; any others wait until a consum
 class JournalRetention:
     """Removes old journal entries, and frees the storage quota that they used."""
 
-    def __init__(self, store: JournalStore, quotas: NodeQuotas) -> None:
+    def __init__(self, store: JournalStore, quotas: NodeQuotas, copies: FileCopies) -> None:
         self._store = store
         self._quotas = quotas
+        self._copies = copies
         self.unsynced = UnsyncedEntries(store.database)
         self._handled = HandledTable(store.database)
         self.spared: set[str] = set()  # the journals that exceed their limit because of a consumer
@@ -115,7 +117,7 @@ class JournalRetention:
                 needed = end
             else:
                 self.spared.add(log.name.journal)
-            only_here = self._store.files.first_only_here(log, needed)
+            only_here = self._copies.first_only_here(log, needed)
             if only_here < needed and self.is_shared(log.name.journal):
                 self.spared_for_files.add(log.name.journal)
                 needed = only_here

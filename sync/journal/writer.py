@@ -81,7 +81,7 @@ class JournalWriter:
         assert len(run) == EPOCH_BYTES
         self.store = store
         self._run = store.arrivals.run = run
-        self.consumers = JournalConsumers(store.database)
+        self.consumers = JournalConsumers(store.database, store.files)
         self._authors = authors
         self._random = random
         self.clock: Final = HybridClock(store.entries.last_time(due_until(now.wall_ms)))

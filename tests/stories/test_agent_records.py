@@ -213,3 +213,38 @@ def test_owner_skips_an_entry_whose_file_is_lost(tier, consuming):
     tier.node.must("schedule", "run", "plain1", "--skip")
     wait_until(lambda: orders(tier).get("after"), "the next entry")
     assert consumer(tier).set_aside == 0
+
+
+def attach_damaged(tier, record_id, size_bytes):
+    """Attach a file to a record, change one byte on disk, and return the file's path."""
+
+    def stored():
+        paths = tier.node.home.glob("entry-files/*")
+        return [path for path in paths if path.stat().st_size == size_bytes]
+
+    orders(tier).update(record_id, {"a": File(bytes(size_bytes))})
+    wait_until(stored, "the file")
+    (path,) = stored()
+    with path.open("r+b") as file:
+        file.write(b"x")
+    return path
+
+
+@pytest.mark.parametrize("tier", [1, 2], indirect=True)
+@pytest.mark.parametrize("order", ["", "file.seek(-1, 2); file.read(); file.seek(0); "])
+def test_agent_cannot_read_all_of_a_damaged_file(tier, order):
+    size_bytes = 1_500_000 + tier.number + len(order)
+    path = attach_damaged(tier, str(size_bytes), size_bytes)
+    code = (
+        f"def read(file): {order}file.read()\nout = fault(read, orders.open('{size_bytes}', 'a'))"
+    )
+    assert "is damaged" in tier.run(code)
+    assert path.with_suffix(".damaged").exists()
+
+
+def test_consumer_waits_for_a_damaged_file(tier, consuming):
+    attach_damaged(tier, "rotten", 1_600_000)
+    tier.client.append("inbox", "orders.open('rotten', 'a').read()")
+    wait_until(lambda: consumer(tier).waits_for == "file", "a waiting consumer")
+    assert consumer(tier).set_aside == 0
+    tier.node.must("schedule", "run", "plain1", "--skip")

@@ -112,6 +112,9 @@ def _add_entry_files(home: Home, config: "Config", snapshot: HomeSnapshot, which
         select = home_hooks().files.to_back_up
         files = select(home, config, database, everything=which == "all")
         snapshot.files_at_peers = len(select(home, config, database, everything=True)) - len(files)
+        if snapshot.files_at_peers:
+            for warning in home_hooks().files.absent_holders(home, config, database):
+                snapshot.leave_out(warning)
     if files and which == "none":
         snapshot.leave_out(FILES_LEFT_OUT)
         return

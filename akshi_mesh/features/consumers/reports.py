@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
+from akshi_mesh.cli.output import size
 from akshi_mesh.features.schedule.config import consumer_name
 from akshi_mesh.features.schedule.listing import ScheduleListing
 from akshi_mesh.features.schedule.operations import ScheduleInfo
@@ -83,9 +84,11 @@ class ConsumerReports:
         if not (count := self._consumers.aside.count(consumer.name)):
             return ""
         is_full = self._consumers.is_full(consumer)
+        file_bytes = self._consumers.aside.file_bytes(consumer.name)
+        files = f", whose files take {size(file_bytes)}" if file_bytes else ""
         return (
             f"consumer {consumer.schedule} has set aside {_entries(count)} of journal "
-            f"{consumer.journal}{', and has no space for more' if is_full else ''}; "
+            f"{consumer.journal}{files}{', and has no space for more' if is_full else ''}; "
             f"to list them: akshi-node schedule aside {consumer.schedule}"
         )
 

@@ -10,6 +10,7 @@ import trio
 from akshi_mesh.features.directory.operations import Machine
 from akshi_mesh.process.machine_clock import settled
 from identity.keys import Did
+from sandbox.pacing.signal import Signal
 from sync.clock import DAY_MS
 from sync.errors import StoreError
 from sync.storage.database import Database
@@ -21,6 +22,7 @@ CREATE TABLE IF NOT EXISTS directory_sightings (
 ) STRICT, WITHOUT ROWID
 """
 STORE_S: Final = 60.0  # after a crash, a stored time can be this much too early
+GATHER_S: Final = 1.0  # peers that return together share a transaction
 KEPT_MS: Final = 366 * DAY_MS
 
 
@@ -36,6 +38,7 @@ class Sightings:
     now_ms: Callable[[], int]
     _linked: set[bytes] = field(default_factory=set)
     _unstored: dict[bytes, int] = field(default_factory=dict)
+    _has_returned: Signal = field(default_factory=Signal)
 
     def added_to(self, machine: Machine) -> Machine:
         """Return a copy of `machine` with its software version and last-seen time filled in."""
@@ -49,6 +52,9 @@ class Sightings:
         return seen_ms or self.database.value(sql, (key,))
 
     def link_up(self, peer: bytes) -> None:
+        # `backup` and `fsck` read the table, and must not report a linked peer as long absent.
+        if self.now_ms() - (self.seen_ms(peer) or 0) > DAY_MS:
+            self._has_returned.notify()
         self._linked.add(peer)
 
     def link_room(self, peer: bytes) -> None:
@@ -65,8 +71,10 @@ class Sightings:
         task_status.started()
         try:
             while True:
-                await trio.sleep(STORE_S)
+                with trio.move_on_after(STORE_S):
+                    await self._has_returned.wait()
                 self._store()
+                await trio.sleep(GATHER_S)
         finally:
             self._store()
 

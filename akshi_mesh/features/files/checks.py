@@ -3,29 +3,27 @@
 import errno
 import hashlib
 import os
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from akshi_mesh.api.findings import failed, passed, warned
 from akshi_mesh.api.shapes import Finding
+from akshi_mesh.config.model import Config
+from akshi_mesh.features.files.copies import StoredCopies
 from akshi_mesh.features.files.folder import DAMAGED, FileFolder, sizes_in
-from akshi_mesh.features.journal.shares import OWN_DEVICES, shares_by_journal
 from akshi_mesh.process.home import Home
-from akshi_mesh.process.machine_clock import wall_ms
-from identity.errors import IdentityError
-from identity.files import load_trust
 from sync.journal.tables.files import IS_AT_PEER, FileRow, FileTable
 from sync.storage.database import Database
-
-if TYPE_CHECKING:
-    from akshi_mesh.config.model import Config
 
 SHOWN_MAX: Final = 20
 _REMEDY: Final = "connect a peer that has the file, or restore a backup"
 
 
-def check_files(home: Home, database: Database, *, hashes: bool) -> tuple[list[Finding], list[str]]:
+def check_files(
+    home: Home, database: Database, *, hashes: bool, config: Config | None = None
+) -> tuple[list[Finding], list[str]]:
     """Return the findings, and the names of the lost files. `hashes` also sets those aside."""
     table = FileTable(database)
     folder = FileFolder(home.files_path)
@@ -51,12 +49,26 @@ def check_files(home: Home, database: Database, *, hashes: bool) -> tuple[list[F
         checked = "hashes" if hashes else "sizes"
         why = f"{len(held) - len(findings)} of {len(held)} {checked} match"
         findings[SHOWN_MAX:] = [warned("files", why, "") if findings else passed("files", why)]
-    if count := len(table.select(f"sponsor IS NULL AND NOT {IS_AT_PEER}")):
-        findings.append(warned("files", f"{count} neither here nor at a known peer", _REMEDY))
+    findings += _check_copies(table, StoredCopies(home, config or Config(), database))
     if count := sum(not table.named(name) for name in sizes_in(folder.path)):
         why = f"{count} kept in {folder.path}, although damaged or without an entry"
         findings.append(warned("files", why, ""))
     return findings, lost
+
+
+def _check_copies(table: FileTable, copies: StoredCopies) -> Iterator[Finding]:
+    if count := len(table.select(f"sponsor IS NULL AND NOT {IS_AT_PEER}")):
+        yield warned("files", f"{count} neither here nor at a known peer", _REMEDY)
+    fetchable = copies.for_fetching()
+    listed = table.select(f"sponsor IS NULL AND {IS_AT_PEER}")
+    if count := sum(row not in fetchable for row in listed):
+        why = (
+            f"{count} only at peers that may not serve them, because this node does not share "
+            "their journal with that peer, or with their author"
+        )
+        yield warned("files", why, "restore a backup that has them, or copy them at that peer")
+    for why in copies.absent({**fetchable, **copies.for_backup()}):
+        yield warned("files", why, "connect it, or run: akshi-node backup FILE --files")
 
 
 def _damage(folder: FileFolder, row: FileRow, *, hashes: bool) -> str:
@@ -80,29 +92,14 @@ def mark_absent(database: Database) -> int:
 
 
 def files_to_back_up(
-    home: Home, config: "Config", database: Database, *, everything: bool
+    home: Home, config: Config, database: Database, *, everything: bool
 ) -> list[tuple[str, str]]:
     """Return the files without a second copy, as (path to restore, path that is tried first)."""
-    copied: set[int] = set()
-    scopes = {journal.name: journal.scope for journal in config.journals}
-    with suppress(IdentityError):  # no peer counts then
-        trust = load_trust(home.path)
-        shares = shares_by_journal(trust, (), scopes=scopes, now_ms=wall_ms(), name_of=bytes.hex)
-        sql = "SELECT peer, journal FROM journal_file_peers WHERE mode & 3 = 3"
-        for peer, journal in () if everything else database.rows(sql):
-            entry = trust.lookup(peer, wall_ms())
-            names = {peer.hex(), OWN_DEVICES} if entry and entry.approves else {peer.hex()}
-            if any(share["name"] in names for share in shares.get(journal, ())):
-                rows = database.rows(
-                    "SELECT id FROM journal_file_holders CROSS JOIN journal_files ON id = file"
-                    " WHERE peer = ? AND journal = ?",
-                    (peer, journal),
-                )
-                copied.update(file for (file,) in rows)
+    copied = {} if everything else StoredCopies(home, config, database).for_backup()
     sql = "SELECT 'incoming/' || id FROM file_uploads WHERE nonce IS NOT NULL AND stored IS NULL"
     staged = [(path, path) for (path,) in database.rows(sql)]
     return staged + [
         (row.stored, f"incoming/{row.upload}" if row.upload else row.stored)
         for row in FileTable(database).select("sponsor IS NOT NULL")
-        if row.id not in copied
+        if row not in copied
     ]

@@ -13,4 +13,11 @@ class FileHasSecret(Denied):
 
 
 class WrongBytes(Damaged):
-    """The received bytes are not those that the entry describes."""
+    """The received or stored bytes are not those that the entry describes."""
+
+
+def file_damaged(name: str) -> Damaged:
+    return Damaged(
+        f"the file {name!r} is damaged: its bytes do not match the hash in its entry",
+        hint="try again once the node has fetched it from a peer; see: akshi-node status",
+    )

@@ -20,7 +20,7 @@ from sandbox.rules.secrets import Search
 
 CHUNK_BYTES: Final = 1 << 20  # per thread switch, which then costs a tenth of hashing them
 FREE_BYTES_MIN: Final = 256 << 20  # left for node.db, or a tenth of a small disk
-DAMAGED: Final = ".damaged"  # ends the name of a file that `fsck` has set aside
+DAMAGED: Final = ".damaged"  # ends the name of a file whose hash was wrong
 
 
 class FileFolder:
@@ -42,6 +42,16 @@ class FileFolder:
                 (self.incoming / name).rename(self.path / stored)
                 (self.path / f"{stored}{DAMAGED}").unlink()
         self._flush(self.path)
+
+    def quarantine(self, stored: str, upload: str | None, hashed: os.stat_result) -> bool:
+        """Rename a damaged file, unless it is no longer the one that was `hashed`."""
+        paths = [self.path / stored, *([self.incoming / upload] if upload else [])]
+        for path in paths:
+            with suppress(FileNotFoundError):
+                if os.path.samestat(path.stat(), hashed):
+                    path.rename(self.path / f"{stored}{DAMAGED}")  # it may be the only copy
+                    return True
+        return False
 
     def unlink(self, names: Iterable[str]) -> None:
         for name in names:

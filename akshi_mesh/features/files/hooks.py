@@ -12,12 +12,14 @@ if TYPE_CHECKING:
     from sync.storage.database import Database
 
 
-def check(home: Home, database: Database, *, hashes: bool) -> tuple[list[Finding], list[str]]:
+def check(
+    home: Home, config: Config, database: Database, *, hashes: bool
+) -> tuple[list[Finding], list[str]]:
     from akshi_mesh.features.files.checks import check_files
 
     if not database.has_table("journal_files"):
         return [], []
-    return check_files(home, database, hashes=hashes)
+    return check_files(home, database, hashes=hashes, config=config)
 
 
 def fill(hooks: HomeHooks) -> None:
@@ -42,3 +44,15 @@ def to_back_up(
     if not database.has_table("journal_files"):
         return []
     return files_to_back_up(home, config, database, everything=everything)
+
+
+def absent_holders(home: Home, config: Config, database: Database) -> list[str]:
+    from akshi_mesh.features.files.copies import StoredCopies
+
+    if not database.has_table("journal_files"):
+        return []
+    copies = StoredCopies(home, config, database)
+    return [
+        f"{why}; to include them: akshi-node backup FILE --files"
+        for why in copies.absent(copies.for_backup())
+    ]

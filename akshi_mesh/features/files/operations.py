@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, TypedDict
 
-from akshi_mesh.api.errors import NotFound
+from akshi_mesh.api.errors import Damaged, NotFound
 from akshi_mesh.api.operation import Caller, Operations
 from akshi_mesh.api.raw import STALL_S, RawBody, RawResult
 
@@ -55,11 +55,14 @@ async def download(
     """Return a file of an entry as a raw response body.
 
     The node waits up to `wait_s` for a file that it must fetch. With `sha256`, it refuses a
-    different file, which a place can name after a fork.
+    different file, which a place can name after a fork. From offset 0, a damaged file is refused,
+    or its body ends early.
     """
     from sync.journal.entry import EntryPlace
 
     caller.check_journal(journal)
+    if offset:
+        files.store.damaged.check_resumption((journal, place, index, offset))
     is_token = caller.client is not None
     opened = await files.open(
         journal, EntryPlace.parse(place), index, offset=offset, wait_s=wait_s, scan_secrets=is_token
@@ -67,7 +70,26 @@ async def download(
     if sha256 not in {None, opened.file.sha256}:
         await opened.aclose()
         raise NotFound(f"file {index} of entry {place} has a different hash")
-    return RawResult(opened.file.size_bytes - offset, opened.read, opened.aclose)
+
+    async def read() -> bytes:
+        try:
+            return await opened.read()
+        except Damaged:
+            files.store.damaged.note_cut((journal, place, index, opened.offset), opened.file.name)
+            raise
+
+    return RawResult(opened.file.size_bytes - offset, read, opened.aclose)
+
+
+@operations.reads(for_clients=True, timeout_s=PATIENT_S)
+async def verify(
+    files: "FileService", caller: Caller, journal: str, place: str, index: int = 0
+) -> bool:
+    """Hash a stored file, and return whether it is here and sound. A bad one is fetched again."""
+    from sync.journal.entry import EntryPlace
+
+    caller.check_journal(journal)
+    return await files.verify(journal, EntryPlace.parse(place), index)
 
 
 @operations.reads(for_clients=True)

@@ -49,7 +49,10 @@ class FileService:
     def store(self) -> "FileStore":
         from akshi_mesh.features.files.store import FileStore
 
-        return FileStore(self.state)
+        store = FileStore(self.state)
+        if node := self._node:
+            store.damaged.refetch = lambda row: self.exchange.reads.want(row, node.me)
+        return store
 
     @cached_property
     def uploads(self) -> "FileUploads":
@@ -108,16 +111,25 @@ class FileService:
         wait_s: float = 0,
         scan_secrets: bool = False,
     ) -> "OpenedFile":
-        """Open a file of an entry. Raises NotFound, FileNotAvailable or FileHasSecret."""
-        row = self.table.find(journal, place, index)
-        if row is not None and not row.is_held:
+        """Open a file of an entry. Raises NotFound, FileNotAvailable, FileHasSecret or Damaged."""
+        row = self._row(journal, place, index)
+        if not row.is_held:
             with trio.move_on_after(wait_s if wait_s > 0 else 0):
                 await self.fetch(row)
-            row = self.table.find(journal, place, index)
+            row = self._row(journal, place, index)
+        return await self._reader.open(row, offset=offset, scan_secrets=scan_secrets)
+
+    async def verify(self, journal: str, place: EntryPlace, index: int) -> bool:
+        """Hash a file, and return whether it is here and sound. Raises NotFound."""
+        row = self._row(journal, place, index)
+        return row.is_held and await self._reader.verify(row)
+
+    def _row(self, journal: str, place: EntryPlace, index: int) -> FileRow:
+        row = self.table.find(journal, place, index)
         if row is None:
             why = f"journal {journal[:64]!r} has no file {index} in entry {place}"
             raise NotFound(f"{why}; the entry may have been erased or removed")
-        return await self._reader.open(row, offset=offset, scan_secrets=scan_secrets)
+        return row
 
     def fetched_bytes(self, journal: str, place: EntryPlace, index: int) -> int:
         """Return how much of a file is here. An unknown file has no bytes."""

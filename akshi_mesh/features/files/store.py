@@ -9,6 +9,7 @@ from weakref import WeakValueDictionary
 import trio
 
 from akshi_mesh.api.errors import Damaged, NotFound
+from akshi_mesh.features.files.damage import DamagedFiles
 from akshi_mesh.features.files.errors import FilesFull, WrongBytes
 from akshi_mesh.features.files.folder import FileAppender, FileFolder
 from akshi_mesh.features.journal.limits import QUOTA_WARNED
@@ -40,6 +41,7 @@ class FileStore:
         self.claims: dict[str, tuple[bytes, int]] = {}
         self.partials = WeakValueDictionary[str, PartialFile]()  # for reporting progress
         self.moving = trio.Lock()  # held to unlink files, or to move uploads
+        self.damaged = DamagedFiles(self)
 
     def sponsor_of(self, row: FileRow) -> bytes:
         """Return the quota for a file that did not come from an upload."""
@@ -70,6 +72,7 @@ class FileStore:
             )
 
     def warnings(self) -> Iterator[str]:
+        yield from self.damaged.warnings()
         quota_mb = self.state.quota_mb
         sql = "SELECT * FROM journal_file_usage WHERE bytes >= ? ORDER BY bytes DESC LIMIT ?"
         for sponsor, used in self.database.rows(sql, (QUOTA_WARNED * (quota_mb << 20), SHOWN_MAX)):

@@ -9,7 +9,7 @@ from typing import Final, NoReturn
 
 import trio
 
-from akshi_mesh.features.files.folder import sizes_in
+from akshi_mesh.features.files.folder import DAMAGED, sizes_in
 from akshi_mesh.features.files.store import FileStore
 from akshi_mesh.process.containment import contained
 from sync.errors import JournalError
@@ -59,6 +59,9 @@ class FileSweeper:
                         self._table.set_sponsor(row.stored, sponsor)
             after = rows[-1].id
         self._spare = sizes
+        self._adopt_set_aside()
+        damaged = (name.removesuffix(DAMAGED) for name in sizes if name.endswith(DAMAGED))
+        self._store.damaged.names.update(damaged)
         await self.purge()
 
     def _list_backlog(self) -> None:
@@ -68,6 +71,14 @@ class FileSweeper:
                 if (log := journals.log(key)) and journals.entries.has(log, seq):
                     (data,) = journals.entries.read(log, seq, seq + 1)
                     self._table.add(log, [(seq, data)])
+
+    def _adopt_set_aside(self) -> None:
+        """List the spare files of set-aside entries. A repair lists only the journals' entries."""
+        journals = self._state.journals.store
+        with self._db.transaction():
+            for place in set(filter(None, map(_place_of, self._spare))):
+                if log := journals.log(place.log):
+                    self._table.add_set_aside(log, place.seq)
 
     def _adopt(self, row: FileRow) -> None:
         if self._spare.pop(row.stored, None) == row.size_bytes:
@@ -119,12 +130,20 @@ class FileSweeper:
         await self.sweep()
 
     def _is_deleted(self, name: str) -> bool:
-        try:
-            place = EntryPlace.parse(":".join(name.split("-")[:2]))
-        except JournalError:
-            return False  # the node did not write this file
+        if (place := _place_of(name)) is None:
+            return False
+        if self._table.named(name.removesuffix(DAMAGED)):  # such as that of a set-aside entry
+            return False
         sql = (
             "SELECT 1 FROM journal_logs WHERE key = ?1 AND (removed > ?2 OR EXISTS"
             " (SELECT 1 FROM journal_tombstones WHERE log = id AND seq = ?2 AND is_erased))"
         )
         return bool(self._db.value(sql, place))
+
+
+def _place_of(name: str) -> EntryPlace | None:
+    """Return the place in a file's name, or None if the node did not write that file."""
+    try:
+        return EntryPlace.parse(":".join(name.split("-")[:2]))
+    except JournalError:
+        return None

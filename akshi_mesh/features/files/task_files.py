@@ -2,18 +2,20 @@
 
 import re
 import secrets
-from collections.abc import AsyncIterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
 import trio
 
-from akshi_mesh.api.errors import NotFound
+from akshi_mesh.api.errors import Damaged, NotFound
+from akshi_mesh.api.running_hash import RunningHash
 from akshi_mesh.features.files.errors import FileNotAvailable, FilesFull
 from akshi_mesh.features.files.reading import OpenedFile
 from akshi_mesh.features.files.service import FileService
 from akshi_mesh.features.journal.operations import FileSource
+from sandbox.call_report import CallReport
 from sandbox.capabilities.base import CallContext
 from sandbox.capabilities.blobs import CALL_BYTES_MAX
 from sandbox.capabilities.records import ReadFilePiece, WriteFilePiece
@@ -22,6 +24,7 @@ from sync.journal.entry import EntryPlace
 
 FETCH_WAIT_S: Final = 30.0  # long enough to dial a peer
 CONSUMER_WAIT_S: Final = 3.0  # other writers' entries wait meanwhile
+HASHES_MAX: Final = 64  # per task; an evicted file is hashed again when its end is read
 _STAGED: Final = re.compile(r"staged:([0-9]{1,39})")
 
 
@@ -41,18 +44,32 @@ class TaskFiles:
         self._nursery = nursery
         self._incoming: dict[bytes, _IncomingUpload] = {}
         self._results: dict[bytes, dict[str, str | Exception]] = {}  # upload IDs, by task and name
+        self._hashes: dict[bytes, dict[tuple[str, int], RunningHash]] = {}  # by task and file
 
     async def describe_held(
         self, context: CallContext, journal: str, place: str, index: int
     ) -> EntryFile:
         """Return the description of a file that can be read, after fetching it if necessary."""
+        self._hashes.get(context.task.id, {}).pop((place, index), None)
         async with await self._open(context, journal, place, index) as opened:
             return opened.file
 
     async def read(self, context: CallContext, call: ReadFilePiece) -> bytes:
         async with await self._open(context, call.journal, call.place, call.index) as opened:
+            # Each piece opens the file anew, so the task keeps the hash. An agent caches pieces,
+            # and may read the last one first, so that one always needs the whole file's hash.
+            hashes = self._hashes.setdefault(context.task.id, {})
+            key = (call.place, call.index)
+            opened.hashed = hashes.pop(key, opened.hashed)  # no two threads may share it
+            opened.hashes_skipped = True
             opened.offset = call.offset
-            return await opened.read(CALL_BYTES_MAX)
+            try:
+                with _noting_missing(context, call.journal, call.place, call.index):
+                    return await opened.read(CALL_BYTES_MAX)
+            finally:  # after a mismatch too, because the agent still has the damaged pieces
+                hashes[key] = opened.hashed
+                if len(hashes) > HASHES_MAX:
+                    del hashes[next(iter(hashes))]
 
     async def _open(self, context: CallContext, journal: str, place: str, index: int) -> OpenedFile:
         if staged := _STAGED.fullmatch(place):
@@ -64,17 +81,11 @@ class TaskFiles:
             if row is None or index not in range(len(files := content_of(*row[1:]).files)):
                 raise NotFound("this task has staged no such file")
             return await self._files.uploads.open(row[0], index, files[index])
-        consumers = context.ports.consumers
-        report = consumers.report_of(context.task.id) if consumers else None
-        wait_s = CONSUMER_WAIT_S if report else FETCH_WAIT_S
-        try:
+        wait_s = CONSUMER_WAIT_S if _report_of(context) else FETCH_WAIT_S
+        with _noting_missing(context, journal, place, index):
             return await self._files.open(
                 journal, EntryPlace.parse(place), index, wait_s=wait_s, scan_secrets=True
             )
-        except (FileNotAvailable, FilesFull):
-            if report:
-                report.missing_file = (journal, place, index)
-            raise
 
     async def write(self, context: CallContext, call: WriteFilePiece, name: str) -> None:
         """Add a piece to the upload `name`. If the upload has failed, `describe` says why."""
@@ -147,12 +158,29 @@ class TaskFiles:
         return result
 
     def forget(self, task_id: bytes) -> None:
+        self._hashes.pop(task_id, None)
         if incoming := self._incoming.pop(task_id, None):
             incoming.scope.cancel()
         if results := self._results.pop(task_id, None):
             self._files.uploads.discard(
                 found for found in results.values() if isinstance(found, str)
             )
+
+
+def _report_of(context: CallContext) -> CallReport | None:
+    consumers = context.ports.consumers
+    return consumers.report_of(context.task.id) if consumers else None
+
+
+@contextmanager
+def _noting_missing(context: CallContext, journal: str, place: str, index: int) -> Iterator[None]:
+    """Let a consumer wait for a file that must be fetched, instead of blaming its entry."""
+    try:
+        yield
+    except (FileNotAvailable, FilesFull, Damaged):
+        if not _STAGED.fullmatch(place) and (report := _report_of(context)):
+            report.missing_file = (journal, place, index)
+        raise
 
 
 def _owner(context: CallContext) -> str:

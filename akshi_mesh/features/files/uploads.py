@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest, Damaged, NotFound
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.features.files.errors import FilesFull
 from akshi_mesh.features.files.folder import FileAppender, SecretScan
@@ -111,13 +111,7 @@ class FileUploads:
 
         opened = await self._open_file(journal, place, index, wait_s=COPY_WAIT_S)
         async with opened, aclosing(chunks()) as stream:
-            upload = await self.receive(owner, journal, stream, size_bytes=opened.file.size_bytes)
-        if upload.sha256 != opened.file.sha256:
-            self.discard([upload.id])
-            raise Damaged(
-                f"the file {opened.file.name!r} is damaged", hint="akshi-node fsck --hashes"
-            )
-        return upload
+            return await self.receive(owner, journal, stream, size_bytes=opened.file.size_bytes)
 
     def describe(self, owner: str, journal: str, source: FileSource) -> EntryFile:
         """Return an upload's description. Raises NotFound unless it is `owner`'s."""

@@ -485,7 +485,7 @@ def fsck(
                 report["findings"] += _recover(session.home.database_path, recover, report, network)
             if compact and session.home.database_path.exists():
                 report["findings"].append(_compact(session.home.database_path, report))
-            report["findings"] += check_entry_files(session.home, hashes)[0]
+            report["findings"] += check_entry_files(session.home, config, hashes)[0]
             found = check_databases_offline(session.home, minimum=config.sandbox.for_workers)
             report = report_of([*check_presence(session.home), *report["findings"], *found])
     print_report(session, report, what="fsck")

@@ -19,6 +19,7 @@ import trio
 
 from akshi_mesh.api.findings import failed, passed, report_of
 from akshi_mesh.api.shapes import CheckReport, Finding
+from akshi_mesh.config.model import Config
 from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.features.node.salvage import finding_of, salvage
 from akshi_mesh.process.home import Home
@@ -76,14 +77,14 @@ def find_in_store(reader: Database, *, network: str) -> Iterator[Finding]:
         yield failed("records of agents", why, remedy)
 
 
-def check_entry_files(home: Home, hashes: bool) -> tuple[list[Finding], list[str]]:
+def check_entry_files(home: Home, config: Config, hashes: bool) -> tuple[list[Finding], list[str]]:
     """Return the findings about the files of entries, and the names of those that are lost."""
     if home.database_path.exists():
         with (
             contextlib.suppress(DatabaseDamaged),  # the check of the database reports it
             contextlib.closing(Database.read_only(str(home.database_path))) as database,
         ):
-            return home_hooks().files.check(home, database, hashes=hashes)
+            return home_hooks().files.check(home, config, database, hashes=hashes)
     return [], []
 
 

@@ -490,7 +490,9 @@ class NodeService:
             DatabaseDamaged: Part of the node's database is unreadable, so the node must stop.
         """
         findings = await trio.to_thread.run_sync(self._check_store)
-        of_files, lost = await trio.to_thread.run_sync(check_entry_files, self._home, hashes)
+        of_files, lost = await trio.to_thread.run_sync(
+            check_entry_files, self._home, self._node.config, hashes
+        )
         for name in lost:
             with self._node.database.transaction():
                 self._node.mesh.journals.store.files.set_sponsor(name, None)

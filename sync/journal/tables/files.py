@@ -72,6 +72,15 @@ _SELECT: Final = (
 )
 IS_AT_PEER: Final = "EXISTS (SELECT 1 FROM journal_file_holders WHERE file = f.id)"
 IS_VISIBLE: Final = "f.seq < (SELECT visible FROM journal_logs WHERE key = f.log)"
+# The entry is visible and in its journal. A removed entry still has files while it is set aside.
+IS_SHOWN: Final = (
+    "EXISTS (SELECT 1 FROM journal_logs WHERE key = f.log AND f.seq >= removed AND f.seq < visible)"
+)
+_IS_ASIDE: Final = "EXISTS (SELECT 1 FROM consumer_aside a WHERE (a.log, a.seq) = (f.log, f.seq))"
+_ENTRY: Final = (
+    "SELECT data FROM journal_logs JOIN journal_entries ON log = id WHERE key = ?1 AND seq = ?2"
+)
+_COPY: Final = "SELECT data FROM consumer_copies WHERE log = ?1 AND seq = ?2 LIMIT 1"
 
 
 class FileRow(NamedTuple):
@@ -95,6 +104,11 @@ class FileRow(NamedTuple):
     @property
     def is_held(self) -> bool:
         return self.sponsor is not None
+
+    @property
+    def is_own(self) -> bool:
+        """Whether the file is held, and belongs to an entry that was written on this node."""
+        return self.sponsor is not None and self.sponsor.startswith(LOCAL)
 
 
 class FileTable:
@@ -122,18 +136,15 @@ class FileTable:
     def named(self, stored: str) -> FileRow | None:
         return next(iter(self.select("stored = ?", (stored,))), None)
 
-    def first_only_here(self, log: Log, end: int) -> int:
-        """Return the first of this node's entries with a file that no peer has, or else `end`."""
-        condition = f"log = ? AND seq < ? AND instr(sponsor, ?) = 1 AND NOT {IS_AT_PEER}"
-        rows = self.select(f"{condition} ORDER BY seq LIMIT 1", (log.id, end, LOCAL))
-        return rows[0].seq if rows else end
+    def description(self, row: FileRow) -> "EntryFile | None":
+        """Return what a file's entry says about it, or None if a repair has lost that entry."""
+        data = self._db.value(_ENTRY, row.place) or self._db.value(_COPY, row.place)
+        return None if data is None else _files_of(Entry.parse(data))[row.number]
 
-    def description(self, row: FileRow) -> "EntryFile":
-        sql = (
-            "SELECT data FROM journal_logs JOIN journal_entries ON log = id"
-            " WHERE key = ? AND seq = ?"
-        )
-        return _files_of(Entry.parse(self._db.value(sql, row.place)))[row.number]
+    def add_set_aside(self, log: Log, seq: int) -> None:
+        """List the files of the entry at `seq`, if a consumer has a copy of it."""
+        if data := self._db.value(_COPY, (log.id, seq)):
+            self.add(log, [(seq, data)])
 
     def add(self, log: Log, entries: Iterable[tuple[int, bytes]]) -> None:
         """List the files of new entries, which are given as (index, encoded entry)."""
@@ -173,8 +184,15 @@ class FileTable:
         self._report(self.named(stored))
 
     def delete(self, log: Log, start: int, end: int) -> None:
-        """Move the files of a range of entries to the trash."""
-        for row in self.select("log = ? AND seq >= ? AND seq < ?", (log.id, start, end)):
+        """Move the files of a range of entries to the trash, unless their entry is set aside."""
+        self._trash(f"log = ? AND seq >= ? AND seq < ? AND NOT {_IS_ASIDE}", (log.id, start, end))
+
+    def release(self, place: EntryPlace) -> None:
+        """Move an entry's files to the trash if neither its journal nor a consumer has it."""
+        self._trash(f"log = ?1 AND seq = ?2 AND NOT {_IS_ASIDE} AND NOT EXISTS ({_ENTRY})", place)
+
+    def _trash(self, condition: str, params: Sequence[object]) -> None:
+        for row in self.select(condition, params):
             self._db.execute("DELETE FROM journal_files WHERE id = ?", (row.id,))
             for name in filter(None, (row.stored, row.upload)):
                 self.discard(name, row.place)

@@ -1,14 +1,16 @@
 """Store the entries that consumers have set aside.
 
 Such an entry counts as handled, so retention may remove it. Its row has a copy, from which it is
-listed and retried. Whatever erases an entry must also delete that copy.
+listed and retried. Whatever erases an entry must also delete that copy. The entry's files stay
+for as long as a copy does, so deleting a copy releases them.
 """
 # ruff: noqa: S608 - only constants are interpolated into SQL
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from sync.journal.entry import Entry, EntryPlace
+from sync.journal.tables.files import FileTable
 from sync.journal.tables.handled import EntryRange
 from sync.sql import SqlConnection
 
@@ -48,10 +50,14 @@ class AsideRow(NamedTuple):
 
 
 class SetAsideTable:
-    """The entries that were set aside, by consumer. Change it in a transaction."""
+    """The entries that were set aside, by consumer. Change it in a transaction.
 
-    def __init__(self, database: SqlConnection) -> None:
+    A running node passes its own `files`, whose observers unlink the files that are released.
+    """
+
+    def __init__(self, database: SqlConnection, files: FileTable | None = None) -> None:
         self._db = database
+        self._files = files or FileTable(database)
 
     def add(self, consumer: str, place: EntryPlace, data: bytes, *, code: str, why: str) -> None:
         key = (consumer, *place)
@@ -72,6 +78,14 @@ class SetAsideTable:
 
     def count(self, consumer: str) -> int:
         sql = "SELECT count(*) FROM consumer_aside WHERE consumer = ?"
+        return int(self._db.value(sql, (consumer,)))
+
+    def file_bytes(self, consumer: str) -> int:
+        """Return the size of the files on this node that belong to a consumer's entries."""
+        sql = (
+            "SELECT total(size_bytes) FROM consumer_aside CROSS JOIN journal_files USING (log, seq)"
+            " WHERE consumer = ? AND sponsor IS NOT NULL"
+        )
         return int(self._db.value(sql, (consumer,)))
 
     def rows(self, consumer: str) -> list[AsideRow]:
@@ -112,18 +126,31 @@ class SetAsideTable:
 
     def drop(self, consumer: str, places: Iterable[EntryPlace]) -> None:
         for place in places:
-            self._db.execute(f"DELETE FROM consumer_aside {_ROW}", (consumer, *place))
+            self._delete(_ROW, (consumer, *place))
+
+    def drop_all(self, consumer: str) -> None:
+        if self._db.has_table("consumer_aside"):  # only a start creates new tables
+            self._delete("WHERE consumer = ?", (consumer,))
 
     def erase(self, places: Iterable[EntryPlace]) -> None:
         for place in places:
-            for table in ("consumer_aside", "consumer_copies"):  # a repair may have kept only one
-                self._db.execute(f"DELETE FROM {table} WHERE log = ? AND seq = ?", place)
+            self._delete("WHERE log = ? AND seq = ?", place)
+            # A repair may have kept only the copy.
+            self._db.execute("DELETE FROM consumer_copies WHERE log = ? AND seq = ?", place)
 
     def erase_journal(self, journal: str) -> bool:
         """Delete up to `STEP_ENTRIES` of a journal's entries. Return whether more may remain."""
-        self._db.execute(
-            "DELETE FROM consumer_aside WHERE rowid IN (SELECT a.rowid FROM consumers"
+        count = self._delete(
+            "WHERE rowid IN (SELECT a.rowid FROM consumers"
             " CROSS JOIN consumer_aside a ON consumer = name WHERE journal = ? LIMIT ?)",
             (journal, STEP_ENTRIES),
         )
-        return self._db.changes() == STEP_ENTRIES
+        return count == STEP_ENTRIES
+
+    def _delete(self, where: str, params: Sequence[object]) -> int:
+        """Delete rows, release the files that only they kept, and return their number."""
+        rows = self._db.rows(f"DELETE FROM consumer_aside {where} RETURNING log, seq", params)
+        if rows and self._db.has_table("journal_files"):
+            for log, seq in rows:
+                self._files.release(EntryPlace(log, seq))
+        return len(rows)

@@ -1,5 +1,6 @@
 """How `open` waits while the node fetches a file, on virtual time."""
 
+import hashlib
 import tempfile
 from contextlib import closing
 from pathlib import Path
@@ -12,7 +13,8 @@ from akshi_mesh.api.server import Api
 from akshi_mesh.client import AsyncClient, FileNotAvailable, LocalNode, downloads
 from akshi_mesh.features.files.operations import operations
 
-FILE = {"name": "a", "media_type": "a/b", "size_bytes": 20, "sha256": "0" * 64}
+SHA256 = hashlib.sha256(bytes(20)).hexdigest()
+FILE = {"name": "a", "media_type": "a/b", "size_bytes": 20, "sha256": SHA256}
 ENTRY = {"journal": "j", "place": f"{'0' * 32}:0", "files": [FILE]}
 
 

@@ -282,3 +282,29 @@ def test_attachments_reach_a_node_of_release_0_9(ada, photo):
         assert node.send("self/mirror", "x", files=[photo]).files()[0].content == DATA
         with pytest.raises(client.NotFound, match="older release"):
             node.append("notes", "", files=[photo])
+
+
+@pytest.mark.parametrize(("way", "extra"), [("read", 1), ("records", 2), ("journal", 3)])
+def test_damaged_file_is_neither_read_nor_saved(ada, node, photo, way, extra):
+    data = DATA[: 3_000_000 + extra]
+    node.records("rotten").update(way, {"photo": File(data)})
+    entry = node.append("rotten-entries", "", files=[File(data)])
+    folder = ada.process.home.files_path
+
+    def stored():
+        return [path for path in folder.iterdir() if path.stat().st_size == len(data)]
+
+    world.wait_until(lambda: len(stored()) == 2, "the files")
+    for path in stored():
+        path.write_bytes(bytes([data[0] ^ 1]) + data[1:])
+    if way == "read":
+        with pytest.raises(client.Error, match="is damaged"), node.open(entry) as file:
+            file.read()
+    else:
+        which = ("rotten", way, "photo") if way == "records" else ("rotten-entries", entry["id"])
+        done = ada.type(way, "save", *which, "--output", str(photo))
+        assert done.code == 5
+        assert "saved" not in done.out
+        assert photo.read_bytes() == DATA
+    (kept,) = (path for path in stored() if path.suffix == ".damaged")
+    assert kept.name in str(ada.must("status", "--json").objects[0]["warnings"])

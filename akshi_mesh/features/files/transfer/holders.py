@@ -13,7 +13,7 @@ from akshi_mesh.features.files.transfer.protocol import CHANGED, ITEMS_MAX, NUMB
 from akshi_mesh.transport.streams.errors import StreamReset
 from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable
-from sync.journal.tables.files import IS_VISIBLE
+from sync.journal.tables.files import IS_SHOWN
 
 PAGE_FILES: Final = 256  # that one digest covers
 PAUSE_S: Final = 0.05  # between comparisons, so that changes share one
@@ -27,7 +27,7 @@ _PAGE: Final = (
 )
 _HELD: Final = (
     f"SELECT {_NUMBER} FROM journal_files f WHERE {_IN_RANGE} AND sponsor IS NOT NULL"
-    f" AND {IS_VISIBLE} ORDER BY seq, number LIMIT {protocol.LISTED_MAX}"
+    f" AND {IS_SHOWN} ORDER BY seq, number LIMIT {protocol.LISTED_MAX}"
 )
 HELD_BY: Final = "EXISTS (SELECT 1 FROM journal_file_holders WHERE file = f.id AND peer = ?)"
 _Item = tuple[bytes, int, int, bytes]

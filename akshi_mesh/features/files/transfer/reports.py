@@ -14,10 +14,10 @@ from akshi_mesh.features.files.transfer.protocol import FileMode
 from akshi_mesh.features.files.transfer.sender import FileSender
 from akshi_mesh.features.journal.notes import SHOWN_MAX
 from sync.journal.entry import EntryPlace
-from sync.journal.tables.files import IS_AT_PEER, IS_VISIBLE
+from sync.journal.tables.files import IS_AT_PEER, IS_SHOWN
 from sync.support import Feature
 
-_TOTALS: Final = f"count(*), coalesce(sum(size_bytes), 0) FROM journal_files f WHERE {IS_VISIBLE}"
+_TOTALS: Final = f"count(*), coalesce(sum(size_bytes), 0) FROM journal_files f WHERE {IS_SHOWN}"
 _OWN_LOGS: Final = "SELECT key FROM journal_logs WHERE run IS NOT NULL"
 
 
@@ -30,7 +30,7 @@ class FileReports:
 
     def has_sole_copies(self, journal: str) -> bool:
         """Return whether no peer has one of the files that were attached here."""
-        condition = f"log IN ({_OWN_LOGS}) AND journal = ? AND sponsor IS NOT NULL"
+        condition = f"log IN ({_OWN_LOGS}) AND journal = ? AND sponsor IS NOT NULL AND {IS_SHOWN}"
         return bool(
             self.peers.table.select(f"{condition} AND NOT {IS_AT_PEER} LIMIT 1", (journal,))
         )
@@ -97,7 +97,7 @@ class FileReports:
         """Return the entries whose files were attached here, and that `peer` has yet to fetch."""
         if FileMode.FETCHES_ALL not in self.holders.mode_of(peer, journal):
             return set()
-        condition = f"log IN ({_OWN_LOGS}) AND journal = ? AND NOT {HELD_BY}"
+        condition = f"log IN ({_OWN_LOGS}) AND journal = ? AND NOT {HELD_BY} AND {IS_SHOWN}"
         return {row.place for row in self.peers.table.select(condition, (journal, peer))}
 
     def warnings(self) -> Iterator[str]:

@@ -21,7 +21,7 @@ from akshi_mesh.transport.streams.errors import StreamRefused, StreamReset
 from akshi_mesh.transport.streams.stream import LinkStream
 from sync.journal.content import FILES_MAX
 from sync.journal.entry import EntryPlace
-from sync.journal.tables.files import FileRow
+from sync.journal.tables.files import IS_SHOWN, FileRow
 
 STREAMS_MAX: Final = 2 * READS_MAX  # per peer; each holds one chunk in memory
 
@@ -101,7 +101,9 @@ class FileSender:
         if self._peers.journal_of(stream.peer, log) != journal:
             return None
         seq, index = divmod(number, FILES_MAX)
-        return self._peers.table.find(journal, EntryPlace(log, seq), index)
+        row = self._peers.table.find(journal, EntryPlace(log, seq), index)
+        is_shown = row and self._peers.table.select(f"id = ? AND {IS_SHOWN}", (row.id,))
+        return row if is_shown else None
 
     async def _send_file(self, stream: LinkStream, log: bytes, number: int, offset: int) -> None:
         row = self._find(stream, log, number)

@@ -90,6 +90,22 @@ class LinkedNode:
     def pending(self, other):
         return self.node.files.with_peer(other.key) or {}
 
+    def garble(self, place):
+        """Send wrong bytes for a file, as an older node with a bad disk does."""
+        real_open = self.node.files._reader.open
+
+        async def garbling_open(row, **options):
+            file = await real_open(row, **options)
+
+            async def read(size_bytes):
+                return (await OpenedFile.read(file, size_bytes))[::-1]
+
+            if row.place == place:
+                file.read = read
+            return file
+
+        self.node.files._reader.open = garbling_open
+
     def stall(self, place):
         """Stop sending a file after its first MiB, until the returned event is set."""
         resume = trio.Event()
