@@ -9,6 +9,10 @@ is rebuilt if it does not match. Removed entries are also deleted from it.
 Each journal has its own full-text table. BM25 depends on word frequencies, so with a shared table
 an agent's scores would leak words from other journals.
 
+For the same reason, secrets are redacted before an entry is indexed. When the secrets change, each
+journal is *screened*: the entries that contain one are indexed again. That is far cheaper than a
+rebuild, which would embed every entry after each rotation.
+
 sqlite-vec does an exact scan of a journal's embeddings (100,000 in 0.2 s on a busy machine). Only
 embeddings from the same model are compared.
 """
@@ -34,6 +38,7 @@ from sync.errors import DatabaseDamaged, MalformedQuery, StoreStopped
 from sync.journal.content import PATCH_MARK, content_of
 from sync.journal.entry import NONCE_BYTES, Entry, is_erasures
 from sync.journal.view import JournalView, ViewedEntry
+from sync.redaction import NO_REDACTION, Redaction
 from sync.storage.database import MEMORY, WAL_BYTES_KEPT, Database, Row
 
 FORMAT: Final = 1  # each index format has its own file name
@@ -74,6 +79,11 @@ _SCHEMA: Final = (
         log INTEGER PRIMARY KEY, removed INTEGER NOT NULL, filled INTEGER NOT NULL
     ) STRICT""",
     "CREATE TABLE IF NOT EXISTS model (name TEXT NOT NULL) STRICT",
+    "CREATE TABLE IF NOT EXISTS redaction (fingerprint TEXT NOT NULL) STRICT",
+    # The journals that have yet to be screened, each from the entry `seq` of the log `log` on.
+    """CREATE TABLE IF NOT EXISTS unscreened (
+        journal INTEGER PRIMARY KEY, log INTEGER NOT NULL, seq INTEGER NOT NULL
+    ) STRICT""",
 )
 
 
@@ -129,6 +139,9 @@ class SearchIndex:
     def __init__(self, path: str, embedder: "Embedder", *, embeds: bool = True) -> None:
         """Open the index at `path`. If `embeds` is false, no new entries are embedded."""
         self.skipped: Collection[str] = ()  # the journals whose entries are not indexed
+        self.redaction = NO_REDACTION  # may be replaced at any time
+        self._applied = NO_REDACTION  # the redaction of the thread that updates the index
+        self._screened: set[tuple[str, str]] = set()  # fingerprints and journals
         self._path = path
         self._embeds = embeds
         self._embedder = embedder
@@ -208,6 +221,7 @@ class SearchIndex:
 
     def _feed(self, source: Database, until_s: float, first: str, embeds: bool) -> bool:
         database = self._opened()
+        self._apply_redaction(database, source)
         rows = source.rows(
             "SELECT l.id, l.key, l.journal, l.size, n.name FROM journal_logs l"
             " JOIN journal_names n ON n.id = l.journal ORDER BY n.name <> ?, l.id",
@@ -232,6 +246,74 @@ class SearchIndex:
                 while add(database, source, log, journal, known, size):
                     if time.monotonic() >= until_s:
                         return False
+        for (journal,) in database.rows("SELECT journal FROM unscreened"):
+            while self._screen_some(database, source, journal):
+                if time.monotonic() >= until_s:
+                    return False
+            return False  # the next call adds the entries that were unindexed
+        return True
+
+    def screen(self, source: Database, journal: str) -> None:
+        """Unindex the entries of `journal` that contain a secret. Call this before a search.
+
+        Dropping such entries from the results would not do, because they also affect the scores
+        of other entries. If `source` is interrupted, the next call continues.
+        """
+        fingerprint = self.redaction.fingerprint
+        if not fingerprint or (fingerprint, journal) in self._screened:
+            return
+        with self._discarded_if_damaged(), self._feeding:
+            database = self._opened()
+            self._apply_redaction(database, source)
+            while self._screen_some(database, source, _number(source, journal)):
+                pass
+            if _number(source, journal):  # callers choose the names, so remember only real ones
+                self._screened.add((self._applied.fingerprint, journal))
+
+    def _apply_redaction(self, database: Database, source: Database) -> None:
+        """Index with the current redaction from now on. If it is new, all needs screening."""
+        self._applied = self.redaction
+        fingerprint = self._applied.fingerprint
+        if (database.value("SELECT fingerprint FROM redaction") or "") == fingerprint:
+            return
+        self._screened = set()
+        journals = source.rows("SELECT id FROM journal_names") if fingerprint and self._logs else []
+        with database.transaction():
+            database.execute("DELETE FROM redaction")
+            database.execute("INSERT INTO redaction VALUES (?)", (fingerprint,))
+            database.execute("DELETE FROM unscreened")
+            for journal in journals:
+                database.execute("INSERT INTO unscreened VALUES (?, 0, 0)", journal)
+
+    def _screen_some(self, database: Database, source: Database, journal: int) -> bool:
+        """Screen the next entries of a journal. Return False if there are none."""
+        place = database.row("SELECT log, seq FROM unscreened WHERE journal = ?", (journal,))
+        if place is None:
+            return False
+        sql = "SELECT id, size FROM journal_logs WHERE +journal = ? AND id >= ? ORDER BY id LIMIT 1"
+        log, size = source.row(sql, (journal, place[0])) or (None, 0)
+        if log is None:
+            with database.transaction():
+                database.execute("DELETE FROM unscreened WHERE journal = ?", (journal,))
+            return False
+        start = place[1] if log == place[0] else 0
+        known = self._logs.get(log)
+        entries, end = _entries(
+            source, log, range(start, size if known else 0), _ADDED, lambda *_: []
+        )
+        # An encoded entry contains its tag and its text, so a batch needs only one search.
+        texts = {seq: data.decode("latin-1") for seq, data in entries}
+        if known and self._applied.finds_in_text("\n".join(texts.values())):
+            for seq in (seq for seq, text in texts.items() if self._applied.finds_in_text(text)):
+                known.words = min(known.words, seq)
+                known.vectors = min(known.vectors, seq)
+                with database.transaction():
+                    self._note(database, log, known.key, known.words, known.vectors)
+                while self._forget(database, source, log, journal, range(seq, seq + 1)):
+                    pass
+        place = (log, end) if known and end < size else (log + 1, 0)
+        with database.transaction():
+            database.execute("REPLACE INTO unscreened VALUES (?, ?, ?)", (journal, *place))
         return True
 
     def _follow_holes(self, database: Database, source: Database, until_s: float) -> bool:
@@ -323,7 +405,7 @@ class SearchIndex:
                     f"CREATE VIRTUAL TABLE IF NOT EXISTS words_{journal}"
                     " USING fts5(tag, text, content='', contentless_delete=1)"
                 )
-            for seq, tag, text in _searchable(entries):
+            for seq, tag, text in _searchable(entries, self._applied):
                 database.execute(
                     f"INSERT INTO words_{journal} (rowid, tag, text) VALUES (?, ?, ?)",  # noqa: S608
                     (log << _SEQ_BITS | seq, tag, text),
@@ -350,7 +432,7 @@ class SearchIndex:
             _HASHED if isinstance(self._embedder, HashingEmbedder) else _EMBEDDED,
             lambda *span: database.rows(sql, (journal, log, *span)),
         )
-        texts = {seq: f"{tag} {text}" for seq, tag, text in _searchable(entries)}
+        texts = {seq: f"{tag} {text}" for seq, tag, text in _searchable(entries, self._applied)}
         vectors = self._embedder.embed(list(texts.values())) if texts else []
         with database.transaction():
             for seq, vector in zip(texts, vectors, strict=True):
@@ -568,12 +650,15 @@ def _entries(
     return [(seq, data) for seq, data in rows if seq not in done], end
 
 
-def _searchable(entries: Iterable[tuple[int, bytes]]) -> Iterator[tuple[int, str, str]]:
-    """Yield the index, tag and text of each entry that is not a record's patch."""
+def _searchable(
+    entries: Iterable[tuple[int, bytes]], redaction: Redaction
+) -> Iterator[tuple[int, str, str]]:
+    """Yield the index and the redacted tag and text of each entry that is not a record's patch."""
     for seq, data in entries:
         if not Entry.field_of(data, "originator").endswith(PATCH_MARK):
             entry = Entry.parse(data)
-            yield seq, entry.tag, content_of(entry.originator, entry.tag, entry.text).text
+            text = content_of(entry.originator, entry.tag, entry.text).text
+            yield seq, redaction.text(entry.tag), redaction.text(text)
 
 
 def _end(index: Database, last: str, params: Sequence[Any], part: Part) -> int | None:

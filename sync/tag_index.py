@@ -2,7 +2,7 @@
 
 The index lists every entry and not only each tag's last, because forks, retention and the clock
 change which entry that is. Like the search index, it is a file of derived data, and each result is
-checked against node.db.
+checked against node.db. It holds redacted tags, and is rebuilt when the secrets change.
 """
 
 import json
@@ -21,6 +21,7 @@ from sync.errors import DatabaseDamaged, JournalError, UnknownPosition
 from sync.journal.entry import SIZE_MAX, Entry, due_until
 from sync.journal.feed import JournalFeed
 from sync.journal.view import JournalView, ViewedEntry, ViewedPage
+from sync.redaction import NO_REDACTION, Redaction
 from sync.search import forget_index
 from sync.storage.database import MEMORY, WAL_BYTES_KEPT, Database
 
@@ -46,6 +47,7 @@ _SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS times (
         log INTEGER PRIMARY KEY, low INTEGER NOT NULL, high INTEGER NOT NULL
     ) STRICT""",
+    "CREATE TABLE IF NOT EXISTS redaction (fingerprint TEXT NOT NULL) STRICT",
     # What had been removed from each log at the last `erase`.
     """CREATE TABLE IF NOT EXISTS removed (
         log INTEGER PRIMARY KEY, stop INTEGER NOT NULL, bytes INTEGER NOT NULL
@@ -62,7 +64,15 @@ class TagIndex:
         self._db: Database | None = None
 
     def latest(
-        self, source: Database, journal: str, *, tag: str, after: str, limit: int, now_ms: int
+        self,
+        source: Database,
+        journal: str,
+        *,
+        tag: str,
+        after: str,
+        limit: int,
+        now_ms: int,
+        redaction: Redaction = NO_REDACTION,
     ) -> ViewedPage:
         """Return the last entry of each tag that matches the pattern `tag`, sorted by tag.
 
@@ -82,9 +92,9 @@ class TagIndex:
         first = bytes.fromhex(cursor[1]).decode(errors="replace")
 
         def query(index: Database) -> ViewedPage:
-            if not _catch_up(index, source, journal):
+            if not _catch_up(index, source, journal, redaction):
                 return ViewedPage([], cursor[0])
-            return _TagQuery(index, source, journal, now_ms).page(tag, first, limit)
+            return _TagQuery(index, source, journal, now_ms, redaction).page(tag, first, limit)
 
         return self._use(query)
 
@@ -116,8 +126,13 @@ class TagIndex:
         return self._db
 
 
-def _catch_up(index: Database, source: Database, journal: str) -> bool:
+def _catch_up(index: Database, source: Database, journal: str, redaction: Redaction) -> bool:
     """Index the journal's next arrivals, and return whether those were all."""
+    if (index.value("SELECT fingerprint FROM redaction") or "") != redaction.fingerprint:
+        with index.transaction():
+            for table in ("journals", "tags", "redaction"):
+                index.execute(f"DELETE FROM {table}")  # noqa: S608
+            index.execute("INSERT INTO redaction VALUES (?)", (redaction.fingerprint,))
     feed = JournalFeed(source, journal)
     sql = "SELECT position FROM journals WHERE name = ?"
     position = feed.position(index.value(sql, (journal,)) or "")
@@ -131,7 +146,7 @@ def _catch_up(index: Database, source: Database, journal: str) -> bool:
             (journal, str(page.after)),
         )
         rows = [
-            (number, Entry.tag_of(data), time, log, seq)
+            (number, redaction.text(Entry.tag_of(data)), time, log, seq)
             for _, log, seq, time, data in page.arrivals
         ]
         for first in range(0, len(rows), _ROWS_A_STATEMENT):
@@ -219,8 +234,11 @@ class _LogOrder:
 class _TagQuery:
     """Looks up tags of one journal in an index that is up to date."""
 
-    def __init__(self, index: Database, source: Database, journal: str, now_ms: int) -> None:
+    def __init__(
+        self, index: Database, source: Database, journal: str, now_ms: int, redaction: Redaction
+    ) -> None:
         self._index = index
+        self._redaction = redaction
         self._view = JournalView(source)
         self._journal = index.value("SELECT id FROM journals WHERE name = ?", (journal,))
         self._now_ms = now_ms
@@ -283,6 +301,6 @@ class _TagQuery:
             (log, tag, shown.start, shown.stop, due_until(self._now_ms)),
         ):
             seen = self._view.at(log, seq, now_ms=self._now_ms)
-            if seen is not None and seen.entry.tag == tag:
+            if seen is not None and self._redaction.text(seen.entry.tag) == tag:
                 return seen
         return None

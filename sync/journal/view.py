@@ -26,6 +26,7 @@ from sync.journal.entry import (
 )
 from sync.journal.tables.pending import Staged
 from sync.journal.tables.schema import JOURNAL_ID
+from sync.redaction import NO_REDACTION, Redaction
 from sync.sql import SqlConnection
 
 SORTED_MAX: Final = 512  # entries that SQLite sorts at a time
@@ -129,11 +130,20 @@ class JournalView:
         return found
 
     def matching(
-        self, journal: str, *, after: str, since_ms: int, tag: str, limit: int, now_ms: int
+        self,
+        journal: str,
+        *,
+        after: str,
+        since_ms: int,
+        tag: str,
+        limit: int,
+        now_ms: int,
+        redaction: Redaction = NO_REDACTION,
     ) -> ViewedPage:
         """Return the entries of `read` from the time `since_ms` on whose tags match a pattern.
 
-        A page can be short or empty without being the last, if few tags match.
+        A page can be short or empty without being the last, if few tags match. The pattern
+        applies to a tag as `redaction` shows it.
         """
         since = min(time_at(since_ms), TIME_MAX)
         if not after or Cursor.parse(after).time < since:
@@ -144,7 +154,9 @@ class JournalView:
         found: list[ViewedEntry] = []
         for _ in range(0, SCANNED_MAX, count):
             batch = self._merged(journal, after, count, due_until(now_ms))
-            found += (_seen(row) for row in batch if matches(tag, Entry.tag_of(row[-1])))
+            found += (
+                _seen(row) for row in batch if matches(tag, redaction.text(Entry.tag_of(row[-1])))
+            )
             if len(found) >= limit:
                 return ViewedPage(found[:limit], str(found[limit - 1].cursor))
             if len(batch) < count:

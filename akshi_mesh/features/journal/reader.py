@@ -34,6 +34,7 @@ from sync.journal.entry import Cursor, Entry, EntryPlace, wall_of
 from sync.journal.feed import ArrivedEntry
 from sync.journal.store import JournalStore as JournalTables
 from sync.journal.view import BLANK, JournalView, ViewedEntry, ViewedPage
+from sync.redaction import NO_REDACTION, Redaction
 from sync.storage.database import Database
 from sync.tasks.messages import AGENT
 
@@ -53,6 +54,7 @@ class JournalReader:
     now_ms: int
     name_of: Callable[[bytes], str]
     fleets: Mapping[bytes, Fleet] = field(default_factory=dict)
+    redaction: Redaction = NO_REDACTION  # applies to a tag before it is matched with a pattern
 
     def __post_init__(self) -> None:
         self._writers: dict[bytes, str] = {}
@@ -70,7 +72,13 @@ class JournalReader:
         self, journal: str, *, after: str | None, limit: int, since_ms: int = 0, tag: str = "*"
     ) -> EntryPage:
         found = JournalView(self.database).matching(
-            journal, after=after or "", since_ms=since_ms, tag=tag, limit=limit, now_ms=self.now_ms
+            journal,
+            after=after or "",
+            since_ms=since_ms,
+            tag=tag,
+            limit=limit,
+            now_ms=self.now_ms,
+            redaction=self.redaction,
         )
         return self.page(journal, found)
 
@@ -87,7 +95,7 @@ class JournalReader:
         entries: list[FeedEntry] = []
         for arrival in arrivals:
             seen = view.at(arrival.log, arrival.seq, now_ms=None)
-            if seen is not None and matches(tag, seen.entry.tag):
+            if seen is not None and matches(tag, self.redaction.text(seen.entry.tag)):
                 entry = {**self.entry(journal, seen), "position": str(arrival.position)}
                 entries.append(cast("FeedEntry", entry))
         return entries

@@ -24,6 +24,7 @@ from sandbox.capabilities.journal import FindEntries
 from sandbox.pacing.signal import Signal
 from sync.errors import DatabaseDamaged, MalformedQuery, NotIndexed, StoreError, StoreStopped
 from sync.journal.view import ViewedEntry, ViewedPage
+from sync.redaction import NO_REDACTION, Redaction
 from sync.search import WHOLE, Part, Ranking, SearchHit, SearchIndex, fused
 from sync.storage.database import Database
 from sync.tag_index import TagIndex
@@ -51,11 +52,17 @@ class SearchResult:
 
 
 class JournalSearch:
-    """The service that updates the search index and answers searches."""
+    """The service that updates the search index and answers searches.
+
+    Attributes:
+        redaction: Returns what tokens and agents are shown. All readers share the indexes, so
+            these use it too. The owner's would let others test guesses of a weak secret.
+    """
 
     def __init__(
         self, database: Database, index: SearchIndex, tags: TagIndex | None = None
     ) -> None:
+        self.redaction: Callable[[], Redaction] = lambda: NO_REDACTION
         self._database = database
         self._index = index
         self._tags = tags or TagIndex()
@@ -141,7 +148,10 @@ class JournalSearch:
         entries: list[ViewedEntry] = []
         while True:
             async with self._tags_turn:
-                page = await self.ask(partial(latest, after=after, limit=limit - len(entries)))
+                left = limit - len(entries)
+                page = await self.ask(
+                    partial(latest, after=after, limit=left, redaction=self.redaction())
+                )
             entries += page.entries
             if page.after is None or len(entries) >= limit:
                 return ViewedPage(entries, page.after)
@@ -162,6 +172,7 @@ class JournalSearch:
         Raises:
             StoreStopped: a query ran longer than FIND_S.
         """
+        self._index.redaction = self.redaction()
         is_abandoned = threading.Event()
         until_s = time.monotonic() + FIND_S
 
@@ -191,6 +202,7 @@ def look(
     """Search `journal`, after briefly indexing any new entries. This is a blocking call."""
     mode = wanted.mode
     embeds = wanted.mode != "keyword"
+    index.screen(source, journal)
     waiting = index.waiting(source, journal, embeds=embeds)
     if waiting:
         index.catch_up(source, budget_s=FRESH_S, first=journal, embeds=embeds)

@@ -33,6 +33,7 @@ from akshi_mesh.features.journal.record_use import (
     holds_records,
     in_effect,
 )
+from akshi_mesh.features.journal.redaction import CurrentRedaction
 from akshi_mesh.features.journal.search import AnswerT, JournalSearch, SearchResult
 from akshi_mesh.features.journal.settings import write_settings
 from akshi_mesh.features.journal.shares import shares_by_journal
@@ -49,6 +50,7 @@ from sync.journal.entry import check_name
 from sync.journal.quota import QUOTA_MB_DEFAULT
 from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
+from sync.redaction import NO_REDACTION, Redaction
 from sync.search import WHOLE, HashingEmbedder, Part, SearchIndex
 from sync.storage.database import MEMORY, Database
 from sync.support import Feature
@@ -124,6 +126,7 @@ class JournalService:
     encoder: Encoder | None = None
     quota_mb: int = QUOTA_MB_DEFAULT
     started_s: float | None = None  # by the monotonic clock
+    owner_redaction: Callable[[], Redaction] = lambda: NO_REDACTION
     sharing: JournalSharing = field(init=False)  # only set on a running node
     eraser: "JournalEraser" = field(init=False)  # only set on a running node
     append_files: "Callable[..., Written]" = field(init=False)  # see `FileUploads.append`
@@ -141,9 +144,13 @@ class JournalService:
 
     def reader(self) -> JournalReader:
         """Return a reader that uses the database connection of the event loop."""
-        return self._reader(self.database, self.clock().wall_ms)
+        return self._reader(self.database, self.clock().wall_ms, self.journal_search.redaction())
 
-    def _reader(self, database: Database, now_ms: int) -> JournalReader:
+    def redaction_for(self, caller: Caller) -> Redaction:
+        """Return the redaction that the API applies to its responses to `caller`."""
+        return self.owner_redaction() if caller.client is None else self.journal_search.redaction()
+
+    def _reader(self, database: Database, now_ms: int, redaction: Redaction) -> JournalReader:
         return JournalReader(
             database,
             network=self.network,
@@ -151,6 +158,7 @@ class JournalService:
             now_ms=now_ms,
             name_of=self.name_of,
             fleets=self.trusted().fleets,
+            redaction=redaction,
         )
 
     def _peer_name(self, peer: bytes) -> str:
@@ -167,10 +175,11 @@ class JournalService:
     async def ask(self, question: Callable[[JournalReader], AnswerT]) -> AnswerT:
         """Run the query function `question` in a thread with its own database connection."""
         now_ms = self.clock().wall_ms  # read here, since the clock needs the event loop
+        redaction = self.journal_search.redaction()
 
         def answer() -> AnswerT:
             with closing(self.database.reader()) as database:
-                return question(self._reader(database, now_ms))
+                return question(self._reader(database, now_ms, redaction))
 
         return await trio.to_thread.run_sync(answer)
 
@@ -390,9 +399,10 @@ class JournalService:
         )
         behind = await self.fetch_from_keepers(journal) if below is None else []
         now_ms = self.clock().wall_ms
-        # An open dashboard page polls, so cache the result. It only changes after a write, or when
-        # a future-dated entry becomes visible.
-        cache_key = (journal, wanted, part, self.database.written, now_ms // SAME_MS)
+        # An open dashboard page polls, so cache the result. It only changes after a write, with
+        # the secrets, or when a future-dated entry becomes visible.
+        secrets = self.journal_search.redaction().fingerprint
+        cache_key = (journal, wanted, part, self.database.written, secrets, now_ms // SAME_MS)
         if self._last_search[0] != cache_key or self._last_search[1].waiting:
             result = await self.journal_search.find(journal, wanted, now_ms=now_ms, part=part)
             self._last_search = (cache_key, result)
@@ -492,6 +502,7 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
     embedder = embedder_of(node.config.section(EmbeddingsConfig).model_path)
     cache = node.home.cache_path
     search = JournalSearch(node.database, SearchIndex.at(cache, embedder), TagIndex(cache))
+    search.redaction = CurrentRedaction(node.strong_secrets, node.key.seed)
     purger = JournalPurger(node.database, node.erasure, search, node.hooks.on_journal_removed)
     node.erasure.steps.append(purger.purge_indexes)
     node.mesh.journals.erasures.on_erased.fill(lambda journal, _: purger.note_erasure(journal))
@@ -525,6 +536,7 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         encoder=embedder if isinstance(embedder, OnnxEmbedder) else None,
         quota_mb=node.config.section(QuotaConfig).journal_mb,
         started_s=now().mono_s,
+        owner_redaction=CurrentRedaction(node.all_secrets, node.key.seed, with_parts=True),
     )
     service.eraser = JournalEraser(node.mesh, node.trust, node.home.database_path, service.ask)
     node.warnings.append(service.eraser.warnings)

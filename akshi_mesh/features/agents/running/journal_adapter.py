@@ -23,6 +23,7 @@ from sync.journal.content import content_of
 from sync.journal.entry import Entry, EntryPlace, wall_of
 from sync.journal.tables.pending import Staged
 from sync.journal.view import JournalView, ViewedEntry, ViewedPage
+from sync.redaction import Redaction
 from sync.search import SearchHit
 from sync.storage.database import Database
 
@@ -42,6 +43,8 @@ class FoundEntries(Protocol):
 
 class EntrySearch(Protocol):
     """The journal search interface that `JournalAdapter` needs."""
+
+    redaction: Callable[[], Redaction]
 
     async def ask(self, ask: Callable[[Database], str]) -> str:
         """Run `ask` in a thread that has its own database connection."""
@@ -114,12 +117,14 @@ class JournalAdapter:
         if self.fetch is not None and not after:
             await self.fetch(journal)
         now_ms = self.clock().wall_ms
+        redaction = self.journal_search.redaction()
 
         def query(database: Database) -> str:
             view = JournalView(database)
-            return read_page(
+            page = read_page(
                 view, journal, task_id, after=after, limit=limit, now_ms=now_ms, bytes_max=bytes_max
             )
+            return _redacted(page, redaction)
 
         return await _await_query(self.journal_search.ask(query))
 
@@ -132,7 +137,7 @@ class JournalAdapter:
             found = await _await_query(query(limit=limit, now_ms=self.clock().wall_ms))
             page = _page([json.dumps(_fields_of(seen)) for seen in found.entries], found.after)
             if len(page) <= bytes_max or limit == 1:
-                return page
+                return _redacted(page, self.journal_search.redaction())
             limit //= 2
 
     async def search(self, *, agent: str, query: str, limit: int) -> str:
@@ -144,7 +149,12 @@ class JournalAdapter:
         query = self.journal_search.find(journal, search, now_ms=self.clock().wall_ms)
         found = await _await_query(query)
         entries = [{**_fields_of(hit.seen), "score": round(hit.score, 6)} for hit in found.hits]
-        return json.dumps({"entries": entries})
+        return _redacted(json.dumps({"entries": entries}), self.journal_search.redaction())
+
+
+def _redacted(page: str, redaction: Redaction) -> str:
+    """Redact the JSON `page` by its values, so that it stays valid."""
+    return json.dumps(redaction.data(json.loads(page))) if redaction.finds_in_text(page) else page
 
 
 async def _await_query(query: Awaitable[ResultT]) -> ResultT:
