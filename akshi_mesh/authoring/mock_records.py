@@ -3,11 +3,8 @@
 import hashlib
 import json
 from collections.abc import Callable, Sequence
-from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Any
-
-import apsw
 
 from akshi_mesh.authoring.mock_entry import MockEntry
 from sandbox.capabilities import records as calls
@@ -137,10 +134,9 @@ class MockRecords:
         infos = filter(
             None, (self._get(journal, index, record_id) for record_id in index.by_record)
         )
-        with closing(apsw.Connection(":memory:")) as database:
-            found = [
-                (*key, info) for info in infos if (key := query.key_of(database.execute, info))
-            ]
+        found = [
+            (key.json_value, info) for info in infos if (key := query.key_of(info, info["id"]))
+        ]
         return {"records": found, "after": None, "is_staged": False}
 
     def _update(self, journal: str, index: _MockIndex, updates: list[Json]) -> Json:

@@ -6,8 +6,10 @@ Every command loads the client, so import this module only in the functions that
 import builtins
 from collections.abc import Generator, Iterator, Mapping
 from contextlib import contextmanager
+from enum import Enum
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from uuid import UUID
 
 from akshi_mesh.api.errors import NotFound, RecordConflict
 from akshi_mesh.api.operation import Operation
@@ -16,6 +18,7 @@ from akshi_mesh.client.errors import InvalidRecord, PartlyWritten
 from akshi_mesh.client.files import FETCH_WAIT_S, OnProgress
 from akshi_mesh.client.record_batches import batch_key, batches_of
 from akshi_mesh.client.record_files import files_uploaded, files_written_back, keep_own_files
+from akshi_mesh.client.record_pages import PagedList
 from akshi_mesh.client.record_streams import (
     ChangeStream,
     RecordChange,
@@ -29,7 +32,12 @@ from akshi_mesh.client.streams import EventStream
 from akshi_mesh.client.uploads import description_of
 from akshi_mesh.errors import Error, UsageError
 from akshi_mesh.features.records import operations
-from akshi_mesh.features.records.operations import RecordErasure, RecordUpdate, WriteInfo
+from akshi_mesh.features.records.operations import (
+    RecordErasure,
+    RecordInfo,
+    RecordUpdate,
+    WriteInfo,
+)
 
 if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     from akshi_schema.plain import Mismatch
@@ -55,6 +63,7 @@ else:
     )
 
 T = TypeVar("T")
+IdT = TypeVar("IdT", bound=str | UUID)
 
 
 class AsyncRecords(Generic[T]):
@@ -70,25 +79,26 @@ class AsyncRecords(Generic[T]):
         self._requests = requests
         self._codec = codec_of(cls)
 
-    async def get(self, record_id: str, *, version: str | None = None) -> Record[T] | None:
+    async def get(self, record_id: str | UUID, *, version: str | None = None) -> Record[T] | None:
         """Return a record, now or as `version` showed it, or None if it is missing or deleted.
 
         Raises:
             InvalidRecord: It does not fit the class. `list` and `watch` warn and skip it instead.
         """
-        found = await self._call(operations.get, self.journal, record_id, version=version)
+        found = await self._call(operations.get, self.journal, _id_text(record_id), version=version)
         report(self.journal, found["notes"])
         return None if found["record"] is None else typed(self._codec, found["record"])
 
     async def open(
         self,
-        record_id: str,
+        record_id: str | UUID,
         field: str,
         *,
         wait_s: float = FETCH_WAIT_S,
         on_progress: OnProgress | None = None,
     ) -> AsyncFileDownload:
         """Open the file in a field, as `AsyncClient.open` does, or raise `NotFound`."""
+        record_id = _id_text(record_id)
         with _converting(f"could not open a file of record {record_id!r}"):
             name = self._codec.stored_name(field)
         found = await self._call(operations.get, self.journal, record_id)
@@ -123,24 +133,25 @@ class AsyncRecords(Generic[T]):
             order_by = self._codec.stored_name(order_by)
         query: dict[str, Any] = {"order_by": order_by, "conflicts": conflicts, "unsynced": unsynced}
         query["limit"] = min(limit or operations.PAGE_MAX, operations.PAGE_MAX)
+
+        def convert(info: RecordInfo) -> Record[T] | None:
+            record = fitting(self._codec, info)
+            return record if record is not None and matches(record) else None
+
         records = RecordList[T]()
-        found: dict[str, Record[T]] = {}  # an edit can move a record to a later page
-        while True:
+        listed = PagedList(convert, order_by, limit)
+        while not listed.is_complete:
             page = await self._call(operations.list_, self.journal, where=conditions, **query)
             records.position = records.position or page["position"]
             report(self.journal, page["notes"])
-            for info in page["records"]:
-                found.pop(info["id"], None)
-                record = fitting(self._codec, info)
-                if record is not None and matches(record):
-                    found[record.id] = record
-            if page["after"] is None or (limit is not None and len(found) >= limit):
-                records += list(found.values())[:limit]
-                return records
-            query |= {"after": page["after"], "limit": operations.PAGE_MAX}
+            listed.add(page)
+            query |= {"after": listed.after, "limit": operations.PAGE_MAX}
+        records += listed.records()
+        return records
 
-    async def history(self, record_id: str) -> builtins.list[RecordPatch]:
+    async def history(self, record_id: str | UUID) -> builtins.list[RecordPatch]:
         """Return the writes of a record that have not been erased, in order of arrival."""
+        record_id = _id_text(record_id)
         patches: list[RecordPatch] = []
         after = None
         while True:
@@ -167,7 +178,7 @@ class AsyncRecords(Generic[T]):
 
     async def update(
         self,
-        record_id: str,
+        record_id: str | UUID,
         fields: T | Mapping[str, object],
         *,
         version: str | None = None,
@@ -178,7 +189,7 @@ class AsyncRecords(Generic[T]):
         """Create a record, or write the fields that have changed.
 
         Args:
-            record_id: Use a random ID for a new record.
+            record_id: Use a random ID for a new record. A `UUID` stands for its text.
             fields: A mapping, such as a form, or an instance of the class.
             version: The version that the user saw, or "" if there was no record.
             force: Write every given field, to resolve a conflict or restore a deleted record.
@@ -190,7 +201,7 @@ class AsyncRecords(Generic[T]):
                 is deleted.
             InvalidRecord: The fields do not fit the class, or have no JSON form.
         """
-        update = self._encoded(record_id, fields, version, force=force)
+        update = self._encoded(_id_text(record_id), fields, version, force=force)
         await self._compare(update, fields, idempotency_key)
         async with files_uploaded(self._requests, self.journal, [update], on_progress):
             arguments: dict[str, Any] = {**update, "idempotency_key": idempotency_key}
@@ -201,9 +212,9 @@ class AsyncRecords(Generic[T]):
 
     async def update_many(
         self,
-        updates: Mapping[str, T | Mapping[str, object]],
+        updates: Mapping[IdT, T | Mapping[str, object]],
         *,
-        versions: Mapping[str, str] | None = None,
+        versions: Mapping[IdT, str] | None = None,
         force: bool = False,
         idempotency_key: str | None = None,
         atomic: bool = True,
@@ -220,10 +231,11 @@ class AsyncRecords(Generic[T]):
         """
         if not hasattr(updates, "items"):
             raise TypeError("update_many takes a dict that maps each ID to its fields")
-        versions = versions or {}
+        shown = {_id_text(record_id): version for record_id, version in (versions or {}).items()}
+        given = [(_id_text(record_id), fields) for record_id, fields in updates.items()]
         encoded = [
-            self._encoded(record_id, fields, versions.get(record_id), force=force)
-            for record_id, fields in updates.items()
+            self._encoded(record_id, fields, shown.get(record_id), force=force)
+            for record_id, fields in given
         ]
         batches = list(batches_of(encoded))
         if atomic and len(batches) > 1:
@@ -231,8 +243,8 @@ class AsyncRecords(Generic[T]):
                 f"nothing was written: only {len(batches[0]):,} of the {len(encoded):,} updates "
                 "fit in one transaction; pass atomic=False to use several"
             )
-        for update in encoded:
-            await self._compare(update, updates[update["id"]], idempotency_key)
+        for update, (_, fields) in zip(encoded, given, strict=True):
+            await self._compare(update, fields, idempotency_key)
         infos: list[WriteInfo] = []
         for number, batch in enumerate(batches):
             key = batch_key(idempotency_key, number)
@@ -247,22 +259,26 @@ class AsyncRecords(Generic[T]):
                 raise PartlyWritten(self._written(infos), len(batch), error) from error
         return self._written(infos)
 
-    async def erase(self, record_id: str, *, field: str | None = None) -> RecordErasure:
+    async def erase(self, record_id: str | UUID, *, field: str | None = None) -> RecordErasure:
         """Permanently erase a record, or only the files of `field`. Only the node's owner may.
 
         An erased record's ID cannot be used again. The result is a dict, whose `confirmed` and
         `keeping` list the direct peers. Call this again for their current state.
         """
-        erasure = await self._call(operations.erase, self.journal, record_id, field=field)
+        erasure = await self._call(operations.erase, self.journal, _id_text(record_id), field=field)
         report(self.journal, erasure["notes"])
         return erasure
 
     async def delete(
-        self, record_id: str, *, version: str | None = None, idempotency_key: str | None = None
+        self,
+        record_id: str | UUID,
+        *,
+        version: str | None = None,
+        idempotency_key: str | None = None,
     ) -> RecordWrite:
         """Hide a record, but keep its history. Raises `RecordConflict` if `version` is stale."""
         options = {"version": version, "idempotency_key": idempotency_key}
-        info = await self._call(operations.delete, self.journal, record_id, **options)
+        info = await self._call(operations.delete, self.journal, _id_text(record_id), **options)
         return self._written([info])[0]
 
     def _encoded(
@@ -320,13 +336,13 @@ class Records(Generic[T]):
         self.journal = records.journal
         self._records = records
 
-    def get(self, record_id: str, *, version: str | None = None) -> Record[T] | None:
+    def get(self, record_id: str | UUID, *, version: str | None = None) -> Record[T] | None:
         """Return a record, or None. See `AsyncRecords.get`."""
         return run_blocking(self._records.get(record_id, version=version))
 
     def open(
         self,
-        record_id: str,
+        record_id: str | UUID,
         field: str,
         *,
         wait_s: float = FETCH_WAIT_S,
@@ -351,7 +367,7 @@ class Records(Generic[T]):
         )
         return run_blocking(listing)
 
-    def history(self, record_id: str) -> builtins.list[RecordPatch]:
+    def history(self, record_id: str | UUID) -> builtins.list[RecordPatch]:
         """Return the writes of a record. See `AsyncRecords.history`."""
         return run_blocking(self._records.history(record_id))
 
@@ -364,7 +380,7 @@ class Records(Generic[T]):
 
     def update(
         self,
-        record_id: str,
+        record_id: str | UUID,
         fields: T | Mapping[str, object],
         *,
         version: str | None = None,
@@ -380,9 +396,9 @@ class Records(Generic[T]):
 
     def update_many(
         self,
-        updates: Mapping[str, T | Mapping[str, object]],
+        updates: Mapping[IdT, T | Mapping[str, object]],
         *,
-        versions: Mapping[str, str] | None = None,
+        versions: Mapping[IdT, str] | None = None,
         force: bool = False,
         idempotency_key: str | None = None,
         atomic: bool = True,
@@ -399,16 +415,31 @@ class Records(Generic[T]):
         )
         return run_blocking(writing)
 
-    def erase(self, record_id: str, *, field: str | None = None) -> RecordErasure:
+    def erase(self, record_id: str | UUID, *, field: str | None = None) -> RecordErasure:
         """Permanently erase a record, or the files of `field`. See `AsyncRecords.erase`."""
         return run_blocking(self._records.erase(record_id, field=field))
 
     def delete(
-        self, record_id: str, *, version: str | None = None, idempotency_key: str | None = None
+        self,
+        record_id: str | UUID,
+        *,
+        version: str | None = None,
+        idempotency_key: str | None = None,
     ) -> RecordWrite:
         """Hide a record, but keep its history. See `AsyncRecords.delete`."""
         options = {"version": version, "idempotency_key": idempotency_key}
         return run_blocking(self._records.delete(record_id, **options))
+
+
+def _id_text(record_id: object) -> str:
+    """Return the text of a UUID. The node checks any other ID that a request can carry."""
+    if isinstance(record_id, UUID):
+        return str(record_id)
+    if isinstance(record_id, str | bytes | int | float | Enum | None) or hasattr(
+        record_id, "parse"
+    ):
+        return cast("str", record_id)
+    raise TypeError(f"a record's ID must be a str or a UUID, not {type(record_id).__name__}")
 
 
 @contextmanager

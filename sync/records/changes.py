@@ -1,8 +1,10 @@
 """Decide which fields an update writes, and turn them into patches."""
 
+import json
 import re
 from collections.abc import Collection, Mapping
-from typing import Final
+from decimal import Decimal
+from typing import Any, Final
 
 from sync.errors import JournalError, RecordRefused
 from sync.journal.entry import TAG_CHARS_MAX
@@ -16,6 +18,7 @@ from sync.records.patch import (
     Patch,
     is_field_name,
 )
+from sync.redaction import MARK, NO_REDACTION, Redaction
 
 OLDER_MAX: Final = 8  # logs that a patch names for a field, besides its current writes' logs
 _ID: Final = re.compile(r"[^\x00-\x1f\ud800-\udfff]+")
@@ -58,18 +61,29 @@ def plan_update(
     force: bool = False,
     unchanged: Collection[str] = (),
     cleared: Collection[str] = (),
+    redaction: Redaction = NO_REDACTION,
 ) -> FieldValues | None:
     """Return the fields to write, or None if the update changes nothing. Raises RecordRefused.
 
     `shown` is the record at the caller's version, if the caller gave one. `unchanged` names the
     fields that a typed caller has found equal after converting them, and `cleared` those whose
-    null differs from a missing field, because the caller's class has a default.
+    null differs from a missing field, because the caller's class has a default. `redaction` is what
+    the caller's reads apply.
     """
     base = record if shown is None else shown
     is_deleted = bool(record.fields) and not record.is_visible
     if record.deletes() - base.deletes() or (is_deleted and not force):
         raise RecordRefused(record_id, "deleted")
-    changes = {name: _as_read(base, name, value) for name, value in values.items()}
+    changes = {
+        name: _as_read(base, name, _unredacted(base, name, value, redaction))
+        for name, value in values.items()
+        if not _is_redacted_field(base, name, value, redaction)
+    }
+    if shown is not None and not force:
+        reformatted = (
+            name for name in changes if _has_same_numbers(changes[name], base.winner(name))
+        )
+        unchanged = {*unchanged, *reformatted}
     if base.fields and not force:
         changes = {
             name: value
@@ -99,6 +113,46 @@ def plan_delete(record_id: str, record: MergedRecord, version: str | None) -> Fi
     if version not in {None, record.version}:
         raise RecordRefused(record_id, "stale")
     return DELETE if record.is_visible else None
+
+
+def _unredacted(
+    record: MergedRecord, name: str, value: FieldValue, redaction: Redaction
+) -> FieldValue:
+    """Put back the secrets that `value` lacks only because the caller was not shown them."""
+    if value.is_file or MARK not in value.text:
+        return value
+    stored = [json.loads(write.value.text) for write in sorted(record.current(name), reverse=True)]
+    return FieldValue.of(redaction.restored(json.loads(value.text), stored))
+
+
+def _is_redacted_field(
+    record: MergedRecord, name: str, value: FieldValue, redaction: Redaction
+) -> bool:
+    """Return whether a field whose name contains a secret came back as it was shown."""
+    if MARK not in name or name in record.fields:
+        return False
+    return any(
+        FieldValue.of(redaction.data(json.loads(record.winner(stored).text))) == value
+        for stored in record.fields
+        if redaction.data(stored) == name
+    )
+
+
+def _has_same_numbers(value: FieldValue, other: FieldValue) -> bool:
+    """Return whether two values differ at most in how they spell their numbers.
+
+    JavaScript has one type of number, so a form that it read as 2.0 comes back with 2.
+    """
+    if value.is_file or other.is_file:
+        return False
+    return bool(_with_exact_numbers(value) == _with_exact_numbers(other))
+
+
+def _with_exact_numbers(value: FieldValue) -> Any:
+    def number(text: str) -> tuple[Decimal]:
+        return (Decimal(text),)  # in a tuple, so that 1 does not equal true
+
+    return json.loads(value.text, parse_int=number, parse_float=number)
 
 
 def _as_read(record: MergedRecord, name: str, value: FieldValue) -> FieldValue:

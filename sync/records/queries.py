@@ -1,34 +1,60 @@
 """Select records from the index: by their fields, or by what has changed since a position."""
 
 import hashlib
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, NamedTuple
+import heapq
+import json
+import math
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Any, Final, NamedTuple, Self
 
 from sync.errors import UnknownPosition
 from sync.journal.content import canonical_json
 from sync.journal.feed import Position
 from sync.journal.tables.arrivals import RUN_BYTES
 from sync.records.index import RecordIndex
+from sync.redaction import NO_REDACTION, Redaction
 from sync.sql import SqlConnection
 
-SortKey = tuple[str | float, str]  # the value that a record is sorted by, and its ID
-# Names are compared with the keys from `json_each`, so none is ever read as a JSON path. A missing
-# field sorts first. A cursor holds the value, so only the start of a long text counts.
-_SORT_VALUE: Final = """coalesce((
-    SELECT iif(typeof(f.value) = 'text', substr(f.value, 1, 200), f.value)
-    FROM json_each(r.value) f WHERE f.key = ?2), -9e999)"""
-_MATCHES: Final = """r.journal = ?1 AND r.value IS NOT NULL AND has_conflicts >= ?3 AND NOT EXISTS (
-    SELECT 1 FROM json_each(?4) w LEFT JOIN json_each(r.value) f ON f.key = w.key
-    WHERE f.value IS NOT w.value
-    OR replace(f.type, 'real', 'integer') != replace(w.type, 'real', 'integer'))"""
-_IN_RANGES: Final = """(?5 IS NULL OR EXISTS (
+SORTED_CHARS: Final = 200  # a cursor holds the value, so only the start of a long text counts
+_IDS_AT_ONCE: Final = 2_048  # searched for secrets in one step, which takes about 1 ms
+_IN_RANGES: Final = """(?2 IS NULL OR EXISTS (
     SELECT 1 FROM journal_patches p CROSS JOIN journal_logs l ON l.id = p.log
-    CROSS JOIN json_each(?5, '$."' || lower(hex(l.key)) || '"') span
+    CROSS JOIN json_each(?2, '$."' || lower(hex(l.key)) || '"') span
     WHERE record = r.number AND seq >= span.value ->> 0 AND seq < span.value ->> 1))"""
 
 
-class RecordQuery(NamedTuple):
-    """Selects and sorts the visible records of a journal.
+class SortKey(NamedTuple):
+    """A record's place in a list. `id` comes from `RecordQuery.key_id`."""
+
+    is_text: bool
+    value: str | float
+    id: str
+
+    @classmethod
+    def of(cls, value: Any, key_id: str) -> Self:
+        """Sort missing values first, then numbers and booleans, then everything else as text."""
+        if value is None:
+            return cls(is_text=False, value=-math.inf, id=key_id)
+        if isinstance(value, int | float):
+            return cls(is_text=False, value=+value, id=key_id)  # the sign turns True into 1
+        text = value if isinstance(value, str) else canonical_json(value)
+        return cls(is_text=True, value=text[:SORTED_CHARS], id=key_id)
+
+    @property
+    def json_value(self) -> str | float | None:
+        return None if self.value == -math.inf else self.value
+
+
+Match = tuple[SortKey, str]  # with the record's stored ID
+
+
+@dataclass(frozen=True, slots=True)
+class RecordQuery:
+    """Selects and sorts the visible records of a journal, as `redaction` shows them.
+
+    SQLite only supplies the rows. It cannot redact, and it rounds integers beyond 64 bits.
 
     Attributes:
         order_by: A field, or empty to sort by ID.
@@ -42,21 +68,91 @@ class RecordQuery(NamedTuple):
     where: str = "{}"
     ranges: str | None = None
     is_descending: bool = False
+    redaction: Redaction = NO_REDACTION
+    _wanted: dict[str, Any] = field(init=False, compare=False)
 
-    def scan(self, database: SqlConnection, after: SortKey | None, limit: int) -> list[SortKey]:
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "_wanted", json.loads(self.where))
+
+    def key_of(self, info: Mapping[str, Any], key_id: str) -> SortKey | None:
+        """Return the key of a redacted `RecordInfo` if it matches, apart from `ranges`."""
+        if self.conflicts and not info["conflicts"]:
+            return None
+        return self._key_of(info["value"], key_id)
+
+    def _key_of(self, fields: Mapping[str, Any], key_id: str) -> SortKey | None:
+        for name, wanted in self._wanted.items():
+            if not _is_equal(fields.get(name), wanted):
+                return None
+        return SortKey.of(fields.get(self.order_by), key_id)
+
+    def key_id(self, record_id: str, number: int) -> str:
+        """Return the ID as it is shown. The record's `number` keeps a redacted ID unique."""
+        shown = self.redaction.data(record_id)
+        return record_id if shown == record_id else f"{shown}\x01{number}"
+
+    def follows(self, key: SortKey, other: SortKey) -> bool:
+        return key < other if self.is_descending else key > other
+
+    def scan(self, database: SqlConnection, after: SortKey | None, limit: int) -> list[Match]:
         """Return the next matches. This may read every record, so call it in a thread."""
+        has_secret_id = self._has_secret_id(database)
+        if not (self.order_by or has_secret_id):  # the rows are in order already
+            return list(islice(self._matches(database, after, has_secret_id=False), limit))
+        matches = self._matches(database, None, has_secret_id=has_secret_id)
+        if after is not None:
+            matches = (match for match in matches if self.follows(match[0], after))
+        return (heapq.nlargest if self.is_descending else heapq.nsmallest)(limit, matches)
+
+    def _has_secret_id(self, database: SqlConnection) -> bool:
+        sql = (
+            "SELECT max(id), json_group_array(id) FROM"
+            " (SELECT id FROM journal_records WHERE journal = ? AND id > ? ORDER BY id LIMIT ?)"
+        )
+        last = "" if self.redaction.fingerprint else None
+        while last is not None:
+            ((last, ids),) = database.rows(sql, (self.journal, last, _IDS_AT_ONCE))
+            if self.redaction.finds_in_text(ids):
+                return True
+        return False
+
+    def _matches(
+        self, database: SqlConnection, after: SortKey | None, *, has_secret_id: bool
+    ) -> Iterator[Match]:
+        """Yield the matches whose stored IDs follow that of `after`, in the order of these IDs."""
         beyond, direction = ("<", "DESC") if self.is_descending else (">", "ASC")
-        value = "0"
-        start = f"r.id {beyond} ?7"
-        order = f"r.id {direction}"
-        if self.order_by:
-            value = _SORT_VALUE
-            start = f"(sorted, r.id) {beyond} (?6, ?7)"
-            order = f"sorted {direction}, {order}"
+        value = "value" if self._wanted or self.order_by else "'{}'"
+        start = f"id {beyond} ?4" if after else "?4 IS NULL"
+        rows = database.execute(
+            f"SELECT number, id, {value} FROM journal_records r WHERE journal = ?1"  # noqa: S608
+            f" AND value IS NOT NULL AND {_IN_RANGES} AND has_conflicts >= ?3 AND {start}"
+            f" ORDER BY id {direction}",
+            (self.journal, self.ranges, self.conflicts, after and after.id),
+        )
+        # A string has only one canonical JSON text, so most other records need not be parsed.
+        strings = [canonical_json(text) for text in self._wanted.values() if isinstance(text, str)]
+        for number, record_id, stored in rows:
+            shown = stored
+            if self.redaction.finds_in_text(stored):
+                shown = canonical_json(self.redaction.data(json.loads(stored)))
+            if all(string in shown for string in strings):
+                key_id = self.key_id(record_id, number) if has_secret_id else record_id
+                if key := self._key_of(json.loads(shown), key_id):
+                    yield key, record_id
+
+    def changed(
+        self, database: SqlConnection, since: int, numbers: range, limit: int
+    ) -> list[tuple[int, str, bool]]:
+        """Return the first records among `numbers` whose last change is after the change `since`.
+
+        Each has its number, its ID, and whether it has a patch in `ranges`. Call this in a thread.
+        """
         return database.rows(
-            f"SELECT {value} AS sorted, r.id FROM journal_records r WHERE {_MATCHES}"  # noqa: S608
-            f" AND {_IN_RANGES} AND {start if after else 'true'} ORDER BY {order} LIMIT ?8",
-            (*self[:5], *(after or (0, "")), limit),
+            f"SELECT number, id, {_IN_RANGES} FROM journal_records r WHERE number IN"  # noqa: S608
+            " (SELECT number FROM journal_records INDEXED BY journal_records_change"
+            " WHERE journal = ?1 AND change > ?3 AND number >= ?4 AND number < ?5"
+            " ORDER BY number LIMIT ?6) ORDER BY number",
+            (self.journal, self.ranges, since, numbers.start, numbers.stop, limit),
         )
 
     def count_deleted(self, database: SqlConnection) -> int:
@@ -65,21 +161,21 @@ class RecordQuery(NamedTuple):
             "SELECT count(*) FROM journal_records r WHERE r.journal = ?1"  # noqa: S608
             f" AND r.value IS NULL AND NOT (stale OR is_oversized) AND {_IN_RANGES}"
         )
-        return int(database.value(sql, self[:5]))
+        return int(database.value(sql, (self.journal, self.ranges)))
 
-    def key_of(self, rows: Callable[..., Iterable[Any]], info: Mapping[str, Any]) -> Any:
-        """Return (sort value or None,) if the `RecordInfo` matches. `rows` runs SQL on no table."""
-        sql = (
-            f"SELECT nullif({_SORT_VALUE}, -9e999)"  # noqa: S608
-            f" FROM (SELECT ?1 AS journal, ?5 AS value, ?6 AS has_conflicts) r WHERE {_MATCHES}"
-        )
-        record = (canonical_json(info["value"]), bool(info["conflicts"]))
-        return next(iter(rows(sql, (*self[:4], *record))), None)
 
-    def matches(self, database: SqlConnection, record_id: str) -> bool:
-        """Return whether a record still has the fields and conflicts for which `scan` chose it."""
-        sql = f"SELECT 1 FROM journal_records r WHERE {_MATCHES} AND r.id = ?5"  # noqa: S608
-        return bool(database.value(sql, (*self[:4], record_id)))
+def _is_equal(value: Any, wanted: Any) -> bool:
+    """Compare numbers exactly and by value, and arrays and objects by their JSON."""
+    if value != wanted:
+        return False
+    if isinstance(wanted, dict | list):
+        return canonical_json(value) == canonical_json(wanted)
+    return isinstance(value, bool) == isinstance(wanted, bool)
+
+
+def last_change(index: RecordIndex) -> int:
+    sql = "SELECT max(change) FROM journal_records WHERE journal = ?"
+    return int(index.database.value(sql, (index.journal,)) or 0)
 
 
 def issue_position(index: RecordIndex, run: bytes) -> Position:
@@ -89,8 +185,7 @@ def issue_position(index: RecordIndex, run: bytes) -> Position:
     run of the node that has reached its number.
     """
     database = index.database
-    sql = "SELECT max(change) FROM journal_records WHERE journal = ?"
-    last = database.value(sql, (index.journal,)) or 0
+    last = last_change(index)
     sql = "SELECT run FROM journal_record_runs WHERE journal = ? AND last = ?"
     issuer = database.value(sql, (index.journal, last)) if last else b""
     if issuer is None:

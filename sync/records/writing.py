@@ -8,6 +8,7 @@ from sync.records.changes import FieldValues, make_patches, plan_delete, plan_up
 from sync.records.index import RecordIndex, RecordRow, Steps
 from sync.records.merge import MergedRecord
 from sync.records.patch import Patch
+from sync.redaction import NO_REDACTION, Redaction
 
 BATCH_BYTES_MAX: Final = 16 << 20  # of the records that one batch holds in memory
 
@@ -53,6 +54,7 @@ def plan_writes(
     now_ms: int,
     own_log: str = "",
     check: Callable[[str, MergedRecord], None] = lambda _id, _record: None,
+    redaction: Redaction = NO_REDACTION,
 ) -> Steps[list[PlannedWrite]]:
     """Plan writes of distinct records, all valid at the end of the last step.
 
@@ -83,6 +85,7 @@ def plan_writes(
                     force=force,
                     unchanged=unchanged,
                     cleared=cleared,
+                    redaction=redaction,
                 )
             patches = []
             if changes is not None:

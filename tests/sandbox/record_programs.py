@@ -45,6 +45,26 @@ ALL = {
         assert [record.id for record in found] == ["l0", "l149"]
         assert orders.list(conflicts=True) == []
     """,
+    "numbers and IDs": """
+        import uuid
+        big = {f"big{n}": {"big": 2**63 + n, "kind": "big"} for n in (10, 5, 6)}
+        orders.update_many(big)
+        assert [record.id for record in orders.list(where={"big": 2**63 + 5})] == ["big5"]
+        first = orders.update(uuid.UUID(int=7), {"hours": 2.0, "note": "a"})
+        assert first.id == str(uuid.UUID(int=7))
+        ---
+        import uuid
+        assert [record.id for record in orders.list(where={"big": 2**63 + 5})] == ["big5"]
+        found = orders.list(where={"kind": "big"}, order_by="big")
+        assert [record.id for record in found] == ["big5", "big6", "big10"]
+        key = uuid.UUID(int=7)
+        shown = orders.get(key)
+        orders.update(key, {"hours": 3.5})
+        form = {"hours": 2, "note": "b"}
+        assert orders.update_many({key: form}, versions={key: shown.version})[0].fields == ["note"]
+        orders.delete(key)
+        assert len(orders.history(key)) == 4
+    """,
     "classes": """
         fields = [("n", int), ("photo", akshi.RecordFile | None)]
         Order = dataclasses.make_dataclass("Order", fields)

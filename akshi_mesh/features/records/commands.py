@@ -15,6 +15,7 @@ from akshi_mesh.cli.session import Session, command
 from akshi_mesh.cli.shortened import note_shortened, same_command
 from akshi_mesh.cli.transfers import Destination, save_file, write_with_files
 from akshi_mesh.client.errors import PartlyWritten
+from akshi_mesh.client.record_pages import PagedList
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.journal.erase_command import confirm_erasure
 from akshi_mesh.features.journal.operations import FileSource, Note
@@ -68,16 +69,14 @@ def list_(
     """
     query: dict[str, Any] = {"order_by": order_by, "conflicts": conflicts, "unsynced": unsynced}
     query["where"] = parse_fields(where)
-    records: list[RecordInfo] = []
+    # One more than the limit shows whether the list was shortened.
+    listed = PagedList[RecordInfo](lambda record: record, order_by, limit and limit + 1)
     notes: list[Note] = []
-    after = None
-    while limit is None or len(records) <= limit:
-        page = session.call(operations.list_, journal, after=after, **query)
-        records += page["records"]
+    while not listed.is_complete:
+        page = session.call(operations.list_, journal, after=listed.after, **query)
+        listed.add(page)
         notes += page["notes"]
-        after = page["after"]
-        if after is None:
-            break
+    records = listed.records()
     matching = "matching " if where or conflicts or unsynced else ""
     session.rows(records[:limit], _row, empty=f"journal {journal!r} has no {matching}records here")
     print_notes(notes)

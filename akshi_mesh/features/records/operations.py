@@ -50,12 +50,22 @@ class FoundRecord(TypedDict):
 
 
 class RecordPage(TypedDict):
-    """A page of records. Only a null `after` marks the last. All pages have the same `position`."""
+    """A page of records. Only a null `after` marks the last. All pages have the same `position`.
+
+    Attributes:
+        keys: for each record, the value that it is sorted by and a unique form of its ID.
+        catch_up: null unless records have changed since `position`. Pass it as `after` to get
+            pages with the changed records that now belong on this page or on an earlier one.
+        outdated: in such a page, the unique IDs of the changed records, to discard first.
+    """
 
     records: list[RecordInfo]
     after: str | None
     position: str
     notes: list[Note]
+    keys: NotRequired[list[tuple[Any, str]]]
+    catch_up: NotRequired[str | None]
+    outdated: NotRequired[list[str]]
 
 
 class RecordUpdate(TypedDict):
@@ -156,7 +166,8 @@ async def get(
 ) -> FoundRecord:
     """Return a record, optionally as an earlier `version` showed it."""
     caller.check_journal(journal)
-    return await records.reader.get(journal, record_id, version)
+    found = await records.reader.get(journal, record_id, version)
+    return found | {"record": records.journals.redaction_for(caller).data(found["record"])}
 
 
 @operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
@@ -180,9 +191,12 @@ async def list_(
     caller.check_journal(journal)
     if unsynced is not None:
         caller.check_journal_write(journal)
-    query = records.reader.query(journal, where or {}, order_by, unsynced, conflicts=conflicts)
     async with records.journals.turn_of(caller.client):
-        return await records.reader.page(query, after, limit)
+        redaction = records.journals.redaction_for(caller)
+        query = records.lister.query(
+            journal, where or {}, order_by, unsynced, conflicts=conflicts, redaction=redaction
+        )
+        return (await records.lister.page(query, after, limit)).info()
 
 
 @operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
@@ -196,7 +210,8 @@ async def history(
 ) -> HistoryPage:
     """Return a record's patches in the order of their arrival."""
     caller.check_journal(journal)
-    return await records.reader.history(journal, record_id, after or "0")
+    page = await records.reader.history(journal, record_id, after or "0")
+    return page | {"patches": records.journals.redaction_for(caller).data(page["patches"])}
 
 
 @operations.streams(for_clients=True)
@@ -208,7 +223,7 @@ async def watch(
     With ``now`` as the position, the first batch is empty, and its cursor is the present position.
     """
     caller.check_journal(journal)
-    return records.reader.watch(journal, after, wait=wait)
+    return records.reader.watch(caller, journal, after, wait=wait)
 
 
 @operations.changes(for_clients=True, timeout_s=PATIENT_S)

@@ -41,6 +41,7 @@ from sync.records.staged import (
     write_request,
 )
 from sync.records.writing import ChangeRequest, PlannedWrite, plan_writes
+from sync.redaction import Redaction
 
 if TYPE_CHECKING:
     from akshi_mesh.features.files.service import FileService
@@ -103,17 +104,23 @@ class RecordAdapter:
             if isinstance(call, calls.OpenEntryFile):
                 file = await self.files.describe_held(context, call.journal, **call.options)
                 self._reads.note(context.task.id, [call.options["place"]])
-                return asdict(file)
+                return self._redacted(asdict(file))
             index = StagedIndex(self._node, context, call.journal)
             await index.wait_sealed()
             try:
                 if isinstance(call, calls.ListRecords):
                     return await self._list(context, index, call.options)
                 if isinstance(call, calls.ListPatches):
-                    return await self._history(context, index, call.options)
-                return await self._get(context, index, call.options)
+                    return self._redacted(await self._history(context, index, call.options))
+                return self._redacted(await self._get(context, index, call.options))
             except RecordRefused as refusal:
                 return conflict_info(refusal)
+
+    def _redaction(self) -> Redaction:
+        return self._records.journals.journal_search.redaction()
+
+    def _redacted(self, result: Json) -> Json:
+        return cast("Json", self._redaction().data(result))
 
     async def _get(self, context: CallContext, index: StagedIndex, options: Json) -> Json:
         record_id = check_id(options["id"])
@@ -141,38 +148,44 @@ class RecordAdapter:
 
     async def _list(self, context: CallContext, index: StagedIndex, options: Json) -> Json:
         """Return a page of the records that the task has changed, or after them, of the others."""
-        reader = self._records.reader
-        query = reader.query(
+        lister = self._records.lister
+        query = lister.query(
             index.journal,
             options["where"],
             options["order_by"],
             None,
             conflicts=options["conflicts"],
+            redaction=self._redaction(),
         )
         after = options["after"] or ":"  # a colon precedes the last ID of a staged page
         ids = index.staged_ids(after[1:]) if after.startswith(":") else []
         is_staged = bool(ids)
+        result: Json = {"records": [], "after": None, "is_staged": is_staged, "ids": []}
         if not is_staged:
-            page = await reader.page(query, None if after.startswith(":") else after, PAGE_MAX)
-            self._reads.warn(context, page["notes"])
-            ids = [record["id"] for record in page["records"] if not index.staged(record["id"])]
+            page = await lister.page(query, None if after.startswith(":") else after, PAGE_MAX)
+            self._reads.warn(context, page.notes)
+            ids = [listed.id for listed in page.records if not index.staged(listed.id)]
+            outdated = [key_id for name, key_id in page.outdated.items() if not index.staged(name)]
+            result |= {"after": page.after, "catch_up": page.catch_up, "outdated": outdated}
 
         def steps() -> Steps[Json]:
-            found = []
             size_bytes = 0
             for record_id in ids:
                 yield
                 yield from index.refresh([record_id])
                 record = index.merged(record_id)
-                info = self._records.info(index.journal, record_id, record)
-                if record.is_visible and (key := query.key_of(index.database.rows, info)):
+                info = query.redaction.data(self._records.info(index.journal, record_id, record))
+                key_id = query.key_id(record_id, index.row(record_id).number)
+                if record.is_visible and (key := query.key_of(info, key_id)):
                     self._note(context, record)
-                    found.append((*key, info))
+                    result["records"].append((key.json_value, info))
+                    result["ids"].append(key_id)
                 size_bytes += record.size_bytes
-                if is_staged and size_bytes > PAGE_BYTES_MAX:
-                    break
-            cursor = f":{record_id}" if is_staged else page["after"]
-            return {"records": found, "after": cursor, "is_staged": is_staged}
+                if is_staged:
+                    result["after"] = f":{record_id}"
+                    if size_bytes > PAGE_BYTES_MAX:
+                        break
+            return result
 
         return await self._records.drive(index.journal, steps())
 
@@ -215,7 +228,12 @@ class RecordAdapter:
         is_current = False
         while not is_current:
             steps = plan_writes(
-                index, requests, now_ms=context.wall_ms(), own_log=STAGED, check=check
+                index,
+                requests,
+                now_ms=context.wall_ms(),
+                own_log=STAGED,
+                check=check,
+                redaction=self._redaction(),
             )
             try:
                 planned = await self._records.drive(journal, steps)

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
     from akshi_mesh.context.stopped_node import StoppedNode
     from akshi_mesh.features.journal.service import JournalService
+    from akshi_mesh.features.records.listing import RecordLists
     from akshi_mesh.features.records.operations import RecordInfo
     from akshi_mesh.features.records.reading import RecordReads
     from akshi_mesh.features.records.writing import RecordWrites
@@ -56,6 +57,12 @@ class RecordService:
         from akshi_mesh.features.records.reading import RecordReads
 
         return RecordReads(self)
+
+    @cached_property
+    def lister(self) -> RecordLists:
+        from akshi_mesh.features.records.listing import RecordLists
+
+        return RecordLists(self)
 
     @cached_property
     def writer(self) -> RecordWrites:

@@ -107,9 +107,9 @@ class RecordWrites:
         planned: list[PlannedWrite] = []
         if (written := repeated()) is None:
             try:
-                planned = await self._plan(journal, requests)
+                planned = await self._plan(caller, journal, requests)
                 while await files.copy_written_back(planned):
-                    planned = await self._plan(journal, requests)
+                    planned = await self._plan(caller, journal, requests)
             except RecordRefused:
                 if repeated() is None:  # or else a concurrent call made the same write
                     raise
@@ -128,7 +128,9 @@ class RecordWrites:
         notes += write_notes(self.records, journal)
         return [{**write, "notes": notes} for write in writes]
 
-    async def _plan(self, journal: str, requests: Sequence[ChangeRequest]) -> list[PlannedWrite]:
+    async def _plan(
+        self, caller: Caller, journal: str, requests: Sequence[ChangeRequest]
+    ) -> list[PlannedWrite]:
         mesh = self.records.journals.mesh
         assert mesh is not None, "the node runs"
         store = mesh.journals.store
@@ -139,6 +141,7 @@ class RecordWrites:
             now_ms=self.records.journals.clock().wall_ms,
             own_log=log.id.hex() if log else "",
             check=partial(self.records.check_writable, journal),
+            redaction=self.records.journals.redaction_for(caller),
         )
         return await self.records.drive(journal, steps)
 

@@ -4,6 +4,7 @@ import builtins
 import io
 from collections.abc import Mapping
 from typing import Any, Generic, TypeVar, get_args, get_type_hints
+from uuid import UUID
 
 import akshi_schema.files
 from akshi_schema.files import is_file
@@ -23,6 +24,7 @@ from akshi._journal import Journal
 from akshi._task import task
 
 T = TypeVar("T")
+IdT = TypeVar("IdT", bound=str | UUID)
 RecordFile = akshi_schema.files.File
 
 
@@ -53,9 +55,9 @@ class Records(Generic[T]):
                     f"annotate the field {name!r} with akshi.RecordFile, not akshi.File"
                 )
 
-    def get(self, record_id: str, *, version: str | None = None) -> Record[T] | None:
+    def get(self, record_id: str | UUID, *, version: str | None = None) -> Record[T] | None:
         """Return a record, now or as `version` showed it, or None if it is missing or deleted."""
-        info = self._ask("get", id=record_id, version=version)["record"]
+        info = self._ask("get", id=_id_text(record_id), version=version)["record"]
         return None if info is None else self._codec.record(info)
 
     def list(
@@ -81,39 +83,51 @@ class Records(Generic[T]):
             "conflicts": conflicts,
         }
         found: dict[str, tuple[Any, Record[T]]] = {}
-        after = ""
-        staged = 0  # the records that this task has changed come first, whatever their order
-        while after is not None and (limit is None or len(found) < staged + limit):
-            page = self._ask("list", **query, after=after)
-            for key, info in page["records"]:
+
+        def read(after: str) -> Json:
+            page: Json = self._ask("list", **query, after=after)
+            for key_id in page.get("outdated", ()):
+                found.pop(key_id, None)
+            ids = page.get("ids") or [info["id"] for _, info in page["records"]]
+            for (key, info), key_id in zip(page["records"], ids, strict=True):
                 try:
                     record = self._codec.record(info)
                 except Mismatch:
                     task.log("warning", f"skipped record {info['id']!r}: it does not fit the class")
                     continue
                 if matches(record):
-                    found[record.id] = (
-                        (isinstance(key, str), key is not None, key, record.id),
-                        record,
-                    )
+                    found[key_id] = ((isinstance(key, str), key is not None, key, key_id), record)
+            return page
+
+        def needs_more() -> bool:
+            return after is not None and (limit is None or len(found) < staged + limit)
+
+        after = ""
+        staged = 0  # the records that this task has changed come first, whatever their order
+        while needs_more():
+            page = read(after)
             staged = len(found) if page["is_staged"] else staged
             after = page["after"]
+            # Before the list ends, read the records that others have changed since its first page.
+            catch_up = None if needs_more() else page.get("catch_up")
+            while catch_up is not None:
+                catch_up = read(catch_up)["after"]
         ordered = sorted(found.values(), reverse=order_by.startswith("-"))
         return [record for _, record in ordered[:limit]]
 
-    def history(self, record_id: str) -> builtins.list[RecordPatch]:
+    def history(self, record_id: str | UUID) -> builtins.list[RecordPatch]:
         """Return the writes of a record that have not been erased, in the order of arrival."""
         patches: list[RecordPatch] = []
         after = ""
         while after is not None:
-            page = self._ask("history", id=record_id, after=after)
+            page = self._ask("history", id=_id_text(record_id), after=after)
             patches += (self._codec.patch(info, self.journal) for info in page["patches"])
             after = page["after"]
         return patches
 
     def update(
         self,
-        record_id: str,
+        record_id: str | UUID,
         fields: T | Mapping[str, object],
         *,
         version: str | None = None,
@@ -122,34 +136,35 @@ class Records(Generic[T]):
         """Create a record, or write the `fields` that have changed. Raises `RecordConflict`.
 
         Args:
-            record_id: Use a random ID for a new record.
+            record_id: Use a random ID for a new record. A `UUID` stands for its text.
             fields: A mapping, or an instance of the class.
             version: The version on which the change is based, or "" if there was no record.
             force: Write every given field, to resolve a conflict or restore a deleted record.
         """
-        return self._write([self._encoded(record_id, fields, version, force=force)])[0]
+        return self._write([self._encoded(_id_text(record_id), fields, version, force=force)])[0]
 
     def update_many(
         self,
-        updates: Mapping[str, T | Mapping[str, object]],
+        updates: Mapping[IdT, T | Mapping[str, object]],
         *,
-        versions: Mapping[str, str] | None = None,
+        versions: Mapping[IdT, str] | None = None,
         force: bool = False,
     ) -> builtins.list[RecordWrite]:
         """Update up to 256 records by ID, all or none."""
-        versions = versions or {}
+        shown = {_id_text(record_id): version for record_id, version in (versions or {}).items()}
         encoded = [
-            self._encoded(record_id, fields, versions.get(record_id), force=force)
+            self._encoded(_id_text(record_id), fields, shown.get(_id_text(record_id)), force=force)
             for record_id, fields in updates.items()
         ]
         return self._write(encoded) if encoded else []
 
-    def delete(self, record_id: str, *, version: str | None = None) -> RecordWrite:
+    def delete(self, record_id: str | UUID, *, version: str | None = None) -> RecordWrite:
         """Hide a record, but keep its history. Raises `RecordConflict` if `version` is stale."""
-        return self._write([{"id": record_id, "version": version, "delete": True}])[0]
+        return self._write([{"id": _id_text(record_id), "version": version, "delete": True}])[0]
 
-    def open(self, record_id: str, field: str) -> io.BufferedReader:
+    def open(self, record_id: str | UUID, field: str) -> io.BufferedReader:
         """Open the file in a field. Raises the fault "unavailable" if it has not arrived yet."""
+        record_id = _id_text(record_id)
         info = self._ask("get", id=record_id)["record"]
         place = info and info["files"].get(self._codec.stored_name(field))
         if not place:
@@ -187,3 +202,7 @@ class Records(Generic[T]):
         if conflict := answer.get("conflict"):
             raise RecordConflict(conflict["why"], conflict["reason"], conflict["fields"])
         return answer
+
+
+def _id_text(record_id: str | UUID) -> str:
+    return str(record_id) if isinstance(record_id, UUID) else record_id

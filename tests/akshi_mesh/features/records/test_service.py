@@ -11,7 +11,7 @@ from akshi_mesh.api.operation import OWNER
 from akshi_mesh.config.model import JournalConfig
 from akshi_mesh.features.journal.record_use import in_effect
 from akshi_mesh.features.journal.writes import NewEntry
-from akshi_mesh.features.records import reading, service
+from akshi_mesh.features.records import listing, service
 from sync.clock import Moment
 from sync.errors import JournalError, RecordRefused, UnknownPosition
 from sync.journal.content import PATCH_MARK
@@ -144,7 +144,7 @@ async def test_pages_share_a_sort(desk, monkeypatch):
     scans = []
     scan = RecordQuery.scan
     monkeypatch.setattr(RecordQuery, "scan", lambda *args: scans.append(args) or scan(*args))
-    monkeypatch.setattr(reading, "SORTED_MAX", 30)
+    monkeypatch.setattr(listing, "SORTED_MAX", 30)
     assert await desk.ids(order_by="n", limit=2) == list(map(str, range(50)))
     assert len(scans) == 3
 
