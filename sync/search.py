@@ -37,8 +37,8 @@ from identity.errors import NewerFormat
 from sync.errors import DatabaseDamaged, MalformedQuery, StoreStopped
 from sync.journal.content import PATCH_MARK, content_of
 from sync.journal.entry import NONCE_BYTES, Entry, is_erasures
+from sync.journal.redaction import NO_REDACTION, Redaction
 from sync.journal.view import JournalView, ViewedEntry
-from sync.redaction import NO_REDACTION, Redaction
 from sync.storage.database import MEMORY, WAL_BYTES_KEPT, Database, Row
 
 FORMAT: Final = 1  # each index format has its own file name

@@ -20,8 +20,8 @@ from identity.permissions import matches
 from sync.errors import DatabaseDamaged, JournalError, UnknownPosition
 from sync.journal.entry import SIZE_MAX, Entry, due_until
 from sync.journal.feed import JournalFeed
+from sync.journal.redaction import NO_REDACTION, Redaction
 from sync.journal.view import JournalView, ViewedEntry, ViewedPage
-from sync.redaction import NO_REDACTION, Redaction
 from sync.search import forget_index
 from sync.storage.database import MEMORY, WAL_BYTES_KEPT, Database
 

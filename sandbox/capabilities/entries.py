@@ -19,7 +19,14 @@ class ConsumerPort(Protocol):
     """The batches of the tasks that consumers have started."""
 
     def page(
-        self, task_id: bytes, journal: str, start: int, *, is_bare: bool, is_legacy: bool
+        self,
+        task_id: bytes,
+        journal: str,
+        start: int,
+        *,
+        is_bare: bool,
+        is_legacy: bool,
+        is_redacted: bool,
     ) -> str:
         """Return a `page_response` that omits the first `start` entries. Raises ActFailed."""
 
@@ -45,6 +52,7 @@ class ReadBatch(JournalRead):
     start: int
     is_bare: bool
     is_legacy: bool = False  # as in release 0.9: with marks, and without `place` and `extras`
+    is_redacted: bool = True  # false only to replay a page that the task has already seen
 
     @classmethod
     def read(cls, request: object) -> Self:
@@ -56,12 +64,20 @@ class ReadBatch(JournalRead):
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         is_bare = self.is_bare and not context.agent.command  # a native agent speaks HTTP
         page = _consumers(context).page(
-            context.task.id, self.journal, self.start, is_bare=is_bare, is_legacy=self.is_legacy
+            context.task.id,
+            self.journal,
+            self.start,
+            is_bare=is_bare,
+            is_legacy=self.is_legacy,
+            is_redacted=self.is_redacted,
         )
         return checked_result(context, self.journal, page)
 
-    def legacy_read(self) -> Self:
-        return replace(self, is_legacy=True)
+    def legacy_read(self) -> Self | None:
+        """Try the page of release 0.9, and then that of 0.10. Neither redacted secrets."""
+        if self.is_redacted:
+            return replace(self, is_legacy=True, is_redacted=False)
+        return replace(self, is_legacy=False) if self.is_legacy else None
 
     def answered(self, context: CallContext, answer: str) -> None:
         if answer.startswith(_LAST_PAGE_PREFIXES):

@@ -24,9 +24,9 @@ from sync.journal.entry import (
     time_at,
     wall_of,
 )
+from sync.journal.redaction import NO_REDACTION, Redaction
 from sync.journal.tables.pending import Staged
 from sync.journal.tables.schema import JOURNAL_ID
-from sync.redaction import NO_REDACTION, Redaction
 from sync.sql import SqlConnection
 
 SORTED_MAX: Final = 512  # entries that SQLite sorts at a time

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from sync.errors import JournalError, RecordRefused
 from sync.journal.entry import TAG_CHARS_MAX
+from sync.journal.redaction import MARK, NO_REDACTION, Redaction
 from sync.records.merge import RECORD_BYTES_MAX, MergedRecord, size_of
 from sync.records.patch import (
     DELETE,
@@ -18,7 +19,6 @@ from sync.records.patch import (
     Patch,
     is_field_name,
 )
-from sync.redaction import MARK, NO_REDACTION, Redaction
 
 OLDER_MAX: Final = 8  # logs that a patch names for a field, besides its current writes' logs
 _ID: Final = re.compile(r"[^\x00-\x1f\ud800-\udfff]+")

@@ -4,7 +4,7 @@ import hashlib
 import heapq
 import json
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Final, NamedTuple, Self
@@ -12,13 +12,15 @@ from typing import Any, Final, NamedTuple, Self
 from sync.errors import UnknownPosition
 from sync.journal.content import canonical_json
 from sync.journal.feed import Position
+from sync.journal.redaction import NO_REDACTION, Redaction
 from sync.journal.tables.arrivals import RUN_BYTES
 from sync.records.index import RecordIndex
-from sync.redaction import NO_REDACTION, Redaction
 from sync.sql import SqlConnection
 
 SORTED_CHARS: Final = 200  # a cursor holds the value, so only the start of a long text counts
 _IDS_AT_ONCE: Final = 2_048  # searched for secrets in one step, which takes about 1 ms
+_SEARCHED_CHARS: Final = 32 << 10  # of values, likewise
+_RUN_MATCHES: Final = 2_048  # sorted in one call, during which the event loop cannot run
 _IN_RANGES: Final = """(?2 IS NULL OR EXISTS (
     SELECT 1 FROM journal_patches p CROSS JOIN journal_logs l ON l.id = p.log
     CROSS JOIN json_each(?2, '$."' || lower(hex(l.key)) || '"') span
@@ -48,6 +50,7 @@ class SortKey(NamedTuple):
 
 
 Match = tuple[SortKey, str]  # with the record's stored ID
+_Row = tuple[int, str, str, str]  # a record's number, ID, queried fields, and whole value if needed
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +105,18 @@ class RecordQuery:
         matches = self._matches(database, None, has_secret_id=has_secret_id)
         if after is not None:
             matches = (match for match in matches if self.follows(match[0], after))
-        return (heapq.nlargest if self.is_descending else heapq.nsmallest)(limit, matches)
+        return self._first(matches, limit)
+
+    def _first(self, matches: Iterator[Match], limit: int) -> list[Match]:
+        """Return the first `limit` in order. One long sort would hold the GIL until it ends."""
+        runs: list[list[Match]] = []
+        while True:
+            run = sorted(islice(matches, _RUN_MATCHES), reverse=self.is_descending)
+            runs.append(run)
+            if not run or len(runs) * _RUN_MATCHES > 4 * limit:  # this bounds the memory
+                runs = [list(islice(heapq.merge(*runs, reverse=self.is_descending), limit))]
+            if not run:
+                return runs[0]
 
     def _has_secret_id(self, database: SqlConnection) -> bool:
         sql = (
@@ -121,23 +135,24 @@ class RecordQuery:
     ) -> Iterator[Match]:
         """Yield the matches whose stored IDs follow that of `after`, in the order of these IDs."""
         beyond, direction = ("<", "DESC") if self.is_descending else (">", "ASC")
-        value = "value" if self._wanted or self.order_by else "'{}'"
         start = f"id {beyond} ?4" if after else "?4 IS NULL"
+        names = {*self._wanted, *filter(None, [self.order_by])}
+        fields, parameters = _projection(names, first_parameter=5)
+        whole = "value" if names and self.redaction.fingerprint else "''"
         rows = database.execute(
-            f"SELECT number, id, {value} FROM journal_records r WHERE journal = ?1"  # noqa: S608
-            f" AND value IS NOT NULL AND {_IN_RANGES} AND has_conflicts >= ?3 AND {start}"
-            f" ORDER BY id {direction}",
-            (self.journal, self.ranges, self.conflicts, after and after.id),
+            f"SELECT number, id, {fields}, {whole} FROM journal_records r"  # noqa: S608
+            f" WHERE journal = ?1 AND value IS NOT NULL AND {_IN_RANGES}"
+            f" AND has_conflicts >= ?3 AND {start} ORDER BY id {direction}",
+            (self.journal, self.ranges, self.conflicts, after and after.id, *parameters),
         )
-        # A string has only one canonical JSON text, so most other records need not be parsed.
-        strings = [canonical_json(text) for text in self._wanted.values() if isinstance(text, str)]
-        for number, record_id, stored in rows:
-            shown = stored
-            if self.redaction.finds_in_text(stored):
-                shown = canonical_json(self.redaction.data(json.loads(stored)))
-            if all(string in shown for string in strings):
+        for batch in _batches(rows):
+            has_secret = self.redaction.finds_in_text("\n".join(row[-1] for row in batch))
+            shown = json.loads(f"[{','.join(row[2] for row in batch)}]")
+            for (number, record_id, _, stored), values in zip(batch, shown, strict=True):
+                is_redacted = has_secret and self.redaction.finds_in_text(stored)
+                seen = self.redaction.data(json.loads(stored)) if is_redacted else values
                 key_id = self.key_id(record_id, number) if has_secret_id else record_id
-                if key := self._key_of(json.loads(shown), key_id):
+                if key := self._key_of(seen, key_id):
                     yield key, record_id
 
     def changed(
@@ -162,6 +177,32 @@ class RecordQuery:
             f" AND r.value IS NULL AND NOT (stale OR is_oversized) AND {_IN_RANGES}"
         )
         return int(database.value(sql, (self.journal, self.ranges)))
+
+
+def _projection(names: set[str], first_parameter: int) -> tuple[str, list[str]]:
+    """Return SQL for a JSON object with a record's fields `names`, and its parameters.
+
+    Parsing only these fields saves most of a scan's time. The operator -> keeps a number's digits.
+    """
+    if not all(name.isprintable() and not {'"', "\\"} & set(name) for name in names):
+        return "value", []  # a JSON path cannot spell every name
+    numbers = range(first_parameter, first_parameter + len(names))
+    members = ", ".join(f"""?{n}, value -> ('$."' || ?{n} || '"')""" for n in numbers)
+    return f"json_object({members})", list(names)
+
+
+def _batches(rows: Iterable[_Row]) -> Iterator[list[_Row]]:
+    """Group rows, because each call of the parser or the redactor has a high fixed cost."""
+    batch: list[_Row] = []
+    chars = 0
+    for row in rows:
+        batch.append(row)
+        chars += len(row[1]) + len(row[2]) + len(row[3])
+        if chars >= _SEARCHED_CHARS:
+            yield batch
+            batch = []
+            chars = 0
+    yield batch
 
 
 def _is_equal(value: Any, wanted: Any) -> bool:

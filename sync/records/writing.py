@@ -4,11 +4,11 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Final, NamedTuple
 
 from sync.errors import JournalError
+from sync.journal.redaction import NO_REDACTION, Redaction
 from sync.records.changes import FieldValues, make_patches, plan_delete, plan_update
 from sync.records.index import RecordIndex, RecordRow, Steps
 from sync.records.merge import MergedRecord
 from sync.records.patch import Patch
-from sync.redaction import NO_REDACTION, Redaction
 
 BATCH_BYTES_MAX: Final = 16 << 20  # of the records that one batch holds in memory
 

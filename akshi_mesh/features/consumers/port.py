@@ -1,6 +1,6 @@
 """Serve `task.entries`, by encoding a consumer's batch in pages."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from akshi_mesh.features.consumers.outcomes import BatchOutcomes
@@ -15,6 +15,7 @@ from sync.journal.consumers import count_of, slice_of
 from sync.journal.content import FILES_MARK, PATCH_MARK, content_of
 from sync.journal.engine import JournalEngine
 from sync.journal.entry import EntryPlace, wall_of
+from sync.journal.redaction import NO_REDACTION, Redaction
 from sync.journal.tables.handled import REPORTS, EntryRange
 
 PAGE_ENTRIES_MAX: Final = 1_024  # takes about 10 ms
@@ -24,7 +25,13 @@ PAGE_BYTES_MAX: Final = 512 << 10  # leaves room for ordinary escapes in a host 
 class ConsumerAdapter:
     """Implements the sandbox's `ConsumerPort`."""
 
-    def __init__(self, journals: JournalEngine, outcomes: BatchOutcomes | None = None) -> None:
+    def __init__(
+        self,
+        journals: JournalEngine,
+        outcomes: BatchOutcomes | None = None,
+        redaction: Callable[[], Redaction] = lambda: NO_REDACTION,
+    ) -> None:
+        self._redaction = redaction
         self._outcomes = outcomes or BatchOutcomes(journals.consumers)
         self._consumers = journals.consumers
         self._reports = journals.store.tombstones.reports
@@ -37,6 +44,7 @@ class ConsumerAdapter:
         *,
         is_bare: bool = False,
         is_legacy: bool = False,
+        is_redacted: bool = True,
     ) -> str:
         consumer = self._consumers.of_task(task_id)
         if consumer is None or consumer.journal != journal:
@@ -64,6 +72,9 @@ class ConsumerAdapter:
                 if is_legacy
                 else _columns(authors, entries, places)
             )
+            if is_redacted:
+                written = columns.keys() & {"tag", "text", "extras"}
+                columns |= self._redaction().data({name: columns[name] for name in written})
             response = page_response(columns, next_start, is_bare=is_bare)
             if len(response.encode()) <= TEXT_BYTES_MAX:
                 return response

@@ -29,7 +29,9 @@ def add_consumers(node: NodeContext, schedule: ScheduleService) -> None:
     schedule.consumers = runner
     schedule.reports = runner.reports
     schedule.aside = SetAsideEntries(node.mesh, node.name_of, runner.wake)
-    node.ports.consumers = ConsumerAdapter(node.mesh.journals, runner.outcomes)
+    node.ports.consumers = ConsumerAdapter(
+        node.mesh.journals, runner.outcomes, lambda: node.journal.journal_search.redaction()
+    )
     # A change of trust can reveal entries that a fork hid, or name a journal's keepers.
     node.trust.listen(lambda _before, _after: runner.wake())
     node.hooks.on_journal_removed.append(partial(note_erasure, node))

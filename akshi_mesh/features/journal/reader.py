@@ -32,9 +32,9 @@ from sync.journal.check import LogCheck, check_journals, kept_membership
 from sync.journal.content import content_of
 from sync.journal.entry import Cursor, Entry, EntryPlace, wall_of
 from sync.journal.feed import ArrivedEntry
+from sync.journal.redaction import NO_REDACTION, Redaction
 from sync.journal.store import JournalStore as JournalTables
 from sync.journal.view import BLANK, JournalView, ViewedEntry, ViewedPage
-from sync.redaction import NO_REDACTION, Redaction
 from sync.storage.database import Database
 from sync.tasks.messages import AGENT
 

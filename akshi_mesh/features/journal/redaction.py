@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from sandbox.rules.secrets import Redactor, Search
-from sync.redaction import NO_REDACTION, Redaction
+from sync.journal.redaction import NO_REDACTION, Redaction
 
 
 @dataclass(eq=False, repr=False)

@@ -23,8 +23,8 @@ from akshi_mesh.config.model import JournalConfig
 from sandbox.capabilities.journal import FindEntries
 from sandbox.pacing.signal import Signal
 from sync.errors import DatabaseDamaged, MalformedQuery, NotIndexed, StoreError, StoreStopped
+from sync.journal.redaction import NO_REDACTION, Redaction
 from sync.journal.view import ViewedEntry, ViewedPage
-from sync.redaction import NO_REDACTION, Redaction
 from sync.search import WHOLE, Part, Ranking, SearchHit, SearchIndex, fused
 from sync.storage.database import Database
 from sync.tag_index import TagIndex

@@ -48,9 +48,9 @@ from sandbox.capabilities.journal import FindEntries
 from sync.clock import Moment
 from sync.journal.entry import check_name
 from sync.journal.quota import QUOTA_MB_DEFAULT
+from sync.journal.redaction import NO_REDACTION, Redaction
 from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
-from sync.redaction import NO_REDACTION, Redaction
 from sync.search import WHOLE, HashingEmbedder, Part, SearchIndex
 from sync.storage.database import MEMORY, Database
 from sync.support import Feature

@@ -24,10 +24,10 @@ from akshi_mesh.features.records.notes import read_notes
 from akshi_mesh.features.records.operations import PAGE_MAX, RecordInfo, RecordPage
 from sync.journal.content import canonical_json
 from sync.journal.feed import Position
+from sync.journal.redaction import Redaction
 from sync.records.changes import checked_values
 from sync.records.index import RecordIndex
 from sync.records.queries import Match, RecordQuery, SortKey, last_change
-from sync.redaction import Redaction
 from sync.sql import SqlConnection
 
 if TYPE_CHECKING:

@@ -24,6 +24,7 @@ from sandbox.capabilities.records import Json
 from sandbox.errors import FaultCode, PortRefused
 from sync.errors import JournalError, RecordRefused
 from sync.journal.content import FILES_MARK, PATCH_MARK, text_with_files
+from sync.journal.redaction import Redaction
 from sync.journal.tables.agent_records import IS_PATCH
 from sync.journal.writer import NewEntry
 from sync.records.changes import check_id
@@ -41,7 +42,6 @@ from sync.records.staged import (
     write_request,
 )
 from sync.records.writing import ChangeRequest, PlannedWrite, plan_writes
-from sync.redaction import Redaction
 
 if TYPE_CHECKING:
     from akshi_mesh.features.files.service import FileService

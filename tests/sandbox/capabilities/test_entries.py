@@ -100,3 +100,11 @@ def test_interrupted_read_returns_the_current_page():
     script.send(RememberedAnswer(read.hash, BEGUN))
     assert not script.send(True).request.call.is_legacy
     assert script.send("current") == Begin()
+
+
+def test_only_older_forms_of_a_page_are_unredacted():
+    forms = [request().call]
+    while older := forms[-1].legacy_read():
+        forms.append(older)
+    flags = [(form.is_legacy, form.is_redacted) for form in forms]
+    assert flags == [(False, True), (True, False), (False, False)]

@@ -21,9 +21,9 @@ from sync.engine import SyncEngine
 from sync.errors import JournalError, StoreStopped
 from sync.journal.content import content_of
 from sync.journal.entry import Entry, EntryPlace, wall_of
+from sync.journal.redaction import Redaction
 from sync.journal.tables.pending import Staged
 from sync.journal.view import JournalView, ViewedEntry, ViewedPage
-from sync.redaction import Redaction
 from sync.search import SearchHit
 from sync.storage.database import Database
 

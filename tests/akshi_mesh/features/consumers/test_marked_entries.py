@@ -8,6 +8,7 @@ from akshi_mesh.features.consumers.port import ConsumerAdapter
 from akshi_mesh.features.schedule.config import ScheduleConfig
 from sync.journal.content import FILES_MARK, PATCH_MARK, EntryFile, text_with_files
 from sync.journal.entry import EntryPlace
+from sync.journal.redaction import Redaction
 from sync.journal.view import JournalView
 from tests.akshi_mesh.features.schedule.world import NODE, Node
 
@@ -41,3 +42,20 @@ def test_batch_and_read_have_no_marks_and_agree_on_places():
     assert list(legacy) == ["next", "id", "at_ms", "tag", "text", "writer", "writers"]
     assert legacy["text"][-1] == text_with_files("c", [FILE])
     assert all(extras.items() <= entries[index].items() for index, extras in batch["extras"])
+
+
+def test_batch_has_no_secret_unless_it_is_replayed():
+    node = Node(monitor=ScheduleConfig(on_journal="notes", entries=True))
+    journals = node.mesh.journals
+    with node.mesh.transaction():
+        entry = {"tag": "s3cret", "text": '{"a":"s3cret"}', "originator": f"me{PATCH_MARK}"}
+        journals.append("notes", NODE.public_key, **entry, now=node.now())
+        journals.flush(node.now())
+    node.service.consumers.poll()
+    redaction = Redaction(lambda text: text.replace("s3cret", "[redacted]"), "1")
+    batch = (*node.open_tasks(), "notes", 0)
+    adapter = ConsumerAdapter(journals, redaction=lambda: redaction)
+    stored = ConsumerAdapter(journals).page(*batch)
+    assert stored.count("s3cret") == 3
+    assert adapter.page(*batch) == redaction.text(stored)
+    assert adapter.page(*batch, is_redacted=False) == stored

@@ -21,7 +21,19 @@ from tests.akshi_mesh.features.records.desk import Desk
 MARK = "[redacted]"
 VALUES = [
     *(None, True, False, 0, 1, 1.0, -2.5, 2**53 + 1, float(2**53), float(2**63), 10**400),
-    *(2**63 + 5, 2**63 + 6, -(2**63) - 5, "", "1", "é", "q6", "q8", "x" * 200 + "a", "x" * 201),
+    *(
+        2**63 + 5,
+        2**63 + 6,
+        -(2**63) - 5,
+        "",
+        "1",
+        "a\0b",
+        "é",
+        "q6",
+        "q8",
+        "x" * 200 + "a",
+        "x" * 201,
+    ),
     *([1], [True], {"a": 1}, MARK, SECRET, f"a {SECRET}", "x" * 190 + SECRET, [SECRET]),
 ]
 
@@ -77,7 +89,10 @@ async def listed(desk, page_size, limit=None, between=None, order_by="", **query
     return pages.records()
 
 
-async def test_list_agrees_with_plain_python(desk):
+async def test_list_agrees_with_plain_python(desk, monkeypatch):
+    monkeypatch.setattr(queries, "_RUN_MATCHES", 4)
+    monkeypatch.setattr(queries, "_SEARCHED_CHARS", 300)
+    monkeypatch.setattr(listing, "SORTED_MAX", 5)
     dice = random.Random(1)
     stored = {f"r{n}": {"a": value, "b": dice.choice(VALUES)} for n, value in enumerate(VALUES)}
     await desk.update_many([{"id": name, "fields": fields} for name, fields in stored.items()])

@@ -14,6 +14,7 @@ from akshi_mesh.features.journal.record_use import has_used_records
 from akshi_mesh.features.records import operations as records
 from akshi_mesh.gateways.dashboard import server
 from tests.akshi_mesh.features.files.linked_nodes import JOURNAL, ON_DEMAND, nodes, until
+from tests.akshi_mesh.features.journal.redacting import SECRET, set_secrets
 from tests.akshi_mesh.gateways.dashboard.serving import serving
 
 pytestmark = pytest.mark.slow("processes")
@@ -156,3 +157,14 @@ async def test_missing_file_shows_its_progress_until_it_arrives(tmp_path, monkey
         await until(lambda: van.has(place))
         arrived = await browser.ask(url, x_akshi_live="1")
         assert (await browser.ask(link(arrived, "Download"))).text == "x" * 3_000_000
+
+
+async def test_table_and_search_use_what_is_shown(tmp_path):
+    async with nodes(tmp_path, office="") as (office,), browsing(office) as browser:
+        for record_id in "a", SECRET, "z":
+            await update(office, record_id, {"mark": f"row-{record_id[0]}"})
+        await office.node.call(journals.append, "log", f"the key is {SECRET}")
+        assert "the key is" in (await browser.ask("/journals/log?q=fLp4RtB8wYc")).text
+        set_secrets(office.node.journal, SECRET)
+        assert re.findall(r"row-(\w)", (await browser.ask(HOME)).text) == ["q", "a", "z"]
+        assert "the key is" not in (await browser.ask("/journals/log?q=fLp4RtB8wYc")).text
