@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from sandbox.formats.a2a.profile import Profile
     from sandbox.rules.permissions import Permissions
     from sync.journal.entry import EntryPlace
+    from sync.journal.redaction import Redaction
     from sync.journal.tables.files import FileRow
     from sync.tasks.views import TaskView
 
@@ -154,6 +155,9 @@ class JournalProvider(Protocol):
     encoder: Encoder | None
 
     def has_used_records(self, journal: str) -> bool: ...
+
+    def redaction_for_others(self) -> Redaction:
+        """Return what tokens and agents are shown of journals."""
 
     def may_share(self, journal: str) -> bool:
         """Return whether `journal` can be shared with a new peer immediately."""

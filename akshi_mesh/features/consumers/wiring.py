@@ -30,7 +30,7 @@ def add_consumers(node: NodeContext, schedule: ScheduleService) -> None:
     schedule.reports = runner.reports
     schedule.aside = SetAsideEntries(node.mesh, node.name_of, runner.wake)
     node.ports.consumers = ConsumerAdapter(
-        node.mesh.journals, runner.outcomes, lambda: node.journal.journal_search.redaction()
+        node.mesh.journals, runner.outcomes, lambda: node.journal.redaction_for_others()
     )
     # A change of trust can reveal entries that a fork hid, or name a journal's keepers.
     node.trust.listen(lambda _before, _after: runner.wake())

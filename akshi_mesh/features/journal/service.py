@@ -148,7 +148,10 @@ class JournalService:
 
     def redaction_for(self, caller: Caller) -> Redaction:
         """Return the redaction that the API applies to its responses to `caller`."""
-        return self.owner_redaction() if caller.client is None else self.journal_search.redaction()
+        return self.owner_redaction() if caller.client is None else self.redaction_for_others()
+
+    def redaction_for_others(self) -> Redaction:
+        return self.journal_search.redaction()
 
     def _reader(self, database: Database, now_ms: int, redaction: Redaction) -> JournalReader:
         return JournalReader(

@@ -167,7 +167,8 @@ async def get(
     """Return a record, optionally as an earlier `version` showed it."""
     caller.check_journal(journal)
     found = await records.reader.get(journal, record_id, version)
-    return found | {"record": records.journals.redaction_for(caller).data(found["record"])}
+    found["record"] = records.journals.redaction_for(caller).data(found["record"])
+    return found
 
 
 @operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
@@ -211,7 +212,8 @@ async def history(
     """Return a record's patches in the order of their arrival."""
     caller.check_journal(journal)
     page = await records.reader.history(journal, record_id, after or "0")
-    return page | {"patches": records.journals.redaction_for(caller).data(page["patches"])}
+    page["patches"] = records.journals.redaction_for(caller).data(page["patches"])
+    return page
 
 
 @operations.streams(for_clients=True)

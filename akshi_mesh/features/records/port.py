@@ -117,7 +117,7 @@ class RecordAdapter:
                 return conflict_info(refusal)
 
     def _redaction(self) -> Redaction:
-        return self._records.journals.journal_search.redaction()
+        return self._records.journals.redaction_for_others()
 
     def _redacted(self, result: Json) -> Json:
         return cast("Json", self._redaction().data(result))
