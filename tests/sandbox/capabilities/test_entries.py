@@ -74,6 +74,20 @@ def test_page_that_release_0_9_hashed_still_replays(stored):
     assert stored == "changed" or end.value.value == stored * 999
 
 
+def test_unredacted_page_of_release_0_10_still_replays():
+    read = request()
+    script = told(host_call(read, READER))
+    next(script)
+    script.send(RememberedAnswer(read.hash, keep(read, "unredacted" * 999)))
+    script.send(True)
+    assert script.send("redacted" * 999).request.call.is_legacy
+    last = script.send("legacy" * 999).request.call
+    assert (last.is_legacy, last.is_redacted) == (False, False)
+    with pytest.raises(StopIteration) as end:
+        script.send("unredacted" * 999)
+    assert end.value.value == "unredacted" * 999
+
+
 async def test_attempt_after_an_upgrade_gets_the_page_of_release_0_9(monkeypatch):
     node = FakeNode()
     agent = spec(journals_allowed=("log",))
