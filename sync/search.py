@@ -41,7 +41,7 @@ from sync.journal.redaction import NO_REDACTION, Redaction
 from sync.journal.view import JournalView, ViewedEntry
 from sync.storage.database import MEMORY, WAL_BYTES_KEPT, Database, Row
 
-FORMAT: Final = 1  # each index format has its own file name
+FORMAT: Final = 2  # each index format has its own file name
 RESULTS_MAX: Final = 200
 WORDS_MAX: Final = 32  # per query; the rest are ignored
 _THOUSAND_LOGS_S: Final = 0.04  # several times as long as it takes to list them
@@ -156,8 +156,11 @@ class SearchIndex:
     @classmethod
     def at(cls, cache: Path | None, embedder: "Embedder", *, embeds: bool = True) -> Self:
         """Return the index in the directory `cache`, or one in memory if that is None."""
-        path = MEMORY if cache is None else str(cache / f"search-{FORMAT}.db")
-        return cls(path, embedder, embeds=embeds)
+        if cache is None:
+            return cls(MEMORY, embedder, embeds=embeds)
+        path = cache / f"search-{FORMAT}.db"
+        _adopt(cache / "search-1.db", path)
+        return cls(str(path), embedder, embeds=embeds)
 
     # --- feeding --------------------------------------------------------------------------------
 
@@ -613,6 +616,20 @@ class SearchIndex:
         if self._db is not None:
             self._db.close()
             self._db = None
+
+
+def _adopt(former: Path, path: Path) -> None:
+    """Turn an index of format 1 into the current one, so that no entry is embedded again.
+
+    Format 2 only adds the tables for screening, which then redacts the old entries.
+    """
+    with contextlib.suppress(OSError):  # there is no such index, or the folder is read-only
+        if not path.exists():
+            # The log moves first, so that the next start completes an interrupted move.
+            with contextlib.suppress(FileNotFoundError):
+                Path(f"{former}-wal").replace(f"{path}-wal")
+            former.replace(path)
+        forget_index(former)  # erasures no longer reach it
 
 
 def forget_index(path: Path) -> None:

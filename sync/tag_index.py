@@ -26,8 +26,8 @@ from sync.search import forget_index
 from sync.storage.database import MEMORY, WAL_BYTES_KEPT, Database
 
 ResultT = TypeVar("ResultT")
-FILE_NAME: Final = "search-tags-2.db"  # `fsck --repair` deletes search-*.db
-_FORMER_FILE_NAME: Final = "search-tags-1.db"
+FILE_NAME: Final = "search-tags-3.db"  # `fsck --repair` deletes search-*.db
+_FORMER_FILE_NAMES: Final = ("search-tags-1.db", "search-tags-2.db")
 # These bound one call to about 50 ms.
 ADDED_MAX: Final = 4_096
 ADDED_BYTES_MAX: Final = 4 << 20
@@ -101,7 +101,8 @@ class TagIndex:
     def erase(self, source: Database) -> bool:
         """Delete the tags of removed and erased entries. Return False to be called again."""
         if self._path.name == FILE_NAME:
-            forget_index(self._path.with_name(_FORMER_FILE_NAME))
+            for name in _FORMER_FILE_NAMES:
+                forget_index(self._path.with_name(name))
         return not self._path.exists() or self._use(partial(_erase, source=source))
 
     def _use(self, work: Callable[[Database], ResultT]) -> ResultT:

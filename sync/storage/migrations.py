@@ -473,8 +473,13 @@ def _records(_database: "Database") -> None:
     """Format 32: the schema creates the record index, and `record_use`."""
 
 
-def _kept_from_0_9(_database: "Database") -> None:
-    """Format 33: `kept_defaults` and `consumer_sizing` have rows that 0.10 would misread."""
+def _release_0_11(_database: "Database") -> None:
+    """Format 33: the database may hold rows that release 0.10 would misread.
+
+    - `kept_defaults` and `consumer_sizing` record what a home of 0.9 keeps.
+    - `task_calls` may have withdrawn calls, which a replay must not return.
+    - `journal_files` keeps the files of a set-aside entry that `keep` has removed.
+    """
 
 
 def _mark_agents(database: "Database", kind: str) -> None:
@@ -531,7 +536,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _entry_files,
     _agent_records,
     _records,
-    _kept_from_0_9,
+    _release_0_11,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

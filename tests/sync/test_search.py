@@ -1,6 +1,7 @@
 """Keyword search ranks by BM25 within one journal, and only finds entries in the view."""
 
 import threading
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -57,6 +58,16 @@ def test_large_entries_are_indexed_in_smaller_commits(monkeypatch: pytest.Monkey
     assert len(find(node, index, "cat")) == 2
 
 
+def test_index_of_format_1_is_kept_with_its_embeddings(tmp_path):
+    node, _ = filled()
+    with closing(SearchIndex(str(tmp_path / "search-1.db"), HashingEmbedder())) as former:
+        feed(node, former)
+    with closing(SearchIndex.at(tmp_path, HashingEmbedder())) as index:
+        assert index.waiting(node.database, "notes", embeds=True) == 0
+        assert len(find(node, index, "cat")) == 2
+    assert not list(tmp_path.glob("search-1*"))
+
+
 def test_write_ahead_log_is_emptied_during_a_backlog(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -65,7 +76,7 @@ def test_write_ahead_log_is_emptied_during_a_backlog(
     node, _ = filled()
     index = SearchIndex.at(tmp_path, HashingEmbedder())
     assert not index.catch_up(node.database, budget_s=0.0)
-    assert (tmp_path / "search-1.db-wal").stat().st_size == 0
+    assert (tmp_path / "search-2.db-wal").stat().st_size == 0
     index.close()
 
 

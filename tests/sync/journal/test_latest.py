@@ -80,7 +80,8 @@ def test_time_decides_among_logs_that_name_each_other():
     assert latest(node, TagIndex()) == {"t": "2"}
 
 
-def test_erasure_deletes_the_index_of_release_0_9(tmp_path):
-    (tmp_path / "search-tags-1.db").write_text("an erased tag")
+def test_erasure_deletes_the_indexes_of_earlier_releases(tmp_path):
+    for number in (1, 2):
+        (tmp_path / f"search-tags-{number}.db").write_text("an erased tag")
     assert TagIndex(tmp_path).erase(Node(1).database)
     assert not list(tmp_path.iterdir())

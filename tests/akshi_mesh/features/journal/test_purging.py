@@ -74,6 +74,6 @@ def test_index_drops_only_the_erased_entry_even_if_it_is_off(service, tmp_path, 
         index.catch_up(service.database, budget_s=60)
         assert index.erase(service.database)
         assert not any(b"secret" in path.read_bytes() for path in tmp_path.iterdir())
-    with closing(Database.read_only(str(tmp_path / "search-1.db"))) as database:
+    with closing(Database.read_only(str(tmp_path / "search-2.db"))) as database:
         for sql in ("SELECT seq FROM ids", "SELECT seq FROM vectors"):
             assert sorted(database.rows(sql)) == [(0,), (2,)]

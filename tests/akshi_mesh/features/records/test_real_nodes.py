@@ -107,7 +107,7 @@ def test_records_survive_a_stop_and_a_compaction(pair):
     call(laptop, records.delete, "kept", "a")
     laptop.process.stop()
     try:
-        (laptop.home / "cache" / "search-tags-2.db").write_text(secret)
+        (laptop.home / "cache" / "search-tags-3.db").write_text(secret)
         laptop.must("fsck", "--compact")
         assert files_with(laptop, secret) == set()
         assert [row["id"] for row in laptop.must("records", "list", "kept", "--json").objects] == [
