@@ -46,7 +46,10 @@ def distance_to(kind: Any, value: object) -> int | None:
 
 
 def has_aliases(kind: Any) -> bool:
-    return any(field.alias for field in getattr(kind, "__pydantic_fields__", {}).values())
+    return any(
+        field.alias or field.validation_alias or field.serialization_alias
+        for field in getattr(kind, "__pydantic_fields__", {}).values()
+    )
 
 
 def field_hints(kind: Any) -> dict[str, Any]:

@@ -5,20 +5,27 @@ This module imports pydantic, so import it only after `is_model` has found a mod
 """
 
 import json
+import logging
 from collections.abc import Callable
-from functools import lru_cache, partial
+from contextlib import suppress
+from functools import cached_property, lru_cache, partial
 from typing import Annotated, Any
 
 import pydantic_core
 from pydantic import TypeAdapter, ValidationError
 from pydantic.json_schema import GenerateJsonSchema
+from pydantic_core import core_schema
 
-from .hints import distance_to, has_aliases, model_in
-from .plain import DECIMAL, Json, Mismatch, Row, dumped, quoted
+from .core_schemas import CoreSchema, fields_in
+from .hints import distance_to, has_aliases, is_model, model_in
+from .model_keys import Renamer
+from .plain import DECIMAL, Json, Mismatch, Purpose, Row, dumped, purpose, quoted
+from .round_trip import MASKED, Part, is_secret, masked_in, parts_of
 from .unions import alternatives, is_container
 
 _INLINED_DEPTH_MAX = 5  # models that all refer to each other grow exponentially with the depth
 _adapter: Any = lru_cache(256)(TypeAdapter)
+_logger = logging.getLogger("akshi")
 
 
 class DataPart(Json):
@@ -29,26 +36,56 @@ class DataPart(Json):
         return pydantic_core.to_json(self["data"])
 
 
+@lru_cache(256)
+def core_of(kind: Any) -> CoreSchema:
+    return CoreSchema(dict(_adapter(kind).core_schema))
+
+
 def read(kind: Any, value: Any) -> Any:
-    """Return the JSON `value` as an instance of `kind`, or raise `Mismatch`."""
+    """Return the JSON `value` as an instance of `kind`, or raise `Mismatch`.
+
+    It also accepts the keys that `kind` writes, and in a record the names of its fields.
+    """
     if isinstance(value, Row):
         value = value.converted_for(inlined(kind))
         records = alternatives(inlined(kind), {})
         if any(record.get("additionalProperties") is False for record in records):
             names = {name for record in records for name in record.get("properties", ())}
             value = {name: value[name] for name in value.keys() & names}
-    try:
+
+    def validate(plain: Any, **options: Any) -> Any:
         # A strict model accepts a date as text only from JSON.
-        text = pydantic_core.to_json(value).decode()
+        text = pydantic_core.to_json(plain).decode()
         if hasattr(kind, "model_validate_json"):
-            return kind.model_validate_json(text)
-        # Callers send every dataclass with the names of its fields.
-        options = {"by_name": True} if has_aliases(kind) else {}
+            return kind.model_validate_json(text, **options)
+        if has_aliases(kind):  # callers send every dataclass with the names of its fields
+            options["by_name"] = True
         return _adapter(kind).validate_json(text, **options)
+
+    try:
+        return _with_written_keys(validate, core_of(kind), value)
     except ValidationError as error:
         raise _mismatch(error, may_quote=True) from error
     except ValueError as error:
         raise Mismatch(("", str(error))) from error
+
+
+def _with_written_keys(validate: Callable[..., Any], core: CoreSchema, value: Any) -> Any:
+    """Validate `value` after moving the keys that a model writes to those that it reads."""
+    if not core.has_other_keys:
+        return validate(value)
+    renamer = Renamer(core, accepts_names=purpose.get() is not Purpose.MESSAGE)
+    renamed = renamer.renamed(value)
+    try:
+        return validate(renamed, **({"by_name": True} if renamer.needs_by_name else {}))
+    except Exception:
+        # Release 0.10 ignored those keys, so it accepted messages and stored records in which they
+        # have invalid values. These stay readable, but no such record is written.
+        is_changed = renamer.needs_by_name or renamed != value
+        if is_changed and purpose.get() is not Purpose.RECORD_WRITE:
+            with suppress(Exception):
+                return validate(value)
+        raise
 
 
 def write(kind: Any, value: Any) -> Any:
@@ -59,7 +96,26 @@ def write(kind: Any, value: Any) -> Any:
             value = _adapter(kind).validate_python(value, strict=False)
         except ValidationError as error:
             raise _mismatch(error, may_quote=False) from None
-    return dumped(partial(_adapter(kind).dump_python, value))
+    plain = dumped(partial(_adapter(kind).dump_python, value))
+    log_omissions(value, plain)
+    return plain
+
+
+def log_omissions(model: Any, written: Any) -> None:
+    """Log a warning, once for each field, about the values of `model` that are not in its JSON."""
+    if not (is_model(type(model)) and core_of(type(model)).may_omit):
+        return
+    for part in parts_of(Part(model)):
+        if part.is_excluded:
+            _warn_once(part.field, "is excluded, so its value is neither sent nor stored")
+    if purpose.get() is Purpose.MESSAGE:  # a record refuses them
+        for part in masked_in(model, written):
+            _warn_once(part.field, "is a secret, so it is sent as asterisks; use str to send it")
+
+
+@lru_cache(1024)
+def _warn_once(field: str, problem: str) -> None:
+    _logger.warning("the field %s %s", field, problem)
 
 
 def input_name(kind: Any, attribute: str) -> str:
@@ -69,22 +125,91 @@ def input_name(kind: Any, attribute: str) -> str:
     return names[0] if names and _config(kind).get("validate_by_alias", True) else attribute
 
 
-def field_reader(kind: Any, attribute: str) -> Callable[[Any], Any]:
-    """Return a function like `read` for one field. It skips the model's own validators."""
-    field = kind.__pydantic_fields__[attribute]
-    hint = Annotated[field.annotation, attribute, *field.metadata]  # type: ignore[name-defined]
-    adapter = TypeAdapter(list[hint], config=_config(kind))  # a bare model would refuse `config`
+class FieldType:
+    """Converts the values of one field. It skips the model's own validators and serializers."""
 
-    def read_field(value: Any) -> Any:
+    def __init__(self, kind: Any, attribute: str) -> None:
+        field = kind.__pydantic_fields__[attribute]
+        hint = Annotated[field.annotation, attribute, *field.metadata]  # type: ignore[name-defined]
+        # A bare model would refuse `config`.
+        self._adapter = TypeAdapter(list[hint], config=_config(kind))
+        self._core = CoreSchema(dict(self._adapter.core_schema))
+
+    def read(self, value: Any) -> Any:
+        def validate(plain: Any, **options: Any) -> Any:
+            return self._adapter.validate_json(json.dumps(plain), **options)
+
         try:
             if hasattr(type(value), "__akshi_file__"):
-                return adapter.validate_python([value])[0]
-            return adapter.validate_json(json.dumps([value]))[0]
+                return self._adapter.validate_python([value])[0]
+            return _with_written_keys(validate, self._core, [value])[0]
         except ValidationError as error:
             problems = _mismatch(error, may_quote=True).args
             raise Mismatch(*((path.removeprefix("[0]"), why) for path, why in problems)) from None
 
-    return read_field
+    def dump(self, value: Any) -> Any:
+        """Return JSON without defaults, which may be random, so that a retry stores the same."""
+        options = {"round_trip": True, "exclude_unset": True, "warnings": False}
+        return dumped(partial(self._adapter.dump_python, [value], **options))[0]
+
+
+class PartialModel:
+    """Runs a model's validators on some of its fields, because an update need not give the others.
+
+    A model validator runs only if its mode is "before", since the others need an instance.
+    """
+
+    def __init__(self, kind: Any) -> None:
+        core = core_of(kind)
+        layers = core.layers()
+        fields = {}
+        for name, field in fields_in(layers[-1]).items():
+            schema = field["schema"]
+            # Without its default, a missing field is also missing from a validator's `info.data`.
+            # The stored record may have another value than the default.
+            fields[name] = core_schema.typed_dict_field(
+                schema["schema"] if schema["type"] == "default" else schema,
+                required=False,
+                validation_alias=input_name(kind, name)
+                if name in kind.__pydantic_fields__
+                else name,
+            )
+        config = next((layer["config"] for layer in layers if "config" in layer), {})
+        self._config: Any = config | {"validate_by_alias": True, "validate_by_name": False}
+        self._definitions = list(core.definitions.values())
+        self._bare: Any = core_schema.typed_dict_schema(
+            fields, extra_behavior="ignore", config=self._config
+        )
+        self._prepared = self._bare
+        for layer in reversed(layers):
+            if layer["type"] == "function-before":
+                self._prepared = {"type": layer["type"], "function": layer["function"]} | {
+                    "schema": self._prepared
+                }
+
+    @cached_property
+    def _validators(self) -> list[pydantic_core.SchemaValidator]:
+        schemas = [self._bare] if self._prepared is self._bare else [self._prepared, self._bare]
+        return [
+            pydantic_core.SchemaValidator(
+                core_schema.definitions_schema(schema, self._definitions), self._config
+            )
+            for schema in schemas
+        ]
+
+    def validate(self, given: Json, *, is_json: bool) -> Json:
+        """Return the values by attribute, for fields that are `given` under their stored names."""
+        failures = []
+        for validator in self._validators:  # a model validator may need a field that is missing
+            try:
+                if is_json:
+                    return dict(validator.validate_json(json.dumps(given)))
+                return dict(validator.validate_python(dict(given)))
+            except ValidationError as error:
+                failures.append(_mismatch(error, may_quote=True))
+            except Exception as error:  # the model's validators can raise anything
+                failures.append(Mismatch(("", f"a validator raised {error!r}")))
+        raise failures[0]
 
 
 def set_fields(model: Any) -> Json:
@@ -93,18 +218,20 @@ def set_fields(model: Any) -> Json:
     names = set(getattr(model, "model_fields_set", kind.__pydantic_fields__))
     for name, field in kind.__pydantic_fields__.items():
         value = getattr(model, name, None)
-        if name in names and hasattr(value, "get_secret_value"):
-            raise Mismatch((name, "a secret would be stored as asterisks; use str"))
+        if name in names and is_secret(value):
+            raise Mismatch((name, MASKED))
         if name not in names and is_container(list(value) if isinstance(value, set) else value):
             default = field.get_default(call_default_factory=True, validated_data=vars(model))
             if value != default:
                 names.add(name)
     dump = partial(_adapter(kind).dump_python, model, round_trip=True)
-    return {
+    written = {
         name: value
         for name in sorted(names)
         for value in dumped(partial(dump, include={name})).values()
     }
+    log_omissions(model, written)
+    return written
 
 
 def _config(kind: Any) -> Any:

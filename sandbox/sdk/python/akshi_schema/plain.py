@@ -4,10 +4,11 @@ import json
 import math
 import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import fields, is_dataclass
 from datetime import date, time
 from decimal import Decimal
-from enum import Enum
+from enum import Enum, auto
 from typing import Any
 from uuid import UUID
 
@@ -49,6 +50,22 @@ class Instance(Json):
 
     __slots__ = ("classes",)
     classes: tuple[type, ...]
+
+
+class ByName(Json):
+    """The fields of an instance under their names, whatever their aliases are."""
+
+
+class Purpose(Enum):
+    """Why a pydantic model is converted. See `models.read` for the differences."""
+
+    MESSAGE = auto()
+    RECORD_READ = auto()
+    RECORD_WRITE = auto()
+
+
+# A model can be deep inside other types, whose converters have no use for this.
+purpose = ContextVar("purpose", default=Purpose.MESSAGE)
 
 
 class _Unconvertible(TypeError):
@@ -128,7 +145,12 @@ def _object_to_json(value: Any) -> Any:
     if isinstance(value, UUID) or (isinstance(value, Decimal) and value.is_finite()):
         return str(value)
     if hasattr(type(value), "model_dump"):
-        return dumped(value.model_dump)
+        plain = dumped(value.model_dump)
+        if is_model(type(value)):
+            from .models import log_omissions
+
+            log_omissions(value, plain)
+        return plain
     numpy = sys.modules.get("numpy")
     if numpy and isinstance(value, numpy.generic | numpy.ndarray):
         return to_json(_from_numpy(value))

@@ -4,25 +4,43 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import date, time
 from decimal import Decimal
+from enum import Enum
 from functools import cached_property, partial
-from typing import Any
+from typing import Any, get_origin
 from uuid import UUID
 
 from .cells import cell_to_json
+from .checks import only_checks
 from .convert import RESULT, shape_of
+from .core_schemas import fields_in, takes_raw_input, transforms
 from .hints import field_hints, is_model, is_record
 from .plain import Json, Mismatch, to_json
+from .round_trip import CHANGED, MASKED, Comparison, is_same, masked_in
 
 
 @dataclass
 class RecordField:
-    """A field that is stored as `name`, which is its alias if it has one."""
+    """A field that is stored as `name`, which is its alias if it has one.
+
+    Attributes:
+        read: Converts JSON to the field's type, or raises `Mismatch`.
+        dump: Converts a value of that type to JSON.
+        validate: Runs a model's validators on some of its fields. See `PartialModel.validate`.
+        is_transformed: A validator may show another value than the stored one.
+        has_serializer: An instance may store another value than the one that it shows.
+        takes_raw_input: A validator may accept input that does not have the field's type.
+    """
 
     name: str
     attribute: str
     schema: Json
     is_required: bool
-    read: Callable[[Any], Any]  # converts JSON to the field's type, or raises `Mismatch`
+    read: Callable[[Any], Any]
+    dump: Callable[[Any], Any] = to_json
+    validate: Callable[..., Json] | None = None
+    is_transformed: bool = False
+    has_serializer: bool = False
+    takes_raw_input: bool = False
 
     def accepts(self, value: Any) -> bool:
         try:
@@ -33,7 +51,10 @@ class RecordField:
 
     @cached_property
     def is_nullable(self) -> bool:
-        return self.accepts(None)
+        try:
+            return self.accepts(None)
+        except (AttributeError, TypeError):  # from a `before` validator that expects text
+            return False
 
     def typed(self, value: Any) -> Any:
         """Return stored JSON as the field's type, or unchanged if it does not fit."""
@@ -41,6 +62,21 @@ class RecordField:
             return self.read(value)
         except Mismatch:
             return value
+
+    def validate_json(self, value: Any) -> Any:
+        """Like `read`, but also run the validators that a model has for this field."""
+        if self.validate is None or not has_one_form(self.read(value)):
+            return self.read(value)
+        return self.validate({self.name: value}, is_json=True)[self.attribute]
+
+    def parsed(self, given: Any) -> Any:
+        """Return a value or a form's text as JSON, which no validator has seen."""
+        try:
+            value = to_json(given)
+            is_cell = isinstance(given, str) and given.strip()
+            return cell_to_json(value, self.schema) if is_cell else value
+        except (Mismatch, TypeError):  # only a `before` validator can accept it
+            return given
 
     def encode(self, given: Any) -> Any:
         """Return the JSON to store for a value or a form's text. Raises `Mismatch`."""
@@ -58,20 +94,46 @@ class RecordField:
         has_spellings = isinstance(typed, int | float | Decimal | date | time | UUID)
         return to_json(typed) if has_spellings else value
 
+    def encode_raw(self, given: Any, others: Json) -> Any:
+        """Return validated JSON for input that only a `before` validator accepts.
+
+        The validator can use `others`, the JSON of the update's other fields.
+        """
+        assert self.validate is not None
+        value = self.validate(others | {self.name: given}, is_json=False).get(self.attribute)
+        encoded = self.dump(value)
+        back = self.check_readable(encoded, others)
+        if any(Comparison().losses(value, back)):
+            raise Mismatch((self.attribute, MASKED if masked_in(value, encoded) else CHANGED))
+        return encoded
+
+    def check_readable(self, encoded: Any, others: Json | None = None) -> Any:
+        """Return what the validators make of their own result, or raise `Mismatch`."""
+        assert self.validate is not None
+        try:
+            values = self.validate((others or {}) | {self.name: encoded}, is_json=True)
+        except Mismatch as mismatch:
+            why = f"its validator must accept its own result, which is what is stored ({mismatch})"
+            raise Mismatch((self.attribute, why)) from None
+        return values.get(self.attribute)
+
+    def check_spelling(self, given: Any, encoded: Any) -> None:
+        """Raise `Mismatch` if `encode` stored a validator's result, which a read changes again."""
+        if self.is_transformed and encoded is not None:
+            parsed = self.parsed(given)
+            if parsed != encoded and not is_same(self.typed(parsed), self.typed(encoded)):
+                raise Mismatch(("", CHANGED))
+
+
+def has_one_form(value: Any) -> bool:
+    """Return whether all values that equal this typed one have the same JSON."""
+    return isinstance(value, str | int | float | Enum) or type(value) is date
+
 
 def fields_of(kind: Any) -> list[RecordField]:
     """Return the fields of a dataclass, a TypedDict or a pydantic model, or raise TypeError."""
     if is_model(kind) and not getattr(kind, "__pydantic_root_model__", False):
-        from .models import field_reader, inlined, input_name
-
-        schemas = inlined(kind)["properties"]
-        found = []
-        for attribute, field in kind.__pydantic_fields__.items():
-            name = input_name(kind, attribute)
-            read = field_reader(kind, attribute)
-            schema = schemas.get(name, {})
-            found.append(RecordField(name, attribute, schema, field.is_required(), read))
-        return found
+        return _model_fields(kind)
     if not is_record(getattr(kind, "__origin__", kind)):
         raise TypeError(f"expected a dataclass, a TypedDict or a pydantic 2 model, not {kind!r}")
     whole = shape_of(kind).schema
@@ -79,19 +141,51 @@ def fields_of(kind: Any) -> list[RecordField]:
     readers = {
         name: partial(shape_of(hints[name]).read, mode=RESULT) for name in whole["properties"]
     }
+    post_init = getattr(get_origin(kind) or kind, "__post_init__", None)
+    may_assign = post_init is not None and not only_checks(post_init, readers)
     return [
-        RecordField(name, name, schema, name in whole["required"], readers[name])
+        RecordField(
+            name, name, schema, name in whole["required"], readers[name], is_transformed=may_assign
+        )
         for name, schema in whole["properties"].items()
     ]
 
 
-def is_same(first: Any, second: Any) -> bool:
-    """Compare two typed values. Unlike in Python, True is not 1."""
-    if isinstance(first, dict) and isinstance(second, dict):
-        return first == second and all(is_same(first[key], second[key]) for key in first)
-    if isinstance(first, list) and isinstance(second, list):
-        return first == second and all(map(is_same, first, second))
-    return bool(first == second) and isinstance(first, bool) == isinstance(second, bool)
+def _model_fields(kind: Any) -> list[RecordField]:
+    from .models import FieldType, PartialModel, core_of, inlined, input_name
+
+    schemas = inlined(kind)["properties"]
+    core = core_of(kind)
+    layers = core.layers()
+    may_change_any = any(transforms(layer, kind.__pydantic_fields__) for layer in layers)
+    validate = PartialModel(kind).validate
+    found = []
+    for attribute, field in kind.__pydantic_fields__.items():
+        name = input_name(kind, attribute)
+        own = fields_in(layers[-1]).get(attribute)
+        nodes = list(core.nodes(own)) if own else []
+        field_type = FieldType(kind, attribute)
+        found.append(
+            RecordField(
+                name,
+                attribute,
+                schemas.get(name, {}),
+                field.is_required(),
+                field_type.read,
+                field_type.dump,
+                validate,
+                is_transformed=may_change_any or any(map(transforms, nodes)),
+                has_serializer=any("serialization" in node for node in layers + nodes),
+                takes_raw_input=any(map(takes_raw_input, layers + nodes)),
+            )
+        )
+    return found
+
+
+def computed_keys(kind: Any) -> set[str]:
+    """Return the names and aliases of a model's computed fields, which a dump of it contains."""
+    computed = kind.__pydantic_decorators__.computed_fields if is_model(kind) else {}
+    return {key for name in computed for key in (name, computed[name].info.alias or name)}
 
 
 def as_posted(value: Any) -> str:

@@ -3,18 +3,29 @@
 The SDK and the Python clients share this module, which does no I/O. Start with `RecordCodec`.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, fields, is_dataclass
-from datetime import date
-from enum import Enum
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Any, Generic, TypeVar
 
 from .convert import RESULT, shape_of
 from .files import StoredFile, description_of, is_file, record_files
 from .hints import is_model
-from .plain import Json, Mismatch, to_json
-from .record_fields import RecordField, as_posted, fields_of, is_same
+from .plain import Json, Mismatch, Purpose, purpose, to_json
+from .record_conditions import Condition, condition_for
+from .record_fields import RecordField, as_posted, computed_keys, fields_of, has_one_form
+from .round_trip import (
+    CHANGED,
+    MASKED,
+    Comparison,
+    Excluded,
+    Part,
+    is_instance,
+    is_same,
+    masked_in,
+    parts_of,
+)
 
 T = TypeVar("T")
 
@@ -111,22 +122,34 @@ def _rival_value(info: Mapping[str, Any], rival: Mapping[str, Any]) -> Any:
     return rival["value"]
 
 
+@contextmanager
+def _for(reason: Purpose) -> Iterator[None]:
+    token = purpose.set(reason)
+    try:
+        yield
+    finally:
+        purpose.reset(token)
+
+
 class RecordCodec:
     """Converts records for the class `kind`, or for plain dicts if that is None.
 
     The methods raise `Mismatch` for data that does not fit.
     """
 
-    def __init__(self, kind: Any) -> None:
+    def __init__(self, kind: Any, store_validated: bool = False) -> None:
         self.kind = kind
+        self._stores_validated = store_validated and kind is not None
         self._fields = {} if kind is None else {field.name: field for field in fields_of(kind)}
         self._named = {field.attribute: field for field in self._fields.values()} | self._fields
         self._shape = None if kind is None else shape_of(kind)
         self._is_open = kind is None or getattr(kind, "model_config", {}).get("extra") == "allow"
+        self._computed = computed_keys(kind) - self._named.keys()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return RecordCodec, (self.kind,)
+        return RecordCodec, (self.kind, self._stores_validated)
 
+    @_for(Purpose.RECORD_READ)
     def record(self, info: Mapping[str, Any]) -> Record[Any]:
         """Convert the API's `RecordInfo`."""
         conflicts = {}
@@ -140,6 +163,7 @@ class RecordCodec:
             Record, info, value=self._value(value_with_files(info)), conflicts=conflicts
         )
 
+    @_for(Purpose.RECORD_READ)
     def patch(self, info: Mapping[str, Any], journal: str = "") -> RecordPatch:
         """Convert the API's `PatchInfo`."""
         values = info["values"]
@@ -152,44 +176,63 @@ class RecordCodec:
         bare = name.removeprefix("-")
         return name and name.removesuffix(bare) + self._field(bare).name
 
+    @_for(Purpose.RECORD_WRITE)
     def encode(self, given: Any) -> Json:
         """Return the fields to send for a mapping or an instance. A `File` stays as it is.
 
-        The result depends only on `given`, so that the node recognizes a retry.
+        The result depends only on `given`, so that the node recognizes a retry. A value that would
+        not be read back is refused.
         """
-        for name, value in self._members(given).items():
-            if not is_file(value) and self._contains_file(value):  # JSON would drop its bytes
-                raise Mismatch((name, "a file must be a top-level field of a record"))
-        if is_model(type(given)):
-            from .models import input_name, set_fields
-
-            kind = type(given)
-            stored = {name: input_name(kind, name) for name in kind.__pydantic_fields__}
-            files = {name: value for name, value in self._members(given).items() if is_file(value)}
-            members = set_fields(given) | files
-            return {stored.get(name, name): value for name, value in members.items()}
-        encoded = {}
+        if isinstance(given, Mapping) and not self._is_open:
+            given = {name: given[name] for name in given if name not in self._computed}
+        encoded = self._encoded(given)
+        whole = None if isinstance(given, Mapping) else self._read_back(encoded)
         problems: list[tuple[str, str]] = []
         for name, value in self._members(given).items():
-            field = self._field(name)
+            field = self._stored(self._stored_name_in(given, name))
+            if field.name not in encoded or is_file(value):
+                continue
             try:
-                if is_file(value):
-                    if not field.accepts(value):
-                        raise Mismatch(("", "cannot hold a file; annotate it with File"))
-                    encoded[field.name] = value
-                elif isinstance(given, Mapping) and field.name in self._fields:
-                    encoded[field.name] = field.encode(value)
-                else:
-                    encoded[field.name] = to_json(value)
-                    field.read(encoded[field.name])
+                if isinstance(given, Mapping):
+                    field.check_spelling(value, encoded[field.name])
+                self._check_comes_back(field, value, encoded, whole)
             except Mismatch as mismatch:
                 problems += mismatch.under(name).args
-            except TypeError as error:
-                problems.append((name, str(error)))
         if problems:
             raise Mismatch(*problems)
         return encoded
 
+    @_for(Purpose.RECORD_READ)
+    def to_store(self, encoded: Json, shown: Json | None) -> Json:
+        """Return the fields to store when `encoded` is written to the record `shown`.
+
+        With `store_validated`, these are the values that a read would show. They include any other
+        field that a validator changes as a result.
+        """
+        if not self._stores_validated:
+            return encoded
+        merged = (shown or {}) | encoded
+        after = self._fitting(merged)
+        if after is None:  # `unchanged` refuses this, unless the record did not fit before either
+            return encoded
+        before = self._fitting(shown) if shown else None
+        stored = dict(encoded)
+        for name, field in self._fields.items():
+            value = after.get(field.attribute)
+            if not field.is_transformed or is_file(value):
+                continue
+            if name in encoded:
+                is_written = encoded[name] is not None or (field.is_nullable and value is not None)
+            elif name in merged or "default" in field.schema:  # a factory's value may be random
+                old = before or {field.attribute: field.typed(field.schema.get("default"))}
+                is_written = not is_same(old.get(field.attribute), value)
+            else:
+                is_written = False
+            if is_written:
+                stored |= self._validated(field, value, merged)
+        return stored
+
+    @_for(Purpose.RECORD_READ)
     def unchanged(self, given: Any, encoded: Json, shown: Json | None) -> list[str]:
         """Return the fields of `encoded` that equal the typed value of the record `shown`.
 
@@ -223,27 +266,157 @@ class RecordCodec:
         absent = [field for name, field in self._fields.items() if name not in encoded]
         return [field.name for field in absent if field.is_required and not field.is_nullable]
 
-    def where(self, given: Mapping[str, Any]) -> tuple[Json, Callable[[Record[Any]], bool]]:
+    @_for(Purpose.RECORD_READ)
+    def where(self, given: Mapping[str, Any]) -> tuple[Json, Callable[..., bool]]:
         """Split conditions into those for the node, and a test for the records that it returns.
 
-        The node knows neither the class's defaults, nor that "2.50" and "2.5" are one Decimal.
+        The test takes a record, and optionally the JSON from which that record was read.
         """
-        encoded = self.encode(given)
-        local = {}
-        for name in encoded.keys() & self._fields:
-            field = self._fields[name]
-            value = encoded[name]
-            may_be_default = not field.is_required and field.schema.get("default", value) == value
-            typed = field.typed(value)
-            has_one_form = isinstance(typed, str | int | float | Enum) or type(typed) is date
-            if may_be_default or not has_one_form:
-                local[field.attribute] = field.typed(encoded.pop(name))
+        encoded = {}
+        local = []
+        if not isinstance(given, Mapping):
+            given = self._encoded(given)
+        for name, value in given.items():
+            field = self._field(name)
+            try:
+                stored = self._encoded({name: value})[field.name]
+            except Mismatch:
+                # Its JSON may depend on the field's serializer, but an instance needs none.
+                parts = parts_of(Part(value))
+                if not any(type(part.value) in self._comparison.classes for part in parts):
+                    raise
+                local.append((field, Condition([value], [], is_for_node=False)))
+                continue
+            if field.name not in self._fields:
+                encoded[field.name] = stored
+                continue
+            condition = condition_for(field, value, stored, is_validated=self._stores_validated)
+            if condition.is_for_node:
+                encoded[field.name] = condition.stored[0]
+            else:
+                local.append((field, condition))
 
-        def matches(record: Record[Any]) -> bool:
+        def matches(record: Record[Any], stored: Json | None = None) -> bool:
             members = self._members(record.value) if local else {}
-            return all(is_same(members.get(name), value) for name, value in local.items())
+            return all(
+                condition.is_met(members.get(field.attribute), (stored or {}).get(field.name))
+                for field, condition in local
+            )
 
         return encoded, matches
+
+    def _encoded(self, given: Any) -> Json:
+        members = self._members(given)
+        for name, value in members.items():
+            if not is_file(value) and self._contains_file(value):  # JSON would drop its bytes
+                raise Mismatch((name, "a file must be a top-level field of a record"))
+        if is_model(type(given)):
+            from .models import set_fields
+
+            files = {name: value for name, value in members.items() if is_file(value)}
+            written = set_fields(given) | files
+            return {self._stored_name_in(given, name): written[name] for name in written}
+        encoded = {}
+        failures = {}
+        for name, value in members.items():
+            field = self._field(name)
+            try:
+                if is_file(value):
+                    if not field.accepts(value):
+                        raise Mismatch(("", "cannot hold a file; annotate it with File"))
+                    encoded[field.name] = value
+                elif isinstance(given, Mapping) and field.name in self._fields:
+                    encoded[field.name] = field.encode(value)
+                else:
+                    encoded[field.name] = to_json(value)
+                    field.read(encoded[field.name])
+            except Mismatch as mismatch:
+                failures[name] = mismatch.under(name)
+            except TypeError as error:
+                failures[name] = Mismatch((name, str(error)))
+        others = {key: item for key, item in encoded.items() if has_one_form(item)}
+        for name in list(failures):
+            field = self._field(name)
+            if field.takes_raw_input and not is_file(members[name]):
+                try:
+                    encoded[field.name] = field.encode_raw(members[name], others)
+                    del failures[name]
+                except Mismatch as mismatch:
+                    failures[name] = mismatch
+                except TypeError as error:
+                    failures[name] = Mismatch((name, str(error)))
+        if failures:
+            raise Mismatch(*(problem for failure in failures.values() for problem in failure.args))
+        return encoded
+
+    def _stored_name_in(self, given: Any, name: str) -> str:
+        """Return the name under which a member of the mapping or instance `given` is stored."""
+        if not is_model(type(given)):
+            return self._field(name).name
+        from .models import input_name
+
+        return input_name(type(given), name) if name in type(given).__pydantic_fields__ else name
+
+    def _read_back(self, encoded: Json) -> Mapping[str, Any] | None:
+        """Return what a read of only these fields would show, or None if they do not suffice."""
+        try:
+            return self._fitting(encoded)
+        except Exception:
+            # A validator has crashed, typically on its own result. Name its field, if it has one.
+            for field in map(self._stored, encoded):
+                if field.validate and not is_file(encoded[field.name]):
+                    field.check_readable(encoded[field.name])
+            raise
+
+    def _check_comes_back(
+        self, field: RecordField, value: Any, encoded: Json, whole: Mapping[str, Any] | None
+    ) -> None:
+        """Raise `Mismatch` if `value` is lost. `whole` has the fields that a read would show."""
+        if whole is None and not any(is_instance(part.value) for part in parts_of(Part(value))):
+            return  # plain values are input, which the validators are free to change
+        if masked := masked_in(value, encoded[field.name]):
+            raise Mismatch(*((part.path, MASKED) for part in masked))
+        if field.name not in self._fields:
+            return
+
+        def read(plain: Any) -> Any:
+            if whole is None:
+                return field.read(plain)
+            return self._members(self._value(encoded | {field.name: plain}))[field.attribute]
+
+        if whole is None:
+            self._comparison.check_comes_back(value, field.typed(encoded[field.name]), read)
+        elif value is not None or field.is_nullable:  # otherwise, None restores the default
+            self._comparison.check_comes_back(value, whole.get(field.attribute), read)
+
+    @cached_property
+    def _comparison(self) -> Comparison:
+        classes = set(self._shape.classes if self._shape else ())
+        excluded: Excluded = frozenset()
+        for kind in filter(is_model, list(classes)):
+            from .models import core_of
+
+            classes |= core_of(kind).classes
+            excluded |= core_of(kind).excluded
+        return Comparison(classes, excluded)
+
+    def _validated(self, field: RecordField, value: Any, merged: Json) -> Json:
+        """Return the field with the JSON of its validated `value`, if that would be read back."""
+        with suppress(Exception):  # a validator can raise anything for its own result
+            written = {field.name: field.dump(value)}
+            back = self._members(self._value(merged | written))[field.attribute]
+            if is_same(back, value) and not masked_in(value, written):
+                return written
+        if has_one_form(value) and not field.has_serializer:  # the node would not find the input
+            raise Mismatch((field.attribute, CHANGED))
+        return {}
+
+    @_for(Purpose.RECORD_READ)
+    def _fitting(self, stored: Json) -> Mapping[str, Any] | None:
+        try:
+            return self._members(self._value(stored))
+        except Mismatch:
+            return None
 
     def _value(self, stored: Json) -> Any:
         if self._shape is None:
@@ -304,4 +477,4 @@ class RecordCodec:
         return self._named.get(name) or self._stored(name)
 
 
-codec_of: Callable[[Any], RecordCodec] = lru_cache(256)(RecordCodec)
+codec_of: Callable[..., RecordCodec] = lru_cache(256)(RecordCodec)

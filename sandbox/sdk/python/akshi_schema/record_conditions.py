@@ -1,0 +1,63 @@
+"""Decide whether the node or the client tests a condition of `where` on a typed record.
+
+The node compares stored JSON. It knows neither the class's defaults, nor that "2.50" and "2.5" are
+one Decimal, nor what a validator makes of the stored value. The client tests all such conditions.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from .record_fields import RecordField, has_one_form
+from .round_trip import is_same
+
+
+@dataclass(frozen=True)
+class Condition:
+    """A field must show one of the values `wanted`, or have one of the JSON values `stored`."""
+
+    wanted: list[Any]
+    stored: list[Any]
+    is_for_node: bool  # then `stored` has one value, and that decides
+
+    def is_met(self, shown: Any, stored: Any) -> bool:
+        if any(is_same(shown, value) for value in self.wanted):
+            return True
+        return stored is not None and any(is_same(stored, value) for value in self.stored)
+
+
+def condition_for(field: RecordField, given: Any, encoded: Any, *, is_validated: bool) -> Condition:
+    """Return the condition that `field` equals `given`, for which a write would store `encoded`.
+
+    `is_validated` says that the records were stored with `store_validated`.
+    """
+    typed = field.typed(encoded)
+    wanted = [given, typed]
+    is_for_node = has_one_form(typed) and not field.has_serializer
+    is_converted_text = isinstance(given, str) and given != encoded
+    if is_converted_text and field.accepts(given) and is_same(field.read(given), given):
+        is_for_node = False  # in an `int | str` field, a form stores "7" as 7, but an instance not
+    if field.is_transformed:
+        is_for_node &= is_validated
+        # The caller may mean the value that `get` shows, or the input of a write. If validating
+        # twice changes it twice, the two are different records, and only the first is right.
+        parsed = field.parsed(given)
+        if has_one_form(typed) and not _is_stable(field, field.read, parsed):
+            return Condition([given, parsed], [], is_for_node=False)
+        if _is_stable(field, field.validate_json, encoded):
+            wanted.append(field.validate_json(encoded))
+            if is_for_node:
+                encoded = field.dump(wanted[-1])
+        elif has_one_form(typed):
+            return Condition(wanted, [], is_for_node=False)
+    may_be_default = not field.is_required and field.schema.get("default", encoded) == encoded
+    return Condition(wanted, [encoded], is_for_node and not may_be_default)
+
+
+def _is_stable(field: RecordField, validate: Callable[[Any], Any], value: Any) -> bool:
+    """Return whether `validate` accepts `value`, and leaves its own result as it is."""
+    try:
+        once = validate(value)
+        return is_same(validate(field.dump(once)), once)
+    except Exception:  # a validator can raise anything, such as for a missing field
+        return False
