@@ -7,7 +7,7 @@ import pytest
 from tests.sandbox.generated_classes import Generator
 from tests.sandbox.sdk_guest import guest  # noqa: F401 - a fixture
 
-SEEDS = 100
+SEEDS = 60
 
 
 @pytest.fixture

@@ -87,6 +87,17 @@ class CoreSchema:
         keys = ("validation_alias", "serialization_alias", "computed_fields")
         return any(node.get(key) for node in self.nodes() for key in keys)
 
+    @cached_property
+    def reads_own_keys(self) -> bool:
+        """Whether each field is read from the key that it is sent under, as with a plain alias."""
+        return not any(
+            node.get("computed_fields")
+            or node.get("validation_alias") != node.get("serialization_alias")
+            or (node["type"] == "dataclass-field" and "validation_alias" in node)  # sent by name
+            or not node.get("config", {}).get("validate_by_alias", True)
+            for node in self.nodes()
+        )
+
 
 def fields_in(table: Json) -> dict[str, Json]:
     """Return the fields of a schema by name. Only those in `FIELD_TABLES` have any."""

@@ -20,12 +20,13 @@ from .core_schemas import CoreSchema, fields_in
 from .hints import distance_to, has_aliases, is_model, model_in
 from .model_keys import Renamer
 from .plain import DECIMAL, Json, Mismatch, Purpose, Row, dumped, purpose, quoted
-from .round_trip import MASKED, Part, is_secret, masked_in, parts_of
+from .round_trip import MASKED, Part, is_masked, is_secret, parts_of
 from .unions import alternatives, is_container
 
 _INLINED_DEPTH_MAX = 5  # models that all refer to each other grow exponentially with the depth
 _adapter: Any = lru_cache(256)(TypeAdapter)
-_logger = logging.getLogger("akshi")
+# The clients import this module under another package name than the SDK does.
+_logger = logging.getLogger("akshi" if __package__ == "akshi_schema" else "akshi_mesh.client")
 
 
 class DataPart(Json):
@@ -72,9 +73,11 @@ def read(kind: Any, value: Any) -> Any:
 
 def _with_written_keys(validate: Callable[..., Any], core: CoreSchema, value: Any) -> Any:
     """Validate `value` after moving the keys that a model writes to those that it reads."""
-    if not core.has_other_keys:
+    is_record = purpose.get() is not Purpose.MESSAGE
+    # Renaming takes several times as long as validating, and a message can be large.
+    if not core.has_other_keys or (core.reads_own_keys and not is_record):
         return validate(value)
-    renamer = Renamer(core, accepts_names=purpose.get() is not Purpose.MESSAGE)
+    renamer = Renamer(core, accepts_names=is_record)
     renamed = renamer.renamed(value)
     try:
         return validate(renamed, **({"by_name": True} if renamer.needs_by_name else {}))
@@ -105,12 +108,15 @@ def log_omissions(model: Any, written: Any) -> None:
     """Log a warning, once for each field, about the values of `model` that are not in its JSON."""
     if not (is_model(type(model)) and core_of(type(model)).may_omit):
         return
+    secrets = {}
     for part in parts_of(Part(model)):
         if part.is_excluded:
             _warn_once(part.field, "is excluded, so its value is neither sent nor stored")
-    if purpose.get() is Purpose.MESSAGE:  # a record refuses them
-        for part in masked_in(model, written):
-            _warn_once(part.field, "is a secret, so it is sent as asterisks; use str to send it")
+        elif is_secret(part.value) and purpose.get() is Purpose.MESSAGE:  # a record refuses it
+            secrets[part.field] = part
+    for field, part in secrets.items():
+        if is_masked(part, written):
+            _warn_once(field, "is a secret, so it is sent as asterisks; use str to send its value")
 
 
 @lru_cache(1024)

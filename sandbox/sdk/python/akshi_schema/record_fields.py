@@ -17,6 +17,8 @@ from .hints import field_hints, is_model, is_record
 from .plain import Json, Mismatch, to_json
 from .round_trip import CHANGED, MASKED, Comparison, is_same, masked_in
 
+_WITH_SPELLINGS = (int, float, Decimal, date, time, UUID)
+
 
 @dataclass
 class RecordField:
@@ -91,8 +93,7 @@ class RecordField:
                 return None  # as for an empty cell, the default applies
         typed = self.read(value)
         # One spelling for each value, so that equal values do not conflict.
-        has_spellings = isinstance(typed, int | float | Decimal | date | time | UUID)
-        return to_json(typed) if has_spellings else value
+        return to_json(typed) if isinstance(typed, _WITH_SPELLINGS) else value
 
     def encode_raw(self, given: Any, others: Json) -> Any:
         """Return validated JSON for input that only a `before` validator accepts.
@@ -100,7 +101,12 @@ class RecordField:
         The validator can use `others`, the JSON of the update's other fields.
         """
         assert self.validate is not None
-        value = self.validate(others | {self.name: given}, is_json=False).get(self.attribute)
+        try:
+            value = self.validate(others | {self.name: given}, is_json=False).get(self.attribute)
+        except Mismatch as mismatch:
+            raise Mismatch(
+                *((path or self.attribute, why) for path, why in mismatch.args)
+            ) from None
         encoded = self.dump(value)
         back = self.check_readable(encoded, others)
         if any(Comparison().losses(value, back)):
@@ -119,10 +125,14 @@ class RecordField:
 
     def check_spelling(self, given: Any, encoded: Any) -> None:
         """Raise `Mismatch` if `encode` stored a validator's result, which a read changes again."""
-        if self.is_transformed and encoded is not None:
-            parsed = self.parsed(given)
-            if parsed != encoded and not is_same(self.typed(parsed), self.typed(encoded)):
-                raise Mismatch(("", CHANGED))
+        if not (self.is_transformed and has_one_form(encoded)):
+            return
+        try:
+            once = self.read(self.parsed(given))
+        except (Mismatch, TypeError):  # `encode_raw` has accepted it
+            return
+        if isinstance(once, _WITH_SPELLINGS) and not is_same(once, self.typed(encoded)):
+            raise Mismatch(("", CHANGED))
 
 
 def has_one_form(value: Any) -> bool:

@@ -9,16 +9,17 @@ import math
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, fields, is_dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from .files import is_file
 from .hints import distance_to, is_model
-from .plain import ByName, Json, Mismatch, is_vector, quoted, to_json
+from .plain import ByName, Json, Mismatch, is_vector, to_json
 
 Excluded = frozenset[tuple[type, str]]  # the class and the name of each field
 MASKED = "a secret would be stored as asterisks; use str"
 _MASK = "**********"
 _ARRAYS = (list, tuple, deque)
+_SCALARS = frozenset([str, int, float, bool, type(None)])
 CHANGED = "would be read back as a different value; check its aliases, validators and serializers"
 _DROPPED = "would not be read back; check its aliases, and declare the class that has this field"
 _OTHER_CLASS = 'would be read back as {}; give each class its own tag, such as kind: Literal["a"]'
@@ -44,7 +45,9 @@ def is_secret(value: Any) -> bool:
 
 def _attributes(value: Any) -> Json:
     if is_dataclass(type(value)):
-        return {field.name: getattr(value, field.name) for field in fields(value) if field.init}
+        return {
+            field.name: getattr(value, field.name, None) for field in fields(value) if field.init
+        }
     names = vars(value).keys() & type(value).__pydantic_fields__
     own = {name: member for name, member in vars(value).items() if name in names}
     return own | (value.model_extra or {})
@@ -62,8 +65,7 @@ def _is_excluded(value: Any, name: object, excluded: Excluded) -> bool:
     return bool(excluded) and any((kind, name) in excluded for kind in type(value).__mro__)
 
 
-@dataclass(frozen=True)
-class Part:
+class Part(NamedTuple):
     """A value inside another one. `field` names the nearest field around it, as `Class.name`."""
 
     value: Any
@@ -73,33 +75,44 @@ class Part:
 
 
 def parts_of(whole: Part, excluded: Excluded = frozenset()) -> Iterator[Part]:
-    """Yield `whole` and everything in it, except in vectors and in excluded fields."""
+    """Yield `whole` and what is in it, except JSON scalars and the contents of excluded fields."""
     yield whole
     value = whole.value
-    if is_instance(value):
-        excluded = _excluded_within(value, excluded)
-        for name, member in _attributes(value).items():
-            label = f"{type(value).__name__}.{name}"
-            part = Part(member, f"{whole.path}.{name}", label, _is_excluded(value, name, excluded))
-            yield from [part] if part.is_excluded else parts_of(part, excluded)
+    if isinstance(value, (*_ARRAYS, set, frozenset)):
+        for index, item in enumerate(() if is_vector(value) else value):
+            if type(item) not in _SCALARS:
+                yield from parts_of(Part(item, f"{whole.path}[{index}]", whole.field), excluded)
     elif isinstance(value, Mapping):
         for key, item in value.items():
-            yield from parts_of(Part(item, f"{whole.path}[{quoted(key)}]", whole.field), excluded)
-    elif isinstance(value, (*_ARRAYS, set, frozenset)) and not is_vector(value):
-        for index, item in enumerate(value):
-            yield from parts_of(Part(item, f"{whole.path}[{index}]", whole.field), excluded)
+            if type(item) not in _SCALARS:
+                yield from parts_of(Part(item, f"{whole.path}[{key!r}]", whole.field), excluded)
+    elif is_instance(value):
+        excluded = _excluded_within(value, excluded)
+        for name, member in _attributes(value).items():
+            is_excluded = _is_excluded(value, name, excluded)
+            if is_excluded or type(member) not in _SCALARS:
+                label = f"{type(value).__name__}.{name}"
+                part = Part(member, f"{whole.path}.{name}", label, is_excluded)
+                yield from [part] if is_excluded else parts_of(part, excluded)
+
+
+def is_masked(part: Part, written: Any) -> bool:
+    """Return whether `part` is a secret that the JSON `written` has only as asterisks."""
+    if part.is_excluded or not is_secret(part.value):
+        return False
+    # The model may have a serializer that writes the secret itself.
+    return _has_text(written, (_MASK, str(part.value)))
 
 
 def masked_in(value: Any, written: Any) -> list[Part]:
-    """Return the secrets in `value` that its JSON, `written`, has only as asterisks."""
-    secrets = [
-        part for part in parts_of(Part(value)) if is_secret(part.value) and not part.is_excluded
-    ]
-    if not secrets:
-        return []
-    # The model may have a serializer that writes the secret itself.
-    texts = {part.value for part in parts_of(Part(written)) if isinstance(part.value, str)}
-    return [part for part in secrets if texts & {_MASK, str(part.value)}]
+    return [part for part in parts_of(Part(value)) if is_masked(part, written)]
+
+
+def _has_text(plain: Any, texts: Collection[str]) -> bool:
+    if isinstance(plain, dict | list):
+        items = plain.values() if isinstance(plain, dict) else plain
+        return any(_has_text(item, texts) for item in items)
+    return plain in texts
 
 
 @dataclass(frozen=True)
@@ -130,7 +143,7 @@ class Comparison:
                 return
             for key, other in zip(keys, back, strict=False):  # a key may have become text
                 item = back[key if key in back else other]
-                yield from self.losses(given[key], item, f"{path}[{quoted(key)}]")
+                yield from self.losses(given[key], item, f"{path}[{key!r}]")
         elif isinstance(given, _ARRAYS) and isinstance(back, _ARRAYS):
             if len(given) != len(back):
                 yield Loss(path)
@@ -155,8 +168,10 @@ class Comparison:
                 # whole, so a reader with that subclass gets them.
                 if was_set and distance_to(type(back), given) is not None:
                     yield Loss(f"{path}.{name}", _DROPPED, is_certain=True)
-            elif was_set or name in getattr(back, "model_fields_set", read):
+            elif name in getattr(back, "model_fields_set", read):
                 yield from self.losses(member, read[name], f"{path}.{name}")
+            elif was_set and any(self.losses(member, read[name])):  # it fell back to its default
+                yield Loss(f"{path}.{name}", is_certain=True)
 
     def check_comes_back(self, given: Any, back: Any, read: Callable[[Any], Any]) -> None:
         """Raise `Mismatch` unless `back` is `given`, or what validation makes of `given`.
@@ -192,9 +207,11 @@ def _is_equivalent(given: Any, back: Any) -> bool:
     """Return whether `back` equals `given`, or is its JSON, as in a field of type `Any`."""
     if isinstance(given, float) and not math.isfinite(given):
         return True  # pydantic writes null in an `Any` field, and any other field refuses it
-    is_json = given is None or type(given) in (str, int, float, bool, list, dict)
-    if not is_json and type(back) in (str, int, float, bool, list, dict):
-        return not (is_secret(given) or isinstance(given, str | int)) or to_json(given) == back
+    json_types = (*_SCALARS, list, dict)
+    if type(given) not in json_types and type(back) in json_types and back is not None:
+        if isinstance(given, str | int):  # such as a member of a `StrEnum`
+            return bool(given == back)
+        return not is_secret(given)
     if type(given) is type(back) and type(given).__eq__ is object.__eq__:
         return True  # there is no way to compare them
     try:
