@@ -247,6 +247,7 @@ class Initialized(BaseModel):
 
 
 Twins = create_model("Twins", a=(int, Field(0, serialization_alias="b")), b=(int, 0))
+Shared = create_model("Shared", a=(int, Field(0, validation_alias="b")), b=(int, 0))
 Base = create_model("Base", name=str)
 Twin = create_model("Twin", name=str)
 Rounded = Annotated[float, pydantic.PlainSerializer(round)]
@@ -260,6 +261,7 @@ Rounded = Annotated[float, pydantic.PlainSerializer(round)]
         (Any, [Login(password="x")], r"value\[0\].password: a secret"),
         (list[SecretStr], ["x"], r"value\[0\]: a secret"),
         (Initialized, Initialized(door={"floor": 2}), "value.floor"),
+        (Shared, Shared.model_construct({"a", "b"}, b=2).model_copy(update={"a": 1}), "value.a"),
         (Twins, Twins(a=1, b=2), "value.a"),
         (Base, create_model("Sub", __base__=Base, age=int)(name="a", age=1), "value.age"),
         (Base | Twin, Twin(name="a"), "value: would be read back as Base"),

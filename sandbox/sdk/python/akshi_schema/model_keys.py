@@ -92,6 +92,8 @@ class Renamer:
             for path in reversed(paths[name])  # the first choice wins
             if _has_path(value, path)
         }
+        if isinstance(value, ByName):
+            _require_separate_keys(paths)
         spare = value.keys() - {path[0] for path in found.values()}
         unwanted = {
             key
@@ -138,6 +140,17 @@ def _paths(name: str, field: Json, config: Json) -> list[Path]:
         alias = [alias]
     paths = alias if isinstance(alias[0], list) else [alias]
     return [*paths, [name]] if config.get("validate_by_name") else paths
+
+
+def _require_separate_keys(paths: dict[str, list[Path]]) -> None:
+    """Raise ValueError if two fields can read one key, so that no JSON can keep them apart."""
+    keys = [
+        key
+        for name, own in paths.items()
+        for key in {path[0] for path in own if len(path) == 1} or {name}
+    ]
+    if len(set(keys)) < len(keys):
+        raise ValueError("two fields are read from the same key")
 
 
 def _has_path(value: Any, path: Path) -> bool:
