@@ -283,6 +283,13 @@ def test_secret_is_refused_in_a_mapping_too(akshi, kind):
         akshi.records("j", kind).update("1", {"value": Login(password="x")})
 
 
+def test_fields_under_one_alias_are_refused_only_if_they_differ(akshi):
+    records = akshi.records("j", Shared)
+    records.update("1", Shared(b=2))
+    with pytest.raises(ValueError, match="a: is stored under the same alias"):
+        records.update("1", Shared(b=2).model_copy(update={"a": 1}))
+
+
 def test_secret_that_its_model_reveals_is_stored_as_before(akshi):
     class Revealed(Login):
         @field_serializer("password")

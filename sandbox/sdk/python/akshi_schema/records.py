@@ -190,7 +190,8 @@ class RecordCodec:
         problems: list[tuple[str, str]] = []
         for name, value in self._members(given).items():
             field = self._stored(self._stored_name_in(given, name))
-            if field.name not in encoded or is_file(value):
+            is_shadowed = whole is not None and name in whole and name != field.attribute
+            if field.name not in encoded or is_file(value) or is_shadowed:
                 continue
             try:
                 if isinstance(given, Mapping):
@@ -315,7 +316,10 @@ class RecordCodec:
 
             files = {name: value for name, value in members.items() if is_file(value)}
             written = set_fields(given) | files
-            return {self._stored_name_in(given, name): written[name] for name in written}
+            stored = {self._stored_name_in(given, name): written[name] for name in written}
+            if len(stored) < len(written):
+                self._check_shared_names(given, written, stored)
+            return stored
         encoded = {}
         failures = {}
         for name, value in members.items():
@@ -356,6 +360,15 @@ class RecordCodec:
         from .models import input_name
 
         return input_name(type(given), name) if name in type(given).__pydantic_fields__ else name
+
+    def _check_shared_names(self, given: Any, written: Json, stored: Json) -> None:
+        """Raise `Mismatch` if fields are stored under one name, and one of them is lost."""
+        back = (self._fitting(stored) if self.kind else None) or {}
+        names = [self._stored_name_in(given, name) for name in written]
+        for name, stored_name in zip(written, names, strict=True):
+            is_shared = name in back and names.count(stored_name) > 1
+            if is_shared and not is_same(getattr(given, name), back[name]):
+                raise Mismatch((name, "is stored under the same alias as another field"))
 
     def _read_back(self, encoded: Json) -> Mapping[str, Any] | None:
         """Return what a read of only these fields would show, or None if they do not suffice."""
