@@ -5,7 +5,7 @@ The SDK and the Python clients share this module, which does no I/O. Start with 
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, fields, is_dataclass
+from dataclasses import dataclass, fields, is_dataclass, replace
 from functools import cached_property, lru_cache
 from typing import Any, Generic, TypeVar
 
@@ -190,9 +190,13 @@ class RecordCodec:
         problems: list[tuple[str, str]] = []
         for name, value in self._members(given).items():
             field = self._stored(self._stored_name_in(given, name))
-            is_shadowed = whole is not None and name in whole and name != field.attribute
-            if field.name not in encoded or is_file(value) or is_shadowed:
+            if field.name not in encoded or is_file(value):
                 continue
+            if whole is not None and name in whole and name != field.attribute:
+                # Two fields have this stored name. Each one that was set must come back.
+                if name not in getattr(given, "model_fields_set", whole):
+                    continue
+                field = replace(field, attribute=name)
             try:
                 if isinstance(given, Mapping):
                     field.check_spelling(value, encoded[field.name])
