@@ -54,9 +54,9 @@ class Renamer:
                 self._known[key] = self._read(value, self._core.definitions[key[1]], config)
             return self._known[key]
         config = schema.get("config", config)
-        for key in _INNER_SCHEMAS:
-            if key in schema:
-                return self._read(value, schema[key], config)
+        for inner in _INNER_SCHEMAS:
+            if inner in schema:
+                return self._read(value, schema[inner], config)
         if not isinstance(value, dict | list) or is_vector(value):
             return value, 0
         if "choices" in schema:

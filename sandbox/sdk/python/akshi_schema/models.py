@@ -106,7 +106,8 @@ def write(kind: Any, value: Any) -> Any:
 
 def log_omissions(model: Any, written: Any) -> None:
     """Log a warning, once for each field, about the values of `model` that are not in its JSON."""
-    if not (is_model(type(model)) and core_of(type(model)).may_omit):
+    kind: Any = type(model)
+    if not (is_model(kind) and core_of(kind).may_omit):
         return
     secrets = {}
     for part in parts_of(Part(model)):
@@ -155,7 +156,7 @@ class FieldType:
 
     def dump(self, value: Any) -> Any:
         """Return JSON without defaults, which may be random, so that a retry stores the same."""
-        options = {"round_trip": True, "exclude_unset": True, "warnings": False}
+        options: Json = {"round_trip": True, "exclude_unset": True, "warnings": False}
         return dumped(partial(self._adapter.dump_python, [value], **options))[0]
 
 
@@ -180,13 +181,13 @@ class PartialModel:
                 if name in kind.__pydantic_fields__
                 else name,
             )
-        config = next((layer["config"] for layer in layers if "config" in layer), {})
-        self._config: Any = config | {"validate_by_alias": True, "validate_by_name": False}
+        config: Any = next((layer["config"] for layer in layers if "config" in layer), {})
+        self._config = config | {"validate_by_alias": True, "validate_by_name": False}
         self._definitions = list(core.definitions.values())
         self._bare: Any = core_schema.typed_dict_schema(
             fields, extra_behavior="ignore", config=self._config
         )
-        self._prepared = self._bare
+        self._prepared: Any = self._bare
         for layer in reversed(layers):
             if layer["type"] == "function-before":
                 self._prepared = {"type": layer["type"], "function": layer["function"]} | {

@@ -58,7 +58,8 @@ def _excluded_within(value: Any, outer: Excluded) -> Excluded:
         return outer
     from .models import core_of
 
-    return outer | core_of(type(value)).excluded
+    kind: Any = type(value)
+    return outer | core_of(kind).excluded
 
 
 def _is_excluded(value: Any, name: object, excluded: Excluded) -> bool:
@@ -212,12 +213,16 @@ def _is_equivalent(given: Any, back: Any) -> bool:
         if isinstance(given, str | int):  # such as a member of a `StrEnum`
             return bool(given == back)
         return not is_secret(given)
-    if type(given) is type(back) and type(given).__eq__ is object.__eq__:
+    if type(given) is type(back) and not _defines_equality(type(given)):
         return True  # there is no way to compare them
     try:
         return is_same(given, back)
     except ValueError:  # NumPy compares item by item
         return bool((given == back).all())
+
+
+def _defines_equality(kind: Any) -> bool:
+    return kind.__eq__ is not object.__eq__
 
 
 def _by_name(value: Any) -> Any:
