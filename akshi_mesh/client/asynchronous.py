@@ -59,16 +59,21 @@ class AsyncClient(AsyncJournalMixin):
     def records(self, journal: str, cls: None = None) -> "AsyncRecords[dict[str, Any]]": ...
 
     @overload
-    def records(self, journal: str, cls: "type[ValueT]") -> "AsyncRecords[ValueT]": ...
+    def records(
+        self, journal: str, cls: "type[ValueT]", *, store_validated: bool = False
+    ) -> "AsyncRecords[ValueT]": ...
 
-    def records(self, journal: str, cls: type[Any] | None = None) -> "AsyncRecords[Any]":
+    def records(
+        self, journal: str, cls: type[Any] | None = None, *, store_validated: bool = False
+    ) -> "AsyncRecords[Any]":
         """Return the records of a journal, as dicts or as instances of `cls`.
 
-        The class is a dataclass, a TypedDict or a pydantic model.
+        The class is a dataclass, a TypedDict or a pydantic model. With `store_validated`, an update
+        stores what the class's validators return, so that the node can evaluate `where`.
         """
         from akshi_mesh.client.records import AsyncRecords
 
-        return AsyncRecords(self._requests, journal, cls)
+        return AsyncRecords(self._requests, journal, cls, store_validated=store_validated)
 
     async def ask(
         self,

@@ -67,13 +67,17 @@ class Client(JournalMixin):
     def records(self, journal: str, cls: None = None) -> "Records[dict[str, Any]]": ...
 
     @overload
-    def records(self, journal: str, cls: "type[ValueT]") -> "Records[ValueT]": ...
+    def records(
+        self, journal: str, cls: "type[ValueT]", *, store_validated: bool = False
+    ) -> "Records[ValueT]": ...
 
-    def records(self, journal: str, cls: type[Any] | None = None) -> "Records[Any]":
+    def records(
+        self, journal: str, cls: type[Any] | None = None, *, store_validated: bool = False
+    ) -> "Records[Any]":
         """Return the records of a journal. See `AsyncClient.records`."""
         from akshi_mesh.client.records import AsyncRecords, Records
 
-        return Records(AsyncRecords(self._requests, journal, cls))
+        return Records(AsyncRecords(self._requests, journal, cls, store_validated=store_validated))
 
     def ask(
         self,

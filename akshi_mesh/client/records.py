@@ -74,10 +74,17 @@ class AsyncRecords(Generic[T]):
 
     journal: str
 
-    def __init__(self, requests: RequestSender, journal: str, cls: type[T] | None) -> None:
+    def __init__(
+        self,
+        requests: RequestSender,
+        journal: str,
+        cls: type[T] | None,
+        *,
+        store_validated: bool = False,
+    ) -> None:
         self.journal = journal
         self._requests = requests
-        self._codec = codec_of(cls)
+        self._codec = codec_of(cls, store_validated)
 
     async def get(self, record_id: str | UUID, *, version: str | None = None) -> Record[T] | None:
         """Return a record, now or as `version` showed it, or None if it is missing or deleted.
@@ -136,7 +143,7 @@ class AsyncRecords(Generic[T]):
 
         def convert(info: RecordInfo) -> Record[T] | None:
             record = fitting(self._codec, info)
-            return record if record is not None and matches(record) else None
+            return record if record is not None and matches(record, info["value"]) else None
 
         records = RecordList[T]()
         listed = PagedList(convert, order_by, limit)
@@ -311,6 +318,7 @@ class AsyncRecords(Generic[T]):
                 why = f"record {update['id']!r} does not exist, and a new one needs"
                 raise InvalidRecord(f"{why} {', '.join(missing)}")
             with _converting(f"could not update record {update['id']!r}"):
+                update["fields"] = self._codec.to_store(update["fields"], shown)
                 update["unchanged"] = self._codec.unchanged(given, update["fields"], shown)
             changed = update["fields"].keys() - update["unchanged"]
             update["cleared"] = sorted(name for name in changed if update["fields"][name] is None)

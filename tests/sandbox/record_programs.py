@@ -80,6 +80,22 @@ ALL = {
         Wrong = dataclasses.make_dataclass("Wrong", [("photo", akshi.File | None)])
         assert raised(akshi.records, "ordersTIER", Wrong) == "TypeError"
     """,
+    "validators": """
+        @dataclasses.dataclass
+        class Person:
+            email: str
+            def __post_init__(self):
+                self.email = self.email.lower()
+        people = akshi.records("ordersTIER", Person)
+        validated = akshi.records("ordersTIER", Person, store_validated=True)
+        people.update("ann", {"email": "Ann@X.org"})
+        validated.update("bob", {"email": "Bob@X.org"})
+        stored = [orders.get(name).value["email"] for name in ("ann", "bob")]
+        assert stored == ["Ann@X.org", "bob@x.org"]
+        for email in "ann@x.org", "Ann@X.org":
+            assert [found.id for found in people.list(where={"email": email})] == ["ann"]
+        assert [found.id for found in validated.list(where={"email": "bob@x.org"})] == ["bob"]
+    """,
     "files in records": """
         data = bytes(range(251)) * 2_000
         orders.update("f", {"a": akshi.File(io.BytesIO(data)), "b": akshi.File(b""), "n": 1})

@@ -56,7 +56,7 @@ def refusals_of(akshi, seed, *, is_awkward, **options):
 
 def test_ordinary_class_is_accepted_and_comes_back(akshi):
     for seed in range(SEEDS):
-        assert refusals_of(akshi, seed, is_awkward=False) == []
+        assert refusals_of(akshi, seed, is_awkward=False, store_validated=seed % 3 == 0) == []
 
 
 def test_awkward_class_comes_back_or_is_refused(akshi):

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from datetime import date
 from uuid import uuid4
 
+import pydantic
 import pytest
 import trio
 
@@ -64,6 +65,21 @@ def command(node, plain):
 
 def values(records):
     return {record.id: record.value for record in records.list()}
+
+
+def test_validated_field_is_found_with_and_without_store_validated(node, plain):
+    class Person(pydantic.BaseModel):
+        email: str
+        lowercase = pydantic.field_validator("email")(lambda email: email.lower())
+
+    people = node.process.client.records(plain.journal, Person)
+    validated = node.process.client.records(plain.journal, Person, store_validated=True)
+    people.update("1", {"email": "Ann@X.org"})
+    validated.update_many({"2": {"email": "ANN@X.org"}})
+    assert values(plain) == {"1": {"email": "Ann@X.org"}, "2": {"email": "ann@x.org"}}
+    assert [record.id for record in people.list(where={"email": "ann@x.org"})] == ["1", "2"]
+    validated.update("1", validated.get("1").value, force=True)
+    assert [record.id for record in validated.list(where={"email": "Ann@X.org"})] == ["1", "2"]
 
 
 def test_typed_form_writes_only_its_edits(plain, orders):

@@ -149,12 +149,18 @@ def _together(jobs: Sequence[Callable[[], _ResultT]]) -> list[_ResultT]:
 @overload
 def records(name: str, cls: None = None) -> "Records[Json]": ...
 @overload
-def records(name: str, cls: type[_ResultT]) -> "Records[_ResultT]": ...
-def records(name: str, cls: Any = None) -> Any:
-    """Return the records of a journal, as dicts or instances of `cls`. Needs `journal:NAME`."""
+def records(
+    name: str, cls: type[_ResultT], *, store_validated: bool = False
+) -> "Records[_ResultT]": ...
+def records(name: str, cls: Any = None, *, store_validated: bool = False) -> Any:
+    """Return the records of a journal, as dicts or instances of `cls`. Needs `journal:NAME`.
+
+    With `store_validated`, an update stores what the class's validators return, so that the node
+    can evaluate `where`.
+    """
     from akshi._records import Records
 
-    return Records(name, cls)
+    return Records(name, cls, store_validated=store_validated)
 
 
 def agents(target: str, about: str = "") -> "Tool":

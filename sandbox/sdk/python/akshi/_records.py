@@ -46,9 +46,11 @@ class Records(Generic[T]):
     A value that does not fit the class raises `ValueError`.
     """
 
-    def __init__(self, journal: str, cls: type[T] | None = None) -> None:
+    def __init__(
+        self, journal: str, cls: type[T] | None = None, *, store_validated: bool = False
+    ) -> None:
         self.journal = journal
-        self._codec = codec_of(cls)
+        self._codec = codec_of(cls, store_validated)
         for name, hint in get_type_hints(cls).items() if cls else ():
             if File in (hint, *get_args(hint)):
                 raise TypeError(
@@ -95,7 +97,7 @@ class Records(Generic[T]):
                 except Mismatch:
                     task.log("warning", f"skipped record {info['id']!r}: it does not fit the class")
                     continue
-                if matches(record):
+                if matches(record, info["value"]):
                     found[key_id] = ((isinstance(key, str), key is not None, key, key_id), record)
             return page
 
@@ -184,6 +186,7 @@ class Records(Generic[T]):
             if shown is None and missing and not self.history(record_id):
                 why = f"record {record_id!r} does not exist, and a new one needs {missing}"
                 raise Mismatch(("", why))
+            fields = self._codec.to_store(fields, shown)
             update["unchanged"] = self._codec.unchanged(given, fields, shown)
             changed = fields.keys() - update["unchanged"]
             update["cleared"] = sorted(name for name in changed if fields[name] is None)
