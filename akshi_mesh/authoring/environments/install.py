@@ -47,7 +47,12 @@ from akshi_mesh.authoring.environments.space import (
     LibraryQuota,
     require_room,
 )
-from akshi_mesh.authoring.environments.survey import Listing, failure_note, require_access, survey
+from akshi_mesh.authoring.environments.survey import (
+    IndexListing,
+    failure_note,
+    require_access,
+    survey,
+)
 from akshi_mesh.authoring.sources import LibrarySource, named_indexes
 from akshi_mesh.errors import CommandFailed, OperatorError, UsageError
 from akshi_mesh.process.installer import POLL_S, follow_installer, make_world_readable
@@ -240,7 +245,7 @@ def _unpack(
     named = named_indexes(sources, indexes)
     chosen = dict(named)
     untried: dict[str, list[PipIndex]] = {}
-    listings: dict[str, list[Listing]] = {}
+    listings: dict[str, list[IndexListing]] = {}
     for _ in range(_ATTEMPTS_MAX):
         variables = environment | restricting(chosen)
         errors = _run_pip(

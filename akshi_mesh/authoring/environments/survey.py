@@ -67,7 +67,7 @@ with open("questions") as questions, ThreadPoolExecutor(8) as pool, open("answer
 
 
 @dataclass(frozen=True, slots=True)
-class Listing:
+class IndexListing:
     """What `index` has of `library`. `status` is the HTTP status, or 0 if there was no answer."""
 
     library: str
@@ -84,7 +84,7 @@ def survey(
     questions: Iterable[tuple[str, PipIndex]],
     environment: Mapping[str, str],
     check_cancelled: Callable[[], object] = lambda: None,
-) -> list[Listing]:
+) -> list[IndexListing]:
     """Return a listing for each pair of a canonical name and an index. Raises CommandFailed."""
     pairs = list(questions)
     if not pairs:
@@ -106,12 +106,12 @@ def survey(
             raise CommandFailed(why, hint="check the settings in `pip config list`")
         answers = json.loads((folder / "answers").read_text())
     return [
-        Listing(library, index, status, tuple(versions))
+        IndexListing(library, index, status, tuple(versions))
         for (library, index), (status, versions) in zip(pairs, answers, strict=True)
     ]
 
 
-def require_access(listings: Iterable[Listing]) -> None:
+def require_access(listings: Iterable[IndexListing]) -> None:
     """Raise IndexUnreachable if an index has denied access to one of these libraries."""
     if denied := {listing.library for listing in listings if listing.status in _DENIED}:
         raise IndexUnreachable(_some(denied), HTTPStatus.UNAUTHORIZED.phrase)
