@@ -17,7 +17,7 @@ from bench.figure import Promise, Sample
 from bench.local_node import pss_mb, temporary_directory
 from testnet.processes import COMMAND, NodeProcess, agent
 
-RELEASE = "0007e003"  # version 0.9
+RELEASE = "57baee13"  # version 0.10
 STARTS = 15
 
 

@@ -14,6 +14,7 @@ from functools import cache, partial
 from pathlib import Path
 
 import httpx
+import pytest
 
 from tests import forks
 from tests.build_cache import CACHE, cached, filled
@@ -22,6 +23,19 @@ from tests.fork_server import ForkServer, ServerChild
 ROOT = Path(__file__).parents[2]
 FIXTURES = Path(__file__).parent / "fixtures"
 RELEASES = sorted(path.parent.name for path in FIXTURES.glob("*/surface.txt"))
+VERSIONS = {  # oldest first
+    "c7dbeb3": "0.1.0",
+    "0ab1d61e": "0.1.0",
+    "87278921": "0.2.0",
+    "24c8119a": "0.3.0",
+    "0977124d": "0.4.0",
+    "62d9429b": "0.5.0",
+    "6627d3b8": "0.6.0",
+    "59b397eb": "0.7.0",
+    "68c61b45": "0.8.0",
+    "0007e003": "0.9.0",
+    "57baee13": "0.10.0",
+}
 PASSPHRASE = "the backup of a fixture keeps nothing secret"
 TIMEOUT_S = 400  # enough for a busy machine to compile the Python runtime
 _PYTHON = Path(sys.executable).resolve()  # outside the checkout, which the cache outlives
@@ -37,6 +51,18 @@ except ModuleNotFoundError:  # up to 0.2.0
     from akshi_mesh.cli.main import main
 sys.exit(main())
 """
+
+
+def oldest_and_newest(releases, *, others):
+    """Return `releases` as test parameters, with the mark `others` on all but the two ends.
+
+    This keeps CI's time constant as releases are added. The oldest release's data passes through
+    every migration, and the newest has the most features. The caller supplies the nightly job's
+    mark, because conftest.py finds the files of a job by searching their text for it.
+    """
+    ordered = sorted(releases, key=list(VERSIONS).index)
+    ends = (ordered[0], ordered[-1])
+    return [pytest.param(release, marks=() if release in ends else others) for release in ordered]
 
 
 def installed(commit, *, under=None):

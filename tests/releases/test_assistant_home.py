@@ -10,11 +10,12 @@ import pytest
 from tests.akshi_mesh.assistant.channels.fake_telegram import TelegramPhone, fake_telegram
 from tests.releases import assistant_home
 from tests.releases.assistant_home import call
-from tests.releases.nodes import FIXTURES, Node, unpack_home, wait_for
+from tests.releases.nodes import FIXTURES, Node, oldest_and_newest, unpack_home, wait_for
 
 pytestmark = pytest.mark.slow("processes")
 
-RELEASES = sorted(path.parent.name for path in FIXTURES.glob(f"*/{assistant_home.FACTS}"))
+RECORDED = [path.parent.name for path in FIXTURES.glob(f"*/{assistant_home.FACTS}")]
+RELEASES = oldest_and_newest(RECORDED, others=pytest.mark.job("night"))
 WITHOUT_EDITION = "6627d3b8"  # later releases write `edition` for a new assistant
 DAY_MS = 86_400_000
 LISTED_KEYS = {

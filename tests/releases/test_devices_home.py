@@ -12,12 +12,13 @@ from akshi_mesh.features.agents import recipes
 from akshi_mesh.process.home import Home
 from sandbox.runtimes.native.folder import ProgramFolder
 from tests.releases import belongings, devices_home
-from tests.releases.nodes import FIXTURES, Node, wait_for
+from tests.releases.nodes import FIXTURES, Node, oldest_and_newest, wait_for
 from tests.sandbox.runtimes.native_world import needs_jail
 
 pytestmark = pytest.mark.slow("processes")
 
-RELEASES = sorted(path.parent.name for path in FIXTURES.glob(f"*/{devices_home.FACTS}"))
+RECORDED = [path.parent.name for path in FIXTURES.glob(f"*/{devices_home.FACTS}")]
+RELEASES = oldest_and_newest(RECORDED, others=pytest.mark.job("night"))
 
 
 def relocate_recipe_agent(work, recorded_folder):

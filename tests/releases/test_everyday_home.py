@@ -11,11 +11,12 @@ from sync.storage.database import Database
 from tests.akshi_mesh.assistant.channels.fake_telegram import TelegramPhone, fake_telegram
 from tests.releases import everyday_home
 from tests.releases.assistant_home import call, scripted_model
-from tests.releases.nodes import FIXTURES, Node, unpack_home, wait_for
+from tests.releases.nodes import FIXTURES, Node, oldest_and_newest, unpack_home, wait_for
 
 pytestmark = pytest.mark.slow("processes")
 
-RELEASES = sorted(path.parent.name for path in FIXTURES.glob(f"*/{everyday_home.FACTS}"))
+RECORDED = [path.parent.name for path in FIXTURES.glob(f"*/{everyday_home.FACTS}")]
+RELEASES = oldest_and_newest(RECORDED, others=pytest.mark.job("night"))
 DAY_MS = 86_400_000
 
 

@@ -17,7 +17,15 @@ from sync.support import RELEASE
 from tests.akshi_mesh.features.deploy.packing import package
 from tests.memberships import Signers, members_of
 from tests.releases.first_release_program import PROGRAM
-from tests.releases.nodes import FIXTURES, RELEASES, Node, python_of, wait_for
+from tests.releases.nodes import (
+    FIXTURES,
+    RELEASES,
+    VERSIONS,
+    Node,
+    oldest_and_newest,
+    python_of,
+    wait_for,
+)
 from tests.releases.record import (
     GUEST_CONFIG,
     add_agent,
@@ -30,28 +38,10 @@ from tests.releases.record import (
 
 pytestmark = pytest.mark.slow("releases", first=True)
 
+NIGHTLY = pytest.mark.job("night")
 FIRST = "c7dbeb3"
-VERSIONS = {
-    FIRST: "0.1.0",
-    "0ab1d61e": "0.1.0",
-    "87278921": "0.2.0",
-    "24c8119a": "0.3.0",
-    "0977124d": "0.4.0",
-    "62d9429b": "0.5.0",
-    "6627d3b8": "0.6.0",
-    "59b397eb": "0.7.0",
-    "68c61b45": "0.8.0",
-    "0007e003": "0.9.0",
-}
 WITH_FLEETS = [release for release in RELEASES if VERSIONS[release] != "0.1.0"]
 ECHO = '[[agents]]\nname = "echo"\nwasm_path = "echo.wasm"\n'
-
-
-def oldest_and_newest_in_ci(releases):
-    """Leave the releases in between to `make test-nightly`, to keep CI's time constant."""
-    oldest, *between, newest = [release for release in VERSIONS if release in releases]
-    nightly = [pytest.param(release, marks=pytest.mark.job("night")) for release in between]
-    return [oldest, *nightly, newest]
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -88,7 +78,7 @@ def test_tasks_and_entries_sync_before_and_after_peer_upgrade(release, tmp_path)
                 wait_for(lambda: new.post("deploy_status")[0]["targets"][0]["state"] == "waiting")
 
 
-@pytest.mark.parametrize("release", oldest_and_newest_in_ci(WITH_FLEETS))
+@pytest.mark.parametrize("release", oldest_and_newest(WITH_FLEETS, others=NIGHTLY))
 @pytest.mark.parametrize("is_registrar_old", [True, False])
 def test_mixed_release_fleet_deploys_and_uses_pool(release, is_registrar_old, tmp_path):
     new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", release)
@@ -106,7 +96,7 @@ def test_mixed_release_fleet_deploys_and_uses_pool(release, is_registrar_old, tm
             assert hq.calls("gpu-1/guest", ["journal.append", "note", "deployed"])
 
 
-@pytest.mark.parametrize("release", oldest_and_newest_in_ci(RELEASES))
+@pytest.mark.parametrize("release", oldest_and_newest(RELEASES, others=NIGHTLY))
 @pytest.mark.parametrize("member_dials", [True, False])
 def test_fleet_member_works_with_paired_old_release(release, member_dials, tmp_path):
     new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", release)
@@ -120,7 +110,7 @@ def test_fleet_member_works_with_paired_old_release(release, member_dials, tmp_p
         assert old.post("status")["refusals"] == {}
 
 
-@pytest.mark.job("night")
+@NIGHTLY
 def test_large_files_cross_relay_to_and_from_v0_3_node(tmp_path):
     releases = {"near": None, "between": None, "far": "24c8119a"}
     near, between, far = nodes = [
@@ -210,7 +200,8 @@ def test_the_program_with_old_names_runs_under_the_first_release():
     subprocess.run([python_of(FIRST), "-I", "-c", PROGRAM], check=True)
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_the_stored_surface_is_what_the_release_prints(release):
-    printed = subprocess.check_output([python_of(release), "-I", FIXTURES.parent / "surface.py"])
-    assert printed == (FIXTURES / release / "surface.txt").read_bytes()
+@pytest.mark.parametrize("release", oldest_and_newest(RELEASES, others=NIGHTLY))
+@pytest.mark.parametrize("name", ["surface", "fields"])
+def test_the_stored_surface_is_what_the_release_prints(release, name):
+    printed = subprocess.check_output([python_of(release), "-I", FIXTURES.parent / f"{name}.py"])
+    assert printed == (FIXTURES / release / f"{name}.txt").read_bytes()

@@ -170,7 +170,7 @@ def test_assistant_makes_the_same_host_calls_apart_from_one_schema():
     assert new == old.replace('{"enum": ', '{"type": "string", "enum": ')
 
 
-@pytest.mark.parametrize("release", ["59b397eb", "68c61b45", "0007e003"])
+@pytest.mark.parametrize("release", ["59b397eb", "68c61b45", "0007e003", "57baee13"])
 def test_sdk_has_every_name_of_release(release, tmp_path):
     command = [
         python_of(release),
