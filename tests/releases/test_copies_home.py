@@ -16,11 +16,12 @@ from tests.releases.copies_home import (
     dialing,
     triggered_task,
 )
-from tests.releases.nodes import FIXTURES, TIMEOUT_S, Node, wait_for
+from tests.releases.nodes import FIXTURES, TIMEOUT_S, Node, oldest_and_newest, wait_for
 
 pytestmark = pytest.mark.slow("processes")
 
-RELEASES = sorted(path.parent.name for path in FIXTURES.glob(f"*/{copies_home.FACTS}"))
+RECORDED = sorted(path.parent.name for path in FIXTURES.glob(f"*/{copies_home.FACTS}"))
+RELEASES = oldest_and_newest(RECORDED, others=pytest.mark.job("night"))
 
 
 @pytest.fixture(params=RELEASES)
@@ -42,10 +43,13 @@ def held_copy(homes):
     return max(rows, key=lambda row: row["at_ms"])["path"]
 
 
+# The layout of copies differs between releases, so CI restores those of all releases.
+@pytest.mark.parametrize("homes", RECORDED, indirect=True)
 def test_copy_in_a_folder_restores_with_its_difference(homes):
     assert restored_diary(homes, homes.drive) == DIARY
 
 
+@pytest.mark.parametrize("homes", RECORDED, indirect=True)
 def test_copy_on_a_holder_restores_with_its_difference(homes):
     code = homes.facts["recovery_code"]
     homes.laptop.command("restore", "--from", "server", "--check", typed=code)

@@ -9,7 +9,7 @@ import pytest
 
 from sandbox.runtimes.python.source import sdk_source
 from tests import cached_compilers
-from tests.releases.nodes import ROOT, Node, installed, python_of
+from tests.releases.nodes import ROOT, VERSIONS, Node, installed, oldest_and_newest, python_of
 from tests.sandbox.runtimes.native_world import needs_jail
 
 pytestmark = [pytest.mark.slow("releases", first=True), needs_jail]
@@ -170,7 +170,10 @@ def test_assistant_makes_the_same_host_calls_apart_from_one_schema():
     assert new == old.replace('{"enum": ', '{"type": "string", "enum": ')
 
 
-@pytest.mark.parametrize("release", ["59b397eb", "68c61b45", "0007e003", "57baee13"])
+SINCE_0_7 = list(VERSIONS)[list(VERSIONS).index("59b397eb") :]
+
+
+@pytest.mark.parametrize("release", oldest_and_newest(SINCE_0_7, others=pytest.mark.job("night")))
 def test_sdk_has_every_name_of_release(release, tmp_path):
     command = [
         python_of(release),
