@@ -8,6 +8,7 @@
     bundle.tar.gz, task.tar.gz    her audit log as a bundle, and the part about one task
     backup.akshi                  her backup, if the release has the command
     defaults.txt                  its default values (defaults.py)
+    fields.txt                    the fields of its dataclasses and named tuples (fields.py)
     programs.tar.xz, results.json  another home, with the programs of programs.py, and their results
     chat_results.json             the results of chat_programs.py
     devices.tar.xz, devices.json  since 0.5.0, the two homes of devices_home.py
@@ -15,9 +16,10 @@
     everyday.tar.xz, everyday.json    since 0.7.0, the home of everyday_home.py
     copies.tar.xz, copies.json        since 0.8.0, the homes of copies_home.py
     application.tar.xz, application.json  since 0.9.0, the homes of application_home.py
+    records.tar.xz, records.json          since 0.10.0, the homes of records_home.py
 
-With `--devices`, `--assistant`, `--everyday`, `--copies` or `--application`, only those two files
-are written.
+With `--devices`, `--assistant`, `--everyday`, `--copies`, `--application` or `--records`, only
+those two files are written. With `--fields`, only fields.txt is written.
 With `--programs`, only defaults.txt and the programs are written; with `--home`, all but these.
 With `--database`, only node.db is kept, as
 formats/N.db.xz. Formats 1 to 5 were in no release; 7bdc7104, fbb697b3, a88c7195, 5a80ef88 and
@@ -45,6 +47,7 @@ from tests.releases import (
     devices_home,
     everyday_home,
     programs,
+    records_home,
 )
 from tests.releases.nodes import FIXTURES, ROOT, Node, drop_runtime, installed, python_of, wait_for
 from tests.releases.outside import serving
@@ -260,7 +263,10 @@ def live(work, commit, *, with_python):
 
 def _anonymous(member):
     is_left_out = (
-        re.match(r"\.(/(home|desktop|laptop|server|replaced|guest))?/(cache|run)/", member.name)
+        re.match(
+            r"\.(/(home|desktop|laptop|server|replaced|guest|office|van))?/(cache|run)/",
+            member.name,
+        )
         or "reserve" in member.name
     )
     member.uid = member.gid = 0
@@ -372,7 +378,26 @@ def record_application(work, commit):
             archive.add(work / name, f"./{name}", filter=_anonymous)
 
 
+def record_records(work, commit):
+    work.mkdir()
+    (FIXTURES / commit).mkdir(exist_ok=True)
+    facts = records_home.populate(work, commit) | {"ended_ms": time.time_ns() // 1_000_000}
+    (FIXTURES / commit / records_home.FACTS).write_text(json.dumps(facts, indent=1) + "\n")
+    drop_runtime(work / "office", commit)
+    with tarfile.open(FIXTURES / commit / records_home.ARCHIVE, "w:xz") as archive:
+        for name in records_home.FOLDERS:
+            archive.add(work / name, f"./{name}", filter=_anonymous)
+
+
+def record_fields(commit):
+    command = [python_of(commit), "-I", Path(__file__).with_name("fields.py")]
+    (FIXTURES / commit).mkdir(exist_ok=True)
+    (FIXTURES / commit / "fields.txt").write_bytes(subprocess.check_output(command))
+
+
 def main(commit, *flags):
+    if flags in ((), ("--fields",)):
+        record_fields(commit)
     # Avoid the user's own temporary directory, whose path would end up in the fixtures.
     with tempfile.TemporaryDirectory(prefix="akshi-", dir="/tmp") as work:
         has_devices = (installed(commit) / "akshi_mesh/features/devices").exists()
@@ -390,6 +415,9 @@ def main(commit, *flags):
         has_feed = (installed(commit) / "sync/journal/feed.py").exists()
         if flags in ((), ("--application",)) and has_feed:
             record_application(Path(work, "application"), commit)
+        has_records = (installed(commit) / "sync/records").exists()
+        if flags in ((), ("--records",)) and has_records:
+            record_records(Path(work, "records"), commit)
         if flags in ((), ("--home",), ("--database",)):
             alice, facts = live(Path(work), commit, with_python="--database" not in flags)
             record_database(alice)
