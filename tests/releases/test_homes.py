@@ -25,7 +25,15 @@ from sync.storage.migrations import DECODED_GZIP, FORMAT, SMALL_RESPONSES
 from sync.support import RELEASE
 from sync.tasks.running import OLD_UPLOADS_MARK
 from tests.releases import belongings
-from tests.releases.nodes import FIXTURES, RELEASES, ROOT, Node, unpack_home, wait_for
+from tests.releases.nodes import (
+    FIXTURES,
+    RELEASES,
+    ROOT,
+    Node,
+    oldest_and_newest,
+    unpack_home,
+    wait_for,
+)
 from tests.releases.programs import OLD
 from tests.releases.record import READS, SECRET
 from tests.sandbox.runtimes.native_world import needs_jail
@@ -131,9 +139,12 @@ def test_old_home_opens_intact_and_its_tasks_continue(release, tmp_path):
     node.command("audit", "verify")
 
 
+WITH_BELONGINGS = [release for release in RELEASES if "belongings" in facts_of(release)]
+
+
 @needs_jail
 @pytest.mark.parametrize(
-    "release", [release for release in RELEASES if "belongings" in facts_of(release)]
+    "release", oldest_and_newest(WITH_BELONGINGS, others=pytest.mark.job("night"))
 )
 def test_old_labels_paired_browser_denial_and_workspace_still_apply(release, tmp_path):
     facts = facts_of(release)
