@@ -68,11 +68,11 @@ async def test_failing_install_is_retried_and_announced_once(codes, spec, monkey
     install = store.install
     warnings, notices = [], []
 
-    def flaky(*arguments):
+    def flaky(*arguments, **options):
         warnings.extend(codes.warnings())
         if len(warnings) <= FAILURES_TO_ANNOUNCE + 2:
             raise CommandFailed("index.example is down")
-        install(*arguments)
+        install(*arguments, **options)
 
     monkeypatch.setattr(store, "install", flaky)
     monkeypatch.setattr(runner_codes, "RETRY", Backoff(0.001, 0.001))
