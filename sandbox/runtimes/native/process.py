@@ -57,6 +57,7 @@ from sandbox.runtimes.native.loopback import conversation, tasks
 from sandbox.runtimes.native.loopback.a2a import A2AClient
 from sandbox.runtimes.native.loopback.a2a_link import A2ALink
 from sandbox.runtimes.native.loopback.calls import refusal
+from sandbox.runtimes.native.loopback.cancellations import ToolCancellations
 from sandbox.runtimes.native.loopback.endpoints import TOO_LARGE
 from sandbox.runtimes.native.loopback.network import JailSockets, ProgramNetwork
 from sandbox.runtimes.native.loopback.server import LOOPBACK, WebRequest, WebResponse
@@ -117,7 +118,7 @@ class ProgramProcess:
         self._share = LoopShare(takes_idle_time=lambda: len(self._table.tasks) > 1)
         self._network = ProgramNetwork(
             self.image.authority,
-            self._respond,
+            ToolCancellations(self._respond).respond,
             self._share,
             is_relayed=self.image.machine is not None,
         )

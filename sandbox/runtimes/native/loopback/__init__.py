@@ -7,6 +7,7 @@ Each HTTP request becomes a host call, so it passes through the gate. Start at `
     certificates.py  a private CA per agent, so that the node can terminate HTTPS
     server.py        parses HTTP requests and writes responses
     hangup.py        notices a client that gives up while its request waits for approval
+    cancellations.py does the same for an MCP client, which says so in a notification
     endpoints.py     routes requests to models.py, tools.py (MCP), peers.py (A2A) or the web
     calls.py         converts requests to host calls; downloads.py streams their bodies
     tasks.py         hands tasks to the agent's process and collects the results

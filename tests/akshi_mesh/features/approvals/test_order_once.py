@@ -144,3 +144,36 @@ async def test_program_that_is_killed_keeps_its_request(nursery, folder, monkeyp
     nursery.start_soon(kill_and_approve)
     assert "tea" in (await clerk.run()).parts_json
     assert [row.state.value for row in approvals.table.closed(limit=9)] == ["used"]
+
+
+# The `mcp` package reports a timeout in this way, and leaves the connection of the call open.
+MCP_CLIENT = """import http.client, json
+
+def post(**message):
+    connection = http.client.HTTPConnection("akshi.internal")
+    connection.request("POST", "/mcp", json.dumps({"jsonrpc": "2.0", **message}))
+    return connection
+
+request = {"url": "https://shop.example", "method": "POST"}
+params = {"name": "http_fetch_fetch", "arguments": {"request": request}}
+call = post(id=1, method="tools/call", params=params)
+call.sock.settimeout(0.2)
+while True:  # until the node has both the call and its cancellation
+    post(method="notifications/cancelled", params={"requestId": 1}).getresponse()
+    try:
+        print(call.sock.recv(4096).decode())
+        break
+    except TimeoutError:
+        pass
+"""
+
+
+async def test_tool_call_that_its_mcp_client_cancels_is_withdrawn(nursery, folder):
+    approvals = World(wall_ms=NOW_MS).approvals()
+    clerk = Clerk(nursery, COMMAND)
+    clerk.node.host_context = partial(clerk.node.host_context, approvals=approvals)
+    rules = {"endpoints": BUYER.endpoints, "approval": BUYER.approval}
+    await clerk.start(native(folder, MCP_CLIENT, **rules))
+    with trio.fail_after(world.WAIT_S):
+        await clerk.run()
+    assert [row.state.value for row in approvals.table.closed(limit=9)] == ["withdrawn"]

@@ -23,6 +23,7 @@ from sandbox.rules.approvals import ApprovalRule, ApprovalState
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.runtimes.base import Exit
 from sandbox.runtimes.native.loopback.calls import refusal
+from sandbox.runtimes.native.loopback.cancellations import ToolCancellations
 from sandbox.runtimes.native.loopback.certificates import Authority
 from sandbox.runtimes.native.loopback.endpoints import Endpoints
 from sandbox.runtimes.native.loopback.server import Destination, serve_connection
@@ -132,6 +133,7 @@ class Program:
         self._endpoints = Endpoints(agent, lambda: ["small"])
         self._table = TaskTable(lambda *_: None)
         self._finder = TaskFinder(self._table)
+        self._cancellations = ToolCancellations(self._respond)
         host = shop.node.host_context(http=shop, approvals=shop.approvals)
         host.ports.models, host.ports.tools = Parrot(), Files()
         self.attempt = Attempt(host.agent_context(agent), task())
@@ -205,8 +207,9 @@ class Program:
     async def _serve(self, connected, host, port):
         to = Destination(host, port, lambda: self._authority.context(host))
         turns = trio.CapacityLimiter(math.inf)
+        respond = self._cancellations.respond
         await serve_connection(
-            connected, to, self._respond, LoopShare(), turns, is_relayed=self.is_relayed
+            connected, to, respond, LoopShare(), turns, is_relayed=self.is_relayed
         )
 
     async def _respond(self, request):

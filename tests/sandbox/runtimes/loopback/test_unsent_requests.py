@@ -15,6 +15,7 @@ from sandbox.errors import FaultCode, PortRefused
 from sandbox.hostcall import GuestReturned
 from sandbox.rules.approvals import PENDING_PER_AGENT_MAX, ApprovalRule
 from sandbox.runtimes.native.loopback import calls
+from sandbox.runtimes.native.loopback.tools import serve_tools_with_progress
 from tests.akshi_mesh.features.approvals.local_world import HERE, only
 from tests.sandbox.fakes import task
 from tests.sandbox.runtimes.loopback.shop_world import ASKS, COMMAND, RUNNER, Shop, until
@@ -118,6 +119,37 @@ async def test_retry_after_a_timeout_places_one_order(shop, agent, retry, monkey
         shop.approve_pending()
         assert "placed" in await second.response()
     assert shop.orders == [retry]
+
+
+async def cancel(program, path, request_id):
+    params = {"requestId": request_id}
+    note = {"jsonrpc": "2.0", "method": "notifications/cancelled", "params": params}
+    assert " 202 " in await (await program.post(NODE, path, note)).response()
+    await settle()
+
+
+@pytest.mark.parametrize("has_progress", [False, True])
+async def test_cancelling_a_tool_call_withdraws_only_its_request(shop, has_progress):
+    async with shop.attempt() as program:
+        if has_progress:  # as for a coding agent
+            program._endpoints._serve_tools = serve_tools_with_progress
+        client = await program.post(*REQUESTS["tool"], headers="accept: text/event-stream\r\n")
+        await shop.wait_states("pending")
+        for path, request_id in (("/mcp", 1), ("/mcp/files", 2), ("/mcp/files", [1])):
+            await cancel(program, path, request_id)
+        assert shop.states == ["pending"]
+        await cancel(program, "/mcp/files", 1)
+        assert "not sent" in await client.response()
+        assert shop.states == ["withdrawn"]
+
+
+async def test_cancellation_that_could_mean_either_of_two_calls_withdraws_neither(shop):
+    async with shop.attempt() as program:
+        for _ in range(2):
+            await program.post(*REQUESTS["tool"])
+        await shop.wait_states("pending", "pending")
+        await cancel(program, "/mcp/files", 1)
+        assert shop.states == ["pending", "pending"]
 
 
 async def test_approval_just_after_the_close_sends_nothing(shop, monkeypatch):
