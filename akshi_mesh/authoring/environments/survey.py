@@ -122,7 +122,10 @@ def index_notes(libraries: Collection[str], environment: Mapping[str, str]) -> l
     indexes = pip_indexes(environment)
     if len(indexes) < 2:
         return []
-    listings = survey(((name, index) for name in libraries for index in indexes), environment)
+    try:
+        listings = survey(((name, index) for name in libraries for index in indexes), environment)
+    except CommandFailed as failure:  # the libraries were resolved, so they can still be installed
+        return [f"the libraries were not checked for namesakes: {failure}"]
     failures: dict[tuple[PipIndex, int], list[str]] = {}
     holders: dict[str, list[PipIndex]] = {}
     for listing in listings:

@@ -217,6 +217,12 @@ def test_library_on_several_indexes_gets_a_note_whose_remedy_works(project, caps
     assert "several" not in notes(capsys)
 
 
+def test_failed_comparison_of_indexes_is_only_a_note(project, capsys, monkeypatch):
+    monkeypatch.setattr("akshi_mesh.authoring.environments.survey._SURVEY", "raise SystemExit(1)")
+    assert origin(in_tier_2(project("plain"))) == "public"
+    assert "could not query the package indexes" in notes(capsys)
+
+
 def test_locks_that_ignored_the_source_stay_and_get_a_note(project, public, capsys):
     agent = project("uv")
     pin = f"corp==99.0 --hash=sha256:{public.namesake}"
