@@ -63,6 +63,8 @@ class BatchOutcomes:
             sizer = self._sizers[consumer.name] = sizer.for_new_code()
         sizer.code = code or sizer.code
         is_whole = sizer.keeps_whole(whole_batches)
+        if is_whole and not consumer.halt:
+            sizer.limit = 0  # only the probe of an outage is smaller
         supplies = {} if is_whole else self.supplies_of(agent_of(consumer.schedule))
         backlog = self.consumers.waiting(consumer) if supplies else 0
         return sizer.plan(supplies if backlog else {}, backlog)

@@ -135,6 +135,9 @@ EachEntry = Annotated[
 BatchSize = Annotated[
     int | None, Option(min=1, max=4_096, help="The most entries that a consumer's task gets.")
 ]
+IntoConversation = Annotated[
+    str | None, Option(metavar="NAME", help="Deliver the results into this conversation.")
+]
 PaidRetries = Annotated[
     int | None,
     Option(min=0, max=1_000, help="Stop a consumer after this many retries that cost money."),
@@ -244,9 +247,7 @@ async def add(
     ] = None,
     name: Annotated[str | None, "The schedule's name. Defaults to a number."] = None,
     notify: Annotated[Notify, "Which runs send you a notification."] = "failure",
-    conversation: Annotated[
-        str | None, Option(metavar="NAME", help="Deliver the results into this conversation.")
-    ] = None,
+    conversation: IntoConversation = None,
     device: Annotated[
         str | None,
         Option(metavar="NODE", help="The device of yours that started the conversation."),

@@ -609,6 +609,13 @@ def test_whole_batches_last_until_a_limit_stops_one(supply, fault):
     assert node.started() == 1
 
 
+def test_batches_are_whole_again_after_the_probe_of_a_paid_outage():
+    node = kept_whole(Sorter("x" * 100, MONEY, 1_000))
+    node.fail(OFFLINE, has_spent=True)
+    node.passes(3_600)
+    assert (node.started(), node.end()) == (1, 99)
+
+
 @pytest.mark.parametrize(("is_kept", "key", "size"), [(True, False, 1), (False, True, 9)])
 def test_whole_batches_key_overrides_the_migration(is_kept, key, size):
     node = Sorter("x" * 9, MONEY, 1_000)
