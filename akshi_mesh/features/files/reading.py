@@ -98,9 +98,14 @@ class FileReader:
             if row.is_held:
                 with store.database.transaction():
                     store.table.set_sponsor(row.stored, None)
+            missing = f"the file {file.name!r} is not available on this node yet"
+            if row.stored in store.damaged.names:
+                raise FileNotAvailable(
+                    f"{missing}: its stored copy is damaged, and no peer has sent a sound one",
+                    hint="connect a peer that has it, or restore a backup; see: akshi-node status",
+                )
             raise FileNotAvailable(
-                f"the file {file.name!r} is not available on this node yet",
-                hint="try again when a peer that has it is connected: akshi-node peers",
+                missing, hint="try again when a peer that has it is connected: akshi-node peers"
             )
         opened = OpenedFile(file, 0, stream, partial(store.require, row), partial(self.verify, row))
         try:
