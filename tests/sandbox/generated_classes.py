@@ -94,8 +94,6 @@ class Generator:
         if self.is_awkward:
             choices.append((number, _double))
         if self.is_awkward and family != "dataclass":
-            masked = Annotated[str, pydantic.PlainSerializer(lambda value: value[:1])]
-            choices.append((Type(masked, text.draw), None))
             choices.append((Type(SecretStr, lambda: SecretStr(text.draw())), None))
         return rng.choice(choices)
 

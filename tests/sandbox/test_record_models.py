@@ -265,7 +265,6 @@ Rounded = Annotated[float, pydantic.PlainSerializer(round)]
         (Twins, Twins(a=1, b=2), "value.a"),
         (Base, create_model("Sub", __base__=Base, age=int)(name="a", age=1), "value.age"),
         (Base | Twin, Twin(name="a"), "value: would be read back as Base"),
-        (Rounded, 2.4, "value"),
         (Cents, 5, "value"),
         (Annotated[list[str], BeforeValidator(lambda text: text.split())], "a b", "value"),
     ],
@@ -288,6 +287,28 @@ def test_fields_under_one_alias_are_refused_only_if_they_differ(akshi):
     records.update("1", Shared(b=2))
     with pytest.raises(ValueError, match="a: is stored under the same alias"):
         records.update("1", Shared(b=2).model_copy(update={"a": 1}))
+
+
+def test_serializer_that_rounds_is_obeyed_as_before_with_one_warning(akshi, logged):
+    class Visit(BaseModel):
+        at: datetime
+
+        @field_serializer("at")
+        def to_seconds(self, at):
+            return at.isoformat(timespec="seconds")
+
+    kind = create_model("Log", visit=Visit, weight=Rounded)
+    records = akshi.records("j", kind)
+    records.update("1", kind(visit=Visit(at=datetime(2027, 1, 2, tzinfo=UTC)), weight=2))
+    assert logged() == []
+    for _ in range(2):
+        records.update("1", kind(visit=Visit(at=datetime(2027, 1, 3, 0, 0, 0, 5, UTC)), weight=2))
+    assert stored(akshi) == {"visit": {"at": "2027-01-03T00:00:00+00:00"}, "weight": 2}
+    (warning,) = logged()
+    assert "Log.visit" in warning
+    plain = make_dataclass("Plain", [("inner", holder(Rounded))])
+    inner = plain.__annotations__["inner"](value=2.4)
+    assert codec_of(plain).encode(plain(inner)) == {"inner": {"value": 2}}
 
 
 def test_secret_that_its_model_reveals_is_stored_as_before(akshi):

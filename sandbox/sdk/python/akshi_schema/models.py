@@ -112,16 +112,16 @@ def log_omissions(model: Any, written: Any) -> None:
     secrets = {}
     for part in parts_of(Part(model)):
         if part.is_excluded:
-            _warn_once(part.field, "is excluded, so its value is neither sent nor stored")
+            warn_once(part.field, "is excluded, so its value is neither sent nor stored")
         elif is_secret(part.value) and purpose.get() is Purpose.MESSAGE:  # a record refuses it
             secrets[part.field] = part
     for field, part in secrets.items():
         if is_masked(part, written):
-            _warn_once(field, "is a secret, so it is sent as asterisks; use str to send its value")
+            warn_once(field, "is a secret, so it is sent as asterisks; use str to send its value")
 
 
 @lru_cache(1024)
-def _warn_once(field: str, problem: str) -> None:
+def warn_once(field: str, problem: str) -> None:
     _logger.warning("the field %s %s", field, problem)
 
 

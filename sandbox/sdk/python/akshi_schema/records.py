@@ -401,10 +401,16 @@ class RecordCodec:
                 return field.read(plain)
             return self._members(self._value(encoded | {field.name: plain}))[field.attribute]
 
-        if whole is None:
-            self._comparison.check_comes_back(value, field.typed(encoded[field.name]), read)
-        elif value is not None or field.is_nullable:  # otherwise, None restores the default
-            self._comparison.check_comes_back(value, whole.get(field.attribute), read)
+        if whole is not None and value is None and not field.is_nullable:
+            return  # None restores the default
+        back = field.typed(encoded[field.name]) if whole is None else whole.get(field.attribute)
+        if self._comparison.check_comes_back(
+            value, back, read, has_serializer=field.has_serializer
+        ):
+            from .models import warn_once
+
+            name = f"{getattr(self.kind, '__name__', 'record')}.{field.attribute}"
+            warn_once(name, "is stored as its serializer writes it, which changes its value")
 
     @cached_property
     def _comparison(self) -> Comparison:

@@ -1,8 +1,8 @@
 """Compare a value with what came back from its JSON, and find what JSON leaves out.
 
-Pydantic loses values without an error in many ways: a secret becomes asterisks, a serializer
-rounds, two fields share a key, or a validator changes its own result. Instead of predicting each
-of them from the class, `check_comes_back` reads the JSON back and compares.
+Pydantic loses values without an error in many ways: a secret becomes asterisks, two fields share a
+key, or a validator changes its own result. Instead of predicting each of them from the class,
+`check_comes_back` reads the JSON back and compares.
 """
 
 import math
@@ -174,19 +174,28 @@ class Comparison:
             elif was_set and any(self.losses(member, read[name])):  # it fell back to its default
                 yield Loss(f"{path}.{name}", is_certain=True)
 
-    def check_comes_back(self, given: Any, back: Any, read: Callable[[Any], Any]) -> None:
+    def check_comes_back(
+        self, given: Any, back: Any, read: Callable[[Any], Any], *, has_serializer: bool = False
+    ) -> bool:
         """Raise `Mismatch` unless `back` is `given`, or what validation makes of `given`.
 
         An instance need not be valid, because assigning to a field runs no validator. So a
         difference is accepted if `read` gives the same result without any alias or serializer in
         between, and leaves that result as it is when it sees it again.
+
+        If the field `has_serializer`, or a model inside it has one, its author chose the stored
+        form, for example a time in whole seconds. Such a difference is accepted too, and the
+        result says whether there was one.
         """
         losses = list(self.losses(given, back))
         if not losses:
-            return
+            return False
+        has_serializer = has_serializer or any(map(_has_serializer, parts_of(Part(given))))
+        serialized: list[Loss] = []
         try:
-            doubts = list(self.losses(read(_by_name(given)), back))
-            doubts += self.losses(back, read(_by_name(back)))
+            serialized += self.losses(read(_by_name(given)), back)
+            doubts = list(self.losses(back, read(_by_name(back))))
+            doubts += [] if has_serializer else serialized
         except Exception:  # the class's own validators can raise anything
             doubts = [Loss("")]
         problems = [
@@ -196,6 +205,16 @@ class Comparison:
         ]
         if problems:
             raise Mismatch(*problems)
+        return bool(serialized)
+
+
+def _has_serializer(part: Part) -> bool:
+    if not is_model(type(part.value)):
+        return False
+    from .models import core_of
+
+    kind: Any = type(part.value)
+    return any("serialization" in node for node in core_of(kind).nodes())
 
 
 def _overlap(first: str, second: str) -> bool:
