@@ -78,7 +78,8 @@ def test_client_exports_and_defines_every_type_that_its_reference_names():
     page = (REFERENCE / "python-client.md").read_text()
     mentions = re.findall(r"(?s)```python.*?```|Subclass of `\w+`(?: and `\w+`)?|\n- `[^`]+`", page)
     named = set(re.findall(r"\b[A-Z][a-z]\w+", " ".join(mentions)))
-    standard = {*dir(builtins), *dir(typing), "Path", "PathLike", "ResultT", "EventT", "Subclass"}
+    variables = {"ResultT", "EventT", "IdT"}
+    standard = {*dir(builtins), *dir(typing), *variables, "Path", "PathLike", "Subclass"}
     ours = named - standard - {"Severity"}  # only the dashboard reads a state's severity
     assert {name for name in ours if f"\n## {name}\n" not in page} == set()
     assert all(hasattr(client, name) for name in ours)

@@ -326,7 +326,7 @@ def _using_sources(sources: Sequence[LibrarySource]) -> Iterator[Mapping[str, st
         yield restricting(named)
     except UsageError as failure:
         # pip reports a library as missing if its index has denied access.
-        words = set(map(canonicalize_name, re.findall(r"[\w.-]*\w", str(failure))))
+        words = set(map(canonicalize_name, re.findall(r"\w+(?:[.-]\w+)*", str(failure))))
         try:
             require_access(
                 survey((pair for pair in named.items() if pair[0] in words), environment)

@@ -25,7 +25,7 @@ for group in (cmdoptions.general_group, cmdoptions.index_group):
     options.add_option_group(cmdoptions.make_option_group(group, options))
 print(json.dumps(vars(options.parse_args([])[0]), default=str))
 """
-_AUTHORITY: Final = re.compile(r"([^:/?#]+://)(?:([^/?#]*)@)?([^/?#]*)(.*)", re.DOTALL)
+_AUTHORITY: Final = re.compile(r"([^:/?#]+://)(?:([^/?#]*)@)?([^/?#@]*)([/?#].*|)", re.DOTALL)
 _DEFAULT_PORTS: Final = {"http://": ":80", "https://": ":443"}
 
 

@@ -24,7 +24,7 @@ async def test_fleet_invitation_cannot_include_a_named_journal():
 
 
 async def test_native_request_must_name_its_task_while_tasks_overlap():
-    calls = _UnnamedCalls(Mock(wait_candidates=AsyncMock(return_value=["first", "second"])))
+    calls = _UnnamedCalls(Mock(wait_candidates=AsyncMock(return_value=["first", "second"])), None)
     request = json_cbor.dumps({"url": "http://journal.akshi.internal/append", "method": "POST"})
     with pytest.raises(ActFailed, match="akshi-task"):
         await calls.start("http-fetch.fetch", request)
