@@ -99,9 +99,9 @@ async def test_client_checks_a_download_that_the_node_sent_in_parts(tmp_path):
         async with await client.open(await entry_of(ann)) as file:
             await file.read(10)
             file.seek(5)  # the rest comes from a second request
-            for _ in range(2):
+            for size in -1, 10, -1:  # a short read must not get what the failed one had buffered
                 with pytest.raises((Damaged, FileNotAvailable)):
-                    await file.read()
+                    await file.read(size)
                 file._wait_s = 0
         assert kept(path).read_bytes() == content
         assert not ann.has(place)
