@@ -571,6 +571,11 @@ class HostCall:
         """
         return cls.read(*arguments).scope(target)
 
+    @classmethod
+    def compared_part(cls, argument: bytes | memoryview) -> bytes | memoryview:
+        """Return the part of an encoded argument that replay compares with the stored call."""
+        return argument
+
     def legacy_read(self) -> "HostCall | None":
         """Return a call with an older release's result, if `as_released` cannot derive that."""
         return None

@@ -8,6 +8,7 @@ import base64
 import json
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, Self
 
@@ -38,6 +39,7 @@ from sandbox.capabilities.named_journals import (
     response,
 )
 from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput
+from sandbox.formats import guest_json, json_cbor
 from sandbox.rules.labels import Flow, Label
 from sandbox.rules.permissions import Use, refusal
 
@@ -95,7 +97,31 @@ class GetRecord(RecordRead):
 
 
 class ListRecords(RecordRead):
+    """Return a page of records. `ignored` names the fields of `where` that the SDK compares itself.
+
+    The SDK of release 0.10 left those to the node. Today's sends the same `where`, and replay
+    disregards `ignored`, so that a task which that release left unfinished repeats its call.
+    """
+
     defaults: ClassVar[Json] = {"where": {}, "order_by": "", "conflicts": False, "after": ""}
+
+    @classmethod
+    def read(cls, request: object) -> Self:
+        journal, fields = read_body(request, **cls.defaults, ignored=[])
+        ignored = set(map(str, fields.pop("ignored")))
+        where = {name: value for name, value in fields["where"].items() if name not in ignored}
+        return cls(journal, fields | {"where": where})
+
+    @classmethod
+    def compared_part(cls, argument: bytes | memoryview) -> bytes | memoryview:
+        if len(argument) <= cls.json_bytes_max and b'"ignored"' in (data := bytes(argument)):
+            with suppress(MalformedInput, LookupError, TypeError):  # `read` refuses such a request
+                request = json_cbor.loads(data)
+                body = read_fetch(request).body.decode(errors="replace")
+                fields = guest_json.read(body, chars_max=cls.json_bytes_max)
+                del fields["ignored"]
+                return json_cbor.dumps(request | {"body": json.dumps(fields)})
+        return argument
 
 
 class ListPatches(RecordRead):

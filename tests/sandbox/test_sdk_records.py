@@ -8,6 +8,7 @@ import pickle
 import pytest
 
 from tests.sandbox import record_programs
+from tests.sandbox.capabilities.journal_calls import posted
 from tests.sandbox.sdk_guest import guest  # noqa: F401 - a fixture
 
 
@@ -77,3 +78,29 @@ def test_path_attaches_but_a_text_stream_does_not(sdk, tmp_path):
     assert (file.filename, file.read()) == ("a.txt", b"roof")
     with pytest.raises(TypeError, match="binary"):
         orders.update("1", {"a": akshi.File(io.StringIO("a"))})
+
+
+def test_list_has_the_hash_that_release_0_10_stored_for_it(sdk, monkeypatch):
+    """That release let the node compare a field with a validator. Its tasks must still replay."""
+    akshi, _, _ = sdk
+
+    @dataclasses.dataclass
+    class Person:
+        email: str
+        team: str
+
+        def __post_init__(self):
+            self.email = self.email.lower()
+
+    akshi.records("people").update("ann", {"email": "Ann@X.org", "team": "a"})
+    requests = []
+
+    def ask(journal, path, real_ask=akshi.Journal._ask, **fields):
+        requests.append(posted(path, {"journal": journal.name, **fields}))
+        return real_ask(journal, path, **fields)
+
+    monkeypatch.setattr(akshi.Journal, "_ask", ask)
+    where = {"email": "ann@x.org", "team": "a"}
+    assert [found.id for found in akshi.records("people", Person).list(where=where)] == ["ann"]
+    stored = {"journal": "people", "where": where, "order_by": "", "conflicts": False, "after": ""}
+    assert [request.hash for request in requests] == [posted("record-list", stored).hash]

@@ -176,3 +176,19 @@ def test_any_update_is_parsed_or_refused():
 def test_write_must_define_what_it_stages():
     with pytest.raises(NotImplementedError):
         records.JournalWrite("log").stage(serving())
+
+
+def test_list_leaves_out_ignored_conditions_and_replay_compares_everything_else():
+    where = {"a": 1, "ignored": ["a"]}
+    call = request("record-list", where=where, ignored=["a"])
+    assert call.call.options["where"] == {"ignored": ["a"]}
+    assert call.hash == request("record-list", where=where).hash
+    assert call.hash != request("record-list", where={"a": 1}, ignored=["a"]).hash
+    assert request("record-get", ignored=[]).hash != request("record-get").hash
+
+
+@pytest.mark.parametrize("body", ['"ignored"', '{"ignored": ', '{"a": "ignored"}', ['"ignored"']])
+def test_malformed_list_that_mentions_ignored_is_refused(body):
+    fetch = {"url": f"{records.ORIGIN.decode()}record-list", "method": "POST", "body": body}
+    call = asked(1, "http-fetch.fetch", (json.dumps(fetch),))
+    assert isinstance(call.call, Unreadable)

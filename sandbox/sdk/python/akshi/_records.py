@@ -84,6 +84,9 @@ class Records(Generic[T]):
             "order_by": self._codec.stored_name(order_by),
             "conflicts": conflicts,
         }
+        former = self._codec.former_conditions(where or {})
+        if ignored := sorted(former.keys() - conditions.keys()):  # see `ListRecords` in the node
+            query |= {"where": former | conditions, "ignored": ignored}
         found: dict[str, tuple[Any, Record[T]]] = {}
 
         def read(after: str) -> Json:

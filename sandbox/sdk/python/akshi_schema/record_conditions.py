@@ -50,8 +50,7 @@ def condition_for(field: RecordField, given: Any, encoded: Any, *, is_validated:
                 encoded = field.dump(wanted[-1])
         elif has_one_form(typed):
             return Condition(wanted, [], is_for_node=False)
-    may_be_default = not field.is_required and field.schema.get("default", encoded) == encoded
-    return Condition(wanted, [encoded], is_for_node and not may_be_default)
+    return Condition(wanted, [encoded], is_for_node and not field.may_be_default(encoded))
 
 
 def _is_stable(field: RecordField, validate: Callable[[Any], Any], value: Any) -> bool:

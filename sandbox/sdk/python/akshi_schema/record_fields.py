@@ -58,6 +58,10 @@ class RecordField:
         except (AttributeError, TypeError):  # from a `before` validator that expects text
             return False
 
+    def may_be_default(self, encoded: Any) -> bool:
+        """Return whether a record without this field may show the JSON value `encoded`."""
+        return not self.is_required and bool(self.schema.get("default", encoded) == encoded)
+
     def typed(self, value: Any) -> Any:
         """Return stored JSON as the field's type, or unchanged if it does not fit."""
         try:

@@ -310,6 +310,19 @@ class RecordCodec:
 
         return encoded, matches
 
+    @_for(Purpose.RECORD_READ)
+    def former_conditions(self, given: Mapping[str, Any]) -> Json:
+        """Return the conditions that release 0.10 sent to the node, which replay compares."""
+        try:
+            encoded = self._encoded(given)
+        except Mismatch:
+            return {}
+        for name in encoded.keys() & self._fields:
+            field = self._fields[name]
+            if field.may_be_default(encoded[name]) or not has_one_form(field.typed(encoded[name])):
+                del encoded[name]
+        return encoded
+
     def _encoded(self, given: Any) -> Json:
         members = self._members(given)
         for name, value in members.items():
