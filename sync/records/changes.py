@@ -74,11 +74,15 @@ def plan_update(
     is_deleted = bool(record.fields) and not record.is_visible
     if record.deletes() - base.deletes() or (is_deleted and not force):
         raise RecordRefused(record_id, "deleted")
+    hidden = _redacted_fields(base, redaction) if any(MARK in name for name in values) else set()
     changes = {
         name: _as_read(base, name, _unredacted(base, name, value, redaction))
         for name, value in values.items()
-        if not _is_redacted_field(base, name, value, redaction)
+        if name in base.fields or (name, value) not in hidden
     }
+    if force:  # a typed caller's class may have respelled the mark, as in a URL's password
+        winners = {name: base.winner(name) for name in changes.keys() & unchanged}
+        changes |= {name: old for name, old in winners.items() if redaction.finds_in_text(old.text)}
     if shown is not None and not force:
         reformatted = (
             name for name in changes if _has_same_numbers(changes[name], base.winner(name))
@@ -125,17 +129,12 @@ def _unredacted(
     return FieldValue.of(redaction.restored(json.loads(value.text), stored))
 
 
-def _is_redacted_field(
-    record: MergedRecord, name: str, value: FieldValue, redaction: Redaction
-) -> bool:
-    """Return whether a field whose name contains a secret came back as it was shown."""
-    if MARK not in name or name in record.fields:
-        return False
-    return any(
-        FieldValue.of(redaction.data(json.loads(record.winner(stored).text))) == value
-        for stored in record.fields
-        if redaction.data(stored) == name
-    )
+def _redacted_fields(record: MergedRecord, redaction: Redaction) -> set[tuple[str, FieldValue]]:
+    """Return the fields whose names contain a secret, as the caller is shown them."""
+    return {
+        (redaction.data(name), FieldValue.of(redaction.data(json.loads(record.winner(name).text))))
+        for name in filter(redaction.finds, record.fields)
+    }
 
 
 def _has_same_numbers(value: FieldValue, other: FieldValue) -> bool:

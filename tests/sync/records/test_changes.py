@@ -6,6 +6,7 @@ import pytest
 
 from sync.errors import RecordRefused
 from sync.journal.content import PATCH_MARK, EntryFile, content_of
+from sync.journal.redaction import MARK, Redaction
 from sync.records.changes import checked_values, make_patches, plan_update
 from sync.records.merge import MergedRecord, PlacedPatch
 from sync.records.patch import Patch
@@ -57,3 +58,34 @@ def test_description_is_a_file_only_in_the_field_that_has_that_file():
         for _, _, patch in written
     }
     assert files == {("other",): (), ("photo",): (PHOTO,)}
+
+
+def hiding(secret, searched):
+    def text(text):
+        searched.append(text)
+        return text.replace(secret, MARK)
+
+    return Redaction(text, "fingerprint")
+
+
+def test_forced_update_keeps_a_secret_whose_mark_a_class_has_normalized():
+    """Pydantic percent-encodes the mark in a URL's password, as it reads the record."""
+    had = update([], "aa" * 16, {"url": "db://u:hunter2@h", "email": "Ann@X.org"})
+    form = {"url": "db://u:%5Bredacted%5D@h", "email": "ann@x.org"}
+    options = {"force": True, "redaction": hiding("hunter2", [])}
+    record = MergedRecord.of(had)
+    kept = plan_update("r", record, None, checked_values(form), unchanged=list(form), **options)
+    assert kept == checked_values(form | {"url": "db://u:hunter2@h"})
+    assert plan_update("r", record, None, checked_values(form), **options) == checked_values(form)
+
+
+def test_searches_for_redacted_names_grow_only_with_the_number_of_fields():
+    had = update([], "aa" * 16, {f"f{n}": 1 for n in range(50)} | {"hunter2": 1})
+    form = {f"{MARK}{n}": 1 for n in range(50)}
+    searched = []
+    values = checked_values(form | {MARK: 1})
+    changes = plan_update(
+        "r", MergedRecord.of(had), None, values, redaction=hiding("hunter2", searched)
+    )
+    assert changes == checked_values(form)
+    assert len(searched) < 200
