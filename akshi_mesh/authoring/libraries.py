@@ -33,15 +33,15 @@ from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 from akshi_mesh.authoring.confined_pip import RUNTIME, pip, run_python
-from akshi_mesh.authoring.environments.index import (
+from akshi_mesh.authoring.environments.survey import index_notes, require_access, survey
+from akshi_mesh.authoring.limits import NEW_MEMORY_MB
+from akshi_mesh.authoring.own_packages import is_ours
+from akshi_mesh.authoring.package_index import (
     IndexUnreachable,
     index_environment,
     pip_indexes,
     restricting,
 )
-from akshi_mesh.authoring.environments.survey import index_notes, require_access, survey
-from akshi_mesh.authoring.limits import NEW_MEMORY_MB
-from akshi_mesh.authoring.own_packages import is_ours
 from akshi_mesh.authoring.requirements import (
     BY_HAND,
     REQUIREMENTS,

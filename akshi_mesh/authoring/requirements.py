@@ -30,8 +30,8 @@ from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 from akshi_mesh.authoring import locks
-from akshi_mesh.authoring.environments.index import bare_url
 from akshi_mesh.authoring.own_packages import is_ours, name_at
+from akshi_mesh.authoring.package_index import bare_url
 from akshi_mesh.authoring.sources import (
     AS_DEFAULT,
     AS_EXTRA,

@@ -13,7 +13,7 @@ from typing import Final
 
 from packaging.markers import Marker
 
-from akshi_mesh.authoring.environments.index import (
+from akshi_mesh.authoring.package_index import (
     PipIndex,
     as_url,
     bare_url,

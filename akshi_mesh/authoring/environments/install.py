@@ -25,15 +25,6 @@ from packaging.markers import Marker
 from packaging.specifiers import SpecifierSet
 
 from akshi_mesh.authoring.confined_pip import PIP_S_MAX, pip_command
-from akshi_mesh.authoring.environments.index import (
-    IndexUnreachable,
-    NoWheel,
-    PipIndex,
-    index_environment,
-    pip_indexes,
-    restricting,
-    without_urls,
-)
 from akshi_mesh.authoring.environments.lock import (
     LOCK_SUFFIX,
     PYTHON_VERSION,
@@ -52,6 +43,15 @@ from akshi_mesh.authoring.environments.survey import (
     failure_note,
     require_access,
     survey,
+)
+from akshi_mesh.authoring.package_index import (
+    IndexUnreachable,
+    NoWheel,
+    PipIndex,
+    index_environment,
+    pip_indexes,
+    restricting,
+    without_urls,
 )
 from akshi_mesh.authoring.sources import LibrarySource, named_indexes
 from akshi_mesh.errors import CommandFailed, OperatorError, UsageError

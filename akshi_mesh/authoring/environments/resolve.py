@@ -17,15 +17,6 @@ from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
 from uv import find_uv_bin
 
-from akshi_mesh.authoring.environments.index import (
-    IndexUnreachable,
-    NoWheel,
-    PipIndex,
-    bare_url,
-    index_environment,
-    pip_indexes,
-    without_urls,
-)
 from akshi_mesh.authoring.environments.lock import (
     PYTHON_VERSION,
     UNRELATED_PACKAGE,
@@ -39,6 +30,15 @@ from akshi_mesh.authoring.environments.lock import (
 from akshi_mesh.authoring.environments.survey import index_notes, require_access, survey
 from akshi_mesh.authoring.locks import PYLOCK, READERS, Pin
 from akshi_mesh.authoring.own_packages import OWN_NAMES
+from akshi_mesh.authoring.package_index import (
+    IndexUnreachable,
+    NoWheel,
+    PipIndex,
+    bare_url,
+    index_environment,
+    pip_indexes,
+    without_urls,
+)
 from akshi_mesh.authoring.requirements import (
     BY_HAND,
     PYPROJECT,

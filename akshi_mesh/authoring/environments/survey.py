@@ -13,7 +13,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Final
 
-from akshi_mesh.authoring.environments.index import (
+from akshi_mesh.authoring.package_index import (
     IndexUnreachable,
     PipIndex,
     pip_indexes,

@@ -9,7 +9,6 @@ from dataclasses import replace
 import pytest
 from uv import find_uv_bin
 
-from akshi_mesh.authoring.environments.index import IndexUnreachable, NoWheel
 from akshi_mesh.authoring.environments.install import install
 from akshi_mesh.authoring.environments.lock import Lock, LockedLibrary, lock_path
 from akshi_mesh.authoring.environments.resolve import is_lock_stale, update_lock
@@ -19,6 +18,7 @@ from akshi_mesh.authoring.libraries import (
     make_environment,
     requirements_of,
 )
+from akshi_mesh.authoring.package_index import IndexUnreachable, NoWheel
 from akshi_mesh.authoring.runner import install_code
 from akshi_mesh.authoring.specs import spec_of
 from akshi_mesh.errors import UsageError

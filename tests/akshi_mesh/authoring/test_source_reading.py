@@ -6,7 +6,7 @@ from urllib.parse import quote
 import pytest
 
 from akshi_mesh.authoring import sources
-from akshi_mesh.authoring.environments.index import PipIndex, bare_url
+from akshi_mesh.authoring.package_index import PipIndex, bare_url
 from akshi_mesh.authoring.requirements import default_index, read_requirements
 from akshi_mesh.errors import UsageError
 from tests.akshi_mesh.features.agents.project_files import write

@@ -18,10 +18,10 @@ from unittest import mock
 import pytest
 
 from akshi_mesh.authoring.environments import install as installing
-from akshi_mesh.authoring.environments.index import IndexUnreachable, NoWheel
 from akshi_mesh.authoring.environments.install import install, is_installed
 from akshi_mesh.authoring.environments.lock import Lock, LockedLibrary, lock_path, read_lock
 from akshi_mesh.authoring.environments.resolve import update_lock
+from akshi_mesh.authoring.package_index import IndexUnreachable, NoWheel
 from akshi_mesh.errors import CommandFailed, UsageError
 from sandbox.runtimes.native.loopback.certificates import Authority
 from tests.environments import agent_needing, publish, use_wheels

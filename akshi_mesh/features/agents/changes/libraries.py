@@ -8,9 +8,9 @@ from contextlib import contextmanager
 
 import trio
 
-from akshi_mesh.authoring.environments.index import IndexUnreachable, NoWheel
 from akshi_mesh.authoring.environments.space import LibrariesTooLarge, LibraryQuota
 from akshi_mesh.authoring.environments.store import CodeStore, StoredCode
+from akshi_mesh.authoring.package_index import IndexUnreachable, NoWheel
 from akshi_mesh.authoring.runner import import_failure, require_jail
 from akshi_mesh.errors import CommandFailed, OperatorError, UsageError
 from akshi_mesh.features.agents.changes.local import EditedNode
