@@ -123,6 +123,13 @@ class ListRecords(RecordRead):
                 return json_cbor.dumps(request | {"body": json.dumps(fields)})
         return argument
 
+    def as_released(self, answer: str) -> str:
+        if not answer:  # the audit rate limit kept the call from running again
+            return answer
+        page = json.loads(json.loads(answer)["body"])
+        released = {key: page[key] for key in ("records", "after", "is_staged")}
+        return response(json.dumps(released, ensure_ascii=False))
+
 
 class ListPatches(RecordRead):
     defaults: ClassVar[Json] = {"id": "", "after": ""}

@@ -192,3 +192,11 @@ def test_malformed_list_that_mentions_ignored_is_refused(body):
     fetch = {"url": f"{records.ORIGIN.decode()}record-list", "method": "POST", "body": body}
     call = asked(1, "http-fetch.fetch", (json.dumps(fetch),))
     assert isinstance(call.call, Unreadable)
+
+
+def test_page_can_be_compared_with_a_hash_that_release_0_10_stored():
+    released = {"records": [[None, {"id": "é"}]], "after": None, "is_staged": False}
+    page = released | {"ids": ["é"], "catch_up": None, "outdated": []}
+    old, new = (records.response(json.dumps(body, ensure_ascii=False)) for body in (released, page))
+    assert records.ListRecords("items", {}).as_released(new) == old
+    assert records.ListRecords("items", {}).as_released("") == ""
