@@ -153,7 +153,7 @@ def install_libraries(source: Path) -> None:
     if wanted.sources_text and locked.startswith(_lock_header(wanted.text)):
         names_locked = {canonicalize_name(line.partition("==")[0]) for line in locked.splitlines()}
         if unchecked := {source.library for source in sources} & names_locked:
-            output.note(unchecked_lock_note(LOCK, wanted.file, unchecked))
+            output.note(unchecked_lock_note(LOCK, unchecked))
         sources = []
     elif not locked.startswith(made_for):
         if locked and not locked.startswith(_LOCK_HEADER):
@@ -340,9 +340,9 @@ def _check_origins(wanted: Requirements, found: Iterable[Library]) -> None:
     """Note each library that could be a namesake. Raises UsageError for an untrusted source."""
     names: set[str] = {canonicalize_name(library.name) for library in found}
     environment = index_environment()
-    refuse_unknown_sources(wanted.sources, names, wanted.file, environment)
+    ignored = refuse_unknown_sources(wanted.sources, names, wanted.file, environment)
     named = named_indexes(wanted.sources, pip_indexes(environment))
-    for note in index_notes(names - named.keys(), environment):
+    for note in (*ignored, *index_notes(names - named.keys(), environment)):
         output.note(note)
 
 

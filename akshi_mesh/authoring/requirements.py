@@ -152,8 +152,9 @@ def read_requirements(folder: Path, main: Path | None = None) -> Requirements:
 
 
 def _read_first_source(folder: Path, main: Path | None) -> Requirements:
-    if main is not None and (found := script_requirements(main)).wanted:
-        return found
+    script = Requirements() if main is None else script_requirements(main)
+    if script.wanted:
+        return script
     found = Requirements()
     if os.path.lexists(folder / REQUIREMENTS):
         _PipFiles(folder, found).read(folder / REQUIREMENTS)
@@ -168,7 +169,23 @@ def _read_first_source(folder: Path, main: Path | None) -> Requirements:
             with _reading(file):
                 _add_lock(found, read_lock(settings(folder, file)))
             break
+    _adopt_sources(found, script.sources)
+    if found.file != PYPROJECT:
+        # Nothing else is read from that file, so a mistake in it does not stop the installation.
+        with suppress(UsageError, InvalidAgent, OSError), _reading(PYPROJECT):
+            beside = Requirements(PYPROJECT)
+            _add_uv_sources(settings(folder, PYPROJECT), beside, ())
+            _adopt_sources(found, beside.sources)
     return found
+
+
+def _adopt_sources(found: Requirements, sources: Iterable[LibrarySource]) -> None:
+    """Add sources from a file that does not list the libraries, unless they have their own.
+
+    requirements.txt has no syntax for a source, so its libraries can only get one this way.
+    """
+    tied = {source.library for source in found.sources}
+    found.sources += [replace(new, is_optional=True) for new in sources if new.library not in tied]
 
 
 def required_python(folder: Path) -> SpecifierSet:
@@ -450,24 +467,36 @@ def _read_uv_sources(about: Table, found: Requirements, extras: Collection[str])
     Ignoring the source would be unsafe: the index may have a different library with that name.
     """
     names = {lib.name for lib in found.wanted}
-    indexes = {entry.get("name"): entry for entry in table(about, "tool", "uv").get("index", [])}
+    indexes = _uv_indexes(about)
     for index in indexes.values():
         if not index.get("explicit"):
             refuse_index(index["url"], found.file, _uv_remedy(index, AS_EXTRA))
+    for name, source in _uv_sources(about):
+        if canonicalize_name(name) in names:
+            _refuse_elsewhere(name, source, found.file)
+            index = indexes[source["index"]]
+            refuse_index(index["url"], found.file, _uv_remedy(index, AS_SOURCE))
+    _add_uv_sources(about, found, extras)
+
+
+def _add_uv_sources(about: Table, found: Requirements, extras: Collection[str]) -> None:
+    indexes = _uv_indexes(about)
+    for name, source in _uv_sources(about):
+        is_enabled = "group" not in source and ("extra" not in source or source["extra"] in extras)
+        if is_enabled and "index" in source:
+            url = indexes.get(source["index"], {}).get("url", "")
+            _add_source(found, name, url, source.get("marker"))
+
+
+def _uv_indexes(about: Table) -> dict[str, Table]:
+    return {entry.get("name"): entry for entry in table(about, "tool", "uv").get("index", [])}
+
+
+def _uv_sources(about: Table) -> Iterator[tuple[str, Table]]:
     for name, sources in table(about, "tool", "uv", "sources").items():
-        if is_ours(name):
-            continue
-        for source in sources if isinstance(sources, list) else [sources]:
-            if canonicalize_name(name) in names:
-                _refuse_elsewhere(name, source, found.file)
-                index = indexes[source["index"]]
-                refuse_index(index["url"], found.file, _uv_remedy(index, AS_SOURCE))
-            is_enabled = "group" not in source and (
-                "extra" not in source or source["extra"] in extras
-            )
-            if is_enabled and "index" in source:
-                url = indexes.get(source["index"], {}).get("url", "")
-                _add_source(found, name, url, source.get("marker"))
+        if not is_ours(name):
+            for source in sources if isinstance(sources, list) else [sources]:
+                yield name, source
 
 
 def _uv_remedy(index: Table, otherwise: str) -> str:

@@ -99,7 +99,7 @@ def update_lock(source: Path, on_note: Callable[[str], object] = lambda _: None)
         if old.made_for == without_sources:
             locked = {library.name for library in old.libraries}
             if unchecked := locked & {named.library for named in needs.sources}:
-                on_note(unchecked_lock_note(lock_path(source).name, needs.file, unchecked))
+                on_note(unchecked_lock_note(lock_path(source).name, unchecked))
             return old
         lock = replace(_resolve(needs, python, old, on_note), made_for=made_for)
     except ValueError as failure:
@@ -201,9 +201,9 @@ def _resolve(
             break
         needs = replace(needs, wanted=needs.wanted + added)
     resolved = {library.name for library in lock.libraries}
-    refuse_unknown_sources(needs.sources, resolved, needs.file, environment)
+    ignored = refuse_unknown_sources(needs.sources, resolved, needs.file, environment)
     tied = named_indexes(needs.on_python(PYTHON_VERSION).sources, indexes) if named else {}
-    for note in index_notes(resolved - tied.keys(), environment):
+    for note in (*ignored, *index_notes(resolved - tied.keys(), environment)):
         on_note(note)
     return lock
 

@@ -284,3 +284,35 @@ def test_receiver_without_the_index_is_not_advised_to_use_the_namesake(
         install(received, tmp_path / "environment")
     assert "99" not in refusal.value.hint
     assert "private index" in refusal.value.hint
+
+
+@pytest.mark.parametrize(
+    ("installer", "files"),
+    [
+        (as_program, {"requirements.txt": "corp\n", "pyproject.toml": UV}),
+        (in_tier_2, {"requirements.txt": "corp\n", "pyproject.toml": PROJECT + UV}),
+        (
+            in_tier_2,
+            {
+                "requirements.txt": "corp\n",
+                "agent.py": f"# /// script\n{HEADER.partition(chr(10))[2]}# ///\n{CODE}",
+            },
+        ),
+    ],
+)
+def test_source_applies_to_a_library_that_another_file_lists(project, public, installer, files):
+    assert origin(installer(project(files))) == "private"
+    assert not public.was_asked_for("corp")
+
+
+@pytest.mark.parametrize("installer", [in_tier_2, as_program])
+def test_unknown_source_beside_requirements_txt_only_gets_a_note(project, capsys, installer):
+    files = {"requirements.txt": "corp\n", "pyproject.toml": PROJECT + UV}
+    assert origin(installer(project(files, "https://wheels.example/simple"))) == "public"
+    assert "the source of corp is ignored" in notes(capsys)
+
+
+@pytest.mark.parametrize("text", ["not toml", "tool.uv.index = 3\ntool.uv.sources.corp = 4\n"])
+def test_malformed_pyproject_beside_requirements_txt_is_ignored(project, text):
+    found = requirements_of(project({"requirements.txt": "corp\n", "pyproject.toml": text}))
+    assert ([library.name for library in found.wanted], found.sources) == (["corp"], [])
