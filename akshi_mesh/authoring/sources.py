@@ -115,7 +115,7 @@ def refuse_unknown_sources(
             notes.append(
                 f"the source of {source.library} is ignored, because {source.url[:200]!r} is not "
                 f"one of pip's indexes, so this may be a namesake; to use it, {AS_SOURCE}, and "
-                "delete the agent's lock or .venv"
+                "install the libraries afresh"
             )
             continue
         if not source.url:

@@ -141,7 +141,8 @@ def index_notes(libraries: Collection[str], environment: Mapping[str, str]) -> l
             f"{_some(shared)} {'is' if len(shared) == 1 else 'are'} on several package indexes "
             f"({places}), and the newest version wins, whoever published it; tie a private "
             "library to its index under [tool.uv.sources] in a script header or pyproject.toml, "
-            "and then delete the agent's lock or .venv"
+            "and then delete the agent's lock (for a program: run `agents remove`, delete .venv, "
+            "and add it again with --inherit and its capabilities)"
         )
     return notes
 
