@@ -115,6 +115,7 @@ class Brokers:
         self._accept = accept
         self._start = start
         self._brokers: dict[BrokerUrl, _Broker] = {}
+        self._reconnected: set[BrokerUrl] = set()  # `errors` lists these during an attempt too
         self._circuits: dict[str, CircuitStream] = {}  # by receiving subject
         self._openings = SourceBudgets(burst=OPENINGS_BURST, per_s=OPENINGS_PER_S)
         self._lines = StrangerLogLimit()
@@ -146,6 +147,13 @@ class Brokers:
         for broker in before.values():
             broker.scope.cancel()
             broker.tried.set()
+
+    def reconnect(self, url: BrokerUrl) -> None:
+        """Close the connection to a broker that is in use, and connect with its current login."""
+        urls = self.urls
+        self._reconnected.add(url)
+        self.use(other for other in urls if other != url)
+        self.use(urls)
 
     def _use_relays(self, urls: list[BrokerUrl]) -> None:
         for url in self.relays.keys() - urls:
@@ -185,10 +193,14 @@ class Brokers:
         Brokers whose first connection attempt has not finished are omitted.
         """
         found = {
-            url: _error(broker) for url, broker in self._brokers.items() if broker.tried.is_set()
+            url: _error(broker)
+            for url, broker in self._brokers.items()
+            if broker.tried.is_set() or url in self._reconnected
         }
         return found | {
-            url: relay.error for url, relay in self.relays.items() if relay.tried.is_set()
+            url: relay.error
+            for url, relay in self.relays.items()
+            if relay.tried.is_set() or url in self._reconnected
         }
 
     async def dial(self, peer: bytes) -> Connection:

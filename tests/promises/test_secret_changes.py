@@ -161,11 +161,12 @@ def test_broker_connection_follows_its_secret():
         def wait_state(is_expected):
             def has_state():
                 rows = node.must("peers", "brokers", "--json").objects
-                return rows and is_expected(rows[0]["why"])
+                return is_expected(rows[0]["why"])  # the broker stays listed while it reconnects
 
             wait_until(has_state, "change of the connection")
 
         with world.running(node):
+            wait_until(lambda: node.must("peers", "brokers", "--json").objects, "first attempt")
             wait_state(lambda why: not why)
             node.must("secrets", "revoke", "broker")
             wait_state(lambda why: "is revoked" in why)

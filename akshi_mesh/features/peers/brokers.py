@@ -53,14 +53,12 @@ def _follow_logins(node: NodeContext) -> None:
     known: dict[BrokerUrl, object] = {}
 
     def recheck() -> None:
-        urls = node.config.mesh.brokers
-        current = {url: _stored_logins(node, url) for url in urls}
-        kept = [url for url, logins in current.items() if known.get(url, logins) == logins]
+        current = {url: _stored_logins(node, url) for url in node.config.mesh.brokers}
+        for url, logins in current.items():
+            if known.get(url, logins) != logins:
+                node.links.brokers.reconnect(url)
         known.clear()
         known.update(current)
-        if len(kept) < len(urls):
-            node.links.use_brokers(kept)
-            node.links.use_brokers(urls)
 
     node.starts.append(recheck)
     node.secrets_changed.append(recheck)
