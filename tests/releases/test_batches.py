@@ -77,13 +77,13 @@ EXPECTED = {
     "gaps.csv": ["Reading(place='a', level=None)", "Reading(place='b', level=0.5)"],
     "quotes.tsv": [r"Parcel(to='Great screen\n2\tbad\n3\tIt measures 27')"],
     "paths.txt": [json.loads(QUOTED)],
-    "digits.jsonl": ["invalid-input"],
+    "digits.jsonl": ["Insured(to='a', value=Decimal('1.1234567890123457'))"],
     "program": [
         QUOTED,
         "null",
         "Insured(to='a', value=Decimal('1.123456789012345678'))",
         "Insured(to='b', value=Decimal('1234567890123456789'))",
-        "invalid-input",
+        "Insured(to='c', value=Decimal('1.1234567890123457'))",
     ],
 }
 

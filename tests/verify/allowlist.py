@@ -133,7 +133,7 @@ class Web(trio.abc.SocketFactory):
         idle = {
             Record(private=is_private, address=connection._socket.address)
             for client in self._fetcher._clients.values()
-            for (_, is_private, _), kept in client._idle.items()
+            for (_, is_private, *_), kept in client._idle.items()
             for connection in kept
         }
         return {
