@@ -175,6 +175,7 @@ nav:
           - docs/spec/tasks.md
           - docs/spec/journal.md
           - docs/spec/erasures.md
+          - docs/spec/tallies.md
           - docs/spec/records.md
           - docs/spec/files.md
           - docs/spec/agent-abi.md

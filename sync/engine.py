@@ -130,7 +130,7 @@ class _HelloArrived:
     hello: Hello
 
 
-_FromPeers = journal_events.Received | _HelloArrived
+_FromPeers = journal_events.Received | journal_events.Informed | _HelloArrived
 
 
 @dataclass(frozen=True, slots=True)
@@ -497,11 +497,12 @@ class SyncEngine:
                 record_erasures=Feature.RECORD_ERASURES.wire_name in event.hello.features,
                 erasures=Feature.JOURNAL_ERASURES.wire_name in event.hello.features,
                 held=Feature.JOURNAL_DELIVERY.wire_name in event.hello.features,
+                tallies=Feature.JOURNAL_TALLIES.wire_name in event.hello.features,
                 mutual=event.hello.reads_mutual,
             )
             self.after_commit(self.journals.handle(supports, now))
             return True
-        if not isinstance(event, journal_events.Received):
+        if not isinstance(event, journal_events.Received | journal_events.Informed):
             self.after_commit(self.tasks.handle(event, now))
             return True
         effects = self.journals.handle(event, now)
@@ -520,7 +521,11 @@ class SyncEngine:
             IdentityError: the message is invalid and must have no effect.
         """
         if message_type == ENVELOPE:
-            return self._envelope(peer, body, now, high_ms)
+            unopened = envelope.unopened(body)
+            # Revocations are the only envelopes that peers forward on behalf of others.
+            if unopened.header[0] is Kind.REVOCATION:
+                return self._revocation(peer, body)
+            return self._envelope(peer, body, unopened, now, high_ms)
         if message_type == SYNC:
             return (journal_events.Received(peer, body),)
         if message_type == HELLO:
@@ -536,15 +541,20 @@ class SyncEngine:
             return (_HelloArrived(peer, hello), task_events.PeerHello(peer, hello.epoch))
         return ()
 
+    def _revocation(self, peer: bytes, data: bytes) -> Sequence[journal_events.Informed]:
+        """Apply a key's revocation. If it is news, `peer` becomes the informant."""
+        key = open_revocation(data, network=self._network)
+        sharing = self.journals.sharing
+        journals = sharing.relayable(peer, key)
+        self._output.revoked(key, data)
+        if journals:
+            journals -= sharing.relayable(peer, key)
+        return [journal_events.Informed(peer, key, tuple(sorted(journals)))] if journals else []
+
     def _envelope(
-        self, peer: bytes, data: bytes, now: Moment, high_ms: int
+        self, peer: bytes, data: bytes, unopened: envelope.Unopened, now: Moment, high_ms: int
     ) -> Sequence[task_events.EnvelopeArrived | task_events.EnvelopeFromFuture]:
-        unopened = envelope.unopened(data)
         kind, author = unopened.header
-        if kind is Kind.REVOCATION:
-            # Revocations are the only envelopes that peers forward on behalf of others.
-            self._output.revoked(open_revocation(data, network=self._network), data)
-            return ()
         if kind not in _DIRECT or author != peer:
             raise Malformed(
                 "envelope",
@@ -627,7 +637,7 @@ class SyncEngine:
         except FromTheFuture:
             if kind not in _ACKNOWLEDGED:
                 raise
-            return self._envelope(peer, data, now, 0)
+            return self._envelope(peer, data, unopened, now, 0)
         except Expired as late:
             if kind is not Kind.TASK:
                 raise

@@ -42,6 +42,7 @@ class Feature(Enum):
     JOURNAL_ERASURES = ("journal-erasures", "erase a journal entry")
     JOURNAL_HOLES = ("journal-holes", "catch up with a journal whose old entries are removed")
     JOURNAL_RANGES = ("journal-ranges", "store journal entries from more than 4,096 runs of a node")
+    JOURNAL_TALLIES = ("journal-tallies", "tell whether it shows the same journal entries")
     RECORD_ERASURES = ("record-erasures", "erase a record of several authors")
     LONG_TASKS = ("long-tasks", "accept a task that lasts more than 7 days")
     WINDOWS = ("windows", "move files and journals quickly over a long distance")

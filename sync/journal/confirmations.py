@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from sync.journal.entry import BATCH_ENTRIES_MAX, EntryPlace, base_journal, is_erasures
+from sync.journal.link import JournalLink
 from sync.journal.messages import AskApplied, Effect, ErasuresApplied
-from sync.journal.sharing import JournalLink
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Log
 

@@ -13,8 +13,9 @@ from typing import Final, NamedTuple
 
 from sync.hook import Hook
 from sync.journal.entry import SIZE_MAX, is_erasures
+from sync.journal.link import JournalLink
 from sync.journal.messages import GAPS_MAX, AskHeld, Effect, HeldEntries, Probe, Want
-from sync.journal.sharing import JournalLink, Sharing
+from sync.journal.sharing import Sharing
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Log
 from sync.journal.tables.schema import JOURNAL_ID

@@ -6,8 +6,9 @@
 
 The engine dispatches events. `reconciler.py` finds out what differs, `transfer.py` exchanges the
 entries, and `receiver.py` admits and verifies them. `writer.py` writes local entries, `sharing.py`
-holds per-link state, `peers.py` reports on it, and `push_tree.py` maps Plumtree to this code.
-`erasures.py` erases single entries, and `patch_erasures.py` whole records.
+decides what each link carries, `peers.py` reports on it, and `push_tree.py` maps Plumtree to this
+code. `erasures.py` erases single entries, and `patch_erasures.py` whole records. `tallies.py` finds
+the differences that equal digests hide.
 
 Pushing a new entry costs about 330 bytes of overhead, one signature, one verification, and one
 transaction on each side. Reconciliation costs a 38-byte digest, 1 KB to find a log, and 30 bytes
@@ -38,11 +39,13 @@ from sync.journal.entry import (
 from sync.journal.erasures import JournalErasures
 from sync.journal.file_copies import FileCopies
 from sync.journal.fork_search import ForkSearch
+from sync.journal.link import JournalLink, LinkBudget
 from sync.journal.members import MemberPolicy, NoFleets
 from sync.journal.messages import (
     Effect,
     EntriesAppended,
     Event,
+    Informed,
     LevelAsked,
     Misbehaved,
     PeerSupports,
@@ -56,17 +59,20 @@ from sync.journal.quota import QUOTA_MB_DEFAULT, NodeQuotas
 from sync.journal.ranges import RangeSearch
 from sync.journal.receiver import EntryReceiver
 from sync.journal.reconciler import JournalReconciler
+from sync.journal.remedies import Remedies
 from sync.journal.retention import JournalRetention
-from sync.journal.sharing import CHANGED_MAX, JournalLink, LinkBudget, Sharing
+from sync.journal.sharing import CHANGED_MAX, Sharing
 from sync.journal.store import JournalStore
 from sync.journal.tables.writes import note_returned
+from sync.journal.tallies import JournalTallies
+from sync.journal.terms import JournalNode, LinkTerms
 from sync.journal.transfer import EntryTransfer
 from sync.journal.wants import Wants
 from sync.journal.writer import JournalWriter
 from sync.messages import InTransit, LinkDown, LinkRoom, LinkUp, Randomness
 from sync.metering import Metering
 
-STEP_PAUSE_S: Final = 0.001  # lets other work run between the steps of erasing a record
+STEP_PAUSE_S: Final = 0.001  # lets other work run between the steps of an erasure or a tally
 ASK_AGAIN_S: Final = 1.0  # a comparison on request uses up the peer's work budget
 
 
@@ -121,8 +127,11 @@ class JournalEngine(JournalWriter):
         self._transfer = EntryTransfer(
             store, self._sharing, receiver, *requests, self.clock, self.confirmations
         )
+        self.tallies = JournalTallies(store, self._sharing, self.peers, self._wants, me)
+        self.tallies.is_quiet.fill(self.metering.is_quiet)
+        self.remedies = Remedies(store, self._sharing, policy, me)
         self._reconciler = JournalReconciler(
-            store, self._sharing, self._transfer, *requests, me, random.random
+            store, self._sharing, self._transfer, *requests, self.tallies, me, random.random
         )
         self._deadline: float | None = None  # cached, since it is read after every commit
 
@@ -138,7 +147,7 @@ class JournalEngine(JournalWriter):
                 min(link.reconcile_at, link.announce_at) for link in self._sharing.links.values()
             )
             self._deadline = min(self._wants.deadline, self._search.deadline, *times)
-        if self.patches.is_due:
+        if self.patches.is_due or self.tallies.counting:
             return min(self._deadline, self._step_at)
         return self._deadline
 
@@ -148,6 +157,7 @@ class JournalEngine(JournalWriter):
         match event:
             case LinkUp(peer):
                 self._drop(peer)
+                self.store.permits.expire(peer, now.wall_ms)
                 link = JournalLink(
                     peer,
                     self._sharing.names(peer),
@@ -156,6 +166,7 @@ class JournalEngine(JournalWriter):
                 )
                 if former := self.peers.former.pop(peer, None):
                     link.progress = former.progress
+                    link.tally = former.tally.for_next_link()
                 self._sharing.links[peer] = link
                 return [self._sharing.send_names(link)]
             case LinkDown(peer):
@@ -169,6 +180,9 @@ class JournalEngine(JournalWriter):
                 return self._received(peer, body, now)
             case PeerSupports():
                 return self._on_supports(event)
+            case Informed(peer, node, journals):
+                self.store.permits.inform(peer, (JournalNode(name, node) for name in journals))
+                return self.update_terms()
             case LevelAsked(peer):
                 return self._reconciler.ask_level(peer)
             case PolicyChanged():
@@ -179,6 +193,9 @@ class JournalEngine(JournalWriter):
         self._wants.wake(now.mono_s)
         self._search.wake(now.mono_s)
         effects = self._step_erasures(now) if self.patches.is_due else []
+        if self.tallies.counting:
+            self._step_at = now.mono_s + STEP_PAUSE_S
+            self.tallies.step(now)
         for link in self._sharing.links.values():
             if link.announce_at <= now.mono_s:
                 effects += self._sharing.announcement(link)
@@ -195,11 +212,14 @@ class JournalEngine(JournalWriter):
         return effects + self._transfer.ask(now)
 
     def _reconcile(self, link: JournalLink, now: Moment) -> list[Effect]:
+        if link.my_terms.permits:
+            self.store.permits.expire(link.peer, now.wall_ms)
+        if names := self._sharing.update_terms(link):
+            link.quiet_digests.reset()  # in case the peer's reply is lost
+            return names
         is_quiet = self.metering.is_quiet(link.peer)
-        if is_quiet:
-            digest = self._sharing.rows(link).digest()
-            if not link.quiet_digests.take_turn(digest, now.mono_s):
-                return self._transfer.ask_for_holes(link)
+        if is_quiet and not self._reconciler.is_quiet_turn(link, now):
+            return self._transfer.ask_for_holes(link)
         return [
             self._reconciler.periodic_digest(link, now, must_ask=is_quiet),
             *self._transfer.ask_for_holes(link),
@@ -300,6 +320,26 @@ class JournalEngine(JournalWriter):
             return []
         return [self._reconciler.periodic_digest(link, now)]
 
+    def ask_tally(self, peer: bytes, now: Moment) -> list[Effect]:
+        """Compare with a connected `peer` now for a caller, and ask for its tally if it differs."""
+        if link := self._sharing.links.get(peer):
+            link.tally.is_awaited = True
+        return self.ask_progress(peer, now)
+
+    def permit(self, peer: bytes, author: JournalNode, count: int, now: Moment) -> list[Effect]:
+        """Let `peer` supply `count` entries of an `author` that is not admitted, for the owner."""
+        self.store.permits.grant(peer, author, count, now_ms=now.wall_ms)
+        link = self._sharing.links.get(peer)
+        if link is None:
+            return []
+        link.asked_holes = 0
+        return [self._sharing.send_names(link)]  # this also withdraws the refusal of the author
+
+    def update_terms(self) -> list[Effect]:
+        """Tell the peers at once about a change of permits, `keep` or `own_writers_only`."""
+        links = self._sharing.links.values()
+        return [effect for link in links for effect in self._sharing.update_terms(link)]
+
     def ask_for_holes(self, journal: str, *, after: int) -> list[Effect]:
         """Ask the peers that sync `journal` for the gaps with an ID above `after`, right now."""
         effects: list[Effect] = []
@@ -344,6 +384,7 @@ class JournalEngine(JournalWriter):
         link.reads_erasures = supports.erasures
         link.erases_records = supports.record_erasures
         link.reads_held = supports.held
+        link.reads_tallies = supports.tallies
         link.reads_members = supports.members
         link.reads_mutual = supports.mutual
         if supports.windows:
@@ -354,7 +395,7 @@ class JournalEngine(JournalWriter):
         # The first `Names` was sent before the peer's features were known.
         is_outdated = announced != self._sharing.names_for_devices(link)
         is_outdated |= link.takes_all != self._sharing.names_for_all_writers(link)
-        return [self._sharing.send_names(link)] if is_outdated else []
+        return [self._sharing.send_names(link)] if is_outdated else self._sharing.update_terms(link)
 
     def _policy_changed(self) -> list[Effect]:
         self._wants.clear_skips()  # an author may now fall under a different quota
@@ -382,6 +423,20 @@ class JournalEngine(JournalWriter):
             return [Misbehaved(peer, str(failure))]
         return self._dispatch(link, message, now)
 
+    def _on_names(self, link: JournalLink, message: messages.Names) -> list[Effect]:
+        if link.for_devices != frozenset(message.for_devices):
+            link.for_devices = frozenset(message.for_devices)
+            self.on_device_offer()
+        terms = LinkTerms.of(message)
+        all_writers = frozenset(message.all_writers)
+        if (link.sends_all, link.their_terms.permits) != (all_writers, terms.permits):
+            link.budget.names_answered = False  # a reply withdraws our refusals
+        link.sends_all = all_writers
+        link.their_terms = terms
+        link.are_marks_stored = False
+        link.only_theirs = frozenset(message.only_own)
+        return self._reconciler.on_names(link, message.names)
+
     def _on_entries(
         self, link: JournalLink, message: messages.Entries, now: Moment
     ) -> list[Effect]:
@@ -404,19 +459,13 @@ class JournalEngine(JournalWriter):
 
     def _dispatch(self, link: JournalLink, message: messages.Message, now: Moment) -> list[Effect]:
         match message:
-            case messages.Names(names, only_own, for_devices, all_writers):
-                if link.for_devices != frozenset(for_devices):
-                    link.for_devices = frozenset(for_devices)
-                    self.on_device_offer()
-                if link.sends_all != frozenset(all_writers):
-                    link.sends_all = frozenset(all_writers)
-                    link.budget.names_answered = False  # a reply withdraws our refusals
-                link.only_theirs = frozenset(only_own)
-                return self._reconciler.on_names(link, names)
+            case messages.Names():
+                return self._on_names(link, message)
             case messages.Digest():
                 effects = self._reconciler.on_digest(link, message, now)
                 self.retention.unsynced.confirm(link.shared, link.progress.size_of)
                 self.confirmations.note_sharing(link)
+                self.tallies.keep_marks(link)
                 effects += self.delivered.save_progress(link)
                 effects += self._transfer.follow_up_erasures(link)
                 return effects + self._transfer.ask_for_holes(link)
@@ -450,6 +499,10 @@ class JournalEngine(JournalWriter):
                 if link.may_look(1):
                     self.confirmations.note(link, message)
                 return []
+            case messages.AskTally():
+                return self.tallies.answer(link)
+            case messages.TallyReply():
+                return self.tallies.on_tally(link, message, now)
             case messages.AskRange():
                 return self._ranges.on_request(link, message) + self._transfer.ask(now)
             case messages.RangeReply():

@@ -10,6 +10,7 @@ that, so only a keeper may supply a former member's entries. See docs/spec/journ
 from typing import NamedTuple, Protocol
 
 from identity.membership import NUMBER_MAX, Membership, open_membership
+from sync.journal.terms import JournalNode
 
 
 def open_any_time(chain: bytes, *, network: str, holder: bytes) -> Membership:
@@ -25,6 +26,7 @@ class EntrySource(NamedTuple):
     peer: bytes = b""
     chain: bytes | None = None
     all_writers: frozenset[str] = frozenset()  # journals in which it may relay anyone's entries
+    permits: frozenset[JournalNode] = frozenset()  # see `tables/permits.py`
 
 
 class MemberPolicy(Protocol):

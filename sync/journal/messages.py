@@ -14,12 +14,14 @@ Each message is a CBOR map with one valid encoding:
 With many logs, `AskRange` and `RangeReply` take the place of `Have` (see `ranges.py`).
 `AskApplied` and `ErasuresApplied` confirm erasures (see `confirmations.py`).
 `AskHeld` and `HeldEntries` confirm entries (see `delivered.py`).
+`AskTally` and `TallyReply` compare what a digest omits (see `tallies.py`).
 
 Each message may be lost, repeated or delayed without harm. Spec: docs/spec/journal.md.
 """
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
+from enum import Enum
 from itertools import pairwise
 from typing import Annotated, Any, Final, Protocol, Self, TypeAlias, cast, get_args
 
@@ -53,6 +55,9 @@ RANGE_DEPTH_MAX: Final = 8  # enough for billions of logs
 RANGE_ROWS_MAX: Final = 256  # 8 KB
 SALT_BYTES: Final = 8
 FINGERPRINT_BYTES: Final = 8
+PAIRS_MAX: Final = 256  # authors in one field of `Names`; two full fields still fit in a message
+TALLY_ROWS_MAX: Final = 256  # at most 35 KB
+COUNTING: Final = b""  # in place of a tally's hash, until the sender has computed it
 SIGNED_BYTES_MAX: Final = 8 * 1024  # a checkpoint or a fork proof
 # Small enough for the largest batch, a proof and an attestation to fit in one message.
 ATTESTATION_BYTES_MAX: Final = 2 * 1024
@@ -81,6 +86,8 @@ LogId = Annotated[bytes, Length(LOG_ID_BYTES)]
 Hash = Annotated[bytes, Length(HASH_BYTES)]
 Size = Annotated[int, Between(0, SIZE_MAX)]
 Signed = Annotated[bytes, Length(1, SIGNED_BYTES_MAX)]
+# Each item is the index of a journal in `Names.names`, followed by the key of a node.
+Pairs = Annotated[tuple[bytes, ...], OPTIONAL, Packed(1 + KEY_BYTES), Length(0, PAIRS_MAX)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,13 +96,16 @@ class Names(Record):
 
     For journals in `only_own`, the sender wants to receive only the logs that its own node wrote.
     It shares those in `for_devices` with all of its owner's devices. For those in `all_writers`,
-    it stores what the receiver sends, whoever wrote it.
+    it stores what the receiver sends, whoever wrote it. `terms.py` explains the other fields.
     """
 
     names: Annotated[tuple[str, ...], 1, Length(0, NAMES_MAX)]
     only_own: Annotated[tuple[str, ...], 2, OPTIONAL, Length(0, NAMES_MAX)] = ()
     for_devices: Annotated[tuple[str, ...], 3, OPTIONAL, Length(0, NAMES_MAX)] = ()
     all_writers: Annotated[tuple[str, ...], 4, OPTIONAL, Length(0, NAMES_MAX)] = ()
+    marks: Annotated[bytes, 5, OPTIONAL, Length(0, NAMES_MAX)] = b""
+    permits: Annotated[Pairs, 6] = ()
+    writers: Annotated[Pairs, 7] = ()
 
     def check(self) -> None:
         for name in self.names:
@@ -105,12 +115,22 @@ class Names(Record):
                 raise JournalError(
                     f"the field {key!r} lists a journal that is not in the field 'names'"
                 )
+        if len(self.marks) not in (0, len(self.names)):
+            raise JournalError("the field 'marks' must have one byte for each journal")
+        if any(pair[0] >= len(self.names) for pair in (*self.permits, *self.writers)):
+            raise JournalError("an author belongs to a journal that is not in the field 'names'")
 
 
 @dataclass(frozen=True, slots=True)
 class Digest(Record):
     digest: Annotated[Hash, 1]
     wants_answer: Annotated[bool, 2, OPTIONAL] = False  # even if the digests are equal
+    # The hash of the sender's tally, or COUNTING. It is absent if the tally is empty.
+    tally: Annotated[bytes | None, 3, Length(0, FINGERPRINT_BYTES)] = None
+
+    def check(self) -> None:
+        if self.tally and len(self.tally) != FINGERPRINT_BYTES:
+            raise JournalError(f"the hash of a tally must have {FINGERPRINT_BYTES} bytes")
 
 
 @dataclass(frozen=True, slots=True)
@@ -315,6 +335,57 @@ class HeldEntries(Record):
             raise JournalError("each gap in a log must have a start and an end")
 
 
+class Cause(Enum):
+    """Why an author is in a tally. A block or a revocation is not revealed."""
+
+    NOT_ACCEPTED = 0
+    ERASED = 1
+    FORKED = 2
+
+
+@dataclass(frozen=True, slots=True)
+class TallyRow(Record):
+    """What the sender has of one node and its agents, beyond what the digest implies."""
+
+    journal: str
+    node: Annotated[bytes, Length(KEY_BYTES)]
+    left_out: Size  # the total size of the logs that the digest omits
+    hidden: Size  # the entries that are not shown, in any log
+    fingerprint: Annotated[bytes, Length(FINGERPRINT_BYTES)]
+    cause: Cause
+
+    def check(self) -> None:
+        check_name(self.journal)
+
+
+@dataclass(frozen=True, slots=True)
+class AskTally(Record):
+    """A request for a `TallyReply`."""
+
+    def to_value(self) -> dict[int, cbor.Value]:
+        return {}
+
+    @classmethod
+    def from_value(cls, value: Any) -> Self:
+        if value:
+            raise JournalError("a request for a tally must not have any fields")
+        return cls()
+
+
+@dataclass(frozen=True, slots=True)
+class TallyReply(Record):
+    """The first rows of a tally, the hash of all rows, and the hash of those that do not fit."""
+
+    rows: Annotated[tuple[TallyRow, ...], 1, Length(0, TALLY_ROWS_MAX)] = ()
+    hash: Annotated[bytes | None, 2, Length(FINGERPRINT_BYTES)] = None
+    rest: Annotated[bytes | None, 3, Length(FINGERPRINT_BYTES)] = None
+
+    def check(self) -> None:
+        authors = [(row.journal, row.node) for row in self.rows]
+        if any(first >= second for first, second in pairwise(authors)):
+            raise JournalError("the rows of a tally are not in order")
+
+
 Message: TypeAlias = (
     Names
     | Digest
@@ -330,6 +401,8 @@ Message: TypeAlias = (
     | ErasuresApplied
     | AskHeld
     | HeldEntries
+    | AskTally
+    | TallyReply
 )
 # A message type's position in that union is its wire code.
 _KINDS: Final[tuple[type[Message], ...]] = get_args(Message)
@@ -399,6 +472,19 @@ class PeerSupports:
     erasures: bool = False
     record_erasures: bool = False
     held: bool = False
+    tallies: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Informed:
+    """`peer` was the first to report that `node` is revoked or lost. See `tables/permits.py`.
+
+    `journals` are those in which the report barred `node`, and `peer` may relay other writers.
+    """
+
+    peer: bytes
+    node: bytes
+    journals: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -459,7 +545,7 @@ class EntriesAppended:
 
 
 Event: TypeAlias = (
-    LinkUp | LinkDown | LinkRoom | Received | PeerSupports | LevelAsked | PolicyChanged
+    LinkUp | LinkDown | LinkRoom | Received | PeerSupports | Informed | LevelAsked | PolicyChanged
 )
 Effect: TypeAlias = SendSync | Misbehaved | EntryNotKept | ForkFound | EntriesAppended
 

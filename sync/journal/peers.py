@@ -6,9 +6,10 @@ from itertools import islice
 from typing import Final
 
 from sync.journal.entry import ERASURES, base_journal, is_erasures
+from sync.journal.link import JournalLink
 from sync.journal.messages import Policy
 from sync.journal.progress import Backlog, PeerProgress
-from sync.journal.sharing import JournalLink, Sharing
+from sync.journal.sharing import Sharing
 from sync.journal.store import JournalStore
 from sync.journal.summaries import FIRST_LOG, LAST_LOG
 

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from sync.clock import Moment
 from sync.journal.entry import LOG_ID_BYTES
+from sync.journal.link import LOOK_ROWS, JournalLink
 from sync.journal.messages import (
     FINGERPRINT_BYTES,
     RANGE_DEPTH_MAX,
@@ -28,7 +29,7 @@ from sync.journal.messages import (
     encode,
     pack_rows,
 )
-from sync.journal.sharing import LOOK_ROWS, JournalLink, Sharing
+from sync.journal.sharing import Sharing
 from sync.journal.summaries import Summary
 from sync.messages import InTransit, Randomness
 

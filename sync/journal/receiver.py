@@ -22,6 +22,7 @@ from sync.journal.entry import (
     base_journal,
     has_tombstones,
     is_erasures,
+    is_tombstone,
     leaves_of,
     times_of,
     tombstone_of,
@@ -33,6 +34,7 @@ from sync.journal.patch_erasures import PatchErasures
 from sync.journal.quota import Full, NodeQuotas
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Batch, Log
+from sync.journal.terms import JournalNode
 from sync.merkle import Frontier
 
 HOLES_MAX: Final = 256  # gaps per log; entries that would add another are not stored
@@ -97,7 +99,8 @@ class Admission:
 
     It accepts entries from this node, from nodes that the policy allows, and from fleet members
     with a membership certificate. An agent is treated like the node that runs it. Anyone else's
-    entries are *relayed*, and are accepted only from a peer that may send those of all writers.
+    entries are *relayed*, and are accepted only from a peer that may send those of all writers,
+    or that has a permit for their author.
     """
 
     def __init__(
@@ -163,15 +166,37 @@ class Admission:
         `source` is the sending peer, and the fleet membership certificate sent with the entries.
         """
         node = self._store.authors.node_of(author)
+        return self._takes_without_permit(journal, author, node, source) or self._is_permitted(
+            journal, author, node, source
+        )
+
+    def permit_for(self, log: LogName, source: EntrySource) -> JournalNode | None:
+        """Return the permit that accepted entries of `log` count against, if they need one."""
+        if not source.permits or is_erasures(log.journal):
+            return None
+        node = self._store.authors.node_of(log.author)
+        if self._takes_without_permit(log.journal, log.author, node, source):
+            return None
+        return JournalNode(log.journal, node)
+
+    def _takes_without_permit(
+        self, journal: str, author: bytes, node: bytes, source: EntrySource
+    ) -> bool:
         return (
             self._takes_node(journal, node, source)
             or self._may_relay(journal, author, node, source)
             or (author == node and self.holds_for_owner(journal, node))
         )
 
+    def _is_permitted(self, journal: str, author: bytes, node: bytes, source: EntrySource) -> bool:
+        journal = base_journal(journal)
+        if (journal, node) not in source.permits:
+            return False
+        return author == node or not self._policy.is_barred(journal, author)  # see `_may_relay`
+
     def relay_of(self, log: LogName, source: EntrySource) -> bytes | None:
         """Return the peer that relayed accepted entries, or None if their author may write."""
-        if log.journal not in source.all_writers and not is_erasures(log.journal):
+        if not (log.journal in source.all_writers or source.permits or is_erasures(log.journal)):
             return None
         node = self._store.authors.node_of(log.author)
         return None if self._takes_node(base_journal(log.journal), node, source) else source.peer
@@ -243,7 +268,10 @@ class Admission:
         )
         is_of_use = self._takes_node(log.journal, attested.node, source) or (
             before in (None, attested.node)
-            and self._may_relay(log.journal, log.author, attested.node, source)
+            and (
+                self._may_relay(log.journal, log.author, attested.node, source)
+                or self._is_permitted(log.journal, log.author, attested.node, source)
+            )
         )
         if not is_of_use and len(self.claims) < CLAIMS_MAX:
             self.claims[log.author] = attested.node
@@ -261,7 +289,7 @@ class Admission:
 
         Nobody renews the attestation of a removed agent. An expired one therefore still introduces
         an unknown agent if it comes from the agent's node, a keeper or a peer that relays all
-        writers, or if this node signed it.
+        writers or has a permit, or if this node signed it.
         """
         try:
             return open_attestation(attestation, network=self._network, now_ms=now.wall_ms)
@@ -278,6 +306,7 @@ class Admission:
         is_vouched = (
             expired.node in (source.peer, self._me)
             or log.journal in source.all_writers
+            or (log.journal, expired.node) in source.permits
             or self._members.is_keeper(source.peer, log.journal)
         )
         return expired if is_vouched else None
@@ -348,9 +377,14 @@ class EntryReceiver:
             self._patches.erase_late(log.name, late)
             self._store.tombstones.refresh(log, message.start, message.end)
             return self.supply(message, log, source) or Stored(log)
+        permit = self._admission.permit_for(log.name, source)
+        if permit and not self._store.permits.covers(source.peer, permit, len(entries)):
+            return None
         relay = self._admission.relay_of(log.name, source)
         if full := self._quotas.claim_withheld(log.name, relay, entries.values()):
             return full
+        if permit:
+            self._store.permits.use(source.peer, permit, len(entries))
         self._store.supply(log, entries)
         return Stored(log, tuple(times))
 
@@ -387,19 +421,25 @@ class EntryReceiver:
 
     def _claim(
         self, name: LogName, log: Log | None, batch: Batch, source: EntrySource
-    ) -> Batch | Full | Gap:
-        """Charge a verified batch to its quota, and return it without its erased entries."""
+    ) -> Batch | Full | Gap | NotAdmitted:
+        """Charge a verified batch to its quota and permit. Return it without erased entries."""
         may_withhold = has_tombstones(batch.entries)
         if log and may_withhold and self._store.tombstones.count_withheld(log) >= WITHHELD_MAX:
             return Gap(batch.frontier.size)
         batch = self._erasures.mask(name, batch)
         if late := self._patches.late(name, enumerate(batch.entries, batch.start)):
             batch = with_tombstones(batch, late)
+        permit = self._admission.permit_for(name, source)
+        count = sum(not is_tombstone(data) for data in batch.entries) if permit else 0
+        if permit and not self._store.permits.covers(source.peer, permit, count):
+            return NotAdmitted(name)
         relay = self._admission.relay_of(name, source)
         claim = partial(self._quotas.claim, name, relay, batch.entries, is_new_log=log is None)
         full = claim()
         if full and is_erasures(name.journal):
             full = claim(is_forced=self._erasures.name_stored_entries(name, batch.entries))
+        if permit and not full:
+            self._store.permits.use(source.peer, permit, count)
         if late and not full:
             self._patches.erase_late(name, late)
         return full or batch

@@ -10,12 +10,14 @@ from sync.clock import Moment
 from sync.errors import JournalError
 from sync.journal import messages
 from sync.journal.fork_search import ForkLocated, ForkSearch, Outcome, UnsignedEntries, leaf_at
+from sync.journal.link import KNOWN_MAX, JournalLink, TallyVerdict
 from sync.journal.messages import Effect, Misbehaved, Row
 from sync.journal.ranges import RangeSearch
-from sync.journal.sharing import KNOWN_MAX, JournalLink, Sharing, parts, rows_to_send
+from sync.journal.sharing import Comparison, Sharing, parts, rows_to_send
 from sync.journal.store import JournalStore
 from sync.journal.summaries import tag
 from sync.journal.tables.rows import Log
+from sync.journal.tallies import JournalTallies
 from sync.journal.transfer import EntryTransfer
 from sync.journal.wants import Wants
 
@@ -36,6 +38,7 @@ class JournalReconciler:
     wants: Wants
     ranges: RangeSearch
     search: ForkSearch
+    tallies: JournalTallies
     me: bytes
     jitter: Callable[[], float]
 
@@ -58,14 +61,26 @@ class JournalReconciler:
         link.is_level = False
         if link.theirs is None or not link.reads_members or self.wants.is_asking(peer):
             return []  # a digest will be sent anyway, or is certain to differ
-        mine = self.sharing.rows(link).digest()
-        return [link.send_effect(messages.Digest(mine, wants_answer=True))]
+        return [link.send_effect(self._digest(link, self.sharing.comparison(link), asks=True))]
+
+    def _digest(
+        self, link: JournalLink, comparison: Comparison, *, asks: bool = False
+    ) -> messages.Digest:
+        tally = self.tallies.hash_for(link, comparison)
+        return messages.Digest(comparison.rows.digest(), asks, tally)
+
+    def is_quiet_turn(self, link: JournalLink, now: Moment) -> bool:
+        """Return whether a metered link sends its periodic digest now."""
+        digest = self._digest(link, self.sharing.comparison(link))
+        state = _quiet_state(digest.digest, is_same=digest.tally == link.tally.peer_hash)
+        return link.quiet_digests.take_turn(state, now.mono_s)
 
     def on_names(self, link: JournalLink, names: tuple[str, ...]) -> list[Effect]:
         self.sharing.on_change(link.peer)
         first = link.theirs is None
         link.theirs = frozenset(names)
         link.undelivered = None
+        link.tally.verdict = TallyVerdict.PENDING
         link.names_owed = not link.may_look(link.rows + len(names))
         if link.names_owed:
             return []
@@ -81,45 +96,60 @@ class JournalReconciler:
             link.budget.names_answered = True
             link.mine = mine
             effects.append(self.sharing.send_names(link))
-        return [*effects, link.send_effect(messages.Digest(self.sharing.rows(link).digest()))]
+        return [*effects, link.send_effect(self._digest(link, self.sharing.comparison(link)))]
 
     def periodic_digest(self, link: JournalLink, now: Moment, *, must_ask: bool = False) -> Effect:
-        """Build a digest, which requests a response if `must_ask` or entries are unconfirmed.
+        """Build a digest, which requests a response if `must_ask` or anything is unconfirmed.
 
         A peer does not otherwise respond to a digest that matches its own.
         """
-        rows = self.sharing.rows(link)
-        mine = rows.digest()
-        link.progress.last_unconfirmed = link.progress.unconfirmed(rows)
-        if not (link.reads_members and (must_ask or link.progress.last_unconfirmed)):
-            return link.send_effect(messages.Digest(mine))
-        link.progress.ask(mine, rows, now.mono_s)
-        return link.send_effect(messages.Digest(mine, wants_answer=True))
+        comparison = self.sharing.comparison(link)
+        link.progress.last_unconfirmed = link.progress.unconfirmed(comparison.rows)
+        is_unsure = must_ask or link.progress.last_unconfirmed > 0 or _is_unsettled(link)
+        digest = self._digest(link, comparison, asks=link.reads_members and is_unsure)
+        if digest.wants_answer:
+            link.progress.ask(digest.digest, comparison.rows, now.mono_s)
+        return link.send_effect(digest)
 
     def on_digest(self, link: JournalLink, theirs: messages.Digest, now: Moment) -> list[Effect]:
         if not link.may_look(link.rows):
             return []
-        rows = self.sharing.rows(link)
-        mine = rows.digest()
-        if mine == theirs.digest:
-            link.is_level = True
-            link.quiet_digests.note_match(mine, now.mono_s)
-            link.skips.clear()
-            self.ranges.end(link.peer)
-            link.progress.confirm_all(rows, now.wall_ms)
-            if len(rows) <= KNOWN_MAX:  # any more would be evicted immediately
-                for row in rows:
-                    link.note_size(row.log, row.size)
-            # The peer's digest makes ours unnecessary: idle links cost one message per period.
-            link.reconcile_at = self.next_reconcile(now)
-            return [link.send_effect(messages.Digest(mine))] if theirs.wants_answer else []
+        comparison = self.sharing.comparison(link)
+        rows = comparison.rows
+        mine = self._digest(link, comparison)
+        if mine.digest == theirs.digest:
+            answer: list[Effect] = [link.send_effect(mine)] if theirs.wants_answer else []
+            return answer + self._on_match(link, comparison, theirs, now)
+        link.tally.verdict = TallyVerdict.PENDING
         link.progress.answered(theirs.digest, now.wall_ms)
         if self.ranges.begin(link, rows):
             return self.transfer.ask(now)
         # Only the side with the lower key sends its rows, to avoid exchanging them twice.
         if self.me > link.peer:
-            return [link.send_effect(messages.Digest(mine))]
+            return [link.send_effect(mine)]
         return [link.send_effect(have) for have in parts(list(rows))]
+
+    def _on_match(
+        self, link: JournalLink, comparison: Comparison, theirs: messages.Digest, now: Moment
+    ) -> list[Effect]:
+        rows = comparison.rows
+        link.is_level = True
+        link.skips.clear()
+        self.ranges.end(link.peer)
+        link.progress.confirm_all(rows, now.wall_ms)
+        if len(rows) <= KNOWN_MAX:  # any more would be evicted immediately
+            for row in rows:
+                link.note_size(row.log, row.size)
+        was_same = link.tally.verdict is TallyVerdict.SAME
+        effects = self.tallies.on_match(link, comparison, theirs.tally, now)
+        is_same = not _is_unsettled(link)
+        link.quiet_digests.note_match(_quiet_state(theirs.digest, is_same=is_same), now.mono_s)
+        if is_same or theirs.wants_answer:
+            # The peer's digest makes ours unnecessary: idle links cost one message per period.
+            link.reconcile_at = self.next_reconcile(now)
+        elif was_same:  # the peer may not know yet that the tallies differ
+            self.reconcile_soon(link.peer, now)
+        return effects
 
     def on_have(self, link: JournalLink, have: messages.Have, now: Moment) -> list[Effect]:
         if have.bounds is not None and have.bounds[0] == have.bounds[1] and not have.rows:
@@ -216,3 +246,16 @@ class JournalReconciler:
                 return self.sharing.fork_found(frozen, proof.raw, is_new=is_new)
             case None:
                 return []
+
+
+def _is_unsettled(link: JournalLink) -> bool:
+    """Return whether the peer's next digest could end a reported or suspected difference."""
+    return link.reads_tallies and link.tally.verdict is not TallyVerdict.SAME
+
+
+def _quiet_state(digest: bytes, *, is_same: bool) -> bytes:
+    """Return what must change for a metered link to send a digest early.
+
+    This omits the tally's hash, which on a hub changes with every entry that a station leaves out.
+    """
+    return digest + bytes([is_same])

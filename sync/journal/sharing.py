@@ -7,45 +7,40 @@ immediately.
 
 import math
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
-from functools import lru_cache
-from typing import Final
+from dataclasses import replace
+from typing import Final, NamedTuple
 
 from sync.hook import Hook
 from sync.journal import messages
 from sync.journal.entry import ERASURES, LOG_ID_BYTES, SIZE_MAX, LogName, base_journal
-from sync.journal.members import EntrySource, MemberPolicy
+from sync.journal.link import KNOWN_MAX, JournalLink, TallyVerdict, remember
+from sync.journal.members import MemberPolicy
 from sync.journal.messages import (
     NAMES_MAX,
     ROWS_MAX,
     Effect,
     ForkFound,
     Have,
-    Message,
     Policy,
     Row,
-    SendSync,
 )
-from sync.journal.progress import PeerProgress
-from sync.journal.push_tree import PushTree, Writer
+from sync.journal.push_tree import PushTree
 from sync.journal.quota import Full
 from sync.journal.receiver import Admission
 from sync.journal.store import JournalStore
 from sync.journal.summaries import FIRST_LOG, LAST_LOG, LogSource, LogTable, Summary, tag
 from sync.journal.tables.rows import Log
-from sync.metering import QuietDigests
+from sync.journal.terms import NO_TERMS, JournalNode, LinkTerms, first_pairs
 
-ANNOUNCE_S: Final = 0.2  # announcement delay; a guess at how long pushes take to arrive
-KNOWN_MAX: Final = 8_192  # log sizes cached per peer; the cache is cleared when full
-REFUSED_MAX: Final = 4_096  # authors that a peer refuses; past this, the oldest is offered again
-BUDGET_S: Final = 5.0  # half a reconciliation period, so that each period has a full budget
-SERVED_MAX: Final = 4  # how often the same batch may be sent to a peer per BUDGET_S
-PROBES_MAX: Final = 128  # leaves sent per peer in each BUDGET_S period
-# The rows that one peer can make us read or compare in BUDGET_S (12 µs each); always enough to read
-# all rows four times. Later messages are ignored, as if they were lost.
-LOOKED_MAX: Final = 16_384
-LOOK_ROWS: Final = 64  # the fixed cost of one comparison, in rows
 CHANGED_MAX: Final = 256  # changed logs that may be left unread until the next comparison
+
+
+class Comparison(NamedTuple):
+    """The logs that a link carries: the `rows` of those `compared`, and the authors of the rest."""
+
+    rows: Summary
+    compared: set[LogSource]
+    left_out: list[LogSource]
 
 
 class Sharing:
@@ -59,6 +54,7 @@ class Sharing:
         self._members = members
         self._me = me
         self.device_journals: Hook[[bytes], Collection[str]] = Hook(lambda _peer: ())
+        self.is_trimmed: Hook[[str], bool] = Hook(lambda _journal: False)  # whether it has `keep`
         # Called in a transaction when what is shared with a peer may have changed.
         self.on_change: Hook[[bytes], None] = Hook(lambda _peer: None)
         self.tree = PushTree(me)
@@ -82,7 +78,7 @@ class Sharing:
         shared = {name for name in candidates if self._policy.may_sync(peer, name)}
         return tuple(sorted(shared)[:NAMES_MAX])
 
-    def send_names(self, link: "JournalLink") -> Effect:
+    def send_names(self, link: JournalLink) -> Effect:
         """Build the outgoing message that tells a peer which journals this node shares with it.
 
         The message also makes the peer offer entries again from authors that this node rejected
@@ -98,7 +94,57 @@ class Sharing:
         link.takes_all = self.names_for_all_writers(link)
         for_devices = self.names_for_devices(link)
         all_writers = tuple(sorted(link.takes_all))
-        return link.send_effect(messages.Names(link.mine, only_own, for_devices, all_writers))
+        link.my_terms = self.terms_for(link)
+        link.tally.verdict = TallyVerdict.PENDING
+        names = messages.Names(link.mine, only_own, for_devices, all_writers)
+        return link.send_effect(link.my_terms.added_to(names))
+
+    def terms_for(self, link: JournalLink) -> LinkTerms:
+        """Return the terms that this node should now announce on `link`."""
+        if not link.reads_tallies or not link.mine:
+            return NO_TERMS
+        peer = link.peer
+        own_writers_only = self._store.differences.own_writers_only().intersection(link.mine)
+        self.logs.refresh()
+        writers = (
+            JournalNode(journal, node)
+            for journal, node in self.logs.nodes_in(own_writers_only)
+            if node not in (self._me, peer)
+        )
+        permits = (
+            author
+            for author, remaining in self._store.permits.of(peer)
+            if author.journal in link.mine
+            and (remaining is not None or self.may_inform(peer, author.journal))
+        )
+        admitted = self._policy.author_admitted
+        return LinkTerms(
+            read_only=frozenset(name for name in link.mine if not admitted(name, peer)),
+            trimmed=frozenset(filter(self.is_trimmed, link.mine)),
+            own_writers_only=own_writers_only,
+            permits=first_pairs(permits),
+            writers=first_pairs(writers),
+        )
+
+    def update_terms(self, link: JournalLink) -> list[Effect]:
+        """Send `Names` again if the terms have changed."""
+        return [] if self.terms_for(link) == link.my_terms else [self.send_names(link)]
+
+    def may_inform(self, peer: bytes, journal: str) -> bool:
+        """Return whether `peer` may hold an informant's permit for `journal`."""
+        return self._policy.takes_all_writers(peer, journal) or (
+            journal in self.device_journals(peer) and self._policy.author_admitted(journal, peer)
+        )
+
+    def relayable(self, peer: bytes, node: bytes) -> set[str]:
+        """Return the journals in which `peer` may relay the entries of `node` as any writer's."""
+        link = self.links.get(peer)
+        policy = self._policy
+        return {
+            journal
+            for journal in (link.mine if link and peer != node else ())
+            if policy.takes_all_writers(peer, journal) and not policy.is_barred(journal, node)
+        }
 
     def withdraw_refusals(self, name: LogName) -> list[Effect]:
         """Make peers offer a refused author again, if another peer has introduced it since."""
@@ -110,40 +156,49 @@ class Sharing:
             if any(key in link.refusals_sent and self.admission.admits(*key) for key in writers)
         ]
 
-    def names_for_devices(self, link: "JournalLink") -> tuple[str, ...]:
+    def names_for_devices(self, link: JournalLink) -> tuple[str, ...]:
         """Return the journals to announce on `link` as shared with all own devices."""
         shared = self.device_journals(link.peer) if link.reads_devices else ()
         return tuple(name for name in link.mine if name in shared)
 
-    def names_for_all_writers(self, link: "JournalLink") -> frozenset[str]:
+    def names_for_all_writers(self, link: JournalLink) -> frozenset[str]:
         """Return the journals in which the peer on `link` may relay anyone's entries."""
         names = link.mine if link.reads_all_writers else ()
         return frozenset(name for name in names if self._policy.takes_all_writers(link.peer, name))
 
-    def offers(self, link: "JournalLink", journal: str, author: bytes) -> bool:
+    def offers(self, link: JournalLink, journal: str, author: bytes) -> bool:
         """Return whether this node's policy lets it send `author`'s logs over `link`."""
         return self.admission.passes_on(journal, author) or self._relays(
             link, journal, self._store.authors.node_of(author)
         )
 
-    def _relays(self, link: "JournalLink", journal: str, node: bytes) -> bool:
-        """Return whether `link` carries `node`'s logs because one side takes all writers."""
+    def _relays(self, link: JournalLink, journal: str, node: bytes) -> bool:
+        """Return whether `link` carries `node`'s logs because of all writers or a permit."""
         is_held = self.admission.holds_for_owner(journal, node)
         if is_held and self._store.has_relayed_log(journal, node):
             return False  # the peer would obey a node that this one has removed
         journal = base_journal(journal)
         if journal in link.sends_all:
             return True
+        if (journal, node) in link.their_terms.permits or (journal, node) in link.my_terms.permits:
+            return True
         return journal in link.takes_all and not self._policy.is_barred(journal, node)
 
-    def rows(self, link: "JournalLink") -> Summary:
+    def rows(self, link: JournalLink) -> Summary:
         """Return a summary row for each log shared over this link, sorted by log ID."""
-        rows = self.rows_within(link, FIRST_LOG, LAST_LOG)
-        link.rows = len(rows)
-        return rows
+        return self.comparison(link).rows
 
-    def rows_within(self, link: "JournalLink", first: bytes, last: bytes) -> Summary:
+    def comparison(self, link: JournalLink) -> Comparison:
+        """Return the same rows as `rows`, and whose logs they include and omit."""
+        comparison = self._compare_within(link, FIRST_LOG, LAST_LOG)
+        link.rows = len(comparison.rows)
+        return comparison
+
+    def rows_within(self, link: JournalLink, first: bytes, last: bytes) -> Summary:
         """Summarize the logs shared over `link` with IDs from `first` to `last` inclusive."""
+        return self._compare_within(link, first, last).rows
+
+    def _compare_within(self, link: JournalLink, first: bytes, last: bytes) -> Comparison:
         self.logs.refresh()
         shared = link.journals
         if shared <= link.only_mine | link.only_theirs:
@@ -154,9 +209,9 @@ class Sharing:
             sources = self.logs.sources(first, last)
         return self._summarize(link, sources, first, last)
 
-    def own_rows(self, link: "JournalLink") -> Summary:
+    def own_rows(self, link: JournalLink) -> Summary:
         """Summarize the logs of this node and its agents that are shared over `link`."""
-        return self._summarize(link, self.own_sources(link.shared), FIRST_LOG, LAST_LOG)
+        return self._summarize(link, self.own_sources(link.shared), FIRST_LOG, LAST_LOG).rows
 
     def own_sources(self, journals: Iterable[str]) -> dict[LogSource, int]:
         """Return the number of logs that this node and each of its agents have in `journals`."""
@@ -164,23 +219,26 @@ class Sharing:
         return self.logs.written_on(self._me, journals)
 
     def _summarize(
-        self, link: "JournalLink", sources: Collection[LogSource], first: bytes, last: bytes
-    ) -> Summary:
-        """Return the rows of those `sources` that both sides of `link` compare."""
+        self, link: JournalLink, sources: Collection[LogSource], first: bytes, last: bytes
+    ) -> Comparison:
+        """Divide `sources` into those that both sides of `link` compare, and the others."""
         shared = link.shared
         members = self.logs.member_nodes
         admitted = {
             (journal, node): node in members or self.admission.admits_node(journal, node)
             for journal, node in {(source.journal, source.node) for source in sources}
-            if journal in shared and self._carries(link, journal, node)
+            if journal in shared and self.carries(link, journal, node)
         }
         compared = set()
+        left_out = []
         for source in sources:
             journal, author, node = source
             writer = (journal, author)
-            if (journal, node) not in admitted or writer in link.refused:
+            if (journal, node) not in admitted:
                 continue
-            if writer in link.refusals_sent:  # a member's logs may be accepted from other peers
+            if writer in link.refused:
+                is_compared = False
+            elif writer in link.refusals_sent:  # a member's logs may be accepted from other peers
                 is_compared = admitted[journal, node] and node not in members
             else:
                 is_compared = (
@@ -190,13 +248,15 @@ class Sharing:
                 )
             if is_compared:
                 compared.add(source)
+            else:
+                left_out.append(source)
         rows = self.logs.summary(compared, first, last)
         gaps = self.logs.whole_from
         if gaps and not link.reads_holes:
-            return Summary.of(row for row in rows if link.can_follow(row.log, gaps.get(row.log, 0)))
-        return rows
+            rows = Summary.of(row for row in rows if link.can_follow(row.log, gaps.get(row.log, 0)))
+        return Comparison(rows, compared, left_out)
 
-    def refused_entries(self, link: "JournalLink") -> int:
+    def refused_entries(self, link: JournalLink) -> int:
         """Count the entries of this node and its agents that the peer lacks and refuses."""
         count = 0
         for source in self._refused_sources(link, link.journals):
@@ -206,15 +266,15 @@ class Sharing:
             count += max(1, rows.entries - held) if held else link.progress.unconfirmed(rows)
         return count
 
-    def is_refused(self, link: "JournalLink", journal: str) -> bool:
+    def is_refused(self, link: JournalLink, journal: str) -> bool:
         """Return whether the peer refuses this node's or its agents' entries in `journal`."""
         return bool(self._refused_sources(link, [journal]))
 
-    def _refused_sources(self, link: "JournalLink", journals: Iterable[str]) -> list[LogSource]:
+    def _refused_sources(self, link: JournalLink, journals: Iterable[str]) -> list[LogSource]:
         sources = self.own_sources(journals) if link.refused else {}
         return [source for source in sources if (source.journal, source.author) in link.refused]
 
-    def refusal(self, link: "JournalLink", name: LogName) -> Effect:
+    def refusal(self, link: JournalLink, name: LogName) -> Effect:
         """Build the message that refuses the author of the log `name`."""
         held = 0
         if link.reads_ranges and self._store.authors.node_of(name.author) == link.peer:
@@ -223,7 +283,7 @@ class Sharing:
         refusal = messages.Refuse(name.journal, name.author, min(held, SIZE_MAX) or None)
         return link.send_effect(refusal)
 
-    def note_listed(self, link: "JournalLink", names: Iterable[LogName]) -> list[Effect]:
+    def note_listed(self, link: JournalLink, names: Iterable[LogName]) -> list[Effect]:
         """Handle former writers among the stored logs `names`, which the peer has listed.
 
         The peer still compares their logs, so digests can only match if this node does too.
@@ -236,7 +296,7 @@ class Sharing:
                 effects.append(self.refusal(link, name))  # the first one may have been lost
         return effects
 
-    def decline(self, link: "JournalLink", name: LogName) -> list[Effect]:
+    def decline(self, link: JournalLink, name: LogName) -> list[Effect]:
         """Respond to a request for a stored log that is not shared over `link`.
 
         If it was listed earlier, the peer must not wait for it, since there may be thousands more.
@@ -251,41 +311,42 @@ class Sharing:
             effects.append(self.refusal(link, name))
         return effects
 
-    def _carries(self, link: "JournalLink", journal: str, node: bytes) -> bool:
+    def carries(self, link: JournalLink, journal: str, node: bytes) -> bool:
+        """Return False if `link` carries only a writer's own logs, and `node` is another."""
         is_mine = journal in link.only_mine
         is_theirs = journal in link.only_theirs
         if not (is_mine or is_theirs):
             return True
         return (is_mine and node == self._me) or (is_theirs and node == link.peer)
 
-    def is_shared(self, link: "JournalLink", name: LogName) -> bool:
+    def is_shared(self, link: JournalLink, name: LogName) -> bool:
         key = (name.journal, name.author)
         return (
             name.journal in link.shared
             and key not in link.refused
             and self.offers(link, *key)
-            and self._carries(link, name.journal, self._store.authors.node_of(name.author))
+            and self.carries(link, name.journal, self._store.authors.node_of(name.author))
         )
 
-    def is_level(self, link: "JournalLink", journal: str) -> bool:
+    def is_level(self, link: JournalLink, journal: str) -> bool:
         """Return whether `journal` is in sync with the peer on `link`.
 
         It is not if the peer has refused entries written by this node or its agents.
         """
         return link.is_level and journal in link.shared and not self.is_refused(link, journal)
 
-    def send_proof(self, link: "JournalLink", log: Log) -> Effect:
+    def send_proof(self, link: JournalLink, log: Log) -> Effect:
         proof = self._store.forks.proof(log)
         assert proof is not None, "a frozen log has a fork proof"
         return link.send_effect(self.proof_message(link, log, proof))
 
-    def proof_message(self, link: "JournalLink", log: Log, proof: bytes) -> messages.Entries:
+    def proof_message(self, link: JournalLink, log: Log, proof: bytes) -> messages.Entries:
         assert log.frozen_at is not None
         message = messages.Entries(log.id, log.frozen_at, (), None, proof)
         return self.vouched(link, log.name.author, message)
 
     def vouched(
-        self, link: "JournalLink", author: bytes, message: messages.Entries, *, again: bool = False
+        self, link: JournalLink, author: bytes, message: messages.Entries, *, again: bool = False
     ) -> messages.Entries:
         """Return `message` with the certificates that the peer needs to accept `author`'s entries.
 
@@ -342,7 +403,7 @@ class Sharing:
             link
             for link in self.links.values()
             if journal in link.shared
-            and self._carries(link, journal, node)
+            and self.carries(link, journal, node)
             and (is_for_everyone or self._relays(link, journal, node))
         ]
         eager = self.tree.eager(writer, [link.peer for link in sharing]) if is_complete else []
@@ -368,11 +429,11 @@ class Sharing:
             self.links[self.tree.next_lazy(lazy)].announce(log.id, now_s)
         return effects
 
-    def set_eager(self, link: "JournalLink", log: Log, *, is_eager: bool) -> None:
+    def set_eager(self, link: JournalLink, log: Log, *, is_eager: bool) -> None:
         """Set whether future entries from the writer of `log` are pushed to the peer on `link`."""
         self.tree.learn((log.name.journal, log.name.author), link.peer, is_eager=is_eager)
 
-    def report_duplicate_push(self, link: "JournalLink", log: Log) -> list[Effect]:
+    def report_duplicate_push(self, link: JournalLink, log: Log) -> list[Effect]:
         """Tell a peer that this node already had the entries of `log` that it pushed.
 
         This is sent at most once per journal and author in each rate limit period.
@@ -381,7 +442,7 @@ class Sharing:
             return []
         return [link.send_effect(Have((Row(log.id, log.size, tag(log)),), None))]
 
-    def announcement(self, link: "JournalLink") -> list[Effect]:
+    def announcement(self, link: JournalLink) -> list[Effect]:
         """Build the message that tells the peer on `link` which logs have new entries.
 
         Logs on which the peer has caught up are omitted.
@@ -397,206 +458,6 @@ class Sharing:
                 link.announced.add(log.id)
                 rows.append(Row(log.id, log.size, tag(log)))
         return [link.send_effect(Have(tuple(rows), None))] if rows else []
-
-
-@dataclass(slots=True)
-class LinkBudget:
-    """Rate limit counters for one peer's journal requests in the current BUDGET_S seconds."""
-
-    began_at: float
-    served: dict[tuple[bytes, int], int] = field(default_factory=dict)  # requests, by batch
-    probes: int = 0  # leaves that the peer has asked for
-    held_answers: int = 0
-    looked: int = 0  # rows read or compared
-    examined: int = 0  # the same, for ranges of logs
-    names_answered: bool = False
-    erasures_checked: bool = False
-    # Writers for which the peer was already told that its push was redundant.
-    repeated: dict[Writer, None] = field(default_factory=dict)
-
-    def may_serve(self, log: bytes, start: int) -> bool:
-        """Count a request for `log`'s entries from index `start`, and return whether to serve it.
-
-        Return False if the peer has repeated this request too often, or made too many different
-        ones, in the current period.
-        """
-        if len(self.served) >= KNOWN_MAX:
-            return False
-        count = self.served[log, start] = self.served.get((log, start), 0) + 1
-        return count <= SERVED_MAX
-
-    def may_answer_probe(self) -> bool:
-        self.probes += 1
-        return self.probes <= PROBES_MAX
-
-
-@dataclass(slots=True)
-class JournalLink:
-    """The state of journal replication with one connected peer."""
-
-    peer: bytes
-    mine: tuple[str, ...]  # the journals that we have announced
-    reconcile_at: float  # the time of the next comparison
-    budget: LinkBudget
-
-    # Which journals are shared.
-    theirs: frozenset[str] | None = None  # None until the peer sent its names
-    names_owed: bool = False  # the peer's `Names` arrived while it was over budget
-    rows: int = 0  # number of rows at the last full comparison
-    # Journals for which this node or the peer is write-only. Only that side's logs are synced.
-    only_mine: frozenset[str] = frozenset()
-    only_theirs: frozenset[str] = frozenset()
-    for_devices: frozenset[str] = frozenset()  # which of `theirs` it shares with all own devices
-    reads_devices: bool = False  # supports that field of `Names`
-    takes_all: frozenset[str] = frozenset()  # journals for which we asked it for all writers
-    sends_all: frozenset[str] = frozenset()  # journals for which it asked us for all writers
-    reads_all_writers: bool = False  # supports that field of `Names`
-    is_level: bool = False  # a matching digest arrived since `LevelAsked`
-    progress: PeerProgress = field(default_factory=PeerProgress)  # outlives the link
-    quiet_digests: QuietDigests = field(default_factory=QuietDigests)
-
-    # Author admission. The dicts are insertion-ordered sets, so the oldest key can be evicted.
-    refused: dict[Writer, None] = field(default_factory=dict)  # writers that the peer refused
-    refusals_sent: dict[Writer, None] = field(default_factory=dict)
-    held: dict[Writer, int] = field(default_factory=dict)  # entries it has of refused writers
-    # Stored writers that are no longer admitted but that the peer lists, and whether we list them.
-    former_writers: dict[Writer, bool] = field(default_factory=dict)
-    asked: dict[Writer, None] = field(default_factory=dict)  # attestation requested
-    attested: set[bytes] = field(default_factory=set)  # authors whose attestation we sent
-    # Whether the peer reads attestations signed by the agent's key; otherwise it gets none.
-    reads_mutual: bool = True
-    reads_members: bool = False  # supports memberships in entries, and `wants_answer`
-
-    reads_ranges: bool = False  # supports `AskRange`, `Want.fills_hole` and `Refuse.held`
-    reads_holes: bool = False  # supports entries that start after a gap
-    asked_holes: int = 0  # the ID of the last gap requested from the peer
-    filling_at: float | None = None  # when the rest of a partly filled gap was requested
-    has_filled: bool = False  # the peer filled a gap since `asked_holes` was last reset
-
-    reads_erasures: bool = False  # supports erasure logs and tombstones
-    erases_records: bool = False
-    asked_withheld: tuple[int, int] = (0, 0)  # the log's row ID and index of the last request
-    # For older peers, by log: the last index at which tombstones were skipped, and how often.
-    skips: dict[LogName, tuple[int, int]] = field(default_factory=dict)
-    # The unerased entries that were skipped with them, by log and by the end of the skip.
-    omitted: dict[tuple[LogName, int], int] = field(default_factory=dict)
-    recorded: set[str] = field(default_factory=set)  # see `ErasureConfirmations.note_sharing`
-
-    reads_held: bool = False  # supports `AskHeld`
-    # This node's logs that the peer may be missing, and their last examined size.
-    # None until a digest follows `Names`.
-    undelivered: dict[bytes, int] | None = None
-    asked_held: dict[bytes, tuple[int, int]] = field(default_factory=dict)  # our last questions
-    awaited: dict[bytes, tuple[int, object]] = field(default_factory=dict)  # its open questions
-
-    answered: dict[bytes, int] = field(default_factory=dict)  # log -> end of our last response
-
-    # Push and announcement state, keyed by log ID.
-    known: dict[bytes, int] = field(default_factory=dict)  # entries that the peer has
-    pushed: dict[bytes, int] = field(default_factory=dict)  # the size after our last push
-    news: set[bytes] = field(default_factory=set)  # logs to announce at `announce_at`
-    announce_at: float = math.inf
-    catching_up: set[bytes] = field(default_factory=set)  # logs that it has fetched only in part
-    announced: set[bytes] = field(default_factory=set)  # announced logs, not yet requested
-
-    @property
-    def journals(self) -> frozenset[str]:
-        """The journals that this node and the peer have both offered to share."""
-        return frozenset() if self.theirs is None else self.theirs.intersection(self.mine)
-
-    @property
-    def shared(self) -> frozenset[str]:
-        """The `journals`, and the hidden journals of their erasures if the peer supports them."""
-        return _with_erasures(self.journals) if self.reads_erasures else self.journals
-
-    def source(self, chain: bytes | None = None) -> EntrySource:
-        """Describe this peer as the sender of entries that came with the membership `chain`."""
-        return EntrySource(self.peer, chain, self.takes_all)
-
-    def send_effect(self, message: Message) -> SendSync:
-        """Return an instruction to send `message` to this peer. Nothing is sent yet."""
-        return SendSync(self.peer, messages.encode(message))
-
-    def answer_effect(self, answer: messages.Entries, *, has_more: bool) -> SendSync:
-        """Return an instruction to send `answer`, the entries that this peer requested.
-
-        Also record where they end, so that the reply to a pipelined request can start there.
-        """
-        if len(self.answered) >= KNOWN_MAX:
-            self.answered.clear()
-            self.catching_up.clear()
-        self.answered[answer.log] = answer.end
-        if has_more:
-            self.catching_up.add(answer.log)
-        else:
-            self.catching_up.discard(answer.log)
-        return SendSync(self.peer, messages.encode(answer), is_answer=True)
-
-    def note_refusal(self, refusal: messages.Refuse) -> None:
-        writer = (refusal.journal, refusal.author)
-        remember(self.refused, writer)
-        self.held.pop(writer, None)
-        if refusal.held and len(self.held) < REFUSED_MAX:
-            self.held[writer] = refusal.held
-
-    def can_follow(self, log: bytes, whole_from: int) -> bool:
-        """Return whether the peer can sync from our copy of `log`, which may be missing entries.
-
-        Our copy is complete from index `whole_from` onward. A peer that does not support gaps must
-        already have all earlier entries. Otherwise the log must not be advertised, because the
-        peer's requests would fail and it would mark this node as unreliable.
-        """
-        return self.reads_holes or self.known.get(log, 0) >= whole_from
-
-    def note_size(self, log: bytes, size: int) -> None:
-        """Remember that the peer has at least `size` entries of `log`."""
-        if len(self.known) >= KNOWN_MAX:
-            self.known.clear()
-            self.pushed.clear()
-        self.known[log] = max(size, self.known.get(log, 0))
-
-    def announce(self, log: bytes, now_s: float) -> None:
-        """Schedule a message that tells this peer that `log` has new entries.
-
-        If ROWS_MAX logs are already pending, the peer finds out at the next full comparison of
-        logs.
-        """
-        if len(self.news) < ROWS_MAX:  # otherwise the next reconciliation finds it
-            self.news.add(log)
-            self.announce_at = min(self.announce_at, now_s + ANNOUNCE_S)
-
-    def may_look(self, rows: int) -> bool:
-        """Count the work of comparing `rows` log summaries against the peer's rate limit.
-
-        Return False if the peer has already reached the limit.
-        """
-        if self.budget.looked >= max(LOOKED_MAX, 4 * self.rows):
-            return False
-        self.budget.looked += LOOK_ROWS + rows
-        return True
-
-    def renew_budget(self, now_s: float) -> None:
-        """Reset the peer's work budget if its period has elapsed."""
-        if now_s - self.budget.began_at >= BUDGET_S:
-            self.budget = LinkBudget(now_s)
-
-
-@lru_cache(maxsize=256)
-def _with_erasures(journals: frozenset[str]) -> frozenset[str]:
-    return journals | {journal + ERASURES for journal in journals}
-
-
-def remember(table: dict[Writer, None], key: Writer) -> bool:
-    """Add `key` to the ordered set `table`, evicting the oldest key if the set is full.
-
-    Return False if `key` was already present.
-    """
-    if key in table:
-        return False
-    if len(table) >= REFUSED_MAX:
-        del table[next(iter(table))]
-    table[key] = None
-    return True
 
 
 def parts(rows: Sequence[Row]) -> Iterator[Have]:

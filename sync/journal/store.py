@@ -29,12 +29,14 @@ from sync.journal.entry import (
     tombstone_of,
 )
 from sync.journal.tables.authors import AuthorTable
+from sync.journal.tables.differences import DifferenceTable
 from sync.journal.tables.entries import SUBTREE, EntryTable
 from sync.journal.tables.files import FileTable, may_have_files
 from sync.journal.tables.forks import ForkTable
 from sync.journal.tables.handled import HandledTable
 from sync.journal.tables.holes import HoleTable
 from sync.journal.tables.pending import PendingEntries
+from sync.journal.tables.permits import PermitTable
 from sync.journal.tables.rows import Batch, Hole, Log, LogState, Stretch
 from sync.journal.tables.schema import JOURNAL_ID
 from sync.journal.tables.tombstones import ENTRIES_AND_TOMBSTONES, TombstoneTable
@@ -49,7 +51,10 @@ _LOG = (
 )
 _STATE = (
     "SELECT l.key, n.name, l.author, l.size, l.root, l.frozen_at, l.disputed, a.node,"
-    " l.whole_from, m.node IS NOT NULL, l.previous_epoch, l.previous_size, l.previous_root"
+    " l.whole_from, m.node IS NOT NULL,"
+    " l.erased OR l.withheld OR l.visible < l.size OR l.frozen_at IS NOT NULL"
+    " OR (l.whole_from AND EXISTS (SELECT 1 FROM erasures WHERE log = l.key)),"
+    " l.previous_epoch, l.previous_size, l.previous_root"
     " FROM journal_logs l JOIN journal_names n ON n.id = l.journal"
     " LEFT JOIN journal_attestations a ON a.author = l.author"
     " LEFT JOIN journal_members m ON m.node = coalesce(a.node, l.author)"
@@ -70,12 +75,14 @@ class JournalStore:
         self._commits = 0  # the database's commit count when they were returned
         self.holes = HoleTable(database)
         self.entries = EntryTable(database, self.holes)
-        self.tombstones = TombstoneTable(database)
+        self.tombstones = TombstoneTable(database, self.changed)
         self.files = FileTable(database)
-        self.forks = ForkTable(database)
+        self.forks = ForkTable(database, self.changed)
         self.arrivals = self.forks.arrivals
         self.authors = AuthorTable(database, self.changed)
         self.pending = PendingEntries(database)
+        self.permits = PermitTable(database)
+        self.differences = DifferenceTable(database)
 
     # --- logs ---------------------------------------------------------------------------------
 
@@ -559,11 +566,12 @@ class JournalStore:
 
 
 def _state(row: Sequence[Any]) -> LogState:
-    _, name, author, size, head, frozen_at, disputed, node, whole_from, is_member, *previous = row
+    _, name, author, size, head, frozen_at, disputed, node, whole_from, *more = row
+    is_member, is_partial, *previous = more
     before = None if previous[0] is None else Previous(*previous)
     return LogState(
         *(name, author, size, head, before, frozen_at, bool(disputed)),
-        *(node, whole_from, bool(is_member)),
+        *(node, whole_from, bool(is_member), bool(is_partial)),
     )
 
 

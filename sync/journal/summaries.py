@@ -14,7 +14,8 @@ from itertools import chain, groupby
 from operator import attrgetter
 from typing import Final, NamedTuple, Self
 
-from sync.journal.entry import LOG_ID_BYTES, is_erasures
+from sync.hook import Hook
+from sync.journal.entry import LOG_ID_BYTES, Previous, is_erasures
 from sync.journal.messages import TAG_BYTES, Row, pack_rows
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Log, LogState
@@ -134,6 +135,11 @@ class LogTable:
         self.erasers: set[LogSource] = set()  # at least the sources of all erasure logs
         self.member_nodes: set[bytes] = set()  # nodes whose membership is stored
         self.whole_from: dict[bytes, int] = {}  # the end of the last gap, by log
+        self.partial: set[bytes] = set()  # see `LogState.is_partial`
+        self.irregular = Counter[LogSource]()  # logs that are partial or have a gap
+        self.sizes = Counter[LogSource]()  # the total size of each source's logs
+        # Called with a log's ID and source, before its row is removed and after it is added.
+        self.on_change: Hook[[bytes, LogSource], None] = Hook(lambda _log_id, _source: None)
         for log_id, state in store.watch_states():
             self._add(log_id, state)
         self.summary(self.sources())  # build the usual buckets before the node serves anyone
@@ -144,9 +150,9 @@ class LogTable:
             for log_id, state in self._store.changed_states().items():
                 self._remove(log_id)
                 if state is not None:
-                    self._add(log_id, state)
+                    self.on_change(log_id, self._add(log_id, state))
 
-    def _add(self, log_id: bytes, state: LogState) -> None:
+    def _add(self, log_id: bytes, state: LogState) -> LogSource:
         source = LogSource(state.journal, state.author, state.vouched_by or state.author)
         shard = self._shards[log_id[0]]
         rows = shard.rows.setdefault(source, {})
@@ -155,26 +161,49 @@ class LogTable:
         rows[log_id] = Row(log_id, state.size, tag(state))
         self._counts[source.journal, source.node][source] += 1
         self.count += 1
+        self.sizes[source] += state.size
         if is_erasures(state.journal):
             self.erasers.add(source)
+        elif state.is_partial:
+            self.partial.add(log_id)
         if state.whole_from:
             self.whole_from[log_id] = state.whole_from
+        if state.whole_from or log_id in self.partial:
+            self.irregular[source] += 1
         if state.is_of_member:
             self.member_nodes.add(source.node)
         else:
             self.member_nodes.discard(source.node)
+        return source
 
     def _remove(self, log_id: bytes) -> None:
         shard = self._shards[log_id[0]]
         shard.clear_cache()
         source = shard.source_of.pop(log_id, None)
         if source is not None:
-            del shard.rows[source][log_id]
+            self.on_change(log_id, source)
+            self.sizes[source] -= shard.rows[source].pop(log_id).size
             if not shard.rows[source]:
                 del shard.rows[source]
             self._counts[source.journal, source.node][source] -= 1
             self.count -= 1
-            self.whole_from.pop(log_id, None)
+            if self.whole_from.pop(log_id, None) or log_id in self.partial:
+                self.partial.discard(log_id)
+                self.irregular[source] -= 1
+                if not self.irregular[source]:
+                    del self.irregular[source]
+
+    def row_of(self, log_id: bytes, source: LogSource) -> Row | None:
+        """Return the row of a log, if it belongs to `source`."""
+        return self._shards[log_id[0]].rows.get(source, {}).get(log_id)
+
+    def ids_of(self, source: LogSource) -> list[bytes]:
+        return [log_id for shard in self._shards.values() for log_id in shard.rows.get(source, ())]
+
+    def nodes_in(self, journals: Set[str]) -> list[tuple[str, bytes]]:
+        """Return (journal, node) for each node that has, or whose agents have, a log there."""
+        counts = self._counts.items() if journals else ()
+        return [pair for pair, logs in counts if pair[0] in journals and logs.total()]
 
     def sources(self, first: bytes = FIRST_LOG, last: bytes = LAST_LOG) -> set[LogSource]:
         """Return at least the sources that have a log with an ID from `first` to `last`."""
@@ -200,11 +229,15 @@ class LogTable:
 
 def tag(log: Log | LogState) -> bytes:
     """Return an 8-byte fingerprint of the log's content and fork state."""
-    previous = log.previous
     if log.frozen_at is not None:
         fork = b"disputed" if log.disputed else b"frozen"
         return hashlib.sha256(fork + log.frozen_at.to_bytes(8) + log.root).digest()[:TAG_BYTES]
+    return content_tag(log.root, log.previous)
+
+
+def content_tag(root: bytes, previous: Previous | None) -> bytes:
+    """Return the tag of a log that has not forked."""
     if previous is None:
-        return log.root[:TAG_BYTES]
+        return root[:TAG_BYTES]
     before = previous.epoch + previous.size.to_bytes(8) + previous.root
-    return hashlib.sha256(log.root + before).digest()[:TAG_BYTES]
+    return hashlib.sha256(root + before).digest()[:TAG_BYTES]

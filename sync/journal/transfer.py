@@ -16,6 +16,7 @@ from sync.journal.entry import (
     is_tombstone,
 )
 from sync.journal.fork_search import ForkSearch
+from sync.journal.link import JournalLink, remember
 from sync.journal.messages import Effect, EntriesAppended, EntryNotKept, Misbehaved
 from sync.journal.quota import Full
 from sync.journal.ranges import RangeSearch
@@ -28,7 +29,7 @@ from sync.journal.receiver import (
     ProtocolViolation,
     Stored,
 )
-from sync.journal.sharing import JournalLink, Sharing, remember
+from sync.journal.sharing import Sharing
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Log, Stretch
 from sync.journal.wants import Wants

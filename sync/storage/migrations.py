@@ -482,6 +482,10 @@ def _release_0_11(_database: "Database") -> None:
     """
 
 
+def _tallies(_database: "Database") -> None:
+    """Format 34: the schema creates the tables of permits, differences and peers' marks."""
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -537,6 +541,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _agent_records,
     _records,
     _release_0_11,
+    _tallies,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

@@ -44,6 +44,12 @@ def in_effect(database: SqlConnection, journals: Sequence[JournalConfig]) -> lis
     ]
 
 
+def has_limit(database: SqlConnection, journals: Sequence[JournalConfig], journal: str) -> bool:
+    """Return whether `keep` is in effect for one journal."""
+    configs = [config for config in journals if config.name == journal]
+    return any(config.keep for config in in_effect(database, configs))
+
+
 def count_trimmed(database: SqlConnection, log: Log, end: int, count_max: int) -> None:
     """Count the patches among the first entries of `log`, which are about to be removed."""
     sql = "SELECT data FROM journal_entries WHERE log = ? AND seq < ? ORDER BY seq LIMIT ?"

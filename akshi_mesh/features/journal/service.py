@@ -29,6 +29,7 @@ from akshi_mesh.features.journal.operations import (
 from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.features.journal.record_use import (
     RECORD_USE,
+    has_limit,
     has_used_records,
     holds_records,
     in_effect,
@@ -517,6 +518,9 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         is_shared=lambda journal: service.is_shared(journal),  # defined below
         on_expiry=purger.note_expiry,
         on_drop=node.hooks.on_journal_removed,
+    )
+    node.mesh.journals.sharing.is_trimmed.fill(
+        lambda journal: has_limit(node.database, service.journals, journal)
     )
     gaps = JournalGaps(
         node.database, node.mesh.journals, trimmer, trust=node.trust, journals=trimmer.journals

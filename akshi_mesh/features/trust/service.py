@@ -506,7 +506,7 @@ def build_offline(node: "StoppedNode") -> TrustService:
     def accept_forks(before: TrustStore, after: TrustStore) -> None:
         from sync.journal.tables.forks import ForkTable
 
-        forks = ForkTable(database)
+        forks = ForkTable(database, set())
         for author in after.accepted_forks - before.accepted_forks:
             with database.transaction(fsync=True):
                 forks.accept(author)

@@ -62,6 +62,11 @@ class EntryTable:
         sql = "SELECT 1 FROM journal_entries WHERE log = ? AND seq = ?"
         return bool(self._db.value(sql, (log.row, seq)))
 
+    def end_before(self, log: Log, end: int) -> int:
+        """Return the index that follows the last stored entry before `end`, or 0."""
+        sql = "SELECT max(seq) + 1 FROM journal_entries WHERE log = ? AND seq < ?"
+        return int(self._db.value(sql, (log.row, end)) or 0)
+
     def matches(self, log: Log, start: int, entries: Sequence[bytes]) -> bool:
         """Return whether `entries` match the stored entries starting at index `start`."""
         return leaves_of(list(self.read(log, start, start + len(entries)))) == leaves_of(entries)

@@ -17,10 +17,14 @@ _OPEN_FORKS = (
 
 
 class ForkTable:
-    """Stores fork proofs, and maintains `journal_logs.visible`, which limits what readers see."""
+    """Stores fork proofs, and maintains `journal_logs.visible`, which limits what readers see.
 
-    def __init__(self, database: SqlConnection) -> None:
+    It adds the IDs of the logs that a fork hides or shows to `changed`.
+    """
+
+    def __init__(self, database: SqlConnection, changed: set[bytes]) -> None:
         self._db = database
+        self._changed = changed
         self.arrivals = ArrivalTable(database)
 
     def proof(self, log: Log) -> bytes | None:
@@ -107,7 +111,7 @@ class ForkTable:
         """
         logs = self._db.rows(
             "SELECT l.id, l.epoch, l.previous_epoch, f.fork_index, f.rootless, f.accepted,"
-            " l.disputed, l.size, l.visible"
+            " l.disputed, l.size, l.visible, l.key"
             " FROM journal_logs l LEFT JOIN journal_forks f ON f.log = l.id"
             " WHERE l.author = ? AND l.journal = (SELECT id FROM journal_names WHERE name = ?)",
             (author, journal),
@@ -122,7 +126,7 @@ class ForkTable:
             previous, {epoch for epoch, has_root in open_forks.items() if has_root}
         )
         changed = []
-        for row, epoch, _, fork_index, _, _, disputed, size, visible in logs:
+        for row, epoch, _, fork_index, _, _, disputed, size, visible, key in logs:
             is_certain = named[epoch] == len(open_forks) - (epoch in open_forks)
             shown = size if fork_index is None else min(size, fork_index)
             if disputed or not is_certain:
@@ -130,6 +134,7 @@ class ForkTable:
             if shown != visible:
                 self._db.execute("UPDATE journal_logs SET visible = ? WHERE id = ?", (shown, row))
                 changed.append((row, visible, shown))
+                self._changed.add(key)
         self.arrivals.withdraw(journal, [row for row, _, shown in changed if not shown])
         self.arrivals.add(journal, [(row, old, new) for row, old, new in changed if old < new])
 

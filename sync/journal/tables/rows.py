@@ -65,6 +65,7 @@ class LogState:
     vouched_by: bytes | None = None
     whole_from: int = 0
     is_of_member: bool = False
+    is_partial: bool = False  # a tombstone, an erasure or a fork may hide some of its entries
 
 
 @dataclass(frozen=True, slots=True)

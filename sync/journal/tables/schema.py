@@ -3,8 +3,10 @@
 from typing import Final
 
 from sync.journal.tables.agent_records import AGENT_RECORDS_SCHEMA
+from sync.journal.tables.differences import DIFFERENCES_SCHEMA
 from sync.journal.tables.files import FILES_SCHEMA
 from sync.journal.tables.handled import CONSUMERS_SCHEMA
+from sync.journal.tables.permits import PERMITS_SCHEMA
 from sync.journal.tables.set_aside import SET_ASIDE_SCHEMA
 from sync.journal.tables.tombstones import ERASURES_SCHEMA
 from sync.journal.tables.writes import WRITES_SCHEMA
@@ -129,4 +131,6 @@ JOURNALS_SCHEMA: Final = (
     *ERASURES_SCHEMA,
     *AGENT_RECORDS_SCHEMA,
     *WRITES_SCHEMA,
+    *PERMITS_SCHEMA,
+    *DIFFERENCES_SCHEMA,
 )

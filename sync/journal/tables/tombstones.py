@@ -89,10 +89,14 @@ _NODE: Final = "coalesce((SELECT node FROM journal_attestations WHERE author = ?
 
 
 class TombstoneTable:
-    """Replaces entries with tombstones, and indexes erasures by the entries that they name."""
+    """Replaces entries with tombstones, and indexes erasures by the entries that they name.
 
-    def __init__(self, database: SqlConnection) -> None:
+    It adds the IDs of the logs that it changes to `changed`.
+    """
+
+    def __init__(self, database: SqlConnection, changed: set[bytes]) -> None:
         self._db = database
+        self._changed = changed
         self.reports = ErasureReports(database)
 
     def stored(self, log: Log, seq: int) -> bytes | None:
@@ -136,6 +140,7 @@ class TombstoneTable:
         if not deleted:
             return None
         ((data,),) = deleted
+        self._changed.add(log.id)
         sql = "INSERT INTO journal_tombstones VALUES (?, ?, ?, true)"
         self._db.execute(sql, (*key, tombstone_of(data)))
         freed_bytes = len(data) - TOMBSTONE_BYTES
@@ -151,6 +156,23 @@ class TombstoneTable:
         """Return (index, tombstone) for the withheld entries in a range."""
         sql = f"SELECT seq, data FROM journal_tombstones {_IN_RANGE} AND NOT is_erased"
         return self._db.rows(sql, (log.row, start, end))
+
+    def first_places(self, log: Log, end: int, limit: int) -> list[int]:
+        """Return the indexes of the first `limit` tombstones before index `end`."""
+        sql = f"SELECT seq FROM journal_tombstones {_IN_RANGE} ORDER BY seq LIMIT ?4"
+        return [seq for (seq,) in self._db.rows(sql, (log.row, 0, end, limit))]
+
+    def count_before(self, log: Log, end: int) -> tuple[int, int]:
+        """Count the erased and the withheld entries before index `end`."""
+        if not end:
+            return 0, 0
+        # Only a fork leaves tombstones from `end` on, so this rarely reads any.
+        ((erased, withheld),) = self._db.rows(
+            "SELECT erased - total(is_erased), withheld - total(NOT is_erased) FROM journal_logs"
+            " LEFT JOIN journal_tombstones ON log = id AND seq >= ?2 WHERE id = ?1",
+            (log.row, end),
+        )
+        return int(erased), int(withheld)
 
     def count_withheld(self, log: Log) -> int:
         return int(self._db.value("SELECT withheld FROM journal_logs WHERE id = ?", (log.row,)))
@@ -206,6 +228,7 @@ class TombstoneTable:
 
     def refresh(self, log: Log, start: int, end: int) -> None:
         """Recompute `unapplied` and `is_erased`, after entries or erasures in a range changed."""
+        self._changed.add(log.id)
         rest = (log.name.journal, log.name.author)
         self._db.execute(
             "UPDATE erasures SET unapplied ="

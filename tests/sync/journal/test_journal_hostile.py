@@ -19,6 +19,7 @@ from sync.journal.entry import (
     LogName,
 )
 from sync.journal.fork_search import SEARCHES_MAX, ForkSearch
+from sync.journal.link import LOOK_ROWS, LOOKED_MAX, PROBES_MAX
 from sync.journal.messages import (
     ATTESTATION_BYTES_MAX,
     ROWS_MAX,
@@ -37,7 +38,6 @@ from sync.journal.messages import (
     encode,
     parse,
 )
-from sync.journal.sharing import LOOK_ROWS, LOOKED_MAX, PROBES_MAX
 from sync.journal.wants import ASKED_MAX
 from sync.merkle import Frontier
 from sync.messages import LinkUp

@@ -5,8 +5,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
+from sync.journal.link import KNOWN_MAX
 from sync.journal.messages import Misbehaved
-from sync.journal.sharing import KNOWN_MAX
 from sync.journal.wants import WANTS_MAX
 from tests.sync.journal_mesh import Mesh
 

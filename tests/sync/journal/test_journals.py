@@ -13,6 +13,7 @@ from identity.envelope import Author, Kind, seal
 from sync.clock import Moment
 from sync.errors import JournalError
 from sync.journal.entry import Entry, LogName, Previous
+from sync.journal.link import SERVED_MAX
 from sync.journal.messages import (
     Digest,
     Entries,
@@ -28,7 +29,6 @@ from sync.journal.messages import (
     parse,
 )
 from sync.journal.reconciler import SOON_S
-from sync.journal.sharing import SERVED_MAX
 from sync.journal.summaries import Summary
 from sync.journal.writer import RELEASED_MAX
 from sync.messages import LinkRoom

@@ -7,10 +7,10 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
+from sync.journal.link import ANNOUNCE_S
 from sync.journal.messages import Effect, Entries, Have, Row, SendSync, encode, parse
 from sync.journal.push_tree import BRANCHES, PUSH_MAX, PushTree
 from sync.journal.reconciler import RECONCILE_S
-from sync.journal.sharing import ANNOUNCE_S
 from sync.journal.wants import RETRY_S
 from tests.sync.journal_mesh import Mesh, Node
 

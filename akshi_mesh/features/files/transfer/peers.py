@@ -12,7 +12,7 @@ from akshi_mesh.transport.streams.errors import StreamReset
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable
-from sync.journal.sharing import JournalLink
+from sync.journal.link import JournalLink
 from sync.journal.tables.files import FileRow, FileTable
 
 if TYPE_CHECKING:

@@ -1,0 +1,91 @@
+"""Store permits. A *permit* lets one peer supply the logs of one author that is not admitted.
+
+No rule can merge a revoked key's entries by itself, because nobody can tell from a signature
+whether the key's owner or its thief made it. So a permit has only two sources:
+
+- The **owner** has looked at a report, and permits that number of entries for a limited time. A
+  peer that lies, or a thief who keeps writing, therefore cannot turn it into a standing right.
+- The **informant** is the peer that first told this node of the revocation. It stopped accepting
+  the author before it told us, so whatever it has predates our knowledge, and needs no count.
+
+`tallies.py` ends a permit once the peer has nothing more to supply. Spec: docs/spec/tallies.md.
+"""
+# ruff: noqa: S608 - only constants are interpolated into SQL
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from sync.clock import DAY_MS
+from sync.journal.terms import JournalNode
+from sync.sql import SqlConnection
+
+OWNER_PERMIT_MS: Final = DAY_MS  # long enough for a station that connects once a day
+# This name does not start with `journal_`, because a repair must copy the table row by row.
+PERMITS_SCHEMA: Final = (
+    """CREATE TABLE IF NOT EXISTS permits (
+        peer BLOB NOT NULL, journal TEXT NOT NULL, node BLOB NOT NULL,
+        remaining INTEGER, until_ms INTEGER,  -- both are null for an informant
+        PRIMARY KEY (peer, journal, node)
+    ) STRICT, WITHOUT ROWID""",
+)
+_ONE: Final = "WHERE (peer, journal, node) = (?1, ?2, ?3)"
+
+
+class Permit(NamedTuple):
+    """A stored permit. `remaining` counts entries, and is None for an informant."""
+
+    author: JournalNode
+    remaining: int | None
+
+
+class PermitTable:
+    """The permits that this node holds. Change them in a transaction.
+
+    Attributes:
+        exceeded: For each peer and author, the size of a batch that did not fit the owner's permit.
+            A tally only gives a lower bound if each side has logs that the other lacks, and a batch
+            cannot be stored in part, so the next report must show at least this number.
+    """
+
+    def __init__(self, database: SqlConnection) -> None:
+        self._db = database
+        self.exceeded: dict[tuple[bytes, JournalNode], int] = {}
+
+    def of(self, peer: bytes) -> list[Permit]:
+        sql = "SELECT journal, node, remaining FROM permits WHERE peer = ? ORDER BY journal, node"
+        rows = self._db.rows(sql, (peer,))
+        return [Permit(JournalNode(journal, node), count) for journal, node, count in rows]
+
+    def grant(self, peer: bytes, author: JournalNode, count: int, *, now_ms: int) -> None:
+        """Permit `count` entries for the owner. This replaces an earlier permit."""
+        row = (peer, *author, count, now_ms + OWNER_PERMIT_MS)
+        self._db.execute("REPLACE INTO permits VALUES (?, ?, ?, ?, ?)", row)
+
+    def inform(self, peer: bytes, authors: Iterable[JournalNode]) -> None:
+        """Permit the informant `peer` to supply all that it has of `authors`."""
+        for author in authors:
+            sql = "INSERT OR IGNORE INTO permits VALUES (?, ?, ?, NULL, NULL)"
+            self._db.execute(sql, (peer, *author))
+
+    def covers(self, peer: bytes, author: JournalNode, count: int) -> bool:
+        """Return whether a permit covers a batch of `count` entries. A larger batch uses it up."""
+        sql = f"SELECT coalesce(remaining >= ?4, true) FROM permits {_ONE}"
+        is_covered = self._db.value(sql, (peer, *author, count))
+        if is_covered is not None and not is_covered:
+            self.exceeded[peer, author] = count
+            self.use(peer, author, count)
+        return bool(is_covered)
+
+    def use(self, peer: bytes, author: JournalNode, count: int) -> None:
+        sql = f"UPDATE permits SET remaining = max(0, remaining - ?4) {_ONE}"
+        self._db.execute(sql, (peer, *author, count))
+
+    def end(self, peer: bytes, author: JournalNode) -> None:
+        self._db.execute(f"DELETE FROM permits {_ONE}", (peer, *author))
+
+    def expire(self, peer: bytes, now_ms: int) -> None:
+        """End the owner's permits that have run out, or that a wrong clock dated too late."""
+        self._db.execute(
+            "DELETE FROM permits WHERE peer = ? AND until_ms NOT BETWEEN ?2 AND ?2 + 2 * ?3",
+            (peer, now_ms, OWNER_PERMIT_MS),
+        )
