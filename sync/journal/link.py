@@ -172,6 +172,18 @@ class JournalLink:
         """The `journals`, and the hidden journals of their erasures if the peer supports them."""
         return _with_erasures(self.journals) if self.reads_erasures else self.journals
 
+    @property
+    def digest_prefix(self) -> bytes:
+        """The bytes that a digest hashes before its rows: the names of the write-only journals.
+
+        A member that starts to read still has only its own logs. Without the prefix, a digest that
+        its keeper sent just before would match, and pass for a confirmation of the whole journal.
+        """
+        write_only = self.only_mine | self.only_theirs
+        if not (write_only and self.reads_tallies):
+            return b""
+        return b"".join(name.encode() + b"\0" for name in sorted(write_only & self.journals))
+
     def source(self, chain: bytes | None = None) -> EntrySource:
         """Describe this peer as the sender of entries that came with the membership `chain`."""
         return EntrySource(self.peer, chain, self.takes_all, self.my_terms.permits)

@@ -67,7 +67,7 @@ class JournalReconciler:
         self, link: JournalLink, comparison: Comparison, *, asks: bool = False
     ) -> messages.Digest:
         tally = self.tallies.hash_for(link, comparison)
-        return messages.Digest(comparison.rows.digest(), asks, tally)
+        return messages.Digest(comparison.rows.digest(link.digest_prefix), asks, tally)
 
     def is_quiet_turn(self, link: JournalLink, now: Moment) -> bool:
         """Return whether a metered link sends its periodic digest now."""

@@ -7,11 +7,13 @@ import pytest
 from sync.journal import shown
 from sync.journal.differences import OTHERS
 from sync.journal.link import TallyVerdict
+from sync.journal.members import NoFleets
 from sync.journal.messages import (
     TALLY_ROWS_MAX,
     AskTally,
     Cause,
     Digest,
+    LevelAsked,
     Names,
     PolicyChanged,
     TallyReply,
@@ -307,3 +309,28 @@ def test_tallies_differ_exactly_if_the_shown_entries_do(seed):
         assert bool(found) != is_same
         surplus = len(places(mesh, node)) - len(places(mesh, peer))
         assert sum(here - there for here, there, _ in found) == surplus
+
+
+class WriteOnly(NoFleets):
+    is_on = True
+
+    def is_write_only(self, peer, journal):
+        return self.is_on
+
+
+def test_a_late_digest_of_a_writers_own_logs_does_not_confirm_the_whole_journal():
+    mesh = Mesh(2)
+    keeper, member = mesh.nodes
+    member.members = WriteOnly()
+    member.start(mesh.now)
+    mesh.write(keeper, "of another member")
+    mesh.write(member, "own")
+    link(mesh, keeper, member)
+    mesh.settle(15)
+    late = sent(mesh, Digest)[-1]
+    member.members.is_on = False  # somebody starts to read
+    member.handle(PolicyChanged(), mesh.now)
+    member.handle(LevelAsked(keeper.id), mesh.now)
+    receive(mesh, member, keeper, late)
+    assert not member.engine.peers.is_level(keeper.id, "notes")
+    assert member.engine.tallies.verdict(keeper.id) is TallyVerdict.PENDING
