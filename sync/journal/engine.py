@@ -322,9 +322,8 @@ class JournalEngine(JournalWriter):
 
     def ask_tally(self, peer: bytes, now: Moment) -> list[Effect]:
         """Compare with a connected `peer` now for a caller, and ask for its tally if it differs."""
-        if link := self._sharing.links.get(peer):
-            link.tally.is_awaited = True
-        return self.ask_progress(peer, now)
+        link = self._sharing.links.get(peer)
+        return self.ask_progress(peer, now) + self.tallies.ask_for_caller(link, now) if link else []
 
     def permit(self, peer: bytes, author: JournalNode, count: int, now: Moment) -> list[Effect]:
         """Let `peer` supply `count` entries of an `author` that is not admitted, for the owner."""

@@ -49,7 +49,13 @@ class TallyState:
     is_asking: bool = False
     is_awaited: bool = False  # a command waits for the differences
     asked_at: float = -math.inf
+    repeats: int = 0  # consecutive answers that had the same authors and causes
     reminded_at: float = -math.inf  # when `Names` was last repeated because of a permit
+
+    def note_new_terms(self) -> None:
+        """Compare anew, because one side may have changed whom it accepts."""
+        self.verdict = TallyVerdict.PENDING
+        self.repeats = 0
 
     def for_next_link(self) -> "TallyState":
         """Return the part that outlives a link, so that reconnecting does not cost a tally."""

@@ -80,7 +80,7 @@ class JournalReconciler:
         first = link.theirs is None
         link.theirs = frozenset(names)
         link.undelivered = None
-        link.tally.verdict = TallyVerdict.PENDING
+        link.tally.note_new_terms()
         link.names_owed = not link.may_look(link.rows + len(names))
         if link.names_owed:
             return []
@@ -105,7 +105,8 @@ class JournalReconciler:
         """
         comparison = self.sharing.comparison(link)
         link.progress.last_unconfirmed = link.progress.unconfirmed(comparison.rows)
-        is_unsure = must_ask or link.progress.last_unconfirmed > 0 or _is_unsettled(link)
+        is_pending = link.reads_tallies and link.tally.verdict is TallyVerdict.PENDING
+        is_unsure = must_ask or link.progress.last_unconfirmed > 0 or is_pending
         digest = self._digest(link, comparison, asks=link.reads_members and is_unsure)
         if digest.wants_answer:
             link.progress.ask(digest.digest, comparison.rows, now.mono_s)
@@ -140,15 +141,15 @@ class JournalReconciler:
         if len(rows) <= KNOWN_MAX:  # any more would be evicted immediately
             for row in rows:
                 link.note_size(row.log, row.size)
-        was_same = link.tally.verdict is TallyVerdict.SAME
+        before = link.tally.verdict
         effects = self.tallies.on_match(link, comparison, theirs.tally, now)
-        is_same = not _is_unsettled(link)
+        is_same = not link.reads_tallies or link.tally.verdict is TallyVerdict.SAME
         link.quiet_digests.note_match(_quiet_state(theirs.digest, is_same=is_same), now.mono_s)
-        if is_same or theirs.wants_answer:
-            # The peer's digest makes ours unnecessary: idle links cost one message per period.
-            link.reconcile_at = self.next_reconcile(now)
-        elif was_same:  # the peer may not know yet that the tallies differ
-            self.reconcile_soon(link.peer, now)
+        # The peer's digest makes ours unnecessary: idle links cost one message per period. Thanks
+        # to the jitter, the two sides take turns, so each sees the other's tally now and then.
+        link.reconcile_at = self.next_reconcile(now)
+        if before not in (TallyVerdict.PENDING, link.tally.verdict) and not theirs.wants_answer:
+            self.reconcile_soon(link.peer, now)  # the peer may not know of the change yet
         return effects
 
     def on_have(self, link: JournalLink, have: messages.Have, now: Moment) -> list[Effect]:
@@ -246,11 +247,6 @@ class JournalReconciler:
                 return self.sharing.fork_found(frozen, proof.raw, is_new=is_new)
             case None:
                 return []
-
-
-def _is_unsettled(link: JournalLink) -> bool:
-    """Return whether the peer's next digest could end a reported or suspected difference."""
-    return link.reads_tallies and link.tally.verdict is not TallyVerdict.SAME
 
 
 def _quiet_state(digest: bytes, *, is_same: bool) -> bytes:

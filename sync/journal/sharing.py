@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from sync.hook import Hook
 from sync.journal import messages
 from sync.journal.entry import ERASURES, LOG_ID_BYTES, SIZE_MAX, LogName, base_journal
-from sync.journal.link import KNOWN_MAX, JournalLink, TallyVerdict, remember
+from sync.journal.link import KNOWN_MAX, JournalLink, remember
 from sync.journal.members import MemberPolicy
 from sync.journal.messages import (
     NAMES_MAX,
@@ -95,7 +95,7 @@ class Sharing:
         for_devices = self.names_for_devices(link)
         all_writers = tuple(sorted(link.takes_all))
         link.my_terms = self.terms_for(link)
-        link.tally.verdict = TallyVerdict.PENDING
+        link.tally.note_new_terms()
         names = messages.Names(link.mine, only_own, for_devices, all_writers)
         return link.send_effect(link.my_terms.added_to(names))
 

@@ -38,9 +38,13 @@ from sync.journal.terms import JournalNode
 from sync.journal.wants import Wants
 
 ASK_S: Final = 60.0  # between requests for a tally, which can have 35 KB
-ASK_FOR_CALLER_S: Final = 1.0  # the same while a command waits, so that it shows what it just did
+# The pause doubles up to this while only the numbers change. Otherwise each station of a star would
+# fetch the counts of all others every minute, which costs five times its other traffic.
+ASK_MAX_S: Final = 3_600.0
+ASK_FOR_CALLER_S: Final = 1.0  # the pause while a command waits, so that it shows what it just did
 IN_JOURNAL_MAX: Final = 1_024  # stored differences that a read of one journal examines
 TALLY_LOOK_ROWS: Final = 1_024  # the cost of sending or reading a tally, in the peer's work budget
+_REPEATS_MAX: Final = 6  # enough to reach ASK_MAX_S
 _EMPTY: Final = TallyReply()
 
 
@@ -149,12 +153,20 @@ class JournalTallies:
             return self._settle(link, self._compare(link, mine, theirs), now)
         return self._ask(link, now)
 
+    def ask_for_caller(self, link: JournalLink, now: Moment) -> list[Effect]:
+        """Request the rows that explain a known difference, or the next one that is found."""
+        state = link.tally
+        state.is_awaited = True
+        is_needed = state.verdict is TallyVerdict.DIFFERENT and not state.is_explained
+        return self._ask(link, now) if is_needed else []
+
     def _ask(self, link: JournalLink, now: Moment) -> list[Effect]:
         state = link.tally
         # Only the rows can show that a permit may end, which is worth their bytes on any link.
         if self.is_quiet(link.peer) and not (state.is_awaited or link.my_terms.permits):
             return []
-        if now.mono_s - state.asked_at < (ASK_FOR_CALLER_S if state.is_awaited else ASK_S):
+        pause_s = min(ASK_S * 2**state.repeats, ASK_MAX_S)
+        if now.mono_s - state.asked_at < (ASK_FOR_CALLER_S if state.is_awaited else pause_s):
             return []
         state.asked_at = now.mono_s
         state.is_asking = True
@@ -172,6 +184,8 @@ class JournalTallies:
         if not state.is_asking:
             return []
         state.is_asking = False
+        is_repeat = state.answer is not None and _outline(state.answer) == _outline(theirs)
+        state.repeats = min(state.repeats + 1, _REPEATS_MAX) if is_repeat else 0
         state.answer = theirs
         if state.verdict is not TallyVerdict.DIFFERENT or theirs.hash != state.peer_hash:
             return []  # something has changed since the digest, so wait for the next one
@@ -298,6 +312,10 @@ class JournalTallies:
         for difference in differences:
             self._store.differences.acknowledge(difference)
         return {difference.author.node for difference in differences}
+
+
+def _outline(tally: TallyReply) -> list[tuple[str, bytes, Cause]]:
+    return [(row.journal, row.node, row.cause) for row in tally.rows]
 
 
 def _row(author: JournalNode, shown: Shown, left_out: int) -> TallyRow:

@@ -126,14 +126,17 @@ def star(stations=2):
     return mesh, hub, *others
 
 
-def test_a_changing_tally_is_requested_once_a_minute():
-    mesh, *_, other = star()
+def test_a_tally_whose_numbers_keep_changing_is_requested_less_and_less_often():
+    mesh, hub, station, other = star()
     mesh.settle(15)
     mesh.sent.clear()
     for number in range(60):
         mesh.write(other, f"reading {number}")
-        mesh.settle(5)
-    assert 3 <= len(sent(mesh, AskTally)) <= 5
+        mesh.settle(20)
+    assert len(sent(mesh, AskTally)) == 4, "after 1, 2, 4 and 8 minutes"
+    mesh.perform(hub, hub.handle(PolicyChanged(), mesh.now))
+    mesh.settle(QUIET_S)
+    assert differences(station, hub) == {other.id: (0, 61, 61)}
 
 
 def test_a_metered_link_knows_that_it_differs_but_asks_only_for_a_caller():
