@@ -23,6 +23,7 @@ from akshi_mesh.features.devices.exchange import (
     TrustedSince,
     Welcome,
 )
+from akshi_mesh.features.devices.informants import DeviceInformants
 from akshi_mesh.features.devices.listing import GroupListing
 from akshi_mesh.features.devices.operations import JOIN_S, GroupIdentity
 from akshi_mesh.features.devices.removal import GroupRemovals, require_group, wait_briefly
@@ -73,6 +74,7 @@ class DevicesService:
             announce=node.notify.announce_device,
             on_removed=self._on_removed,
         )
+        self._informants = DeviceInformants(self._state, self.entries, node.trust, node.mesh)
         self.exchange = GroupExchange(
             self._state,
             node.key,
@@ -132,6 +134,11 @@ class DevicesService:
         """Update the devices' budgets now, because `agents add` checks them as its next step."""
         self.try_to(self.entries.apply)
         self.changed.notify()
+
+    def receive(self, peer: bytes, body: bytes) -> None:
+        """Handle a peer's message about the group. Raises like `GroupExchange.receive`."""
+        with self._informants.hearing_from(peer):
+            self.exchange.receive(peer, body)
 
     def _on_records(self, has_new_members: bool) -> None:
         if has_new_members:
@@ -295,11 +302,12 @@ class DevicesService:
         self.check_join(group.id)
         is_new = not self._state.members()
         distrusted = {}
-        if is_new:
-            self._state.held.discard(sponsor)
-            blocks = set(welcome.blocks if welcome else ()) - {sponsor, self._node.me}
-            distrusted = self.entries.inherit(blocks)
-        self._adopt(group)
+        with self._informants.hearing_from(sponsor, is_joining=is_new):
+            if is_new:
+                self._state.held.discard(sponsor)
+                blocks = set(welcome.blocks if welcome else ()) - {sponsor, self._node.me}
+                distrusted = self.entries.inherit(blocks)
+            self._adopt(group)
         own = group.members().get(self._node.me)
         if own is None:
             raise Denied(
@@ -403,7 +411,7 @@ def _largest_budget(node: NodeContext) -> DailySpend | None:
 def build(node: NodeContext) -> DevicesService:
     """Create the device group service, and register its handlers, hooks and tasks with `node`."""
     service = DevicesService(node)
-    node.router.on_message[DEVICES] = service.exchange.receive
+    node.router.on_message[DEVICES] = service.receive
     node.observers.append(service.exchange)
     node.trust.add_check(service.entries.refuse_removed)
     node.trust.listen(service.trust_changed)

@@ -58,8 +58,14 @@ class DeviceShares:
     def join(self) -> None:
         """Join each announced journal, unless it is in use here or the owner has unshared it.
 
-        Raises StorageUnavailable if the trust file cannot be written.
+        The informants of lost devices get their permits in the joined journals. An informant is
+        forgotten once its own announcement is handled, since it has nothing in later journals.
+
+        Raises StorageUnavailable if the trust file or the database cannot be written.
         """
+        database = self._engine.store.database
+        permits = self._engine.store.permits
+        informants = permits.remembered()
         for peer, names in self._engine.peers.offered_to_devices().items():
             if not self._trust.is_own_device(peer):
                 continue
@@ -70,6 +76,13 @@ class DeviceShares:
             joined = list(islice(filter(self._may_join, unknown), capacity))
             for name in joined:
                 store = store.with_device_journal(name, is_shared=True)
+            if joined and informants:  # first, so that the journals are announced with the permits
+                with database.transaction():
+                    for name in joined:
+                        permits.inform_remembered(name, self._trust.now_ms())
             self._trust.replace(store)
+            if names and peer in informants:
+                with database.transaction():
+                    permits.forget(peer)
             for name in joined:
                 log.info("journal.joined", journal=name, by=self._trust.name_of(peer))

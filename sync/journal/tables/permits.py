@@ -8,6 +8,9 @@ whether the key's owner or its thief made it. So a permit has only two sources:
 - The **informant** is the peer that first told this node of the revocation. It stopped accepting
   the author before it told us, so whatever it has predates our knowledge, and needs no count.
 
+A new device learns of lost devices before it joins any journal, so the table `informants` remembers
+who told it until `features/journal/device_shares.py` has joined that peer's journals.
+
 `tallies.py` ends a permit once the peer has nothing more to supply. Spec: docs/spec/tallies.md.
 """
 # ruff: noqa: S608 - only constants are interpolated into SQL
@@ -20,12 +23,18 @@ from sync.journal.terms import JournalNode
 from sync.sql import SqlConnection
 
 OWNER_PERMIT_MS: Final = DAY_MS  # long enough for a station that connects once a day
-# This name does not start with `journal_`, because a repair must copy the table row by row.
+# An own device announces its journals within seconds. If it has none, it is forgotten after this
+# time, so that it cannot supply a thief's entries to a journal that is shared much later.
+REMEMBERED_MS: Final = DAY_MS
+# No name starts with `journal_`, because a repair must copy these tables row by row.
 PERMITS_SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS permits (
         peer BLOB NOT NULL, journal TEXT NOT NULL, node BLOB NOT NULL,
         remaining INTEGER, until_ms INTEGER,  -- both are null for an informant
         PRIMARY KEY (peer, journal, node)
+    ) STRICT, WITHOUT ROWID""",
+    """CREATE TABLE IF NOT EXISTS informants (
+        node BLOB PRIMARY KEY, peer BLOB NOT NULL, since_ms INTEGER NOT NULL
     ) STRICT, WITHOUT ROWID""",
 )
 _ONE: Final = "WHERE (peer, journal, node) = (?1, ?2, ?3)"
@@ -66,6 +75,28 @@ class PermitTable:
         for author in authors:
             sql = "INSERT OR IGNORE INTO permits VALUES (?, ?, ?, NULL, NULL)"
             self._db.execute(sql, (peer, *author))
+
+    def remember(self, peer: bytes, nodes: Iterable[bytes], *, now_ms: int) -> None:
+        """Remember the informant of the lost devices `nodes`, for `inform_remembered`."""
+        for node in nodes:
+            sql = "INSERT OR IGNORE INTO informants VALUES (?, ?, ?)"
+            self._db.execute(sql, (node, peer, now_ms))
+
+    def remembered(self) -> set[bytes]:
+        """Return the informants that `remember` has stored."""
+        return {peer for (peer,) in self._db.rows("SELECT DISTINCT peer FROM informants")}
+
+    def inform_remembered(self, journal: str, now_ms: int) -> None:
+        """Give the remembered informants their permits in a journal that this node is joining."""
+        self._db.execute(
+            "INSERT OR IGNORE INTO permits SELECT peer, ?, node, NULL, NULL FROM informants"
+            " WHERE abs(? - since_ms) <= ?",
+            (journal, now_ms, REMEMBERED_MS),
+        )
+
+    def forget(self, peer: bytes) -> None:
+        """Stop remembering an informant. The permits that it already has stay."""
+        self._db.execute("DELETE FROM informants WHERE peer = ?", (peer,))
 
     def covers(self, peer: bytes, author: JournalNode, count: int) -> bool:
         """Return whether a permit covers a batch of `count` entries. A larger batch uses it up."""
