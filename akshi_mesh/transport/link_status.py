@@ -1,12 +1,12 @@
 """Remember why and since when each peer has no link, and describe it for the owner."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 import trio
 
 from akshi_mesh.transport.base import LinkInfo, LinkSink, LinkState
-from akshi_mesh.transport.errors import DialFailed, key_shared
+from akshi_mesh.transport.errors import DialFailed, PortClosed, key_shared
 from akshi_mesh.transport.live_link import LiveLink
 from akshi_mesh.transport.reconnect_policy import ReconnectPolicy
 from akshi_mesh.transport.refusal_policy import RefusalPolicy
@@ -20,6 +20,7 @@ class LinkStatus:
     policy: ReconnectPolicy
     refusals: RefusalPolicy
     sink: LinkSink
+    explained: Callable[[bytes], LinkInfo]  # `info`, with what the higher layers know
     failures: dict[bytes, DialFailed] = field(default_factory=dict)  # each peer's last failure
     stalls: Stalls = field(default_factory=Stalls)
     _down_since: dict[bytes, float] = field(default_factory=dict)
@@ -39,7 +40,9 @@ class LinkStatus:
         if last is None or had_way:  # a relay-only failure is less informative
             self.failures[peer] = failure
         if had_way and (last is None or last.topic != failure.topic):
-            hint = {"hint": failure.hint} if failure.hint else {}
+            # The transport's own hint says to start the peer, which is wrong if it has moved.
+            text = self.explained(peer).hint if isinstance(failure, PortClosed) else failure.hint
+            hint = {"hint": text} if text else {}
             self.sink.note("link.unreached", did=str(Did(peer)), why=str(failure), **hint)
 
     def note_key_shared(self, peer: bytes) -> None:

@@ -180,7 +180,7 @@ class Links:
         self._link_numbers = itertools.count(1)
         self._live: dict[int, LiveLink] = {}  # by number; for a moment, a peer may have two
         self._current: dict[bytes, LiveLink] = {}  # the link that each peer uses
-        self._status = LinkStatus(self._current, self._policy, self._refusals, sink)
+        self._status = LinkStatus(self._current, self._policy, self._refusals, sink, self.info)
         self._loop_shares: dict[bytes, LoopShare] = {}  # by quota owner, so new keys add no share
 
     def _add_hooks(self) -> None:

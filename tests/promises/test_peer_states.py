@@ -55,7 +55,7 @@ def test_stopped_peer_is_behind_and_unreachable_since_its_last_contact(mesh, com
 @pytest.mark.parametrize("command", ["peers", "status", "doctor"])
 def test_likeliest_remedy_is_given_once(mesh, command):
     said = mesh.ada.type(command)
-    assert (said.out + said.err).count("on the other machine") == 1
+    assert (said.out + said.err).count("trust add NAME --address") == 1
     assert "--listen" not in said.out + said.err
 
 
