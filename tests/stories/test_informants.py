@@ -61,7 +61,7 @@ def test_only_the_first_peer_that_reports_a_revocation_supplies_entries():
             laptop.process.stop()
 
             top.start(listen=address)
-            depot.type("peers", "ping", "top")  # dials without waiting for the backoff
+            depot.start()  # skips the backoff before its next dial
             wait_same(5, depot, top)
             world.wait_until(lambda: not permits(top), "end of the permit")
             top.start(listen=address)

@@ -17,11 +17,8 @@ def invite(server, node):
 
 
 def remedy(node, peer, cause):
-    def find():
-        node.type("peers", "ping", peer.name)  # dials without waiting for the backoff
-        return node.peer(peer.did)["cause"] == cause
-
-    world.wait_until(find, f"the cause {cause!r}")
+    node.start(listen="off")  # a restart skips the backoff before the next dial
+    world.wait_until(lambda: node.peer(peer.did)["cause"] == cause, f"the cause {cause!r}")
     return node.peer(peer.did)["remedy"]
 
 
@@ -64,9 +61,11 @@ def test_laptop_that_joined_since_the_backup_follows_its_hints(joined_as, monkey
             laptop.must("trust", "add", "server", "--address", server.address)
 
             hint = remedy(laptop, server, "unanswered")
-            for command in commands(hint.partition("restored")[2].partition("moved")[0]):
+            trust, *others = commands(hint.partition("restored")[2].partition("moved")[0])
+            server.must(*trust)
+            laptop.start(listen="off")
+            for command in others:
                 server.must(*command)
-                laptop.type("peers", "ping", "server")
             append(server, 1, prefix="restored")
             append(laptop, 1, prefix="waiting")
             wait_same(5, server, laptop)
