@@ -137,13 +137,19 @@ class Sharing:
         )
 
     def relayable(self, peer: bytes, node: bytes) -> set[str]:
-        """Return the journals in which `peer` may relay the entries of `node` as any writer's."""
+        """Return the journals in which `peer` would become the informant if `node` were revoked.
+
+        Without `writers:NAME`, `node` must be a writer here. An own device could otherwise get a
+        removed writer's entries accepted by revoking its key.
+        """
         link = self.links.get(peer)
         policy = self._policy
         return {
             journal
             for journal in (link.mine if link and peer != node else ())
-            if policy.takes_all_writers(peer, journal) and not policy.is_barred(journal, node)
+            if self.may_inform(peer, journal)
+            and not policy.is_barred(journal, node)
+            and (policy.takes_all_writers(peer, journal) or policy.author_admitted(journal, node))
         }
 
     def withdraw_refusals(self, name: LogName) -> list[Effect]:

@@ -234,12 +234,16 @@ class JournalTallies:
         if self._wants.is_asking(link.peer):
             return []  # the permitted entries may be on their way
         lacking = {found.author for found in differences if found.lacking or found.author == OTHERS}
+        # A digest does not say which journals it covers. One that the peer sent before it shared a
+        # journal matches ours if we compare nothing in that journal, and so proves nothing.
+        compared = {source.journal for source in self._sharing.comparison(link).compared}
         is_stalled = False
         for author, remaining in self._store.permits.of(link.peer):
             if author not in link.my_terms.permits or author.journal not in link.journals:
                 continue  # the tally says nothing about this permit
             if remaining == 0 or lacking.isdisjoint({author, OTHERS}):
-                self._store.permits.end(link.peer, author)
+                if remaining == 0 or author.journal in compared:
+                    self._store.permits.end(link.peer, author)
             else:
                 is_stalled = True
         # The peer has entries that it does not offer, so our `Names` may have been lost.

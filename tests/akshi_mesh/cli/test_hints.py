@@ -446,6 +446,7 @@ ELSEWHERE = {  # other tests run these as printed
     "grant remove X": "tests/akshi_mesh/features/backups/test_backup.py",
     "init": "tests/cli/first.txt",
     "init --home NEW": "tests/cli/first.txt",
+    "trust add NAME --address HOST:PORT": "tests/stories/test_moved_peer.py",
     "devices accept NAME": "tests/akshi_mesh/features/devices/test_commands.py",
     "devices accept X": "tests/akshi_mesh/features/devices/test_commands.py",
     "devices add NAME": "tests/akshi_mesh/features/devices/test_commands.py",
