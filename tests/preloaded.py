@@ -19,7 +19,10 @@ LATE_MODULES = (
     *(f"akshi_mesh.assistant.memory.{name}" for name in ("adding", "hidden_facts", "history")),
     *(f"akshi_mesh.assistant.memory.{name}" for name in ("offers", "port", "recall")),
     *(f"akshi_mesh.features.journal.{name}" for name in ("device_shares", "erasing", "following")),
-    *(f"akshi_mesh.features.journal.{name}" for name in ("gaps", "purging", "retention")),
+    *(
+        f"akshi_mesh.features.journal.{name}"
+        for name in ("decisions", "gaps", "purging", "retention")
+    ),
     "akshi_mesh.assistant.ports",
     "akshi_mesh.cli.passphrase",
     "akshi_mesh.features.agents.changes.grant_warnings",

@@ -29,6 +29,7 @@ class TaskCounts(TypedDict):
 PeerCondition = Literal[
     "up_to_date", "behind", "connected", "blocked", "offline", "unreachable", "idle"
 ]
+ComparisonResult = Literal["same", "different", "pending", "partial"]
 
 
 class JournalGap(TypedDict):
@@ -36,6 +37,32 @@ class JournalGap(TypedDict):
 
     text: str
     hint: str
+
+
+class PeerGap(TypedDict):
+    """Something that this node or a peer lacks. `hint` may suggest a fix.
+
+    Attributes:
+        kind: The cause, as listed in docs/reference/journals.md. More kinds may be added.
+        authors: The DIDs of the first five nodes whose entries differ, of `author_count`.
+        entries: An estimate of the entries that only one side shows.
+        entries_here: The number of these authors' entries that this node shows.
+        entries_there: The number that the peer claims to show.
+        is_acknowledged: Whether the owner has run `journal acknowledge`.
+        is_warning: Whether `doctor` warns. If the key is absent, it warns if there is a hint.
+    """
+
+    text: str
+    hint: str
+    kind: NotRequired[str]
+    journal: NotRequired[str]
+    authors: NotRequired[list[str]]
+    author_count: NotRequired[int]
+    entries: NotRequired[int]
+    entries_here: NotRequired[int]
+    entries_there: NotRequired[int]
+    is_acknowledged: NotRequired[bool]
+    is_warning: NotRequired[bool]
 
 
 class PeerFiles(TypedDict):
@@ -75,7 +102,11 @@ class PeerInfo(TypedDict):
             `compared_ms`. Until a journal is compared after a start, only this node's entries
             count, and it is null if none is known to be missing.
         unaccepted: Journals that this node offers and the peer has not accepted.
-        gaps: What this node has lost, lacks or leaves out of the journals that both share.
+        gaps: What either node has lost, lacks or leaves out of the journals that both share.
+        comparison: Whether both nodes show the `same` entries or `different` ones. It is `pending`
+            if they have not compared since the last change, `partial` if the peer is too old to
+            compare what it refuses or has erased, and null if they share no journal.
+        remarks: The settings under which the nodes differ on purpose, such as `keep`.
         files: Null if this node has no files.
     """
 
@@ -108,7 +139,9 @@ class PeerInfo(TypedDict):
     compared_ms: NotRequired[int | None]
     unaccepted: NotRequired[list[str]]
     refused_journals: NotRequired[list[str]]
-    gaps: NotRequired[list[JournalGap]]
+    gaps: NotRequired[list[PeerGap]]
+    comparison: NotRequired[ComparisonResult | None]
+    remarks: NotRequired[list[str]]
     files: NotRequired[PeerFiles | None]
 
 

@@ -8,6 +8,8 @@ from akshi_mesh.cli import output
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import PeerInfo
 
+UP_TO_DATE = "up to date"
+WITH_GAPS = "synced with gaps"
 _FOUND_BY = {"lan": "found on the local network", "peers": "reported by peers"}
 
 
@@ -78,13 +80,39 @@ def describe_backlog(peer: "PeerInfo") -> str:
                 parts.append(f"{output.plural(count, 'file')} to {verb} ({left} left)")
         if files["is_full"]:
             parts.append("it has no space for files")
+    if parts and peer.get("comparison") == "different":
+        parts.insert(0, WITH_GAPS)  # a peer that refuses this node's entries stays behind
     if parts or entries is None:
         return ", ".join(parts)
-    return "synced with gaps" if peer.get("gaps") else "up to date"
+    state = sync_state(peer)
+    remarks = sync_remarks(peer) if state == UP_TO_DATE else ""
+    return f"{state} ({remarks})" if remarks else state
 
 
-def gap_hints(peer: "PeerInfo") -> list[str]:
-    return list(dict.fromkeys(gap["hint"] for gap in peer.get("gaps", ()) if gap["hint"]))
+def sync_state(peer: "PeerInfo") -> str:
+    """Name the state of a peer that has confirmed all entries that it accepts."""
+    if peer.get("gaps") or peer.get("comparison") == "different":
+        return WITH_GAPS
+    return "comparison pending" if peer.get("comparison") == "pending" else UP_TO_DATE
+
+
+def sync_remarks(peer: "PeerInfo") -> str:
+    """Say what "up to date" does not cover on this link, or return an empty string."""
+    partial = ["partial comparison"] if peer.get("comparison") == "partial" else []
+    return ", ".join((*partial, *peer.get("remarks", ())))
+
+
+def needs_comparison(peer: "PeerInfo") -> bool:
+    """Return whether the `peers` operation, which compares first, may give a newer state."""
+    if peer["state"] != "linked":
+        return False
+    is_pending = peer.get("comparison") == "pending" and not peer.get("entries_behind")
+    return is_pending or peer.get("comparison") == "different"
+
+
+def gap_hints(peer: "PeerInfo", *, only_warnings: bool = False) -> list[str]:
+    gaps = (gap for gap in peer.get("gaps", ()) if gap.get("is_warning", True) or not only_warnings)
+    return list(dict.fromkeys(gap["hint"] for gap in gaps if gap["hint"]))
 
 
 def remedy_of(peer: "PeerInfo") -> str:

@@ -43,6 +43,7 @@ class TallyState:
 
     verdict: TallyVerdict = TallyVerdict.PENDING
     peer_hash: bytes | None = None  # from the last matching digest
+    own_hash: bytes | None = None  # this node's, at that time
     answer: messages.TallyReply | None = None  # the last one, which may have another hash
     differences: list[Difference] | None = None  # None until they are first known in this run
     is_explained: bool = False  # `differences` belongs to the last matching digest

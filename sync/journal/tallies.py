@@ -145,6 +145,7 @@ class JournalTallies:
             state.verdict = TallyVerdict.PENDING
             return []
         state.verdict = TallyVerdict.SAME if mine.hash == peer_hash else TallyVerdict.DIFFERENT
+        state.own_hash = mine.hash
         state.is_explained = False
         if state.verdict is TallyVerdict.SAME:
             return self._settle(link, [], now)
@@ -274,9 +275,12 @@ class JournalTallies:
         if link is None or not link.journals:
             return True
         verdict = self.verdict(peer)
-        return verdict is not TallyVerdict.PENDING and (
-            verdict is not TallyVerdict.DIFFERENT or link.tally.is_explained
-        )
+        if verdict is not TallyVerdict.DIFFERENT:
+            return verdict is not TallyVerdict.PENDING
+        if link.tally.is_explained and self._sharing.log_count <= BACKLOG_LOGS_MAX:
+            mine = self.own_tally(link, self._sharing.comparison(link))
+            return mine is not None and mine.hash == link.tally.own_hash
+        return link.tally.is_explained
 
     def with_peer(self, peer: bytes) -> list[Difference]:
         """Return the last known differences with `peer`, sorted by journal and author.

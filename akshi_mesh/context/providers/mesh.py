@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 if TYPE_CHECKING:
-    from akshi_mesh.api.shapes import JournalGap, PeerFiles, PoolInfo
+    from akshi_mesh.api.shapes import PeerFiles, PeerGap, PoolInfo
     from akshi_mesh.context.providers.agents import Encoder
     from akshi_mesh.transport.broker_session import BrokerSession
     from akshi_mesh.transport.broker_url import BrokerUrl
@@ -168,5 +168,8 @@ class JournalProvider(Protocol):
     async def fetch_from_keepers(self, journal: str) -> object:
         """Fetch a journal's entries from its keepers, if any, waiting a few seconds."""
 
-    def gaps_with(self, peer: bytes) -> list[JournalGap]:
+    def gaps_with(self, peer: bytes) -> list[PeerGap]:
         """Return what is missing from the journals that are shared with `peer`."""
+
+    def remarks_on(self, peer: bytes) -> list[str]:
+        """Name the settings under which this node and `peer` differ on purpose."""

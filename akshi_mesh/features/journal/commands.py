@@ -36,6 +36,7 @@ from akshi_mesh.errors import OperatorError, Refused, Unreachable, UsageError
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.batches import BatchSender, batches_of
 from akshi_mesh.features.journal.erase_command import erase
+from akshi_mesh.features.journal.gap_commands import acknowledge, refetch
 from akshi_mesh.features.journal.operations import (
     EntryInfo,
     EntryPage,
@@ -71,8 +72,8 @@ def register(app: CommandGroup) -> None:
     derived_command(app, operations.share, _show_shared)
     derived_command(app, operations.accept, _show_shared)
     operation_command(app, operations.unshare, lambda done: output.print_lines(done["note"]))
-    derived_command(app, operations.refetch, _show_refetched)
-    operation_command(app, operations.acknowledge, lambda done: output.print_lines(done["note"]))
+    command(app, "refetch")(refetch)
+    command(app, "acknowledge")(acknowledge)
     command(app, "proof")(proof)
     command(app, "drop")(drop)
     app.rename("drop", "remove")
@@ -240,17 +241,6 @@ def _note_backlogs(action: str, backlogs: dict[str, int]) -> None:
     for consumer, count in backlogs.items():
         entries = output.plural(count, "entry")
         output.note(f"{action} {entries} that the consumer {consumer} has not handled")
-
-
-def _show_refetched(session: Session, result: operations.RefetchedJournal, _: Given) -> None:
-    text = f"{result.journal}: {output.plural(result.entries, 'entry')} fetched"
-    session.answer(result, text=text)
-    if result.missing:
-        missing = output.plural(result.missing, "entry")
-        output.note(f"{missing} still missing; the node will ask each peer that connects")
-        output.hint("akshi-node peers")
-    if result.keep:
-        output.note(f'keep = "{result.keep}" removes any entries over that limit again')
 
 
 def _show_shared(session: Session, shared: SharedJournal, given: Given) -> None:

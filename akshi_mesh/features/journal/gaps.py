@@ -1,25 +1,31 @@
 """Tell the owner which entries of shared journals this node lacks, has lost, or may lose.
 
-`status`, `peers`, `doctor` and the dashboard all take their words from here.
+`status`, `peers`, `doctor` and the dashboard all take their words from here. `differences.py` adds
+the entries in which this node and a peer differ.
 """
 
 import shlex
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Final
 
-from akshi_mesh.api.shapes import JournalGap
+from akshi_mesh.api.shapes import JournalGap, PeerGap
 from akshi_mesh.cli.output import plural
 from akshi_mesh.config.model import JournalConfig
 from akshi_mesh.context.trusted_nodes import TrustedNodes
+from akshi_mesh.features.journal.differences import DifferenceGroup, DifferenceReports
 from akshi_mesh.features.journal.notes import COMPARE_CLOCKS, SHOWN_MAX
 from akshi_mesh.features.journal.retention import JournalTrimmer
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.keys import Did
 from sync.clock import DAY_MS
+from sync.journal.differences import Difference, Holding
 from sync.journal.engine import JournalEngine
 from sync.journal.erasures import DAILY_MAX
+from sync.journal.link import TallyVerdict
 from sync.journal.quota import RAISE_QUOTA, describe_quota
+from sync.journal.remedies import Remedy
+from sync.journal.terms import JournalNode
 from sync.journal.view import AHEAD_MAX, JournalView
 from sync.storage.database import Database
 
@@ -50,37 +56,94 @@ class JournalGaps:
     _: KW_ONLY
     trust: TrustedNodes
     journals: Callable[[], Sequence[JournalConfig]]
+    differences: DifferenceReports = field(init=False)
     _absent: dict[str, tuple[int, int]] = field(default_factory=dict, init=False)
     _counted_at: int = field(default=-1, init=False)  # the database's write count
 
-    def with_peer(self, peer: bytes) -> list[JournalGap]:
+    def __post_init__(self) -> None:
+        self.differences = DifferenceReports(self.database, self.engine, self.trust)
+
+    def with_peer(self, peer: bytes) -> list[PeerGap]:
         """Return what is missing, although this node and `peer` may have nothing to exchange."""
         shared = self.engine.peers.shared_with(peer)
-        gaps = [*self._over_quota(peer), *self._waiting_erasures(shared)]
+        groups = self.differences.groups(peer)
+        gaps = _of_kind("quota", self._over_quota(peer))
         for journal in sorted(shared):
-            gaps += self._of_older_peer(peer, journal)
-            gaps += self._lost(journal)
-            gaps += self.removed(journal)
-            if lacking := self.absent_from(journal)[1]:
-                text = f"this node lacks {plural(lacking, 'older entry')} of {journal!r}"
-                hint = f"if no peer has them: akshi-node journal acknowledge {journal}"
-                gaps.append({"text": text, "hint": hint})
-        strangers = [
-            (journal, node)
-            for journal, node in self.engine.peers.left_out(peer)
-            if not self.trust.covers(node, "reader", journal)
-            and not self.trust.store.is_revoked(node)
+            gaps += _of_kind("older_peer", self._of_older_peer(peer, journal), journal)
+            gaps += _of_kind("lost", self._lost(journal), journal)
+            gaps += _of_kind("removed", self.removed(journal), journal)
+            gaps += _of_kind("missing", self._missing(journal, groups), journal)
+        # The gaps above already cover the holes that the owner has not acknowledged.
+        groups = [
+            group
+            for group in groups
+            if group.remedy is not Remedy.HOLES
+            or group.journal not in shared
+            or not any(self.absent_from(group.journal))
         ]
-        for journal, node in strangers[:SHOWN_MAX]:
+        gaps += self.differences.gaps(peer, groups)
+        # A peer that has not applied an erasure either shows no difference.
+        covered = {(group.journal, group.signer) for group in groups}
+        gaps += _of_kind("erasures", self._waiting_erasures(shared, covered))
+        return gaps + self._left_out(peer)
+
+    def _missing(self, journal: str, groups: Iterable[DifferenceGroup]) -> Iterator[JournalGap]:
+        """Describe the holes in `journal`, except those that need a permit to be filled."""
+        lacking = self.absent_from(journal)[1] - sum(
+            min(found.here.hidden, found.lacking)
+            for group in groups
+            if group.journal == journal and group.remedy is Remedy.REFETCH
+            for found in group.differences
+        )
+        if lacking > 0:
+            text = f"this node lacks {plural(lacking, 'older entry')} of {journal!r}"
+            hint = f"if no peer has them: akshi-node journal acknowledge {journal}"
+            yield {"text": text, "hint": hint}
+
+    def untallied_strangers(self, peer: bytes) -> list[Difference]:
+        """Return the authors that a peer without tallies has, and this node never accepted.
+
+        Their number of entries is unknown. A barred author is omitted, because nothing can fetch
+        its entries from such a peer, and the owner must not be told to trust it again.
+        """
+        engine = self.engine
+        if engine.tallies.verdict(peer) is not TallyVerdict.UNSUPPORTED:
+            return []
+        on_purpose = engine.store.differences.own_writers_only()
+        return [
+            Difference(peer, JournalNode(journal, node), Holding(), Holding(), lacking=1)
+            for journal, node in engine.peers.left_out(peer)
+            if journal not in on_purpose
+            and not engine.remedies.policy.is_barred(journal, node)
+            and node not in self.trust.former_devices()
+            and not engine.sharing.logs.written_on(node, [journal])  # a removed writer's new agent
+        ]
+
+    def _left_out(self, peer: bytes) -> list[PeerGap]:
+        strangers = self.untallied_strangers(peer)
+        gaps: list[PeerGap] = []
+        for found in strangers[:SHOWN_MAX]:
+            journal, node = found.author
+            is_acknowledged = self.engine.store.differences.is_acknowledged(found)
             text = f"the author {self.trust.name_of(node)} is left out of {journal!r}"
             allow = f"akshi-node trust add {Did(node)} --allow journal:{journal}"
-            gaps.append({"text": text, "hint": f"if you trust that author: {allow}"})
+            gaps.append(
+                {
+                    "text": f"{text} (acknowledged)" if is_acknowledged else text,
+                    "hint": "" if is_acknowledged else f"if you trust that author: {allow}",
+                    "kind": "left_out",
+                    "journal": journal,
+                    "authors": [str(Did(node))],
+                    "author_count": 1,
+                    "is_acknowledged": is_acknowledged,
+                }
+            )
         if len(strangers) > SHOWN_MAX:
-            gaps.append({"text": "more authors are left out", "hint": ""})
+            gaps.append({"text": "more authors are left out", "hint": "", "kind": "unlisted"})
         return gaps
 
-    def acknowledge(self, journal: str) -> str:
-        """Stop reporting the journal's present gaps and losses, and return a confirmation."""
+    def acknowledge(self, journal: str) -> int:
+        """Stop reporting the journal's present holes and losses, and count the missing entries."""
         with self.database.transaction():
             logs = f"SELECT key, size, removed FROM journal_logs {_INCOMPLETE}"  # noqa: S608
             for sql in (
@@ -89,8 +152,16 @@ class JournalGaps:
                 "DELETE FROM journal_late WHERE journal = ?",
             ):
                 self.database.execute(sql, (journal,))
-        count = sum(JournalView(self.database).absent(journal))
-        return f"{journal}: {plural(count, 'missing entry')} acknowledged"
+        return sum(JournalView(self.database).absent(journal))
+
+    def forget_acknowledgments(self, journal: str) -> None:
+        """Report the journal's holes and differences again. This needs a transaction."""
+        logs = f"SELECT key FROM journal_logs {_INCOMPLETE}"  # noqa: S608
+        for sql in (
+            f"DELETE FROM journal_known_gaps WHERE key IN ({logs})",  # noqa: S608
+            "DELETE FROM acknowledged_differences WHERE journal = ?",
+        ):
+            self.database.execute(sql, (journal,))
 
     def removed(self, journal: str) -> Iterator[JournalGap]:
         """Describe the entries that this node removed, unless its `keep` accounts for them."""
@@ -152,10 +223,13 @@ class JournalGaps:
         for text in texts:
             yield {"text": text, "hint": f"upgrade {self.trust.name_of(peer)}"}
 
-    def _waiting_erasures(self, journals: Collection[str]) -> Iterator[JournalGap]:
+    def _waiting_erasures(
+        self, journals: Collection[str], covered: Collection[tuple[str, bytes | None]] = ()
+    ) -> Iterator[JournalGap]:
         erasures = self.engine.erasures
         counts = erasures.waiting() if journals else {}
-        for journal, node in sorted(key for key in counts if key[0] in journals)[:SHOWN_MAX]:
+        waiting = sorted(key for key in counts if key[0] in journals and key not in covered)
+        for journal, node in waiting[:SHOWN_MAX]:
             name = "self" if node == erasures.me else self.trust.name_of(node)
             why = "but this node no longer trusts that author"
             if erasures.may_erase(journal, node):
@@ -196,3 +270,10 @@ class JournalGaps:
             ((removed, lacking),) = self.database.rows(_UNACKNOWLEDGED, (journal,))
             self._absent[journal] = (int(removed), int(lacking))
         return self._absent[journal]
+
+
+def _of_kind(kind: str, gaps: Iterable[JournalGap], journal: str = "") -> list[PeerGap]:
+    described = [PeerGap(text=gap["text"], hint=gap["hint"], kind=kind) for gap in gaps]
+    for gap in described if journal else ():
+        gap["journal"] = journal
+    return described

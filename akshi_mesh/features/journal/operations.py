@@ -208,6 +208,28 @@ class RefetchedJournal:
     keep: str
 
 
+RefetchOutcome = Literal["complete", "exceeded", "ended", "offline", "waiting"]
+
+
+@dataclass(frozen=True, slots=True)
+class RefetchedAuthor:
+    """The result of letting one peer supply the entries of an author that is not accepted.
+
+    Attributes:
+        permitted: the number of entries that the last report showed.
+        entries: the number that have arrived.
+        outcome: `complete`; `exceeded` if the peer has more than were permitted; `ended` if it has
+            fewer; `offline` or `waiting` if it may still send the rest, within 24 hours.
+    """
+
+    journal: str
+    author: str
+    peer: str
+    permitted: int
+    entries: int
+    outcome: RefetchOutcome
+
+
 @dataclass(frozen=True, slots=True)
 class ErasedEntry:
     """An entry that is erased, or is about to be.
@@ -371,14 +393,17 @@ async def backlogs(journals: "JournalService", journal: str) -> dict[str, int]:
 
 
 @operations.changes()
-async def acknowledge(journals: "JournalService", journal: str) -> Done:
-    """Stop warning about a journal's missing entries.
+async def acknowledge(
+    journals: "JournalService", journal: str, *, other_writers: bool = False, undo: bool = False
+) -> Done:
+    """Stop warning about a journal's missing entries, and those that differ from a peer's.
 
-    The node still fetches missing entries if a peer has them, and reports any new gap.
-
-    Example: akshi-node journal acknowledge notes
+    `other_writers` instead stops comparing the authors that this node has never accepted, including
+    future ones. `undo` withdraws both.
     """
-    return {"note": journals.acknowledge(journal)}
+    if other_writers and undo:
+        raise BadRequest("--undo also ends --other-writers, so pass only one of them")
+    return {"note": journals.acknowledge(journal, other_writers=other_writers, undo=undo)}
 
 
 @operations.reads(timeout_s=PATIENT_S)
@@ -409,11 +434,16 @@ async def approve_erasures(journals: "JournalService", journal: str, peer: str, 
 
 @operations.changes(timeout_s=PATIENT_S)
 async def refetch(journals: "JournalService", journal: str) -> RefetchedJournal:
-    """Fetch removed or missing entries from peers again.
-
-    Example: akshi-node journal refetch notes
-    """
+    """Fetch removed or missing entries from peers again."""
     return await journals.refetch(journal)
+
+
+@operations.changes(timeout_s=PATIENT_S)
+async def refetch_author(
+    journals: "JournalService", journal: str, author: str, peer: str
+) -> RefetchedAuthor:
+    """Accept from one peer, once, the reported number of entries by a former writer."""
+    return await journals.decisions.refetch(journal, author, peer)
 
 
 @operations.changes(for_clients=True)

@@ -10,7 +10,7 @@ import trio
 
 from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.api.operation import OWNER, Caller
-from akshi_mesh.api.shapes import JournalGap, JournalInfo, JournalShare
+from akshi_mesh.api.shapes import JournalInfo, JournalShare, PeerGap
 from akshi_mesh.config.model import Config, JournalConfig, Scope
 from akshi_mesh.context.providers.agents import Encoder
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee
@@ -60,6 +60,7 @@ from sync.tag_index import TagIndex
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
     from akshi_mesh.context.stopped_node import StoppedNode
+    from akshi_mesh.features.journal.decisions import DifferenceDecisions
     from akshi_mesh.features.journal.delivery import JournalDelivery
     from akshi_mesh.features.journal.erasing import JournalEraser
     from akshi_mesh.features.journal.following import JournalFollowers
@@ -130,6 +131,7 @@ class JournalService:
     owner_redaction: Callable[[], Redaction] = lambda: NO_REDACTION
     sharing: JournalSharing = field(init=False)  # only set on a running node
     eraser: "JournalEraser" = field(init=False)  # only set on a running node
+    decisions: "DifferenceDecisions" = field(init=False)  # only set on a running node
     append_files: "Callable[..., Written]" = field(init=False)  # see `FileUploads.append`
     build_delivery: "Callable[[], JournalDelivery]" = field(init=False)  # likewise
     _last_search: tuple[object, SearchResult] = field(
@@ -232,8 +234,11 @@ class JournalService:
         places = await self.journal_search.places(nonce)
         return JournalView(self.database).why(places, now_ms=self.clock().wall_ms)
 
-    def gaps_with(self, peer: bytes) -> list[JournalGap]:
+    def gaps_with(self, peer: bytes) -> list[PeerGap]:
         return self.gaps.with_peer(peer) if self.gaps else []
+
+    def remarks_on(self, peer: bytes) -> list[str]:
+        return self.gaps.differences.remarks(peer) if self.gaps else []
 
     def has_used_records(self, journal: str) -> bool:
         return has_used_records(self.database, journal)
@@ -248,10 +253,18 @@ class JournalService:
         if journal not in JournalView(self.database).journals():
             raise NotFound(f"journal {journal[:64]!r} not found", hint="akshi-node journal list")
 
-    def acknowledge(self, journal: str) -> str:
-        assert self.gaps is not None, "the node runs"
-        self._require(journal)
-        return self.gaps.acknowledge(journal)
+    def acknowledge(self, journal: str, *, other_writers: bool = False, undo: bool = False) -> str:
+        assert self.mesh is not None, "the node runs"
+        is_announced = any(
+            journal in mine for mine, _ in self.mesh.journals.peers.announced().values()
+        )
+        if not (is_announced or self.is_shared(journal)):  # it may have no entry here yet
+            self._require(journal)
+        if undo:
+            return self.decisions.undo(journal)
+        if other_writers:
+            return self.decisions.leave_out_other_writers(journal)
+        return self.decisions.acknowledge(journal)
 
     def backlogs(self, journal: str) -> dict[str, int]:
         assert self.mesh is not None, "the node runs"
@@ -494,8 +507,8 @@ class JournalService:
 
 
 def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
+    from akshi_mesh.features.journal.decisions import DifferenceDecisions
     from akshi_mesh.features.journal.erasing import JournalEraser
-    from akshi_mesh.features.journal.gaps import JournalGaps
     from akshi_mesh.features.journal.purging import JournalPurger
     from akshi_mesh.features.journal.retention import JournalTrimmer  # loads the engines
 
@@ -522,10 +535,7 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
     node.mesh.journals.sharing.is_trimmed.fill(
         lambda journal: has_limit(node.database, service.journals, journal)
     )
-    gaps = JournalGaps(
-        node.database, node.mesh.journals, trimmer, trust=node.trust, journals=trimmer.journals
-    )
-    node.warnings += gaps.status_lines, partial(old_peer_warnings, node)
+    gaps = _build_gaps(node, trimmer)
     keepers = _build_keepers(node, policy)
     service: JournalService = JournalService(
         node.database,
@@ -545,6 +555,7 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         started_s=now().mono_s,
         owner_redaction=CurrentRedaction(node.all_secrets, node.key.seed, with_parts=True),
     )
+    service.decisions = DifferenceDecisions(node.mesh, node.trust, node.audit, gaps)
     service.eraser = JournalEraser(node.mesh, node.trust, node.home.database_path, service.ask)
     node.warnings.append(service.eraser.warnings)
     service.append_files = lambda *args, **kwargs: node.files.uploads.append(*args, **kwargs)
@@ -563,6 +574,16 @@ def _author_name(node: "NodeContext", public_key: bytes) -> str:
         if key.public_key == public_key:
             return f"self/{name}"
     return "self" if public_key == node.me else node.trust.store.name_of(public_key)
+
+
+def _build_gaps(node: "NodeContext", trimmer: "JournalTrimmer") -> "JournalGaps":
+    from akshi_mesh.features.journal.gaps import JournalGaps
+
+    gaps = JournalGaps(
+        node.database, node.mesh.journals, trimmer, trust=node.trust, journals=trimmer.journals
+    )
+    node.warnings += gaps.status_lines, partial(old_peer_warnings, node)
+    return gaps
 
 
 def _build_delivery(node: "NodeContext", policy: "KeeperPolicy") -> "JournalDelivery":

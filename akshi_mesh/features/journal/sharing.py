@@ -204,6 +204,9 @@ class JournalSharing:
             self.share(journal, str(Did(peer)))
         if all_writers:
             give_right(self.trust, peer, Right("writers", journal))
+            with self.mesh.transaction():  # this ends `journal acknowledge --other-writers`
+                engine.store.differences.set_own_writers_only(journal, is_set=False)
+                self.mesh.after_commit(engine.update_terms())
         return replace(self._shared(journal, peer), all_writers=all_writers)
 
     def why_private(self, journal: str) -> str:

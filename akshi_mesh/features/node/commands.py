@@ -35,6 +35,7 @@ from akshi_mesh.errors import Refused, Unreachable
 from akshi_mesh.features.node import operations
 from akshi_mesh.features.node.doctor import apparmor, doctor, microvm
 from akshi_mesh.features.node.operations import ConfigChange, Reloaded
+from akshi_mesh.features.node.present_status import present_status
 from akshi_mesh.process.crash import crash_warnings, last_crash
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.home import LINUX, Home, HomeBusy
@@ -93,7 +94,7 @@ def status(
         command_hooks().approvals.print_open(session)
         return
     try:
-        now = session.call(operations.status)
+        now = present_status(session)
     except Unreachable:
         from sync.storage.migrations import protected_copy
 

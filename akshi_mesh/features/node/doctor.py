@@ -33,6 +33,7 @@ from akshi_mesh.features.node.machine_checks import (
     isolation_at_start,
     run_check,
 )
+from akshi_mesh.features.node.present_status import present_status
 from akshi_mesh.process.home import shared_cache
 from identity.errors import AkshiError
 
@@ -249,7 +250,7 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
     if not session.home.exists:
         return
     try:
-        status = session.call(operations.status)
+        status = present_status(session)
     except NoNode:
         if config and config.agents and not home_hooks().backups.stood_down(session.home):
             why = "not running, so no agent answers and no reminder is sent"
@@ -297,7 +298,7 @@ def _peer(peer: "PeerInfo") -> "Finding":
     if not peer["why"] or (is_absent_device and peer.get("condition") != "unreachable"):
         older = older_release(peer)
         state += older and f"; {older}: {peer['upgrade']}"
-        hints = gap_hints(peer)
+        hints = gap_hints(peer, only_warnings=True)
         return warned(what, state, "; ".join(hints)) if hints else passed(what, state)
     remedy = remedy_of(peer) or "akshi-node peers"
     if is_absent_device or peer.get("cause") == "disk":  # scripts rely on `doctor` passing then

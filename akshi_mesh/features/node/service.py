@@ -3,7 +3,7 @@
 import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from importlib import metadata
@@ -29,6 +29,7 @@ from akshi_mesh.api.shapes import (
 )
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.features.node.comparing import PeerComparison
 from akshi_mesh.features.node.disk import DiskUse, check_presence
 from akshi_mesh.features.node.fsck import REPAIR, check_databases, check_entry_files, find_in_store
 from akshi_mesh.features.node.operations import MachineReport
@@ -70,8 +71,6 @@ _STATES: Final[dict[LinkState, Literal["linked", "dialling", "down"]]] = {
 }
 FOUND_BY: Final[tuple[Literal["lan", "peers"], ...]] = ("lan", "peers")
 REACH_S: Final = 15.0  # LAN discovery and mutual peers are queried every 10 s
-CONFIRM_S: Final = 0.3  # how long `peers` waits for peers to confirm new entries
-CONFIRM_POLL_S: Final = 0.03
 HELD_SHOWN_MAX: Final = 20  # paused tasks that `status` lists individually
 TABLES = ()
 log = structlog.get_logger()
@@ -92,6 +91,7 @@ class Peers:
         self._mesh = node.mesh
         self._name_of = node.name_of
         self._node = node
+        self._comparison = PeerComparison(node.mesh)
 
     def all(self) -> list[PeerInfo]:
         """Return all peers, ordered by name."""
@@ -100,22 +100,8 @@ class Peers:
         return [self._info(key, links.get(key)) for key in sorted(known, key=self._name_of)]
 
     async def compare(self) -> None:
-        """Ask the peers that seem to be behind to confirm their entries, and wait briefly."""
-        mesh = self._mesh
-
-        def is_behind(key: bytes) -> bool:
-            return self._links.is_linked(key) and bool(mesh.journals.peers.backlog(key).entries)
-
-        asked = []
-        for key in filter(is_behind, mesh.journals.peers.announced()):
-            with suppress(StorageUnavailable), mesh.transaction():
-                if effects := mesh.journals.ask_progress(key, now()):
-                    mesh.after_commit(effects)
-                    asked.append(key)
-            await trio.lowlevel.checkpoint()  # each request scans all logs shared with the peer
-        with trio.move_on_after(CONFIRM_S):
-            while any(map(is_behind, asked)):  # noqa: ASYNC110 - a confirmation has no event
-                await trio.sleep(CONFIRM_POLL_S)
+        """Compare journals with the peers whose state is in doubt, and wait briefly."""
+        await self._comparison.run()
 
     def own_membership(self) -> OwnMembership | None:
         fleets = self._trust.store.fleets
@@ -219,6 +205,8 @@ class Peers:
             "unaccepted": list(backlog.unaccepted),
             "refused_journals": list(backlog.refused),
             "gaps": self._node.journal.gaps_with(key),
+            "comparison": self._comparison.result(key),
+            "remarks": self._node.journal.remarks_on(key),
             "files": files,
         }
 

@@ -16,6 +16,7 @@ _TRUST: Final = {
     "revoked": "The key of {node} was revoked",
     "forked": "Conflicting histories of a journal were signed by {node}",
     "fork-accepted": "You accepted a journal fork by {node}",
+    "refetch-permitted": "You let a peer send journal entries by {node}",
     "devices-shared": "The journal {subject} is shared with your devices",
     "devices-unshared": "You stopped sharing the journal {subject} with your devices",
     "browser-paired": "You paired the browser {subject}",

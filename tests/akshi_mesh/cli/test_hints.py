@@ -486,6 +486,7 @@ ELSEWHERE = {  # other tests run these as printed
     "journal erase X --from X": "tests/promises/test_journal_erasing.py",
     "journal acknowledge X": "tests/promises/test_journal_gaps.py",
     "journal refetch X": "tests/promises/test_journal_gaps.py",
+    "journal refetch X --author X --from X": "tests/promises/test_journal_differences.py",
     "journal accept X": "tests/promises/test_shared_journals.py",
     "journal accept X --from X": "tests/promises/test_shared_journals.py",
     "journal accept X --from X --all-writers": "tests/releases/test_all_writers.py",

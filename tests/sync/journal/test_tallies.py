@@ -337,3 +337,14 @@ def test_a_late_digest_of_a_writers_own_logs_does_not_confirm_the_whole_journal(
     receive(mesh, member, keeper, late)
     assert not member.engine.peers.is_level(keeper.id, "notes")
     assert member.engine.tallies.verdict(keeper.id) is TallyVerdict.PENDING
+
+
+def test_a_known_difference_is_unsettled_after_a_change_here():
+    mesh, top, depot, _ = split_mesh()
+    link(mesh, top, depot)
+    mesh.settle(QUIET_S)
+    assert top.engine.tallies.is_settled(depot.id)
+    erase(mesh, top, "edit 0")
+    assert not top.engine.tallies.is_settled(depot.id)
+    mesh.settle(QUIET_S)
+    assert top.engine.tallies.is_settled(depot.id)

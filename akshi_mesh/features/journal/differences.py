@@ -1,0 +1,304 @@
+"""Put the differences between this node's entries and a peer's into words, each with a command.
+
+The engine finds the differences, and chooses a remedy for each (`sync/journal/remedies.py`). This
+module groups those that one command ends, and words them. Only the node that can end a difference
+prints that command and warns in `doctor`. The other one points to it.
+
+A difference rests on the peer's claim, so every hint that admits or deletes entries starts with the
+condition under which the owner should follow it.
+"""
+
+import shlex
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final, NamedTuple, assert_never
+
+from akshi_mesh.api.shapes import PeerGap
+from akshi_mesh.cli.output import plural
+from akshi_mesh.context.trusted_nodes import TrustedNodes
+from akshi_mesh.features.journal.notes import SHOWN_MAX, open_forks
+from identity.keys import Did
+from sandbox.formats.hints import run_on
+from sync.journal.differences import OTHERS, Difference
+from sync.journal.engine import JournalEngine
+from sync.journal.link import TallyVerdict
+from sync.journal.remedies import Advice, Remedy
+from sync.storage.database import Database
+
+NAMED_MAX: Final = 3  # authors in one sentence, where a DID takes 56 characters
+# The values of `PeerGap.kind`, which programs rely on.
+_KINDS: Final = {
+    Remedy.APPLY_ERASURES: "erasures",
+    Remedy.APPLY_ERASURES_OF_OTHERS: "erasures_of_others",
+    Remedy.ACCEPT_ALL_WRITERS: "left_out",
+    Remedy.REFETCH: "refetch",
+    Remedy.OWN_ENTRIES_REFUSED: "refused",
+    Remedy.PEER_LACKS: "peer_lacks",
+    Remedy.READER_WROTE: "reader_wrote",
+    Remedy.FORK: "fork",
+    Remedy.HOLES: "missing",
+    Remedy.ERASED_HERE: "erased_here",
+    Remedy.ERASED_THERE: "erased_there",
+    Remedy.UNEXPLAINED: "unexplained",
+}
+# Each of these remedies has a command that names one author.
+_PER_AUTHOR: Final = frozenset({Remedy.REFETCH, Remedy.READER_WROTE, Remedy.FORK})
+
+
+class Wording(NamedTuple):
+    text: str
+    hint: str
+    is_warning: bool
+
+
+@dataclass(slots=True)
+class DifferenceGroup:
+    """The differences with one peer in one journal that a single command ends."""
+
+    peer: bytes
+    journal: str
+    remedy: Remedy
+    signer: bytes | None
+    is_acknowledged: bool
+    differences: list[Difference]
+
+    @property
+    def nodes(self) -> list[bytes]:
+        return [found.author.node for found in self.differences]
+
+    @property
+    def shown_here(self) -> int:
+        return sum(found.here.shown for found in self.differences)
+
+    @property
+    def shown_there(self) -> int:
+        return sum(found.there.shown for found in self.differences)
+
+    @property
+    def entries(self) -> int:
+        """An estimate of the entries that only one side shows, which is never 0."""
+        return sum(
+            found.lacking or found.lacking_there or abs(found.here.shown - found.there.shown) or 1
+            for found in self.differences
+        )
+
+    @property
+    def is_short_here(self) -> bool:
+        return any(found.is_short_here for found in self.differences)
+
+
+@dataclass(eq=False, repr=False)
+class DifferenceReports:
+    """Describes how the entries of a running node differ from those of its peers."""
+
+    database: Database
+    engine: JournalEngine
+    trust: TrustedNodes
+
+    def groups(self, peer: bytes) -> list[DifferenceGroup]:
+        """Return the last known differences with `peer` whose authors are known."""
+        named = (found for found in self.engine.tallies.with_peer(peer) if found.author != OTHERS)
+        groups: dict[object, DifferenceGroup] = {}
+        for advice in self.engine.remedies.advise(named):
+            journal, node = advice.difference.author
+            is_acknowledged = self._is_acknowledged(advice)
+            is_single = advice.remedy in _PER_AUTHOR and not is_acknowledged
+            facts = (peer, journal, advice.remedy, advice.signer, is_acknowledged)
+            key = (facts, node if is_single else None)
+            if key not in groups:
+                groups[key] = DifferenceGroup(*facts, [])
+            groups[key].differences.append(advice.difference)
+        return list(groups.values())
+
+    def _is_acknowledged(self, advice: Advice) -> bool:
+        # `JournalGaps` reports holes itself, and passes on only those that the owner knows of.
+        table = self.engine.store.differences
+        return advice.remedy is Remedy.HOLES or table.is_acknowledged(advice.difference)
+
+    def gaps(self, peer: bytes, groups: Iterable[DifferenceGroup]) -> list[PeerGap]:
+        """Describe up to SHOWN_MAX of `groups`, most urgent first, and say if more differs."""
+        gaps = sorted(
+            map(self._gap, groups), key=lambda gap: (not gap["is_warning"], gap["is_acknowledged"])
+        )
+        shown = gaps[:SHOWN_MAX]
+        if rest := gaps[SHOWN_MAX:]:
+            shown.append(_unlisted(f"{plural(len(rest), 'more difference')} not listed"))
+        tallies = self.engine.tallies
+        known = tallies.with_peer(peer)
+        if any(found.author == OTHERS for found in known):
+            shown.append(_unlisted("more authors may differ than one comparison can list"))
+        elif not known and tallies.verdict(peer) is TallyVerdict.DIFFERENT:
+            # The link is metered, the tally is on its way, or the peer does not stand by its hash.
+            name = self.name_of(peer)
+            text = f"{name} shows different entries, and has not yet said which"
+            shown.append(_unlisted(text, "to ask it: akshi-node peers"))
+        return shown
+
+    def remarks(self, peer: bytes) -> list[str]:
+        """Name the settings under which this node and `peer` differ on purpose."""
+        link = self.engine.sharing.links.get(peer) or self.engine.peers.former.get(peer)
+        if link is None:
+            return []
+        remarks = []
+        if link.journals & (link.my_terms.own_writers_only | link.their_terms.own_writers_only):
+            remarks.append("own writers only")
+        for terms, where in ((link.my_terms, "here"), (link.their_terms, "there")):
+            if trimmed := sorted(link.journals & terms.trimmed):
+                remarks.append(f"keep trims {_listed(list(map(repr, trimmed)))} {where}")
+        return remarks
+
+    def name_of(self, node: bytes) -> str:
+        if node == self.engine.erasures.me:
+            return "this node"
+        return self.trust.name_of(node)
+
+    def names_of(self, nodes: Iterable[bytes]) -> str:
+        return _listed([self.name_of(node) for node in nodes])
+
+    def _gap(self, group: DifferenceGroup) -> PeerGap:
+        text, hint, is_warning = self._wording(group)
+        if group.is_acknowledged:
+            text, hint, is_warning = Wording(f"{text} (acknowledged)", "", is_warning=False)
+        return {
+            "text": text,
+            "hint": hint,
+            "kind": _KINDS[group.remedy],
+            "journal": group.journal,
+            "authors": [str(Did(node)) for node in group.nodes[:SHOWN_MAX]],
+            "author_count": len(group.differences),
+            "entries": group.entries,
+            "entries_here": group.shown_here,
+            "entries_there": group.shown_there,
+            "is_acknowledged": group.is_acknowledged,
+            "is_warning": is_warning,
+        }
+
+    def _wording(self, group: DifferenceGroup) -> Wording:
+        peer = self.name_of(group.peer)
+        what = self._subject(group)
+        match group.remedy:
+            case Remedy.REFETCH | Remedy.HOLES:
+                text = f"this node lacks {what}, which {peer} has"
+                return Wording(text, self._refetch_hint(group), is_warning=True)
+            case Remedy.ACCEPT_ALL_WRITERS:
+                return self._left_out(group)
+            case Remedy.APPLY_ERASURES | Remedy.APPLY_ERASURES_OF_OTHERS:
+                return self._unapplied(group)
+            case Remedy.OWN_ENTRIES_REFUSED:
+                return self._refused(group)
+            case Remedy.PEER_LACKS:
+                return Wording(f"{peer} lacks {what}", self._status_hint(group), is_warning=False)
+            case Remedy.READER_WROTE:
+                return self._reader_wrote(group)
+            case Remedy.FORK:
+                return self._fork(group)
+            case Remedy.ERASED_HERE:
+                text = f"this node has erased {what}, which {peer} still has"
+                return Wording(text, _acknowledge_hint(group), is_warning=True)
+            case Remedy.ERASED_THERE:
+                text = f"{peer} has erased {what}, which this node still has"
+                return Wording(text, _acknowledge_hint(group), is_warning=False)
+            case Remedy.UNEXPLAINED:
+                return Wording(self._counts(group), _acknowledge_hint(group), group.is_short_here)
+            case _:
+                assert_never(group.remedy)
+
+    def _subject(self, group: DifferenceGroup) -> str:
+        entries = plural(group.entries, "entry")
+        return f"{entries} of {group.journal!r} by {self.names_of(group.nodes)}"
+
+    def _counts(self, group: DifferenceGroup) -> str:
+        return (
+            f"the entries of {group.journal!r} by {self.names_of(group.nodes)} differ: this node "
+            f"shows {group.shown_here}, and {self.name_of(group.peer)} shows {group.shown_there}"
+        )
+
+    def _argument(self, node: bytes) -> str:
+        """Return `node` as an argument of a command on this node."""
+        return "self" if node == self.engine.erasures.me else shlex.quote(self.name_of(node))
+
+    def _status_hint(self, group: DifferenceGroup) -> str:
+        return f"{run_on(self.name_of(group.peer))} akshi-node status"
+
+    def _refetch_hint(self, group: DifferenceGroup) -> str:
+        journal = group.journal
+        author = Did(group.nodes[0])
+        return (
+            "a thief may have written them, so list them first: "
+            f"{run_on(self.name_of(group.peer))} "
+            f"akshi-node journal read {journal} --author {author} --by-arrival; "
+            "if they are all honest, run here: "
+            f"akshi-node journal refetch {journal} --author {author} "
+            f"--from {self._argument(group.peer)}"
+        )
+
+    def _left_out(self, group: DifferenceGroup) -> Wording:
+        peer = self.name_of(group.peer)
+        names = self.names_of(group.nodes)
+        who = f"the author {names} is" if len(group.nodes) == 1 else f"the authors {names} are"
+        text = (
+            f"{who} left out of {group.journal!r}, so this node lacks "
+            f"{plural(group.entries, 'entry')} that {peer} has"
+        )
+        source = self._argument(group.peer)
+        accept = f"akshi-node journal accept {group.journal} --from {source} --all-writers"
+        return Wording(text, f"if {peer} may decide who writes: {accept}", is_warning=True)
+
+    def _unapplied(self, group: DifferenceGroup) -> Wording:
+        assert group.signer is not None, "the remedy applies a signer's erasures"
+        signer = self.name_of(group.signer)
+        command = f"akshi-node journal erase {group.journal} --from {self._argument(group.signer)}"
+        if group.remedy is Remedy.APPLY_ERASURES_OF_OTHERS:
+            command += " --others"
+        text = f"{self._counts(group)}, because erasures by {signer} are not applied here"
+        return Wording(text, f"unless {signer} was stolen, run: {command}", is_warning=True)
+
+    def _refused(self, group: DifferenceGroup) -> Wording:
+        peer = self.name_of(group.peer)
+        journal = group.journal
+        hint = (
+            f"if they are wanted, {run_on(peer)} "
+            f"akshi-node journal share {journal} --with {Did(self.engine.erasures.me)}; "
+            "otherwise, run here: "
+            f"akshi-node journal erase {journal} --refused --output {journal}-refused.tar.gz"
+        )
+        # The sharer refuses them on purpose and stays quiet, so this side has to warn.
+        return Wording(f"{peer} does not accept {self._subject(group)}", hint, is_warning=True)
+
+    def _reader_wrote(self, group: DifferenceGroup) -> Wording:
+        text = f"this node refuses {self._subject(group)}, which may only read it"
+        hint = self._status_hint(group)
+        if group.nodes != [group.peer]:  # the peer only relays them, and would point back here
+            reader = self._argument(group.nodes[0])
+            hint = f"if they are wanted: akshi-node journal share {group.journal} --with {reader}"
+        return Wording(text, hint, is_warning=False)
+
+    def _fork(self, group: DifferenceGroup) -> Wording:
+        text = f"{self._counts(group)}, because of a fork"
+        sources = self.engine.sharing.logs.written_on(group.nodes[0], [group.journal])
+        keys = {source.author for source in sources}
+        for _, author, _ in open_forks(self.database, group.journal):
+            if author in keys:
+                return Wording(text, f"akshi-node trust accept-fork {Did(author)}", is_warning=True)
+        if group.shown_here > group.shown_there:
+            return Wording(text, self._status_hint(group), is_warning=False)
+        return Wording(text, _acknowledge_hint(group), group.is_short_here)
+
+
+def _acknowledge_hint(group: DifferenceGroup) -> str:
+    return f"if that is intended: akshi-node journal acknowledge {group.journal}"
+
+
+def _unlisted(text: str, hint: str = "") -> PeerGap:
+    return {"text": text, "hint": hint, "kind": "unlisted", "is_warning": False}
+
+
+def _listed(names: list[str]) -> str:
+    """Join the first names, and count the rest.
+
+    >>> _listed(["a"]), _listed(["a", "b"]), _listed(list("abcde"))
+    ('a', 'a and b', 'a, b, c and 2 more')
+    """
+    if len(names) > NAMED_MAX:
+        names = [*names[:NAMED_MAX], f"{len(names) - NAMED_MAX} more"]
+    return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))

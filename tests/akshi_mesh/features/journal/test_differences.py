@@ -1,0 +1,106 @@
+"""Each difference is worded once, within bounds, and with a command that is safe to follow."""
+
+from types import SimpleNamespace
+
+from akshi_mesh.cli.peer_rows import describe_backlog
+from akshi_mesh.features.journal.differences import DifferenceReports
+from akshi_mesh.features.journal.gaps import JournalGaps
+from akshi_mesh.features.journal.notes import SHOWN_MAX
+from akshi_mesh.features.journal.service import TABLES
+from identity.keys import Did
+from sync.journal import erasures
+from tests.sync.journal.tallying import QUIET_S, bar, erase, link, split_mesh, visit
+from tests.sync.journal_mesh import Mesh
+
+TRUST = SimpleNamespace(name_of=lambda key: str(Did(key)), former_devices=dict)
+TRIMMER = SimpleNamespace(removals=lambda _journal: SimpleNamespace(lost=0))
+
+
+def gaps_of(node, peer):
+    with node.database.transaction():
+        for table in TABLES:
+            node.database.execute(table)
+    gaps = JournalGaps(node.database, node.engine, TRIMMER, trust=TRUST, journals=tuple)
+    return gaps.with_peer(peer.id)
+
+
+def star(writers, *, are_barred=False, tallies=True):
+    """The depot has one entry by each of `writers` nodes that the top does not accept."""
+    mesh = Mesh(2 + writers)
+    top, depot, *others = mesh.nodes
+    for other in others:
+        top.policy.strangers.add(other.id)
+        top.policy.barred.add((other.id, "notes"))
+        if are_barred:
+            bar(mesh, top, other)
+        mesh.write(other, "far away")
+        visit(mesh, depot, other)
+    link(mesh, top, depot, tallies=tallies)
+    mesh.settle(QUIET_S)
+    return top, depot
+
+
+def test_strangers_share_one_line_and_one_command():
+    top, depot = star(SHOWN_MAX + 2)
+    (gap,) = gaps_of(top, depot)
+    assert gap["author_count"] == gap["entries"] == SHOWN_MAX + 2
+    assert len(gap["authors"]) == SHOWN_MAX
+    assert gap["hint"].endswith("--all-writers")
+    assert [gap["kind"] for gap in gaps_of(depot, top)] == ["peer_lacks"]
+
+
+def test_barred_authors_each_get_a_refetch_up_to_the_limit():
+    top, depot = star(SHOWN_MAX + 2, are_barred=True)
+    gaps = gaps_of(top, depot)
+    assert [gap["kind"] for gap in gaps] == ["refetch"] * SHOWN_MAX + ["unlisted"]
+    assert not any("trust add" in gap["hint"] or "--all-writers" in gap["hint"] for gap in gaps)
+
+
+def test_older_peer_suggests_trust_for_a_stranger_but_not_for_a_barred_author():
+    (gap,) = gaps_of(*star(1, tallies=False))
+    assert "trust add" in gap["hint"]
+    assert gaps_of(*star(1, are_barred=True, tallies=False)) == []
+
+
+def test_waiting_erasure_is_reported_once(monkeypatch):
+    monkeypatch.setattr(erasures, "DAILY_MAX", 0)
+    mesh = Mesh(2)
+    author, other = mesh.nodes
+    mesh.write(author, "one")
+    visit(mesh, author, other)
+    erase(mesh, author, "one")
+    link(mesh, author, other)
+    mesh.settle(QUIET_S)
+    (gap,) = gaps_of(other, author)
+    assert gap["hint"].endswith(f"journal erase notes --from {Did(author.id)}")
+
+
+def test_difference_without_rows_is_still_a_gap():
+    mesh, top, depot, _ = split_mesh()
+    top.engine.tallies.is_quiet = lambda _peer: True
+    link(mesh, top, depot)
+    mesh.settle(QUIET_S)
+    assert [gap["kind"] for gap in gaps_of(top, depot)] == ["unlisted"]
+
+
+def test_keep_is_named_on_both_sides():
+    mesh = Mesh(2)
+    small, large = mesh.nodes
+    small.engine.sharing.is_trimmed = lambda _journal: True
+    mesh.write(small, "one")
+    link(mesh, small, large)
+    mesh.settle(QUIET_S)
+    for node, peer, where in ((small, large, "here"), (large, small, "there")):
+        remarks = DifferenceReports(node.database, node.engine, TRUST).remarks(peer.id)
+        assert remarks == [f"keep trims 'notes' {where}"]
+
+
+def test_only_a_finished_comparison_without_gaps_is_up_to_date():
+    def state(**fields):
+        return describe_backlog({"entries_behind": 0, **fields})
+
+    assert state() == state(comparison="same") == "up to date"
+    assert state(comparison="partial") == "up to date (partial comparison)"
+    assert state(comparison="pending", remarks=["a"]) == "comparison pending"
+    assert state(comparison="different") == "synced with gaps"
+    assert state(comparison="same", gaps=[{"text": "a", "hint": ""}]) == "synced with gaps"
