@@ -437,6 +437,10 @@ class Link:
                     self._is_delivering = False
 
     async def _serve_sync(self) -> None:
+        # The peer's HELLO and its first journal message may both have arrived with the handshake,
+        # and trio starts tasks in a random order. Let `_serve` deliver the HELLO first, because the
+        # answer to that journal message depends on the peer's features.
+        await trio.lowlevel.checkpoint()
         while True:
             while not self._inbox.queues[SYNC_LANE]:
                 await self._sync_arrived.wait()

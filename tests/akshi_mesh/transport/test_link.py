@@ -423,6 +423,22 @@ async def test_data_right_after_the_handshake_is_read(autojump_clock: MockClock)
         nursery.cancel_scope.cancel()
 
 
+async def test_hello_is_delivered_before_sync_messages_that_arrived_with_it() -> None:
+    delivered = []
+
+    async def deliver(message_type: int, _body: bytes) -> None:
+        delivered.append(message_type)
+
+    for _ in range(50):  # trio starts the link's tasks in a random order
+        early = met(memory_stream_pair()[0], ONE, TWO)
+        early.arrived.extend([(wire.HELLO, b"hello"), (wire.SYNC, b"names")])
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(Link(early, deliver=each(deliver), on_room=lambda: None).run)
+            await trio.testing.wait_all_tasks_blocked()
+            nursery.cancel_scope.cancel()
+    assert delivered == [wire.HELLO, wire.SYNC] * 50
+
+
 async def test_peer_over_its_cpu_share_is_throttled(autojump_clock: MockClock) -> None:
     """Each message costs 5 ms. After the first 50 ms, the peer gets a tenth of the time."""
     handled = 0
