@@ -165,6 +165,15 @@ class JournalProvider(Protocol):
     async def set_files(self, journal: str, files: str) -> None:
         """Write the setting `files` of `journal` to runtime.toml, and apply it."""
 
+    async def refuse_unshared_writes(self, journal: str) -> None:
+        """Write the setting `writes = "shared"` of `journal` to runtime.toml, and apply it."""
+
+    def read_only_note(self, journal: str) -> str:
+        """Return a note that names that setting if `journal` is read-only and lacks it, or ""."""
+
+    def check_write(self, journal: str) -> None:
+        """Raise Denied if that setting forbids writing to `journal` now."""
+
     async def fetch_from_keepers(self, journal: str) -> object:
         """Fetch a journal's entries from its keepers, if any, waiting a few seconds."""
 

@@ -29,6 +29,7 @@ class JournalWrites:
 
     Each client may store `quota_mb` of entries, and as much again of idempotency keys.
     `started_s` is the monotonic time at which the node started, if that was earlier.
+    `check_write` raises Denied for a journal that accepts no new entries.
     """
 
     def __init__(
@@ -38,7 +39,10 @@ class JournalWrites:
         clock: Callable[[], Moment],
         quota_mb: int = QUOTA_MB_DEFAULT,
         started_s: float | None = None,
+        *,
+        check_write: Callable[[str], None] = lambda _journal: None,
     ) -> None:
+        self._check_write = check_write
         self._db = database
         self._mesh = mesh
         self._clock = clock
@@ -70,17 +74,21 @@ class JournalWrites:
         result: object = None,
         anchors: Sequence[EntryPlace] = (),
         finished_key: str | None = None,
+        is_erasure: bool = False,
     ) -> Written:
         """Write and sign `entries` in one transaction, unless `key` shows a repeat.
 
         `request` is JSON data that a repeat must match, and `anchors` are the stored entries whose
         text it has without writing it. `result` is JSON data to return for a repeat; it outlives
         an erasure, so it must have no text. The caller will no longer repeat `finished_key`.
+        `is_erasure` marks a patch that an erasure needs, which even a reader may write.
         """
         if earlier := self.repeated(caller, journal, key, request):
             return earlier
         if key is None and not entries:
             return Written([], [], result=result)
+        if entries and not is_erasure:
+            self._check_write(journal)
         client = caller.client or ""
         originator = f"{self._did}/{CLIENT}{client}" if client else self._did
         # Refuse before the transaction, because a rollback makes the task engine reload.

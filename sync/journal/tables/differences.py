@@ -94,6 +94,14 @@ class DifferenceTable:
         rows = self._db.rows("SELECT journal, marks FROM peer_marks WHERE peer = ?", (peer,))
         return {journal: Mark(marks) for journal, marks in rows}
 
+    def peers_marking(self, journal: str, mark: Mark) -> list[bytes]:
+        sql = "SELECT peer FROM peer_marks WHERE journal = ? AND marks & ?"
+        return [peer for (peer,) in self._db.rows(sql, (journal, int(mark)))]
+
+    def journals_marked(self, mark: Mark) -> list[str]:
+        sql = "SELECT DISTINCT journal FROM peer_marks WHERE marks & ? ORDER BY journal"
+        return [journal for (journal,) in self._db.rows(sql, (int(mark),))]
+
     def keep_marks(self, peer: bytes, marks: Mapping[str, Mark]) -> None:
         if marks != self.marks_of(peer):
             self._db.execute("DELETE FROM peer_marks WHERE peer = ?", (peer,))

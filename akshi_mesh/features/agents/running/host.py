@@ -262,6 +262,7 @@ class AgentHost:
                 now,
                 node.journal.fetch_from_keepers,
                 on_own_entry=partial(warn_of_journal_as_tag, node, self._log),
+                check_write=node.journal.check_write,
             ),
             audit=node.audit,
             log=self._log,

@@ -12,6 +12,7 @@ from functools import partial
 from itertools import islice
 from typing import Protocol, TypeVar
 
+from akshi_mesh.api.errors import Denied
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.keys import Did, SigningKey
 from sandbox.capabilities.journal import FindEntries
@@ -62,6 +63,7 @@ class JournalAdapter:
 
     `keys` contains each agent's key for signing entries. `fetch` pulls a journal from the fleet.
     `on_own_entry` gets the agent, task ID and tag of each entry in an agent's own journal.
+    `check_write` raises Denied for a journal that accepts no new entries.
     """
 
     mesh: SyncEngine
@@ -70,6 +72,7 @@ class JournalAdapter:
     clock: Callable[[], Moment]
     fetch: Callable[[str], Awaitable[object]] | None = None
     on_own_entry: Callable[[str, bytes, str], None] = lambda _agent, _task_id, _tag: None
+    check_write: Callable[[str], None] = lambda _journal: None
 
     @refuse_without_storage()
     def stage(
@@ -85,6 +88,7 @@ class JournalAdapter:
     ) -> str:
         """Stage an entry, and return its ID as JSON. Raises PortRefused if it is not accepted."""
         try:
+            self.check_write(journal)
             entry_id = self.mesh.journals.stage(
                 journal,
                 self.keys[agent].public_key,
@@ -97,6 +101,8 @@ class JournalAdapter:
             )
         except JournalError as refusal:
             raise PortRefused(FaultCode.INVALID, str(refusal)) from refusal
+        except Denied as refusal:
+            raise PortRefused(FaultCode.NOT_ALLOWED, f"{refusal}; {refusal.hint}") from refusal
         if journal == agent:
             self.on_own_entry(agent, task_id, tag)
         return json.dumps({"id": entry_id})
