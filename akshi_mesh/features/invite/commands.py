@@ -35,6 +35,14 @@ DEVICE_ELSEWHERE = "from another network: akshi-node devices add NAME --anywhere
 AllWriters = Annotated[
     bool, Option("--all-writers", help="Store the inviter's journal entries, whoever wrote them.")
 ]
+ReadOnly = Annotated[
+    list[str] | None,
+    Option(metavar="NAME", help="Let the node read this journal, but not write; repeatable."),
+]
+RelaysWriters = Annotated[
+    bool,
+    Option("--all-writers", help="Store the journal entries that it sends, whoever wrote them."),
+]
 AllowErase = Annotated[
     bool, Option("--allow-erase", help="Let the inviter erase anyone's records in its journals.")
 ]
@@ -100,6 +108,8 @@ def invite(
         bool, Option(help="Omit brokers, so that older releases can read the invitation.")
     ] = False,
     lan: Lan = False,
+    read_only: ReadOnly = None,
+    all_writers: RelaysWriters = False,
 ) -> None:
     """Print a single-use invitation. After a join, both nodes trust each other.
 
@@ -114,6 +124,8 @@ def invite(
         cap, spend = needs.asked(spend)
     if anywhere:
         consent.use_relay(session, relay, yes=yes)
+    # A node that still runs an older release rejects these arguments, even if they are empty.
+    options: dict[str, Any] = {"read_only": tuple(read_only or ()), "all_writers": all_writers}
     made = session.call(
         operations.make,
         name=name,
@@ -124,6 +136,7 @@ def invite(
         direct=direct,
         spend=spend,
         approves=own_device,
+        **{key: value for key, value in options.items() if value},
     )
     if lan or (own_device and not session.as_json and any(map(_is_on_lan, made.addresses))):
         command_hooks().discovery.offer_lan(session, is_agreed=lan)
@@ -326,6 +339,8 @@ def _join_node(
         *_broker_lines(joined),
     ]
     session.answer(joined, text=text)
+    for note in joined.notes:
+        output.note(note)
     is_own = "a2a:*" in joined.may  # the only sign of an own-device invitation
     if lan or (is_own and not session.as_json and _is_on_lan(joined.address)):
         command_hooks().discovery.offer_lan(session, is_agreed=lan)
@@ -400,7 +415,7 @@ def _print_next_steps(session: Session, joined: Joined) -> None:
     typed = _typed_agents(session, joined)
     for right in joined.may:
         act, _, target = right.partition(":")
-        if "*" in target:
+        if "*" in target or act == "writers":
             continue
         if act == "a2a":
             agent = shlex.quote(f"{joined.name or joined.did}/{target}")

@@ -59,7 +59,7 @@ class Joined:
         relays_left_out: the invitation's iroh relays that the owner did not consent to.
         relay_errors: why this node could not connect to an iroh relay in `brokers`.
         membership: a message about the device group that this node joined, or empty.
-        notes: what else the owner should know about that group, such as its blocked devices.
+        notes: what else the owner should know, such as a changed setting or a blocked device.
     """
 
     did: str
@@ -91,11 +91,14 @@ async def make(
     direct: bool = False,
     approves: bool = False,
     group: str | None = None,
+    read_only: Sequence[str] = (),
+    all_writers: bool = False,
 ) -> NewInvitation:
     """Create a single-use invitation that grants these permissions.
 
     With `approves`, the invited node can answer approval requests for the owner. `group` is the DID
-    of the device group that it is asked to join; see `devices_add`.
+    of the device group that it is asked to join; see `devices_add`. The node may only read the
+    journals in `read_only`. With `all_writers`, it may relay anyone's entries in those in `allow`.
     """
     await invite.wait_for_new_brokers()
     return invite.make(
@@ -108,6 +111,8 @@ async def make(
         direct=direct,
         approves=approves,
         group=group,
+        read_only=read_only,
+        all_writers=all_writers,
     )
 
 
@@ -137,6 +142,7 @@ async def join(
     consent to join a device group, whose members get full access to this node. With `all_writers`,
     this node stores the entries that the inviter sends in its journals, whoever wrote them.
     `files` becomes the setting of those journals, and `allow_erase` gives the inviter `eraser:`.
+    A journal that the inviter shares read-only gets the setting ``writes = "shared"``.
     """
     return await invite.join(
         line,

@@ -29,6 +29,7 @@ from akshi_mesh.features.invite.invitation import (
     Invitation,
     version_for,
 )
+from akshi_mesh.features.invite.journal_rights import JoinedJournals, LearnedRights, invited_rights
 from akshi_mesh.features.invite.operations import InvitationInfo, Joined, NewInvitation
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.machine_clock import settled
@@ -151,6 +152,7 @@ class InviteService:
     dial_once: Callable[..., Awaitable[str]]
     draw: Callable[[int], bytes]
     ways: Ways | None = None
+    joined_journals: JoinedJournals | None = None
     providers: Providers = field(default_factory=Providers)
 
     def __post_init__(self) -> None:
@@ -265,11 +267,13 @@ class InviteService:
         direct: bool = False,
         approves: bool = False,
         group: str | None = None,
+        read_only: Sequence[str] = (),
+        all_writers: bool = False,
     ) -> NewInvitation:
         """Create an invitation, storing only its public key.
 
         Raises:
-            BadRequest: the expiry is invalid, or there are too many permissions or addresses.
+            BadRequest: the expiry is invalid, or permissions conflict or exceed a limit.
             Denied: this node is not reachable, or too many invitations are open.
             IdentityError: the name is taken, or a permission or capability is malformed.
         """
@@ -278,7 +282,10 @@ class InviteService:
             raise BadRequest("an invitation is valid for at most 7 days", hint="--expires 7d")
         at = tuple(map(Address.parse, addresses)) or self.reached_at()
         brokers, neighbours = self._other_ways(at, direct=direct)
-        rights = tuple(sorted(set(map(Right.parse_portable, allow))))
+        writable = self.trust.store.shared_with_devices() if approves else ()
+        rights, granted = invited_rights(
+            allow, read_only, all_writers=all_writers, writable=writable
+        )
         if len(rights) > RIGHTS_MAX or len(at) > ADDRESSES_MAX:
             raise BadRequest(
                 f"an invitation can have at most {RIGHTS_MAX} permissions and "
@@ -288,9 +295,9 @@ class InviteService:
         group_id = Did.parse(group).public_key if group else b""
         secret = self.draw(INVITATION_SECRET_BYTES)
         key = invitation_key(secret).public_key
-        self.trust.store.add(key, petname=name, rights=rights, caps=scope.caps)  # a dry run
+        self.trust.store.add(key, petname=name, rights=granted, caps=scope.caps)  # a dry run
         self._make_room(now_ms)
-        self._note("invitation-made", None, key, rights=rights)
+        self._note("invitation-made", None, key, rights=granted)
         given = filter(None, (*scope.caps, scope.spend, approves and APPROVES))
         self._keep(
             _Stored(
@@ -299,20 +306,27 @@ class InviteService:
                 used_ms=None,
                 until_ms=until_ms,
                 name=name,
-                rights=" ".join(map(str, rights)),
+                rights=" ".join(map(str, granted)),
                 caps="\n".join(sorted(map(str, given))),
             )
         )
         invitation = Invitation(self.me, secret, self.network, at, rights, brokers, neighbours)
-        line = str(replace(invitation, version=version_for(rights, group_id), group=group_id))
-        places = (*at, *(url.address for url in brokers))
-        is_local = not neighbours and all(place.is_local for place in places)
-        through = tuple(map(str, brokers or neighbours))
-        is_private = not neighbours and all(place.is_private for place in places)
-        named = tuple(map(str, at))
-        errors = self.ways.relay_errors(brokers) if self.ways else ()
+        invitation = replace(invitation, version=version_for(rights, group_id), group=group_id)
+        return self._describe(invitation, key, until_ms)
+
+    def _describe(self, invitation: Invitation, key: bytes, until_ms: int) -> NewInvitation:
+        brokers = invitation.brokers
+        neighbours = invitation.neighbours
+        places = (*invitation.addresses, *(url.address for url in brokers))
         return NewInvitation(
-            key.hex(), line, named, until_ms, is_local, through, is_private, errors
+            id=key.hex(),
+            line=str(invitation),
+            addresses=tuple(map(str, invitation.addresses)),
+            until_ms=until_ms,
+            is_local=not neighbours and all(place.is_local for place in places),
+            through=tuple(map(str, brokers or neighbours)),
+            is_private=not neighbours and all(place.is_private for place in places),
+            relay_errors=self.ways.relay_errors(brokers) if self.ways else (),
         )
 
     def _other_ways(
@@ -387,12 +401,8 @@ class InviteService:
         # Keep a known address: anyone who has the invitation could alter its address and relay the
         # connection.
         address = (known and known.address) or _address_to_keep(invitation, answered_at)
-        key = invitation_key(invitation.secret).public_key
-        self._note("invitation-joined", peer, key)
-        may = tuple(map(str, invitation.rights))
         allow = tuple(map(str, journals))
-        self._keep(_Stored(key, peer, self.trust.now_ms(), None, name, " ".join(may), ""))
-        self.trust.add(did, name=name, address=address, allow=allow)
+        learned = await self._trust_inviter(invitation, name, address, allow)
         joined = GroupJoined("")
         if invitation.group:
             joined = await self.providers.devices.join(peer, invitation.group)
@@ -404,15 +414,35 @@ class InviteService:
             did,
             trusted.petname if trusted else None,
             address or answered_at,
-            may=may,
+            may=learned.may,
             allow=allow,
             unshared=tuple(unshared),
             brokers=tuple(map(str, brokers)),
             relays_left_out=tuple(map(str, left_out)),
             relay_errors=self.ways.relay_errors(brokers) if self.ways else (),
             membership=joined.message,
-            notes=joined.notes,
+            notes=(*learned.notes, *joined.notes),
         )
+
+    async def _trust_inviter(
+        self, invitation: Invitation, name: str | None, address: str | None, allow: Sequence[str]
+    ) -> LearnedRights:
+        """Record the join, trust the inviter, and return what it really lets this node do."""
+        peer = invitation.inviter
+        key = invitation_key(invitation.secret).public_key
+        self._note("invitation-joined", peer, key)
+        if self.joined_journals and not self._rows("WHERE id = ?", key):
+            self.joined_journals.note_first_use(key)
+        shown = tuple(map(str, invitation.rights))
+        row = _Stored(key, peer, self.trust.now_ms(), None, name, " ".join(shown), "")
+        self._keep(row)
+        self.trust.add(str(Did(peer)), name=name, address=address, allow=allow)
+        if self.joined_journals is None or invitation.group:
+            return LearnedRights(shown)
+        learned = await self.joined_journals.settle(peer, key, invitation.rights)
+        if learned.may != shown and self._rows("WHERE id = ?", key):  # unless it was just undone
+            self._keep(replace(row, rights=" ".join(learned.may)))
+        return learned
 
     def _without_consent(self, urls: Sequence[BrokerUrl]) -> tuple[BrokerUrl, ...]:
         """Return the iroh relays in `urls` that are not configured yet."""
@@ -617,6 +647,7 @@ def build(node: "NodeContext") -> InviteService:
         dial_once=node.links.dialer.dial_once,
         draw=secrets.token_bytes,
         ways=Ways(node),
+        joined_journals=JoinedJournals(node),
         providers=node,
     )
     node.invite = service

@@ -1,0 +1,137 @@
+"""The journal permissions that an invitation's text cannot express: `reader:` and `writers:`.
+
+Older releases must be able to read an invitation, so its text always says `journal:NAME`. The
+inviter stores the permissions that it will really grant, and the joining node learns them from the
+first `Names` message on the new link.
+"""
+
+from collections.abc import Collection, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import trio
+
+from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.errors import OperatorError
+from identity.trust import Right
+from sync.journal.entry import check_name
+from sync.journal.messages import PolicyChanged
+
+if TYPE_CHECKING:
+    from akshi_mesh.context.node_context import NodeContext
+    from sync.journal.link import JournalLink
+
+NAMES_WAIT_S: Final = 15.0  # a handshake and two round trips, even through a slow relay
+POLL_S: Final = 0.02
+
+
+class InvitedRights(NamedTuple):
+    shown: tuple[Right, ...]  # in the invitation's text
+    granted: tuple[Right, ...]  # to the node that uses it
+
+
+def invited_rights(
+    allow: Sequence[str], read_only: Sequence[str], *, all_writers: bool, writable: Collection[str]
+) -> InvitedRights:
+    """Combine the options of `invite`. The invited node can write to `writable` in any case.
+
+    Raises:
+        BadRequest: the options contradict each other.
+        Malformed, JournalError: a permission or a journal's name is invalid.
+    """
+    allowed = set(map(Right.parse_portable, allow))
+    for journal in map(check_name, read_only):
+        if journal in writable:
+            raise BadRequest(
+                f"could not share {journal!r} read-only: all your devices may write to it",
+                hint="leave out --own-device",
+            )
+        if writing := sorted(right for right in allowed if right.covers("journal", journal)):
+            raise BadRequest(
+                f"--read-only {journal} contradicts --allow {writing[0]}, which allows writing",
+                hint="pass only one of them",
+            )
+    granted = allowed | {Right("reader", journal) for journal in read_only}
+    if all_writers:
+        relayed = {Right("writers", right.glob) for right in allowed if right.act == "journal"}
+        if not relayed:
+            raise BadRequest(
+                "--all-writers needs a journal that the invited node may write to",
+                hint="add --allow journal:NAME",
+            )
+        granted |= relayed
+    shown = allowed | {Right("journal", journal) for journal in read_only}
+    return InvitedRights(tuple(sorted(shown)), tuple(sorted(granted)))
+
+
+class LearnedRights(NamedTuple):
+    """What this node may do on its inviter, and what `join` should tell the owner about it."""
+
+    may: tuple[str, ...]
+    notes: tuple[str, ...] = ()
+
+
+class JoinedJournals:
+    """Learns this node's real permissions after a join, and applies those of a reader."""
+
+    def __init__(self, node: "NodeContext") -> None:
+        self._node = node
+        self._unsettled: set[bytes] = set()  # the invitations whose first join has not finished
+
+    def note_first_use(self, invitation: bytes) -> None:
+        self._unsettled.add(invitation)
+
+    async def settle(self, peer: bytes, invitation: bytes, shown: Sequence[Right]) -> LearnedRights:
+        """Wait for the inviter's terms, and set `writes = "shared"` for each read-only journal.
+
+        Only the first join with an invitation changes settings. A later one cannot tell a
+        read-only invitation from a later downgrade, which must not stop this node from writing.
+        """
+        named = [right.glob for right in shown if right.act == "journal" and "*" not in right.glob]
+        link = await self._settled_link(peer, named) if named else None
+        if link is None:
+            note = (
+                "could not confirm which journals this node may write to: the other node did not "
+                f"answer within {NAMES_WAIT_S:g} s; to ask again, repeat: akshi-node join"
+            )
+            return LearnedRights(tuple(map(str, shown)), (note,) if named else ())
+        read_only = [journal for journal in named if journal in link.their_terms.read_only]
+        may = [
+            Right("reader", right.glob)
+            if right.act == "journal" and right.glob in read_only
+            else right
+            for right in shown
+        ]
+        may += [Right("writers", journal) for journal in named if journal in link.sends_all]
+        notes = []
+        for journal in read_only:
+            # The inviter chose the names, so it must not configure a journal that stays private.
+            if invitation in self._unsettled and journal in link.mine:
+                notes.append(await self._refuse_writes(journal))
+            notes.append(self._node.journal.read_only_note(journal))
+        self._unsettled.discard(invitation)
+        return LearnedRights(tuple(map(str, may)), tuple(filter(None, notes)))
+
+    async def _settled_link(self, peer: bytes, journals: Sequence[str]) -> "JournalLink | None":
+        """Return the link to `peer` once it has the terms that followed the join, or None."""
+        links = self._node.mesh.journals.sharing.links
+        if old_link := links.get(peer):
+            # A link from before the join may survive it. The peer has queued its new terms by now,
+            # so they precede the digest with which it answers a repeat of this node's names.
+            old_link.are_marks_stored = False
+            self._node.mesh.handle_journal_event(PolicyChanged())
+        with trio.move_on_after(NAMES_WAIT_S):
+            while True:
+                await trio.sleep(POLL_S)
+                link = links.get(peer)
+                if link is None or not link.are_marks_stored:
+                    continue
+                if link is not old_link or set(journals).issubset(link.theirs or ()):
+                    return link
+        return None
+
+    async def _refuse_writes(self, journal: str) -> str:
+        try:
+            await self._node.journal.refuse_unshared_writes(journal)
+        except OperatorError as error:  # the join itself has succeeded
+            return f"could not change runtime.toml: {error}"
+        return f'{journal!r} is read-only here, so runtime.toml now sets writes = "shared" for it'
