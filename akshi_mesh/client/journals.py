@@ -145,6 +145,7 @@ class AsyncJournalMixin:
         the same entry. If that entry was deleted since, `is_erased` is set.
 
         Raises:
+            Denied: This node may only read the journal, which has ``writes = "shared"``.
             NoNode: The node could not be reached. The entry may have been written anyway.
         """
         passed = {"journal": journal, "text": text, "tag": tag, "idempotency_key": idempotency_key}

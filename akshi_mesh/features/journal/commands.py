@@ -260,6 +260,10 @@ def _show_shared(session: Session, shared: SharedJournal, given: Given) -> None:
     if shared.state == "shared" and not shared.entries:
         notes = session.call(operations.newest, shared.journal, limit=1)["notes"]
         _print_notes(notes)  # for example, that this node has removed the entries
+    if shared.state == "shared" and not session.as_json:
+        with suppress(OperatorError):  # a node of an older release lacks this operation
+            if note := session.call(operations.read_only_note, shared.journal):
+                output.note(note)
     if session.as_json or shared.state == "shared":
         return
     when = "" if shared.state == "offered" else " once it is connected"

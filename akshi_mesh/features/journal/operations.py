@@ -328,6 +328,12 @@ async def share(
     return journals.sharing.share(journal, peer, read_only=read_only)
 
 
+@operations.reads()
+async def read_only_note(journals: "JournalService", journal: str) -> str:
+    """Return a note if no peer accepts this node's writes to a journal, yet they succeed here."""
+    return journals.read_only_note(journal)
+
+
 def _check_one_target(peer: str | None, *, devices: bool) -> None:
     if devices == (peer is not None):
         raise BadRequest("expected either --with PEER or --devices")

@@ -26,6 +26,7 @@ from akshi_mesh.features.journal.operations import (
     Note,
     RefetchedJournal,
 )
+from akshi_mesh.features.journal.read_only import ReadOnlyJournals
 from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.features.journal.record_use import (
     RECORD_USE,
@@ -125,6 +126,7 @@ class JournalService:
     trimmer: "JournalTrimmer | None" = None  # None if the node is stopped
     gaps: "JournalGaps | None" = None  # None if the node is stopped
     followers: "JournalFollowers | None" = None  # None if the node is stopped
+    read_only: ReadOnlyJournals | None = None  # None if the node is stopped
     encoder: Encoder | None = None
     quota_mb: int = QUOTA_MB_DEFAULT
     started_s: float | None = None  # by the monotonic clock
@@ -207,6 +209,20 @@ class JournalService:
     def is_shared(self, journal: str) -> bool:
         """Return whether `journal` is meant to reach other nodes, connected or not."""
         return self.scopes().get(journal) == "mesh" or journal in self.shares()
+
+    def is_read_only(self, journal: str) -> bool:
+        """Return whether `journal` has peers, and all of them have declared this node a reader."""
+        return bool(self.read_only and self.read_only.sharers(journal))
+
+    def read_only_note(self, journal: str) -> str:
+        return self.read_only.note(journal) if self.read_only else ""
+
+    def check_write(self, journal: str) -> None:
+        if self.read_only:
+            self.read_only.check_write(journal)
+
+    async def refuse_unshared_writes(self, journal: str) -> None:
+        await self.sharing.write_settings(journal, {"writes": "shared"})
 
     def shares(self) -> dict[str, list[JournalShare]]:
         return shares_by_journal(
@@ -305,7 +321,12 @@ class JournalService:
 
         assert self.mesh is not None, "the node runs"
         return JournalWrites(
-            self.database, self.mesh, lambda: self.clock(), self.quota_mb, self.started_s
+            self.database,
+            self.mesh,
+            lambda: self.clock(),
+            self.quota_mb,
+            self.started_s,
+            check_write=self.check_write,
         )
 
     @cached_property
@@ -617,6 +638,8 @@ def _build_sharing(node: "NodeContext", service: JournalService, keepers: "Keepe
         ),
         write_settings=partial(write_settings, config_file(node.config, node.home), reload),
     )
+    service.read_only = ReadOnlyJournals(node.mesh, node.trust, lambda: service.journals)
+    node.warnings.append(service.read_only.warnings)
     shares = DeviceShares(node.trust, node.mesh.journals, service.sharing.may_join)
     node.mesh.journals.device_journals.fill(shares.announced_to)
     node.mesh.journals.on_device_offer.fill(shares.changed.notify)

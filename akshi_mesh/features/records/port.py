@@ -269,6 +269,7 @@ class RecordAdapter:
     def _stage(
         self, context: CallContext, journal: str, part: int, entry: NewEntry, uploads: Sequence[str]
     ) -> str:
+        self._records.journals.check_write(journal)
         entry_id = self._node.mesh.journals.stage(
             journal,
             self._node.agent_keys[context.task.agent].public_key,

@@ -84,9 +84,8 @@ class RecordWrites:
         patches = patches_for(index, record_id, merged, values, now_ms=now_ms)
         with index.database.transaction():
             self.records.note_rank(journal, record_id, patches[-1].rank)
-        self._writes.commit(
-            OWNER, journal, [NewEntry(record_id, str(patch), PATCH_MARK) for patch in patches]
-        )
+        entries = [NewEntry(record_id, str(patch), PATCH_MARK) for patch in patches]
+        self._writes.commit(OWNER, journal, entries, is_erasure=True)
 
     async def _write(
         self,
