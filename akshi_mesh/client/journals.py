@@ -94,6 +94,7 @@ class JournalMixin:
         after = ""
         while after is not None:
             page = self.call(operation, journal, after=after, since_ms=since_ms, tag=tag)
+            self._requests.notices.update("read", journal, page.get("notices", ()))
             _report(page["notes"], journal, on_note)
             yield from page["entries"]
             after = page["after"]
@@ -143,6 +144,9 @@ class AsyncJournalMixin:
         It can have up to 16 `files` of 1 GiB each. `on_progress` receives a `TransferProgress`.
         With an `idempotency_key`, the call is retried while the node restarts, and a repeat returns
         the same entry. If that entry was deleted since, `is_erased` is set.
+
+        The client logs a warning if the write creates an unshared journal on a node that shares
+        others, or if every peer of the journal lets this node only read it.
 
         Raises:
             Denied: This node may only read the journal, which has ``writes = "shared"``.
@@ -209,7 +213,8 @@ class AsyncJournalMixin:
     ) -> "AsyncIterator[EntryInfo]":
         """Yield all of a journal's entries in the order of their timestamps.
 
-        Each is a dict with keys such as `id`, `at_ms`, `writer`, `tag` and `text`.
+        Each is a dict with keys such as `id`, `at_ms`, `writer`, `tag` and `text`. If a peer shows
+        entries that this node does not, the client logs that once, as it does in `follow`.
 
         Args:
             journal: The journal's name.
@@ -225,6 +230,7 @@ class AsyncJournalMixin:
         after = ""
         while after is not None:
             page = await self.call(operation, journal, after=after, since_ms=since_ms, tag=tag)
+            self._requests.notices.update("read", journal, page.get("notices", ()))
             _report(page["notes"], journal, on_note)
             for entry in page["entries"]:
                 yield entry
@@ -274,6 +280,7 @@ async def _append(
 
     async def write(**more: object) -> "AppendedEntry":
         entry: AppendedEntry = await requests.call(operations.append, passed | more)
+        requests.notices.update("write", passed["journal"], entry.pop("notices", ()))
         return entry
 
     if not files:

@@ -70,6 +70,7 @@ class AsyncRecords(Generic[T]):
     """The records of one journal, from `AsyncClient.records`.
 
     If this node may be missing changes, or peers refuse its own, calls issue a `RuntimeWarning`.
+    They also log the same notices as `AsyncClient.read` and `AsyncClient.append`.
     """
 
     journal: str
@@ -93,7 +94,7 @@ class AsyncRecords(Generic[T]):
             InvalidRecord: It does not fit the class. `list` and `watch` warn and skip it instead.
         """
         found = await self._call(operations.get, self.journal, _id_text(record_id), version=version)
-        report(self.journal, found["notes"])
+        self._report_read(found)
         return None if found["record"] is None else typed(self._codec, found["record"])
 
     async def open(
@@ -109,7 +110,7 @@ class AsyncRecords(Generic[T]):
         with _converting(f"could not open a file of record {record_id!r}"):
             name = self._codec.stored_name(field)
         found = await self._call(operations.get, self.journal, record_id)
-        report(self.journal, found["notes"])
+        self._report_read(found)
         if found["record"] is None or name not in found["record"]["files"]:
             raise NotFound(f"{self.journal!r} has no record {record_id!r} with a file in {field!r}")
         file = value_with_files(found["record"])[name]
@@ -150,7 +151,7 @@ class AsyncRecords(Generic[T]):
         while not listed.is_complete:
             page = await self._call(operations.list_, self.journal, where=conditions, **query)
             records.position = records.position or page["position"]
-            report(self.journal, page["notes"])
+            self._report_read(page)
             listed.add(page)
             query |= {"after": listed.after, "limit": operations.PAGE_MAX}
         records += listed.records()
@@ -163,7 +164,7 @@ class AsyncRecords(Generic[T]):
         after = None
         while True:
             page = await self._call(operations.history, self.journal, record_id, after=after)
-            report(self.journal, page["notes"])
+            self._report_read(page)
             patches += (self._codec.patch(info, self.journal) for info in page["patches"])
             after = page["after"]
             if after is None:
@@ -325,7 +326,15 @@ class AsyncRecords(Generic[T]):
             update["cleared"] = sorted(name for name in changed if update["fields"][name] is None)
         keep_own_files(update, shown or {})
 
+    def _report_read(self, result: Mapping[str, Any]) -> None:
+        self._requests.notices.update("read", self.journal, result.get("notices", ()))
+        report(self.journal, result["notes"])
+
     def _written(self, infos: builtins.list[WriteInfo]) -> builtins.list[RecordWrite]:
+        notices = {
+            notice["subject"]: notice for info in infos for notice in info.get("notices", ())
+        }
+        self._requests.notices.update("write", self.journal, [*notices.values()])
         report(self.journal, (note for info in infos for note in info["notes"]))
         return [from_info(RecordWrite, info) for info in infos]
 

@@ -33,6 +33,7 @@ from akshi_mesh.api.errors import (
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.api.raw import CHUNK_BYTES, OCTETS, RawBody, RawResult
 from akshi_mesh.client.errors import BodyTooLarge, InvalidResult, NodeBug
+from akshi_mesh.client.notices import NoticeLog
 from akshi_mesh.client.parts import parts_of
 from akshi_mesh.compat.aliases import BARE_EVENTS
 from akshi_mesh.errors import CommandFailed, UsageError
@@ -65,6 +66,7 @@ class RequestSender:
         self._idle: list[NodeConnection] = []
         self._answered_s = -math.inf
         self.on_close: set[Callable[[], None]] = set()
+        self.notices = NoticeLog()
 
     def __getstate__(self) -> dict[str, Any]:
         # A pickled client opens its own connections.

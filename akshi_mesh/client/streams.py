@@ -7,6 +7,7 @@ from typing import Any, Generic, TypeVar
 
 from akshi_mesh.api.connection import NodeConnection, NoNode
 from akshi_mesh.api.encoding import decode
+from akshi_mesh.api.notices import NOTICES
 from akshi_mesh.api.operation import Event, Operation
 from akshi_mesh.client.requests import RequestSender, expecting_a_node
 
@@ -44,7 +45,10 @@ class EventStream(Generic[EventT]):
         if line is None:
             raise StopAsyncIteration
         with expecting_a_node():
-            event: EventT = decode(json.loads(line), self._operation.result)
+            data = json.loads(line)
+            event: EventT = decode(data, self._operation.result)
+        if NOTICES in data:  # the public batch classes have no field for this key
+            self._requests.notices.update("read", self._passed["journal"], data[NOTICES])
         self._passed["after"] = event.cursor
         return event
 

@@ -1,0 +1,26 @@
+"""Notices: the notes that a client logs, and never turns into warnings.
+
+Released clients turn a result's `notes` into Python warnings, which can raise. Newer notes
+therefore travel in the optional key `notices`, which those clients ignore. Each notice has a
+`subject`, which stays the same while a count in its text changes. A note with the same subject is
+the older and less precise way to say it, so whoever displays both leaves that note out.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, TypeVar, cast
+
+ResultT = TypeVar("ResultT", bound=Mapping[str, Any])
+NOTICES: Final = "notices"
+
+
+def with_notices(result: ResultT, notices: Sequence[Mapping[str, Any]]) -> ResultT:
+    """Return `result` with `notices`. Without any, the key is absent."""
+    return cast("ResultT", {**result, NOTICES: notices}) if notices else result
+
+
+def notes_to_show(result: Mapping[str, Any]) -> list[Any]:
+    """Return the notices of `result`, and then those of its notes that say something else."""
+    notices = result.get(NOTICES, ())
+    subjects = {notice["subject"] for notice in notices}
+    notes = result.get("notes", ())
+    return [*notices, *(note for note in notes if note.get("subject") not in subjects)]
