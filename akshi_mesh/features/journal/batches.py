@@ -12,9 +12,10 @@ from typing import BinaryIO, Final
 from akshi_mesh.api.errors import OLDER_NODE, BadRequest, Unavailable
 from akshi_mesh.cli import output
 from akshi_mesh.cli.lines import LineEnd, numbered_lines
+from akshi_mesh.cli.note_printer import NotePrinter
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.journal.operations import APPENDED_MAX, append_batch
+from akshi_mesh.features.journal.operations import APPENDED_MAX, AppendedEntries, append_batch
 
 LINE_BYTES_MAX: Final = 16_000  # leaves room for the other fields of a 16 KiB entry
 # One more line adds at most 96 KB of JSON (6 bytes per control character), so a full batch stays
@@ -38,27 +39,29 @@ class BatchSender:
     """Appends each batch exactly once, even if the node restarts."""
 
     def __init__(self, session: Session, journal: str, tag: str) -> None:
-        call: Callable[..., object] = session.call
+        call: Callable[..., AppendedEntries] = session.call
         self._call = partial(call, append_batch, journal, tag=tag)
         self._has_run = session.home.is_held()  # a node that never ran is not worth waiting for
         self._finished_key: str | None = None  # so that a long pipe stores only one key
+        self._notes = NotePrinter()
 
     def send(self, texts: list[str]) -> None:
         key = os.urandom(16).hex()
         try:
-            self._send_with(key, texts)
+            written = self._send_with(key, texts)
         except BadRequest as refusal:
             if not str(refusal).startswith(OLDER_NODE):
                 raise
-            self._call(texts)
+            written = self._call(texts)
+        self._notes.print(written)
         self._finished_key = key
         self._has_run = True
 
-    def _send_with(self, key: str, texts: list[str]) -> None:
+    def _send_with(self, key: str, texts: list[str]) -> AppendedEntries:
         end_s = None
         while True:
             try:
-                self._call(texts, idempotency_key=key, finished_key=self._finished_key)
+                return self._call(texts, idempotency_key=key, finished_key=self._finished_key)
             except Unavailable:
                 if not self._has_run or (end_s and time.monotonic() > end_s):
                     raise
@@ -66,8 +69,6 @@ class BatchSender:
                     end_s = time.monotonic() + RESTART_S
                     output.note(f"the node does not answer; retrying for {RESTART_S:g} s")
                 time.sleep(AGAIN_S)
-            else:
-                return
 
 
 def batches_of(stream: BinaryIO, line_end: LineEnd = "auto") -> Iterator[LineBatch]:

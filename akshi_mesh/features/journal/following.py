@@ -2,8 +2,9 @@
 
 import math
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 import trio
@@ -59,6 +60,33 @@ class _ReportCursor:
         return found
 
 
+@dataclass(frozen=True, slots=True)
+class _NoticedFeedBatch(FeedBatch):
+    """Adds a key to a batch's JSON. `FeedBatch` itself is public, so it cannot gain a field."""
+
+    notices: Sequence[Note] = ()
+
+
+class StreamNotices:
+    """Decides when a stream sends its notices: whenever their subjects change, but not a count."""
+
+    def __init__(self, current: Callable[[], list[Note]]) -> None:
+        self._current = current
+        self._sent: set[str] = set()
+
+    def is_due(self) -> bool:
+        return {notice["subject"] for notice in self._current()} != self._sent
+
+    def take(self) -> list[Note] | None:
+        """Return all notices if they are due. An empty list tells the client that they ended."""
+        notices = self._current()
+        subjects = {notice["subject"] for notice in notices}
+        if subjects == self._sent:
+            return None
+        self._sent = subjects
+        return notices
+
+
 @dataclass(eq=False, repr=False)
 class JournalFollowers:
     """Serves `journal.follow` on a running node."""
@@ -67,6 +95,7 @@ class JournalFollowers:
     fetch: Callable[[str], Awaitable[list[Note]]]  # syncs a journal from its keepers, if any
     wait_changed: Callable[[Iterable[str]], Awaitable[None]]
     flushed: Callable[[], Awaitable[None]]  # waits until all commits are on disk
+    notices: Callable[[str], list[Note]] = lambda _journal: []  # see `unshown.py`
 
     def follow(
         self, journal: str, *, after: str, tag: str, wait: bool, erasures: bool = False
@@ -99,6 +128,7 @@ class JournalFollowers:
         fetch_at = trio.current_time() + FETCH_S
         end = math.inf if wait else feed.head().number
         sent_notes: list[Note] = []
+        stream_notices = StreamNotices(partial(self.notices, journal))
         erased = 0 if after.number else JournalView(self.reader().database).erased(journal)
         while True:
             while reported := reports.read(after):
@@ -108,14 +138,16 @@ class JournalFollowers:
             page = feed.read(after, limit=ENTRIES_MAX, bytes_max=BYTES_MAX)
             new_notes = [note for note in notes if note not in sent_notes]
             sent_notes = notes
-            if page.after != after or new_notes:
+            notices = stream_notices.take()
+            if page.after != after or new_notes or notices is not None:
                 after = page.after
                 entries = self.reader().arrived(journal, page.arrivals, tag=tag)
                 for entry in entries if reports.is_wanted else ():
                     entry["position"] = reports.position(entry["position"])
                     entry["is_erased"] = False
                 await self.flushed()  # a power cut must not take back a position
-                yield FeedBatch(reports.position(after), entries, page.removed, new_notes, erased)
+                fields = (reports.position(after), entries, page.removed, new_notes, erased)
+                yield FeedBatch(*fields) if notices is None else _NoticedFeedBatch(*fields, notices)
                 erased = 0
                 await trio.lowlevel.checkpoint()
             elif wait:

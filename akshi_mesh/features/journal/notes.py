@@ -8,9 +8,12 @@ refused    peers have entries of authors that are not trusted  known from the li
 local      a peer shares the journal, but this node does not   known from the links
 alone      no connected peer shares the journal                known from the links
 behind     no keeper of a fleet's journal has answered          known from the links
+
+`unshown.py` adds what the tallies know, as notices.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+import shlex
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 from akshi_mesh.features.journal.operations import (
@@ -24,6 +27,15 @@ from sync.storage.database import Database
 
 SHOWN_MAX: Final = 5  # authors listed by name; the rest are only counted
 COMPARE_CLOCKS: Final = "compare the clocks of both machines: date"
+STATUS: Final = "akshi-node status"
+# The subjects that a note can have in common with a notice. See `api/notices.py`.
+MORE_AUTHORS: Final = "more authors"
+READ_ONLY: Final = "read-only"
+
+
+def author_subject(node: bytes) -> str:
+    """Return the subject of a note on the missing entries of `node` and its agents."""
+    return f"author {Did(node)}"
 
 
 def stored_notes(
@@ -98,6 +110,11 @@ def refusal_notes(*, readers: Sequence[str], refusing: Sequence[str]) -> list[No
     return [{"text": text, "hint": ""} for text in texts]
 
 
+def read_only_notice(journal: str) -> Note:
+    text = f"every peer of {journal!r} lets this node only read it, so writes stay on this node"
+    return {"text": text, "hint": STATUS, "subject": READ_ONLY}
+
+
 def shared_notes(
     journal: str,
     *,
@@ -108,6 +125,7 @@ def shared_notes(
     me: str,
     name_of: Callable[[bytes], str],
     relay: str = "",
+    former: Collection[bytes] = (),
 ) -> list[Note]:
     """Return notes for the user on journal entries that are missing because of sharing or trust.
 
@@ -121,6 +139,7 @@ def shared_notes(
         me: the arguments that identify this node in `trust add` on a peer.
         name_of: returns the name of a node.
         relay: the name of a peer from which this node could accept all writers, if any.
+        former: the refused nodes that were removed, blocked or revoked.
     """
     sharing = [name_of(peer) for peer, shares in offering.items() if shares]
     if not is_mesh:
@@ -133,13 +152,15 @@ def shared_notes(
     notes: list[Note] = []
     nodes = sorted(set(refused.values()))
     for node in nodes[:SHOWN_MAX]:
+        text = f"1 author is not trusted here: {name_of(node)}"
         command = f"akshi-node trust add {Did(node)} --allow journal:{journal}"
-        notes.append({"text": f"1 author is not trusted here: {name_of(node)}", "hint": command})
+        hint = STATUS if node in former else command  # a thief may have a former writer's key
+        notes.append({"text": text, "hint": hint, "subject": author_subject(node)})
     if len(nodes) > SHOWN_MAX:
         text = f"{len(nodes) - SHOWN_MAX} more authors are not trusted here"
-        notes.append({"text": text, "hint": "akshi-node trust list"})
-    if nodes and relay:
-        command = f"akshi-node journal accept {journal} --from {relay} --all-writers"
+        notes.append({"text": text, "hint": "akshi-node trust list", "subject": MORE_AUTHORS})
+    if relay and any(node not in former for node in nodes):
+        command = f"akshi-node journal accept {journal} --from {shlex.quote(relay)} --all-writers"
         notes.append({"text": f"you can let {relay} decide who writes", "hint": command})
     if is_empty and not sharing:
         if offering:
@@ -147,5 +168,5 @@ def shared_notes(
             command = f"akshi-node trust add {me} --allow journal:{journal}"
             notes.append({"text": text, "hint": f"{run_on('a peer that has it')} {command}"})
         else:
-            notes.append({"text": "no peer is connected", "hint": "akshi-node status"})
+            notes.append({"text": "no peer is connected", "hint": STATUS})
     return notes

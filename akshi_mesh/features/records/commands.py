@@ -10,6 +10,7 @@ from typing import Annotated, Any, Literal
 from akshi_mesh.api.errors import NotFound, RecordConflict
 from akshi_mesh.cli import output
 from akshi_mesh.cli.groups import CommandGroup
+from akshi_mesh.cli.note_printer import NotePrinter
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.cli.shortened import note_shortened, same_command
@@ -18,7 +19,7 @@ from akshi_mesh.client.errors import PartlyWritten
 from akshi_mesh.client.record_pages import PagedList
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.journal.erase_command import confirm_erasure
-from akshi_mesh.features.journal.operations import FileSource, Note
+from akshi_mesh.features.journal.operations import FileSource
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.inputs import parse_fields, parse_files, read_updates
 from akshi_mesh.features.records.operations import PatchInfo, RecordInfo, WriteInfo
@@ -71,15 +72,15 @@ def list_(
     query["where"] = parse_fields(where)
     # One more than the limit shows whether the list was shortened.
     listed = PagedList[RecordInfo](lambda record: record, order_by, limit and limit + 1)
-    notes: list[Note] = []
+    notes: list[Mapping[str, Any]] = []
     while not listed.is_complete:
         page = session.call(operations.list_, journal, after=listed.after, **query)
         listed.add(page)
-        notes += page["notes"]
+        notes.append({"notes": page["notes"], "notices": page.get("notices", [])})
     records = listed.records()
     matching = "matching " if where or conflicts or unsynced else ""
     session.rows(records[:limit], _row, empty=f"journal {journal!r} has no {matching}records here")
-    print_notes(notes)
+    NotePrinter().print(*notes)
     if not records and any(":=" not in word for word in where or ()):
         output.hint("NAME=VALUE matches only text; for a number, true, false or null, use :=")
     if limit is not None and len(records) > limit:
@@ -94,7 +95,7 @@ def get(
     Example: akshi-node records get orders 17
     """
     found = session.call(operations.get, journal, record_id, version=version)
-    print_notes(found["notes"])
+    NotePrinter().print(found)
     record = found["record"]
     if record is None:
         raise NotFound(f"journal {journal!r} has no record {record_id!r} here, or it is deleted")
@@ -124,7 +125,7 @@ def save(
     Example: akshi-node records save orders 17 photo --output roof.jpg
     """
     found = session.call(operations.get, journal, record_id)
-    print_notes(found["notes"])
+    NotePrinter().print(found)
     record = found["record"]
     if record is None or field not in record["files"]:
         raise NotFound(f"{journal!r} has no record {record_id!r} with a file in {field!r}")
@@ -142,7 +143,7 @@ def history(session: Session, journal: Journal, record_id: RecordId) -> None:
         pages.append(session.call(operations.history, journal, record_id, after=after))
     patches = [patch for page in pages for patch in page["patches"]]
     session.rows(patches, _patch_row, empty=f"record {record_id!r} has no history here")
-    print_notes([note for page in pages for note in page["notes"]])
+    NotePrinter().print(*pages)
 
 
 def watch(
@@ -159,7 +160,9 @@ def watch(
     from akshi_mesh.client import connect
 
     session.node()  # waits for a node that is starting
-    with connect(home=session.home.path) as node:  # this client reconnects after a restart
+    notes = NotePrinter()
+    # This client reconnects after a restart.
+    with notes.printing_logged(), connect(home=session.home.path) as node:
         for batch in node.call(operations.watch, journal, after=after, wait=not no_wait):
             for change in batch.changes:
                 row = (
@@ -168,7 +171,7 @@ def watch(
                     else (_name(change["id"]), "(deleted)")
                 )
                 session.answer(change, text="  ".join(row))
-            print_notes(batch.notes)
+            notes.print_batch(batch.notes)
 
 
 def update(
@@ -237,6 +240,7 @@ def update_many(
     records = session.node().records(journal)
     with (
         warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as notes,
+        NotePrinter().printing_logged(),
         output.progress("writing"),
         _hinting(erased="remove its row from the file", conflict="resolve it, or remove its row"),
     ):
@@ -294,7 +298,7 @@ def erase(
     lines += [f"{name}: confirmed" for name in report["confirmed"]]
     lines += [f"{peer['name']}: {peer['reason']}" for peer in report["keeping"]]
     session.answer(report, text=lines)
-    print_notes(report["notes"])
+    NotePrinter().print(report)
     if report["confirmed"]:
         output.note("a peer confirms only the edits that this node had, and keeps any others")
     output.note("backups, task results, agents' databases and indirect peers may keep copies")
@@ -311,20 +315,13 @@ def _hinting(**hints: str) -> Iterator[None]:
         raise
 
 
-def print_notes(notes: Sequence[Note]) -> None:
-    for text, hint in dict.fromkeys((note["text"], note["hint"]) for note in notes):
-        output.note(text)
-        if hint:
-            output.hint(hint)
-
-
 def _print_write(session: Session, write: WriteInfo, outcome: str) -> None:
     if write["is_repeat"]:
         outcome = "already written" + (", and erased since" if write["is_erased"] else "")
     elif not write["places"]:
         outcome = "nothing changed"
     session.answer(write, text=f"{write['id']}: {outcome}")
-    print_notes(write["notes"])
+    NotePrinter().print(write)
 
 
 def _row(record: RecordInfo) -> Sequence[str]:

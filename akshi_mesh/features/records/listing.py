@@ -19,6 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from akshi_mesh.api.errors import BadRequest, Unavailable
+from akshi_mesh.api.notices import with_notices
 from akshi_mesh.features.journal.operations import Note
 from akshi_mesh.features.records.notes import read_notes
 from akshi_mesh.features.records.operations import PAGE_MAX, RecordInfo, RecordPage
@@ -57,9 +58,10 @@ class ListedPage:
     catch_up: str | None = None
     outdated: dict[str, str] = field(default_factory=dict)
     notes: list[Note] = field(default_factory=list)
+    notices: list[Note] = field(default_factory=list)
 
     def info(self) -> RecordPage:
-        return {
+        page: RecordPage = {
             "records": [listed.info for listed in self.records],
             "after": self.after,
             "position": self.position,
@@ -68,6 +70,7 @@ class ListedPage:
             "catch_up": self.catch_up,
             "outdated": list(self.outdated.values()),
         }
+        return with_notices(page, self.notices)
 
 
 class _Cursor(NamedTuple):
@@ -152,6 +155,7 @@ class RecordLists:
             page = await read(index, query, cursor, limit)
             await self._reader.flushed()
         page.notes = notes + read_notes(self.records, query.journal)
+        page.notices = self._journals.read_notices(query.journal)
         return page
 
     async def _ordinary_page(

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 from akshi_mesh.features.journal.config import QuotaConfig
 from akshi_mesh.features.journal.limits import QUOTA_WARNED
-from akshi_mesh.features.journal.notes import SHOWN_MAX, fork_notes, refusal_notes
+from akshi_mesh.features.journal.notes import READ_ONLY, SHOWN_MAX, fork_notes, refusal_notes
 from akshi_mesh.features.journal.operations import Note
 from sync.journal.quota import ENTRY_OVERHEAD_BYTES, RAISE_QUOTA, describe_quota
 from sync.journal.view import JournalView
@@ -74,6 +74,8 @@ def write_notes(records: "RecordService", journal: str) -> list[Note]:
     engine = node.mesh.journals
     refusing = sorted(map(node.name_of, engine.peers.refusing(journal)))
     notes = refusal_notes(readers=(), refusing=refusing)
+    for note in notes:
+        note["subject"] = READ_ONLY
     written_bytes = sum(
         engine.store.written_bytes(author, overhead_bytes=ENTRY_OVERHEAD_BYTES)
         for author in node.authors

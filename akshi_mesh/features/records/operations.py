@@ -47,6 +47,7 @@ class FoundRecord(TypedDict):
 
     record: RecordInfo | None
     notes: list[Note]
+    notices: NotRequired[list[Note]]
 
 
 class RecordPage(TypedDict):
@@ -66,6 +67,7 @@ class RecordPage(TypedDict):
     keys: NotRequired[list[tuple[Any, str]]]
     catch_up: NotRequired[str | None]
     outdated: NotRequired[list[str]]
+    notices: NotRequired[list[Note]]
 
 
 class RecordUpdate(TypedDict):
@@ -81,7 +83,10 @@ class RecordUpdate(TypedDict):
 
 
 class WriteInfo(TypedDict):
-    """The fields and the patches that a call wrote. Both are empty if it changed nothing."""
+    """The fields and the patches that a call wrote. Both are empty if it changed nothing.
+
+    In a batch, only the first write has `notices`.
+    """
 
     id: str
     journal: str
@@ -91,6 +96,7 @@ class WriteInfo(TypedDict):
     is_repeat: bool
     is_erased: bool
     notes: list[Note]
+    notices: NotRequired[list[Note]]
 
 
 class KeepingPeer(TypedDict):
@@ -132,6 +138,7 @@ class HistoryPage(TypedDict):
     patches: list[PatchInfo]
     after: str | None
     notes: list[Note]
+    notices: NotRequired[list[Note]]
 
 
 class RecordChangeInfo(TypedDict):
@@ -223,6 +230,7 @@ async def watch(
     """Stream the records that change after a position. Without one, start with every record.
 
     With ``now`` as the position, the first batch is empty, and its cursor is the present position.
+    When the journal's notices change, the JSON of a batch lists them all in the key `notices`.
     """
     caller.check_journal(journal)
     return records.reader.watch(caller, journal, after, wait=wait)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, cast
 import trio
 
 from akshi_mesh.api.errors import Damaged, Denied, Unavailable
+from akshi_mesh.api.notices import NOTICES, notes_to_show
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.files.errors import FileHasSecret, FilesFull
@@ -125,7 +126,7 @@ class RecordAdapter:
     async def _get(self, context: CallContext, index: StagedIndex, options: Json) -> Json:
         record_id = check_id(options["id"])
         found = await self._records.reader.get(index.journal, record_id, None)
-        self._reads.warn(context, found["notes"])
+        self._reads.warn(context, notes_to_show(found))
         index.check_free(record_id)
         record = index.merged(record_id)
         if options["version"] is not None:
@@ -141,7 +142,7 @@ class RecordAdapter:
         page = await self._records.reader.history(
             index.journal, options["id"], options["after"] or "0"
         )
-        self._reads.warn(context, page["notes"])
+        self._reads.warn(context, notes_to_show(page))
         self._reads.note(context.task.id, [patch["place"] for patch in page["patches"]])
         staged = [] if page["after"] else index.staged(options["id"])
         return {"patches": [*page["patches"], *map(patch_info, staged)], "after": page["after"]}
@@ -163,7 +164,7 @@ class RecordAdapter:
         result: Json = {"records": [], "after": None, "is_staged": is_staged, "ids": []}
         if not is_staged:
             page = await lister.page(query, None if after.startswith(":") else after, PAGE_MAX)
-            self._reads.warn(context, page.notes)
+            self._reads.warn(context, notes_to_show({"notes": page.notes, NOTICES: page.notices}))
             ids = [listed.id for listed in page.records if not index.staged(listed.id)]
             outdated = [key_id for name, key_id in page.outdated.items() if not index.staged(name)]
             result |= {"after": page.after, "catch_up": page.catch_up, "outdated": outdated}

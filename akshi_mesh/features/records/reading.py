@@ -3,13 +3,15 @@
 import json
 from collections.abc import AsyncIterator, Iterable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
 import trio
 
 from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.api.notices import with_notices
 from akshi_mesh.api.operation import Caller
-from akshi_mesh.features.journal.following import FETCH_S
+from akshi_mesh.features.journal.following import FETCH_S, StreamNotices
 from akshi_mesh.features.journal.operations import Note
 from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.features.records.notes import read_notes
@@ -37,6 +39,13 @@ if TYPE_CHECKING:
 PAGE_BYTES_MAX: Final = 256 << 10  # a page is read and serialized on the event loop
 
 
+@dataclass(frozen=True, slots=True)
+class _NoticedChangeBatch(ChangeBatch):
+    """Adds a key to a batch's JSON. `ChangeBatch` itself is public, so it cannot gain a field."""
+
+    notices: list[Note]
+
+
 @dataclass(eq=False, repr=False)
 class RecordReads:
     """Serves the reads. One that passes a checkpoint is repeated if an erasure came in between."""
@@ -59,7 +68,9 @@ class RecordReads:
         else:
             shown = await self.records.shown(journal, record_id, version)
             record = self.info(journal, record_id, shown) if shown.is_visible else None
-        return {"record": record, "notes": notes + read_notes(self.records, journal, record_id)}
+        notes += read_notes(self.records, journal, record_id)
+        found = FoundRecord(record=record, notes=notes)
+        return with_notices(found, self._journals.read_notices(journal))
 
     def info(
         self, journal: str, record_id: str, merged: MergedRecord, names: JournalReader | None = None
@@ -123,11 +134,9 @@ class RecordReads:
             if (entry := names.stored(journal, EntryPlace(bytes.fromhex(log), seq)))
         ]
         notes += read_notes(self.records, journal, record_id)
-        return {
-            "patches": patches,
-            "after": str(page.last) if page.has_more else None,
-            "notes": notes,
-        }
+        cursor = str(page.last) if page.has_more else None
+        history = HistoryPage(patches=patches, after=cursor, notes=notes)
+        return with_notices(history, self._journals.read_notices(journal))
 
     async def refresh(self, index: RecordIndex) -> Position:
         """Merge all records, and return the position. A stopped node only has the beginning."""
@@ -155,6 +164,7 @@ class RecordReads:
     ) -> AsyncIterator[ChangeBatch]:
         assert self._journals.followers is not None, "the node runs"
         sent_notes: list[Note] = []
+        stream_notices = StreamNotices(partial(self._journals.read_notices, index.journal))
         fetch_at = trio.current_time()
         while True:
             if trio.current_time() >= fetch_at:
@@ -177,15 +187,20 @@ class RecordReads:
             notes = behind + read_notes(self.records, index.journal)
             new_notes = [note for note in notes if note not in sent_notes]
             sent_notes = notes
-            if after is None or changes or new_notes:
+            notices = stream_notices.take()
+            if after is None or changes or new_notes or notices is not None:
                 after = Position(head.run, rows[len(changes) - 1][0]) if changes else head
                 shown = self._journals.redaction_for(caller).data(changes)
-                yield ChangeBatch(str(after), shown, new_notes)
+                if notices is None:
+                    yield ChangeBatch(str(after), shown, new_notes)
+                else:
+                    yield _NoticedChangeBatch(str(after), shown, new_notes, notices)
             await trio.lowlevel.checkpoint()
             if after.number < head.number:
                 continue
             if not wait:
                 return
-            if (arrived, removals) == (index.feed.head(), index.removals()):
+            is_unchanged = (arrived, removals) == (index.feed.head(), index.removals())
+            if is_unchanged and not stream_notices.is_due():
                 with trio.move_on_at(fetch_at):
                     await self._journals.followers.wait_changed([index.journal])

@@ -11,6 +11,7 @@ import trio
 
 from akshi_mesh.api.encoding import decode
 from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.api.notices import with_notices
 from akshi_mesh.api.operation import OWNER, Caller
 from akshi_mesh.features.journal.record_use import has_used_records
 from akshi_mesh.features.journal.writes import NewEntry, Written
@@ -88,6 +89,18 @@ class RecordWrites:
         self._writes.commit(OWNER, journal, entries, is_erasure=True)
 
     async def _write(
+        self,
+        caller: Caller,
+        journal: str,
+        requests: Sequence[ChangeRequest],
+        key: str | None,
+        files: PatchFiles,
+    ) -> list[WriteInfo]:
+        with self.records.journals.noticing_write(caller, journal) as notices:
+            writes = await self._write_once(caller, journal, requests, key, files)
+        return [with_notices(first, notices) for first in writes[:1]] + writes[1:]
+
+    async def _write_once(
         self,
         caller: Caller,
         journal: str,

@@ -40,7 +40,7 @@ WITHOUT_TEXT = """
     erasures journal_confirmations journal_peers journal_tombstones erasure_reports retired_records
     journal_known_gaps journal_late journal_marks
     blob_holders blobs channel_tasks channels client_pushes client_pushes_retired clients
-    client_entries client_journals delivered_logs
+    client_entries client_journals delivered_logs unshared_journals
     idempotency_clock idempotency_keys idempotency_usage
     clients_without_links clock_setbacks moved_dates
     clients_without_images delegated_conversations deploy_orders deploy_releases deploy_rights
@@ -56,7 +56,8 @@ WITHOUT_TEXT = """
     spend_reservations spend_switch sqlite_sequence stamps store_labels store_tables task_codes
     tasks_clock tasks_homes tasks_parked_keys tasks_peers tasks_posted tasks_restores tasks_running
     tasks_mark tasks_sponsored tasks_turn tasks_unsent task_calls_in_doubt unshown_confirmations
-    task_lasting_calls
+    task_lasting_calls acknowledged_differences own_writers_only peer_differences peer_marks
+    permits
 """
 MARKER = "zqx12345"
 

@@ -10,6 +10,7 @@ import trio
 from starlette.responses import Response
 
 from akshi_mesh.api.errors import Denied
+from akshi_mesh.api.notices import notes_to_show
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.operations import EntryInfo, EntryPage, Note
 from akshi_mesh.features.schedule import operations as schedules
@@ -98,7 +99,7 @@ async def _found(view: View, name: str, query: str, mode: str, author: str) -> F
         if count < len(page["entries"]):  # query again to get the cursor for the shorter page
             arguments["limit"] = count
             page = await view.call(operations.newest, **operations.newest.arguments(arguments))
-        return Found(page["entries"], page["notes"], {"after": page["after"] or ""})
+        return Found(page["entries"], notes_to_show(page), {"after": page["after"] or ""})
     limit = FOUND_MAX if author else 2 * PAGE
     known = cast("Mode", mode if mode in get_args(Mode) else "keyword")
     page = await view.call(
@@ -112,7 +113,7 @@ async def _found(view: View, name: str, query: str, mode: str, author: str) -> F
     older = {"after": page["after"] or ""}
     if end < len(entries):
         older = {"skip": str(end), "after": after or ""}
-    return Found(entries[skipped:end], page["notes"], older)
+    return Found(entries[skipped:end], notes_to_show(page), older)
 
 
 def _fitting(entries: Sequence[EntryInfo]) -> int:
@@ -155,8 +156,9 @@ async def append(view: View) -> Response:
     name = view.path["name"]
     text = view.form.get("text", "")
     tag = view.form.get("tag", "")
-    await view.call(operations.append, name, text, tag=tag)
-    return view.go(f"/journals/{name}", flash="Written.")
+    entry = await view.call(operations.append, name, text, tag=tag)
+    notes = "".join(f" Note: {note['text']}." for note in notes_to_show(entry))
+    return view.go(f"/journals/{name}", flash=f"Written.{notes}")
 
 
 async def erasure(view: View) -> Response:

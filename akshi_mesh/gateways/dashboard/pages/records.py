@@ -8,6 +8,8 @@ import trio
 from starlette.responses import Response
 
 from akshi_mesh.api.errors import NotFound
+from akshi_mesh.api.notices import notes_to_show
+from akshi_mesh.features.journal.operations import Note
 from akshi_mesh.features.records import operations
 from akshi_mesh.gateways.dashboard.view import Get, View
 
@@ -23,6 +25,10 @@ class ShownRecords:
     page: operations.RecordPage | None
     columns: list[str]
     omitted_fields: int
+
+    @property
+    def notes(self) -> list[Note]:
+        return notes_to_show(self.page) if self.page else []
 
 
 async def record_table(view: View, name: str, *, conflicts: bool) -> ShownRecords:
@@ -44,7 +50,10 @@ async def record(view: View) -> Response:
     history = await view.call(operations.history, name, record_id, after=view.query.get("after"))
     if found is None and not history["patches"]:
         raise NotFound(f"journal {name!r} has no record {record_id!r}")
-    return view.page("record.j2", name=name, record_id=record_id, record=found, history=history)
+    notes = notes_to_show(history)
+    return view.page(
+        "record.j2", name=name, record_id=record_id, record=found, history=history, notes=notes
+    )
 
 
 ROUTES = (Get("/journals/{name}/record", record),)

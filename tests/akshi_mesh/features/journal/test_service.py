@@ -63,6 +63,7 @@ def test_untrusted_author_is_reported_with_trust_command() -> None:
         {
             "text": "1 author is not trusted here: eve",
             "hint": f"akshi-node trust add {Did(EVE)} --allow journal:notes",
+            "subject": f"author {Did(EVE)}",
         }
     ]
 

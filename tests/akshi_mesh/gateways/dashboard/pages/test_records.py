@@ -168,3 +168,12 @@ async def test_table_and_search_use_what_is_shown(tmp_path):
         set_secrets(office.node.journal, SECRET)
         assert re.findall(r"row-(\w)", (await browser.ask(HOME)).text) == ["q", "a", "z"]
         assert "the key is" not in (await browser.ask("/journals/log?q=fLp4RtB8wYc")).text
+
+
+async def test_journal_and_record_pages_show_a_notice_once(tmp_path):
+    notice = {"text": "depot shows 3 entries", "hint": "akshi-node status", "subject": "laptop"}
+    async with nodes(tmp_path, office="") as (office,), browsing(office) as browser:
+        await update(office, "17", {"n": 1})
+        office.node.journal.read_notices = lambda _journal: [notice]
+        for path in ("", "?show=entries", "?q=word", "/record?id=17"):
+            assert (await browser.ask(HOME + path)).text.count(notice["text"]) == 1
