@@ -54,7 +54,7 @@ class Remedies:
 
     def advise(self, differences: Iterable[Difference]) -> list[Advice]:
         unapplied = cache(self._unapplied_erasures)
-        has_former_writer = cache(self._has_former_writer)
+        has_former_writer = cache(self.has_former_writer)
         advice = []
         for found in differences:
             journal, node = found.author
@@ -114,7 +114,7 @@ class Remedies:
             and not self.policy.takes_all_writers(found.peer, journal)
         )
 
-    def _has_former_writer(self, journal: str) -> bool:
+    def has_former_writer(self, journal: str) -> bool:
         """Return whether `journal` has a log here whose author is no longer admitted."""
         self.sharing.logs.refresh()
         authors = map(JournalNode._make, self.sharing.logs.nodes_in({journal}))

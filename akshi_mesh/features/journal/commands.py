@@ -21,6 +21,7 @@ from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.journal_rows import scope_of, shares_of
 from akshi_mesh.cli.lines import LineEnd
+from akshi_mesh.cli.note_printer import NotePrinter
 from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command, print_report
@@ -115,7 +116,7 @@ def append(
         return
     text = given_text(text)
     if files:
-        with transfer_progress() as show:
+        with NotePrinter().printing_logged(), transfer_progress() as show:
             entry = session.node().append(
                 journal,
                 text,
@@ -129,6 +130,7 @@ def append(
             operations.append, journal, text, tag=tag, idempotency_key=idempotency_key
         )
     session.answer(entry, text=entry["id"] or entry["place"])
+    NotePrinter().print(entry)
     if entry.get("is_erased"):
         output.note("nothing was written: the entry with this key was erased or trimmed")
 
@@ -353,10 +355,11 @@ def read(
     page = _full_page(fetch, after, operations.PAGE_MAX if all_ else last or limit)
     if last is not None:
         page["entries"].reverse()
-    _print(session, page, empty=empty, ids=ids)
+    notes = NotePrinter()
+    _print(session, page, empty=empty, ids=ids, notes=notes)
     while all_ and page["after"] is not None:
         page = _full_page(fetch, page["after"], operations.PAGE_MAX)
-        _print(session, page, ids=ids)
+        _print(session, page, ids=ids, notes=notes)
     if page["after"] is None:
         return
     # A full page has a cursor even if nothing follows it.
@@ -365,7 +368,7 @@ def read(
         rest = same_command(after=page["after"]) if last is None else same_command(last=None)
         note_shortened(len(page["entries"]), "entry", rest)
     else:
-        _print_notes(following["notes"])
+        notes.print(following)
 
 
 def _full_page(fetch: Callable[..., EntryPage], after: str | None, limit: int) -> EntryPage:
@@ -402,8 +405,10 @@ def follow(
     session.node()  # waits for a node that is starting
     position = after
     newer = {"erasures": True} if erasures else {}  # an older node rejects the argument
+    notes = NotePrinter()
     try:
-        with connect(home=session.home.path) as node:  # this client reconnects after a restart
+        # This client reconnects after a restart.
+        with notes.printing_logged(), connect(home=session.home.path) as node:
             batches = node.call(
                 operations.follow, journal, after=after, tag=tag, wait=not no_wait, **newer
             )
@@ -413,8 +418,9 @@ def follow(
                     output.note(f"skipping {removed} that this node has removed")
                 if batch.erased and not erasures:
                     output.note(f"omitting {output.plural(batch.erased, 'erased entry')}")
-                page = EntryPage(entries=[*batch.entries], after=None, notes=batch.notes)
+                page = EntryPage(entries=[*batch.entries], after=None, notes=[])
                 _print(session, page, ids=ids)
+                notes.print_batch(batch.notes)
                 position = batch.cursor
         if not position and not session.as_json:
             output.note(f"journal {journal!r} has no entries here")
@@ -492,11 +498,18 @@ def _writer(info: WriterInfo) -> Sequence[str]:
     return info["writer"], output.plural(info["entries"], "entry"), hidden
 
 
-def _print(session: Session, page: EntryPage, *, empty: str = "", ids: bool) -> None:
+def _print(
+    session: Session,
+    page: EntryPage,
+    *,
+    empty: str = "",
+    ids: bool,
+    notes: NotePrinter | None = None,
+) -> None:
     """Print a page of journal entries, followed by any notes on why entries are missing."""
     if page["entries"] or empty:
         session.rows(page["entries"], partial(_entry_row, ids=ids), empty=empty)
-    _print_notes(page["notes"])
+    (notes or NotePrinter()).print(page)
 
 
 def _entry_row(entry: EntryInfo, *, ids: bool) -> Sequence[str]:

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Annotated, Final, Literal, NotRequired, TypedDict
 
 from akshi_mesh.api.errors import BadRequest, NotFound
+from akshi_mesh.api.notices import with_notices
 from akshi_mesh.api.operation import Caller, Operations
 from akshi_mesh.api.options import Argument, Option
 from akshi_mesh.api.shapes import CheckReport, Done, JournalInfo
@@ -68,6 +69,20 @@ class EntryInfo(TypedDict):
     files: list[FileInfo]
 
 
+class Note(TypedDict):
+    """A note on why journal entries are missing from a result. `hint` may suggest a fix.
+
+    `is_held_back` is true if the node has the entries, but a fork or their timestamps hide them.
+    A result's `notices` are notes that clients log instead of warning. Each has a `subject`, which
+    stays the same while its counts change, and it supersedes any note with that subject.
+    """
+
+    text: str
+    hint: str
+    is_held_back: NotRequired[bool]
+    subject: NotRequired[str]
+
+
 class AppendedEntry(EntryInfo):
     """The entry that a call wrote, or that an earlier call with its idempotency key wrote.
 
@@ -75,6 +90,7 @@ class AppendedEntry(EntryInfo):
     """
 
     is_erased: NotRequired[bool]
+    notices: NotRequired[list[Note]]
 
 
 class AppendedEntries(TypedDict):
@@ -86,17 +102,7 @@ class AppendedEntries(TypedDict):
     journal: str
     ids: list[str]
     places: NotRequired[list[str]]
-
-
-class Note(TypedDict):
-    """A note on why journal entries are missing from a result. `hint` may suggest a fix.
-
-    `is_held_back` is true if the node has the entries, but a fork or their timestamps hide them.
-    """
-
-    text: str
-    hint: str
-    is_held_back: NotRequired[bool]
+    notices: NotRequired[list[Note]]
 
 
 class EntryPage(TypedDict):
@@ -108,6 +114,7 @@ class EntryPage(TypedDict):
     entries: list[EntryInfo]
     after: str | None
     notes: list[Note]
+    notices: NotRequired[list[Note]]
 
 
 class FeedEntry(EntryInfo):
@@ -469,7 +476,11 @@ async def append(
 
     Example: akshi-node journal append notes "the kettle is in the shed"
     """
-    return journals.append(journal, text, tag=tag, caller=caller, key=idempotency_key, files=files)
+    with journals.noticing_write(caller, journal) as notices:
+        entry = journals.append(
+            journal, text, tag=tag, caller=caller, key=idempotency_key, files=files
+        )
+    return with_notices(entry, notices)
 
 
 @operations.changes(for_clients=True)
@@ -491,10 +502,12 @@ async def append_batch(
         raise BadRequest(
             f"the batch has {len(texts):,} entries; split it into batches of at most {APPENDED_MAX}"
         )
-    written = journals.append_batch(
-        journal, texts, tag=tag, caller=caller, key=idempotency_key, finished_key=finished_key
-    )
-    return {"journal": journal, "ids": written.ids, "places": list(map(str, written.places))}
+    with journals.noticing_write(caller, journal) as notices:
+        written = journals.append_batch(
+            journal, texts, tag=tag, caller=caller, key=idempotency_key, finished_key=finished_key
+        )
+    places = list(map(str, written.places))
+    return with_notices(AppendedEntries(journal=journal, ids=written.ids, places=places), notices)
 
 
 @operations.reads(for_clients=True)
@@ -572,6 +585,7 @@ async def follow(
 
     With ``now`` as the position, the first batch is empty, and its cursor is the present position.
     `erasures` also reports the place of each erased entry, whatever its tag.
+    When the journal's notices change, the JSON of a batch lists them all in the key `notices`.
     """
     caller.check_journal(journal)
     assert journals.followers is not None, "the node runs"

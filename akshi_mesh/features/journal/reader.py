@@ -247,7 +247,8 @@ class JournalReader:
         seen = JournalView(self.database).written_at(place)
         entry = self.entry(journal, seen)
         if seen.entry == BLANK:
-            return {**entry, "id": "", "originator_name": "", "is_erased": True}
+            erased = {**entry, "id": "", "originator_name": "", "is_erased": True}
+            return cast("AppendedEntry", erased)
         return cast("AppendedEntry", entry)
 
     def _node_did(self, author: bytes) -> str:

@@ -1,7 +1,7 @@
 """The service for journals: it lists and writes them, and runs readers and searches."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, closing, nullcontext
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, closing, contextmanager, nullcontext
 from dataclasses import KW_ONLY, dataclass, field
 from functools import cached_property, lru_cache, partial
 from typing import TYPE_CHECKING, Final
@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from akshi_mesh.api.errors import Denied, NotFound
+from akshi_mesh.api.notices import with_notices
 from akshi_mesh.api.operation import OWNER, Caller
 from akshi_mesh.api.shapes import JournalInfo, JournalShare, PeerGap
 from akshi_mesh.config.model import Config, JournalConfig, Scope
@@ -17,7 +18,12 @@ from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee
 from akshi_mesh.features.journal.config import EmbeddingsConfig, QuotaConfig
 from akshi_mesh.features.journal.embeddings import OnnxEmbedder, embedder_of
 from akshi_mesh.features.journal.limits import old_peer_warnings, quota_warnings
-from akshi_mesh.features.journal.notes import SHOWN_MAX, refusal_notes, shared_notes
+from akshi_mesh.features.journal.notes import (
+    SHOWN_MAX,
+    read_only_notice,
+    refusal_notes,
+    shared_notes,
+)
 from akshi_mesh.features.journal.operations import (
     AppendedEntry,
     DroppedJournal,
@@ -40,6 +46,8 @@ from akshi_mesh.features.journal.search import AnswerT, JournalSearch, SearchRes
 from akshi_mesh.features.journal.settings import write_settings
 from akshi_mesh.features.journal.shares import shares_by_journal
 from akshi_mesh.features.journal.sharing import JournalSharing
+from akshi_mesh.features.journal.unshared import UNSHARED_JOURNALS, UnsharedJournals
+from akshi_mesh.features.journal.unshown import RefusedAuthors, running_notices, stopped_notices
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.machine_clock import now, settled_ms
@@ -105,6 +113,7 @@ TABLES: Final = (
     _LATE,
     _KNOWN_GAPS,
     _ERASED_IDS,
+    UNSHARED_JOURNALS,
 )
 
 
@@ -131,6 +140,9 @@ class JournalService:
     quota_mb: int = QUOTA_MB_DEFAULT
     started_s: float | None = None  # by the monotonic clock
     owner_redaction: Callable[[], Redaction] = lambda: NO_REDACTION
+    # Returns the notices for a read of a journal: the entries that only its peers show.
+    read_notices: Callable[[str], list[Note]] = lambda _journal: []
+    unshared: UnsharedJournals | None = None  # None if the node is stopped
     sharing: JournalSharing = field(init=False)  # only set on a running node
     eraser: "JournalEraser" = field(init=False)  # only set on a running node
     decisions: "DifferenceDecisions" = field(init=False)  # only set on a running node
@@ -280,6 +292,8 @@ class JournalService:
             return self.decisions.undo(journal)
         if other_writers:
             return self.decisions.leave_out_other_writers(journal)
+        if self.acknowledge_notes(journal):
+            return f"{journal}: acknowledged as a journal that stays on this node"
         return self.decisions.acknowledge(journal)
 
     def backlogs(self, journal: str) -> dict[str, int]:
@@ -404,7 +418,7 @@ class JournalService:
         if page["after"] is None:
             is_empty = not (page["entries"] or after or since_ms) and tag == "*"
             page["notes"] += behind or self.shared_notes(journal, is_empty=is_empty)
-        return page
+        return with_notices(page, self.read_notices(journal))
 
     async def newest(
         self, journal: str, *, after: str | None, author: Did | None, limit: int
@@ -416,7 +430,7 @@ class JournalService:
         )
         if after is None:
             page["notes"] += behind or self.shared_notes(journal, is_empty=not page["entries"])
-        return page
+        return with_notices(page, self.read_notices(journal))
 
     async def search(
         self,
@@ -449,7 +463,24 @@ class JournalService:
         if holds_records(self.database, journal):
             page["notes"].append({"text": "this journal's records are not searched", "hint": ""})
         page["notes"] += behind or self.shared_notes(journal, is_empty=False)
-        return page
+        return with_notices(page, self.read_notices(journal))
+
+    @contextmanager
+    def noticing_write(self, caller: Caller, journal: str) -> Iterator[list[Note]]:
+        """Yield a list, which has the notices for the write in the block once that has ended."""
+        notices: list[Note] = []
+        is_new = self.unshared is not None and not self.unshared.exists(journal)
+        yield notices
+        if self.unshared and is_new:
+            notices += self.unshared.note_created(caller, journal)
+        if self.is_read_only(journal):
+            notices.append(read_only_notice(journal))
+
+    def acknowledge_notes(self, journal: str) -> bool:
+        """End the notes on refused authors. Return whether `status` had listed it as unshared."""
+        assert self.mesh is not None, "the node runs"
+        RefusedAuthors(self.mesh, journal).acknowledge()
+        return self.unshared is not None and self.unshared.acknowledge(journal)
 
     async def fetch_from_keepers(self, journal: str) -> list[Note]:
         """Sync `journal` from a fleet member that stores it, if any. Return a note on failure."""
@@ -464,7 +495,8 @@ class JournalService:
             return []
         support = self.mesh.support
         offering = self.mesh.journals.peers.offered(journal)
-        refused = self.mesh.journals.peers.rejected_authors(journal)
+        refusals = RefusedAuthors(self.mesh, journal)
+        refused = refusals.to_report()
         # Do not suggest adding trust for a node whose release cannot attest its agents.
         older = {
             node
@@ -492,6 +524,7 @@ class JournalService:
             readers=sorted(map(self._peer_name, readers)),
             refusing=sorted(map(self._peer_name, refusing)),
         )
+        may_add_relay = refused and len(sharing) == 1 and not relays and not refusals.has_former()
         gaps = self.gaps.removed(journal) if self.gaps else ()
         removed = [Note(text=gap["text"], hint=gap["hint"]) for gap in gaps]
         return (
@@ -511,7 +544,8 @@ class JournalService:
                     if node not in readers and (node not in older or node == author)
                 },
                 offering=offering,
-                relay=self._peer_name(sharing[0]) if len(sharing) == 1 and not relays else "",
+                relay=self._peer_name(sharing[0]) if may_add_relay else "",
+                former=refusals.former(refused),
                 me=self._as_grantee(Did(self.mesh.me), offering),
                 name_of=self._peer_name,
             )
@@ -616,10 +650,16 @@ def _build_delivery(node: "NodeContext", policy: "KeeperPolicy") -> "JournalDeli
 def _build_followers(node: "NodeContext", service: JournalService) -> None:
     from akshi_mesh.features.journal.following import JournalFollowers  # loads the transport
 
+    service.read_notices = partial(running_notices, node.mesh.journals, name_of=node.name_of)
     service.followers = JournalFollowers(
-        service.reader, service.fetch_from_keepers, node.router.wait_changed, node.flusher.wait
+        service.reader,
+        service.fetch_from_keepers,
+        node.router.wait_changed,
+        node.flusher.wait,
+        service.read_notices,
     )
     node.mesh.journals.store.arrivals.on_arrival.fill(node.router.changed)
+    node.mesh.journals.tallies.on_change.fill(node.router.changed)
 
 
 def _build_sharing(node: "NodeContext", service: JournalService, keepers: "Keepers") -> None:
@@ -645,6 +685,25 @@ def _build_sharing(node: "NodeContext", service: JournalService, keepers: "Keepe
     node.mesh.journals.on_device_offer.fill(shares.changed.notify)
     node.trust.listen(lambda _before, _after: shares.changed.notify())
     node.runs.append(shares.run)
+    _build_unshared(node, service, keepers.policy)
+
+
+def _build_unshared(node: "NodeContext", service: JournalService, policy: "KeeperPolicy") -> None:
+    engine = node.mesh.journals
+
+    def shared() -> set[str]:
+        configured = (name for name, scope in service.scopes().items() if scope == "mesh")
+        return {*configured, *service.shares(), *policy.journals()}
+
+    unshared = service.unshared = UnsharedJournals(
+        node.database,
+        shared=shared,
+        offered=lambda: {name for _, names in engine.peers.announced().values() for name in names},
+        is_declared=lambda name: name in service.scopes() or service.sharing.has_agent(name),
+    )
+    node.warnings.append(unshared.status_lines)
+    node.trust.listen(lambda _before, _after: unshared.forget_decided())
+    node.follow(lambda _config: unshared.forget_decided(), after_agents=True)
 
 
 def _build_keepers(node: "NodeContext", policy: "KeeperPolicy") -> "Keepers":
@@ -683,4 +742,5 @@ def build_offline(node: "StoppedNode") -> JournalService:
         clock=now,
         name_of=lambda key: "self" if key == node.me else trusted().name_of(key),
         trusted=trusted,
+        read_notices=partial(stopped_notices, database, lambda: node.trust, name_of=node.name_of),
     )
