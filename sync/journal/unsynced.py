@@ -18,6 +18,12 @@ _UNSYNCED: Final = (
     " AND journal IN (SELECT id FROM journal_names WHERE name IN (SELECT value FROM json_each(?)))"
 )
 
+_LOGS_AT_PEER: Final = (
+    "journal_logs l INDEXED BY journal_logs_author"
+    " LEFT JOIN delivered_logs d ON peer = ?1 AND d.log = key"
+)
+_OF_AUTHOR: Final = "author = ?3 AND l.journal = (SELECT id FROM journal_names WHERE name = ?2)"
+
 
 class UnsyncedEntries:
     """The entries of which this node may have the only copy. Change them in a transaction."""
@@ -70,3 +76,21 @@ class UnsyncedEntries:
             sql = "UPDATE journal_logs SET unsynced_from = NULL WHERE id = ?"
             self._db.execute(sql, (log.row,))
         return 0 if first == UNKNOWN else max(0, removed - max(first, log.whole_from))
+
+    def erased_unsent(self, peer: bytes, journal: str, author: bytes) -> int:
+        """Count an own author's erased entries after the last one that `peer` has confirmed."""
+        sql = (
+            f"SELECT count(*) FROM {_LOGS_AT_PEER} CROSS JOIN journal_tombstones t"  # noqa: S608
+            f" WHERE {_OF_AUTHOR} AND erased AND t.log = l.id AND seq >= coalesce(d.size, 0)"
+            " AND is_erased"
+        )
+        return int(self._db.value(sql, (peer, journal, author)))
+
+    def is_withdrawn(self, peer: bytes, journal: str, author: bytes) -> bool:
+        """Return whether `peer` lacks entries of an own author, but all of them were erased."""
+        sql = (
+            f"SELECT 1 FROM {_LOGS_AT_PEER} CROSS JOIN journal_entries e"  # noqa: S608
+            f" WHERE {_OF_AUTHOR} AND e.log = l.id AND seq >= coalesce(d.size, 0) LIMIT 1"
+        )
+        has_unsent = self._db.value(sql, (peer, journal, author))
+        return not has_unsent and self.erased_unsent(peer, journal, author) > 0
