@@ -60,6 +60,7 @@ def fill_commands(hooks: "CommandHooks") -> None:
     hooks.fleet = fleet
     hooks.inference = inference
     hooks.invite = invite
+    hooks.journal = journal
     hooks.node = node
     hooks.notify = notify
     hooks.service = service

@@ -113,6 +113,11 @@ class InviteCommandProvider(Protocol):
         """Print an invitation for one of the owner's devices, and how to use it."""
 
 
+class JournalCommandProvider(Protocol):
+    def note_entries_of(self, session: Session, did: str) -> None:
+        """Print the commands that list the entries of a lost node, for its owner to review."""
+
+
 class NodeCommandProvider(Protocol):
     def restart(self, session: Session) -> None:
         """Restart the node, after a command changed a setting that cannot be reloaded."""
@@ -151,6 +156,7 @@ class CommandHooks:
     fleet: FleetCommandProvider
     inference: InferenceCommandProvider
     invite: InviteCommandProvider
+    journal: JournalCommandProvider
     node: NodeCommandProvider
     notify: NotifyCommandProvider
     service: ServiceCommandProvider

@@ -140,6 +140,7 @@ def _print_next_steps(
     if plan.dropped:
         output.note("a dropped device leaves the group as soon as it reaches one of the others")
     for device in (*plan.removed, *plan.dropped):
+        command_hooks().journal.note_entries_of(session, device.did)
         try:
             reviews = session.call(operations.review, device.did)
         except OperatorError as failure:  # the removal itself has succeeded

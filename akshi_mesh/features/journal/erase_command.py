@@ -1,6 +1,8 @@
 """`journal erase`: show the entries, ask, erase them, and say which peers have confirmed."""
 
+import shlex
 import sys
+from pathlib import Path
 from typing import Annotated
 
 import click
@@ -15,6 +17,9 @@ from sandbox.formats.plain_text import truncate
 
 TEXT_CHARS_SHOWN = 200
 FORMER_PEERS_SHOWN = 20  # a fleet can have thousands
+Author = Annotated[
+    str | None, Option(metavar="WHO", help="Name or DID of a node. It includes the node's agents.")
+]
 
 
 def erase(
@@ -27,26 +32,90 @@ def erase(
     peer: Annotated[
         str | None, Option("--from", metavar="PEER", help="Apply this node's waiting erasures.")
     ] = None,
+    others: Annotated[
+        bool, Option("--others", help="With --from, apply its erasures of other authors instead.")
+    ] = False,
+    author: Author = None,
+    after: Annotated[
+        str | None, Option(metavar="ID", help="The last honest entry of --author, by arrival.")
+    ] = None,
+    all_: Annotated[bool, Option("--all", help="No entry of --author is honest.")] = False,
+    everywhere: Annotated[
+        bool, Option("--everywhere", help="Sign the erasures, whoever wrote the entries.")
+    ] = False,
+    refused: Annotated[
+        bool, Option("--refused", help="Erase this node's entries that its peers refuse.")
+    ] = False,
+    out: Annotated[
+        Path | None,
+        Option("--output", metavar="FILE", help="With --refused, the .tar.gz to save them to."),
+    ] = None,
     yes: Annotated[bool, Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> None:
     """Erase entries, on every peer if this node wrote them.
 
     Other nodes' entries are erased only here. Repeat the command to see which peers have confirmed.
 
+    To reject a thief's entries, use --author, --after and --everywhere. Each other node then
+    applies those erasures with --from and --others.
+
     Example: akshi-node journal erase notes 3f9c0a7e5b1d48c2a6e07d91b4f2c835
     """
-    if bool(entries) == (peer is not None):
+    from akshi_mesh.features.journal import review_commands  # it imports this module
+
+    if [bool(entries), peer is not None, author is not None, refused].count(True) != 1:
         why = "expected a journal's name, and then either the IDs of entries or --from PEER"
+        why += ", --author WHO or --refused"
         raise UsageError(why, hint="`journal read JOURNAL --ids` shows the IDs")
-    if peer is not None:
-        count = session.call(operations.waiting_erasures, journal, peer)
-        if not yes:
-            confirm_erasure(f"permanently erase {output.plural(count, 'entry')} for {peer}?")
-        count = session.call(operations.approve_erasures, journal, peer, count)
-        text = f"{journal}: {output.plural(count, 'entry')} erased"
-        session.answer({"journal": journal, "entries": count}, text=text)
-        return
-    targets = session.call(operations.erasure, journal, entries or []).entries
+    _require(peer is not None or not others, "--others needs --from PEER")
+    _require(refused == (out is not None), "--refused and --output FILE need each other")
+    _require(author is not None or (after is None and not all_), "--after and --all need --author")
+    _require(not (everywhere and (peer or refused)), "--everywhere applies only to IDs or --author")
+    if author is not None:
+        _check_rejection(journal, author, is_bounded=(after is None) == all_, everywhere=everywhere)
+        review = session.call(operations.review_author, journal, author, after=after)
+        review_commands.erase_everywhere(session, review, yes=yes)
+    elif everywhere:
+        review = session.call(operations.review_entries, journal, entries or [])
+        review_commands.erase_everywhere(session, review, yes=yes)
+    elif out is not None:
+        review_commands.erase_refused(session, journal, out, yes=yes)
+    elif peer is None:
+        _erase_entries(session, journal, entries or [], yes=yes)
+    elif others:
+        review_commands.apply_erasures_of_others(session, journal, peer, yes=yes)
+    else:
+        _approve_waiting(session, journal, peer, yes=yes)
+
+
+def _require(is_valid: bool, why: str) -> None:
+    if not is_valid:
+        raise UsageError(why, hint="add --help to see the options")
+
+
+def _check_rejection(journal: str, author: str, *, is_bounded: bool, everywhere: bool) -> None:
+    if not is_bounded:
+        name = shlex.quote(journal)
+        raise UsageError(
+            "--author needs either --after with its last honest entry, or --all if there is none",
+            hint=f"akshi-node journal read {name} --author {shlex.quote(author)} --by-arrival",
+        )
+    if not everywhere:
+        why = "--author signs erasures that other nodes can apply too"
+        raise UsageError(why, hint="if you want that, add --everywhere")
+
+
+def _approve_waiting(session: Session, journal: str, peer: str, *, yes: bool) -> None:
+    count = session.call(operations.waiting_erasures, journal, peer)
+    if not yes:
+        confirm_erasure(f"permanently erase {output.plural(count, 'entry')} for {peer}?")
+    count = session.call(operations.approve_erasures, journal, peer, count)
+    text = f"{journal}: {output.plural(count, 'entry')} erased"
+    session.answer({"journal": journal, "entries": count}, text=text)
+
+
+def _erase_entries(session: Session, journal: str, entries: list[str], *, yes: bool) -> None:
+    targets = session.call(operations.erasure, journal, entries).entries
     new = [target for target in targets if not target.is_erased]
     if new and not yes:
         for target in new:

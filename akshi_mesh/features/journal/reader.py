@@ -169,6 +169,12 @@ class JournalReader:
             )[skip:]
         ]
 
+    def nodes_named(self, journal: str, name: str) -> set[bytes]:
+        """Return the nodes that wrote to `journal`, and that reads show as `name`."""
+        tables = JournalTables(self.database, network=self.network)
+        nodes = set(map(tables.authors.node_of, JournalView(self.database).authors(journal)))
+        return {node for node in nodes if self._node(node) == name}
+
     def found(self, journal: str, found: SearchResult) -> EntryPage:
         """Convert the search result `found` to a page of entries from `journal`.
 

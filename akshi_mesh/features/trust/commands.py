@@ -236,6 +236,7 @@ def revoked(
         raise UsageError(f"{file}: not a revocation; expected a node's revocation.cbor file")
     did = session.call(operations.revoked, data).did
     session.answer({"revoked": did}, text=f"permanently revoked: {did}")
+    command_hooks().journal.note_entries_of(session, did)
 
 
 def _show_accepted(session: Session, _: Done, given: Given) -> None:

@@ -1,0 +1,246 @@
+"""On real nodes: reject a thief's entries, apply that on a peer, and erase a reader's entries."""
+
+import hashlib
+import json
+import shlex
+import tarfile
+
+import pytest
+
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
+from akshi_mesh.features.journal import operations as journals
+from akshi_mesh.features.records import operations as records
+from tests.akshi_mesh.features.devices.removal import remove
+from tests.akshi_mesh.features.devices.world import add_device
+from tests.promises import world
+from tests.promises.journal_erasing import files_with, new_secret, texts, wait_texts, write
+from tests.promises.world import wait_until
+
+pytestmark = pytest.mark.slow("processes")
+
+
+@pytest.fixture(scope="module")
+def sites():
+    with world.directory() as parent:
+        top, depot = (world.node(parent, name) for name in ("top", "depot"))
+        with world.running(top, depot):
+            top.trust(depot)
+            depot.trust(top)
+            top.wait_linked(depot)
+            yield top, depot
+
+
+def call(node, operation, *args, **kwargs):
+    return node.process.client.call(operation, *args, **kwargs)
+
+
+def values(node, journal):
+    return {item["id"]: item["value"] for item in call(node, records.list_, journal)["records"]}
+
+
+def share(journal, first, second, *options):
+    first.must("journal", "share", journal, "--with", second.name, *options)
+    second.must("journal", "share", journal, "--with", first.name)
+
+
+def hinted(done, word):
+    """Return the arguments of the one printed command that contains `word`."""
+    (line,) = (line for line in done.err.splitlines() if word in line and "hint: " in line)
+    return shlex.split(line.rpartition("akshi-node ")[2])
+
+
+def wait_same(first, second):
+    def is_same(node, peer):
+        node.must("peers")  # this starts a comparison
+        info = node.peer(peer.did)
+        return "up to date" in node.must("peers").out and not info["gaps"]
+
+    wait_until(lambda: is_same(first, second) and is_same(second, first), "up to date")
+
+
+def test_the_printed_commands_undo_a_theft_on_both_sites(tmp_path):
+    photo = tmp_path / "photo.jpg"
+    photo.write_text(secret := new_secret())
+    with world.directory() as parent:
+        top, depot, laptop = (world.node(parent, name) for name in ("top", "depot", "laptop"))
+        with world.running(top, depot, laptop):
+            for first, second in ((top, depot), (depot, laptop), (top, laptop)):
+                first.trust(second, "journal:stock")
+                second.trust(first, "journal:stock")
+            for name in ("rice", "oil"):
+                laptop.must("records", "update", "stock", name, "count:=55")
+            honest = values(laptop, "stock")
+            laptop.must("records", "update", "stock", "rice", "count:=95")
+            laptop.must("records", "delete", "stock", "oil")
+            laptop.must("records", "update", "stock", "rice", "--file", f"photo={photo}")
+            for site in (top, depot):
+                wait_until(lambda site=site: "photo" in str(values(site, "stock")), "the last edit")
+                wait_until(lambda site=site: files_with(site, secret), "the thief's photo")
+            laptop.process.stop()
+
+            revoked = depot.must("trust", "revoked", str(laptop.home / "security/revocation.cbor"))
+            listed = depot.must(*hinted(revoked, "--by-arrival"))
+            lines = listed.out.splitlines()
+            assert "deletes record 'oil'" in lines[3]
+            assert "photo.jpg" in lines[-1]
+            erase = [lines[1][:32] if word == "ID" else word for word in hinted(listed, "--after")]
+            assert depot.type(*erase).code != 0  # this only previews
+            assert values(depot, "stock") != honest
+            erased = depot.must(*erase, "--yes")
+            assert values(depot, "stock") == honest
+            assert depot.must(*erase).out == "stock: 0 entries erased here\n"
+
+            apply = hinted(erased, "--others")
+            wait_until(lambda: "to erase:" in top.type(*apply).err, "the erasures")
+            assert top.type(*apply[:-1], "--yes").code != 0  # --others is needed
+            assert values(top, "stock") != honest
+            assert "deletes record 'oil'" in top.must(*apply, "--yes").err
+            assert values(top, "stock") == honest
+            wait_until(lambda: not files_with(top, secret) | files_with(depot, secret), "unlinking")
+            wait_same(top, depot)
+
+
+def test_a_node_that_got_only_tombstones_is_told_to_apply_the_erasures():
+    with world.directory() as parent:
+        top, depot, laptop = (world.node(parent, name) for name in ("top", "depot", "laptop"))
+        with world.running(top, depot, laptop):
+            depot.trust(laptop, "journal:stock")
+            laptop.trust(depot, "journal:stock")
+            honest, _ = write(laptop, "stock", "honest", "stolen")
+            wait_texts(depot, "stock", ["honest", "stolen"])
+            cut = ("--author", "laptop", "--after", honest, "--everywhere", "--yes")
+            assert "may still write" in depot.must("journal", "erase", "stock", *cut).err
+
+            top.trust(depot, "journal:stock", "writers:stock")
+            depot.trust(top, "journal:stock")
+            wait_texts(top, "stock", ["honest"])
+            command = "journal erase stock --from depot --others"
+            wait_until(lambda: command in top.must("peers").out, "the hint")
+            assert "not stored here" in top.must(*command.split(), "--yes").err
+            wait_same(top, depot)
+
+
+def test_removing_a_device_prints_the_listing_and_its_name_still_works():
+    with world.directory() as parent:
+        server, laptop = (world.node(parent, name) for name in ("server", "laptop"))
+        with world.running(server, laptop):
+            code = add_device(server, laptop)
+            share("diary", server, laptop)
+            write(laptop, "diary", "stolen")
+            wait_texts(server, "diary", ["stolen"])
+            listing = hinted(remove(server, code, "laptop", "--yes"), "--by-arrival")
+            assert "adds 'stolen'" in server.must(*listing).out
+            by_name = ("diary", "--author", "laptop", "--all", "--everywhere", "--yes")
+            server.must("journal", "erase", *by_name)
+            assert texts(server, "diary") == []
+
+
+def test_a_review_erases_only_its_own_list_in_any_number_of_batches(sites):
+    top, depot = sites
+    share("many", top, depot)
+    stolen = [f"stolen {number}" for number in range(300)]
+    write(top, "many", *stolen)
+    wait_until(lambda: "300 entries" in depot.must("journal", "writers", "many").out, "entries")
+    review = call(depot, journals.review_author, "many", "top")
+    write(top, "many", "later")
+    wait_until(lambda: "301 entries" in depot.must("journal", "writers", "many").out, "entries")
+
+    pages = [call(depot, journals.reviewed, review["review"], skip=skip) for skip in (0, 200)]
+    assert [item["entry"]["text"] for page in pages for item in page] == stolen
+    assert call(depot, journals.erase_reviewed, review["review"]) == 300
+    assert texts(depot, "many") == ["later"]
+    with pytest.raises(NotFound):
+        call(depot, journals.erase_reviewed, review["review"])
+
+
+def test_others_applies_only_what_it_listed_and_only_for_a_writer(sites):
+    top, depot = sites
+    share("mixed", top, depot)
+    write(top, "mixed", "a", "b", "c")
+    wait_texts(depot, "mixed", ["a", "b", "c"])
+    listing = ("journal", "read", "mixed", "--author", "top", "--by-arrival", "--json")
+    places = [item["place"] for item in depot.must(*listing).objects]
+
+    def reject(place, total):
+        depot.must("journal", "erase", "mixed", place, "--everywhere", "--yes")
+        preview = ("journal", "erase", "mixed", "--from", "depot", "--others")
+        wait_until(lambda: top.type(*preview).err.count("to erase:") == total, "the erasure")
+        return call(top, journals.review_erasures_of_others, "mixed", "depot")["review"]
+
+    first = reject(places[0], 1)
+    second = reject(places[1], 2)
+    assert call(top, journals.erase_reviewed, first) == 1
+    top.must("journal", "share", "mixed", "--with", "depot", "--read-only")
+    with pytest.raises(Denied):
+        call(top, journals.erase_reviewed, second)
+    with pytest.raises(Denied):
+        call(top, journals.review_erasures_of_others, "mixed", "depot")
+    assert texts(top, "mixed") == ["b", "c"]
+
+    depot.must(*hinted(depot.must(*listing[:-1]), "--all"), "--yes")
+    assert texts(depot, "mixed") == []
+
+
+def test_refused_saves_and_erases_only_what_the_sharer_never_had(sites, tmp_path):
+    top, depot = sites
+    share("prices", top, depot)
+    depot.must("records", "update", "prices", "rice", "cents:=1")
+    wait_until(lambda: values(top, "prices"), "the record")
+    out = tmp_path / "refused.tar.gz"
+    erase = ("journal", "erase", "prices", "--refused", "--yes", "--output")
+    assert "has not refused" in depot.type(*erase, str(out)).err
+
+    top.must("journal", "share", "prices", "--with", "depot", "--read-only")
+    photo = tmp_path / "photo.jpg"
+    photo.write_text(secret := new_secret())
+    depot.must("records", "update", "prices", "rice", "cents:=2")
+    depot.must("records", "update", "prices", "rice", "--file", f"photo={photo}")
+    wait_until(lambda: "2 entries by self" in depot.type(*erase[:4], "--output", "x").err, "both")
+    review = call(depot, journals.review_refused, "prices")["review"]
+    with pytest.raises(BadRequest):
+        call(depot, journals.erase_reviewed, review)
+    for unusable in (photo, tmp_path / "missing" / "out.tar.gz"):
+        assert "nothing was erased" in depot.type(*erase, str(unusable)).err
+    assert photo.read_text() == secret
+    assert values(depot, "prices")["rice"]["cents"] == 2
+
+    depot.must(*erase, str(out))
+    with tarfile.open(out) as archive:
+        saved = [json.loads(line) for line in archive.extractfile("entries.jsonl")]
+        digest = hashlib.sha256(secret.encode()).hexdigest()
+        assert archive.extractfile(f"files/{digest}").read() == secret.encode()
+    assert [entry["record"] for entry in saved] == ["rice", "rice"]
+    assert values(depot, "prices") == values(top, "prices") == {"rice": {"cents": 1}}
+    wait_until(lambda: "prices" not in depot.peer(top.did)["refused_journals"], "no refusal")
+    assert call(depot, records.list_, "prices")["notes"] == []
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "erase own --author self --everywhere",
+        "erase own --author self --all --after x --everywhere",
+        "erase own --author self --all",
+        "erase own --author self --after x --everywhere",
+        f"erase own --author self --after {'0' * 32} --everywhere",
+        "erase own --author nobody --all --everywhere",
+        "erase own --author did:key:x --all --everywhere",
+        "erase missing --author self --all --everywhere",
+        "erase own --others",
+        "erase own --from depot --others",
+        "erase own --refused",
+        "erase own --refused --output -",
+        "erase own --refused --output unused.tar.gz",
+        "read own --by-arrival",
+        "read own --author self --by-arrival --latest",
+    ],
+)
+def test_bad_input_gets_one_error_and_erases_nothing(sites, line):
+    top, _ = sites
+    write(top, "own", "kept")
+    before = texts(top, "own")
+    done = top.type("journal", *line.split(), *(["--yes"] if line.startswith("erase") else []))
+    assert done.code != 0
+    assert done.err.count("error:") == 1
+    assert "Traceback" not in done.err
+    assert texts(top, "own") == before
