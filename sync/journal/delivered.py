@@ -110,6 +110,13 @@ class DeliveredLogs:
                 effects.append(link.send_effect(question))
         return effects
 
+    def ask_refusing(self, link: JournalLink, log: Log) -> Effect:
+        """Ask a peer about a log whose author it refuses. Its copy is doubted until it answers."""
+        copy = self.copy_of(link.peer, log.id)
+        self._keep(link, log, copy._replace(doubted_from=copy.end))
+        link.asked_held[log.id] = (0, log.size)
+        return link.send_effect(AskHeld(log.id, log.size))
+
     def note_growth(self, log: Log) -> None:
         for link in self._sharing.links.values():
             if link.undelivered is not None and log.name.journal in link.mine:

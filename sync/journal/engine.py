@@ -59,6 +59,8 @@ from sync.journal.quota import QUOTA_MB_DEFAULT, NodeQuotas
 from sync.journal.ranges import RangeSearch
 from sync.journal.receiver import EntryReceiver
 from sync.journal.reconciler import JournalReconciler
+from sync.journal.refused import RefusedEntries
+from sync.journal.rejections import Rejections
 from sync.journal.remedies import Remedies
 from sync.journal.retention import JournalRetention
 from sync.journal.sharing import CHANGED_MAX, Sharing
@@ -100,7 +102,8 @@ class JournalEngine(JournalWriter):
         members: MemberPolicy | None = None,
     ) -> None:
         super().__init__(store, run=run, authors=authors, random=random, now=now, quota_mb=quota_mb)
-        self._sharing = Sharing(store, policy, members or NoFleets(), me=me, network=network)
+        members = members or NoFleets()
+        self._sharing = Sharing(store, policy, members, me=me, network=network)
         quotas = NodeQuotas(store, policy, me=me, quota_mb=quota_mb)
         admission = self._sharing.admission
         may_release = partial(admission.may_erase, if_approved=True)
@@ -111,6 +114,7 @@ class JournalEngine(JournalWriter):
         self._step_at = now.mono_s
         receiver = EntryReceiver(store, admission, quotas, self.patches, network=network)
         self.delivered = DeliveredLogs(store, self._sharing, me)
+        self.refused = RefusedEntries(store, self._sharing, policy, self.delivered)
         self._network = network
         copies = FileCopies(store.database, policy.may_sync, admission.admits_node)
         self.retention = JournalRetention(store, quotas, copies)
@@ -129,7 +133,8 @@ class JournalEngine(JournalWriter):
         )
         self.tallies = JournalTallies(store, self._sharing, self.peers, self._wants, me)
         self.tallies.is_quiet.fill(self.metering.is_quiet)
-        self.remedies = Remedies(store, self._sharing, policy, me)
+        self.rejections = Rejections(self.erasures, self._sharing, policy, members)
+        self.remedies = Remedies(store, self._sharing, policy, me, self.rejections.may_write)
         self._reconciler = JournalReconciler(
             store, self._sharing, self._transfer, *requests, self.tallies, me, random.random
         )
@@ -254,6 +259,17 @@ class JournalEngine(JournalWriter):
             self._sign_erasure(journal, "", str(place))
         return self._erased(journal, now)
 
+    def erase_everywhere(
+        self, journal: str, places: Sequence[EntryPlace], now: Moment
+    ) -> list[Effect]:
+        """Like `erase`, but sign the erasures whoever wrote the entries. See `rejections.py`."""
+        self._now = now
+        self.erasures.erase_here(check_name(journal), places)
+        for place in dict.fromkeys(places):
+            if not self.store.tombstones.source_of(journal, place, self.erasures.me):
+                self._sign_erasure(journal, "", str(place))
+        return self._erased(journal, now)
+
     def erase_record(
         self, journal: str, record_id: str, now: Moment, *, only: Sequence[EntryPlace] | None = None
     ) -> list[Effect]:
@@ -291,6 +307,16 @@ class JournalEngine(JournalWriter):
         """Apply some of `node`'s erasures that wait for the owner. Repeat until the count is 0."""
         self.note_room()
         return self.erasures.release(journal, node), [EntriesAppended(journal)]
+
+    def release_erasures_of_others(
+        self, journal: str, signer: bytes, *, only: Sequence[EntryPlace] | None = None
+    ) -> tuple[int, list[Effect]]:
+        """Apply some of `signer`'s erasures of other authors' entries, if it may write now.
+
+        Repeat until the count is 0, or pass at most ERASED_MAX reviewed places as `only`.
+        """
+        self.note_room()
+        return self.rejections.release(journal, signer, only), [EntriesAppended(journal)]
 
     def confirm_unlinked(self) -> list[Effect]:
         """Send the confirmations of erasures that waited until their files were unlinked."""

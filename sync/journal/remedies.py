@@ -5,7 +5,7 @@ that deletes entries therefore needs signed erasures that this node already stor
 admits authors for good is not offered if it could bring back a writer that the owner has removed.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import cache
@@ -51,6 +51,7 @@ class Remedies:
     sharing: Sharing
     policy: Policy
     me: bytes
+    may_write: Callable[[str, bytes], bool]  # see `Rejections.may_write`
 
     def advise(self, differences: Iterable[Difference]) -> list[Advice]:
         unapplied = cache(self._unapplied_erasures)
@@ -137,6 +138,6 @@ class Remedies:
         for node, signer, is_valid in rows:  # a valid erasure comes last, and so takes precedence
             if is_valid and admission.may_erase(journal, signer, if_approved=True):
                 found[node] = (Remedy.APPLY_ERASURES, signer)
-            elif not is_valid and admission.admits_node(journal, signer):
+            elif not is_valid and self.may_write(journal, signer):
                 found[node] = (Remedy.APPLY_ERASURES_OF_OTHERS, signer)
         return found

@@ -31,6 +31,7 @@ from sync.journal.store import JournalStore
 from sync.journal.summaries import FIRST_LOG, LAST_LOG, LogSource, LogTable, Summary, tag
 from sync.journal.tables.rows import Log
 from sync.journal.terms import NO_TERMS, JournalNode, LinkTerms, first_pairs
+from sync.journal.unsynced import UnsyncedEntries
 
 CHANGED_MAX: Final = 256  # changed logs that may be left unread until the next comparison
 
@@ -265,11 +266,14 @@ class Sharing:
     def refused_entries(self, link: JournalLink) -> int:
         """Count the entries of this node and its agents that the peer lacks and refuses."""
         count = 0
+        unsynced = UnsyncedEntries(self._store.database)
         for source in self._refused_sources(link, link.journals):
             rows = self.logs.summary({source})
             held = link.held.get((source.journal, source.author))
             # After a restore, equal totals do not mean equal entries.
-            count += max(1, rows.entries - held) if held else link.progress.unconfirmed(rows)
+            lacking = max(1, rows.entries - held) if held else link.progress.unconfirmed(rows)
+            erased = unsynced.erased_unsent(link.peer, source.journal, source.author)
+            count += max(min(1, lacking), lacking - erased)
         return count
 
     def is_refused(self, link: JournalLink, journal: str) -> bool:
@@ -278,7 +282,13 @@ class Sharing:
 
     def _refused_sources(self, link: JournalLink, journals: Iterable[str]) -> list[LogSource]:
         sources = self.own_sources(journals) if link.refused else {}
-        return [source for source in sources if (source.journal, source.author) in link.refused]
+        unsynced = UnsyncedEntries(self._store.database)
+        return [
+            source
+            for source in sources
+            if (source.journal, source.author) in link.refused
+            and not unsynced.is_withdrawn(link.peer, source.journal, source.author)
+        ]
 
     def refusal(self, link: JournalLink, name: LogName) -> Effect:
         """Build the message that refuses the author of the log `name`."""

@@ -8,5 +8,6 @@ nodes that share it. Start with `service.py` and `sharing.py`.
 `reader.py` reads and verifies them, and `notes.py` explains missing entries. `search.py` provides
 keyword search, and semantic search with `embeddings.py`. `keepers.py` connects to the fleet members
 that store a journal, and `retention.py` removes old entries. `erasing.py` erases single entries,
-and `purging.py` their copies. Spec: docs/spec/journal.md.
+and `purging.py` their copies. `reviews.py` erases many entries, such as a thief's, which
+`authored.py` lists. Spec: docs/spec/journal.md.
 """

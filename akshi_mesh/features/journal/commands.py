@@ -36,7 +36,7 @@ from akshi_mesh.cli.transfers import (
 from akshi_mesh.errors import OperatorError, Refused, Unreachable, UsageError
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.batches import BatchSender, batches_of
-from akshi_mesh.features.journal.erase_command import erase
+from akshi_mesh.features.journal.erase_command import Author, erase
 from akshi_mesh.features.journal.gap_commands import acknowledge, refetch
 from akshi_mesh.features.journal.operations import (
     EntryInfo,
@@ -44,12 +44,16 @@ from akshi_mesh.features.journal.operations import (
     SharedJournal,
     WriterInfo,
 )
+from akshi_mesh.features.journal.review_commands import checked_author, read_by_arrival
 from akshi_mesh.features.node import operations as node_operations
 from sandbox.capabilities.journal import Mode
 from sandbox.formats.hints import run_on
 
 Name = Annotated[str, Argument("JOURNAL")]
 Ids = Annotated[bool, Option("--ids", help="Start each line with the entry's ID.")]
+ByArrival = Annotated[
+    bool, Option("--by-arrival", help="List the entries of --author as they arrived here.")
+]
 Tag = Annotated[str, Option(metavar="PATTERN", help="Only show this tag. * is a wildcard.")]
 Limit = Annotated[int, Option("-n", "--limit", min=1, max=1_000, help="Maximum number of entries.")]
 
@@ -334,12 +338,19 @@ def read(
     tag: Tag = "*",
     latest: Annotated[bool, Option("--latest", help="Only show each tag's last entry.")] = False,
     ids: Ids = False,
+    author: Author = None,
+    by_arrival: ByArrival = False,
 ) -> None:
     """Print a journal's entries in order.
 
     Example: akshi-node journal read notes --last 10
     """
     is_filtered = since is not None or tag != "*"
+    if by_arrival or author is not None:
+        has_filter = is_filtered or latest or last is not None
+        who = checked_author(journal, author, is_valid=by_arrival and not has_filter)
+        read_by_arrival(session, journal, who, after=after, limit=None if all_ else limit)
+        return
     empty = f"journal {journal!r} has no {'matching ' if is_filtered else ''}entries here"
     fetch: Callable[..., EntryPage]
     if last is None:

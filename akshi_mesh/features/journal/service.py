@@ -76,6 +76,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.journal.gaps import JournalGaps
     from akshi_mesh.features.journal.keepers import KeeperPolicy, Keepers
     from akshi_mesh.features.journal.retention import JournalTrimmer
+    from akshi_mesh.features.journal.reviews import ErasureReviews
     from akshi_mesh.features.journal.writes import JournalWrites, Written
     from sync.engine import SyncEngine
 
@@ -342,6 +343,12 @@ class JournalService:
             self.started_s,
             check_write=self.check_write,
         )
+
+    @cached_property
+    def reviews(self) -> "ErasureReviews":
+        from akshi_mesh.features.journal.reviews import ErasureReviews  # loads the engines
+
+        return ErasureReviews(self)
 
     @cached_property
     def delivery(self) -> "JournalDelivery":

@@ -240,6 +240,7 @@ RUNNING = {  # in this order
     "journal read X": "journal read notes",
     "journal read X --ids": "journal read notes --ids",
     "journal read X --json": "journal read notes --json",
+    "journal writers X": "journal writers notes",
     "journal verify X": "journal verify notes",
     "mcp list": "mcp list",
     "peers": "peers",
@@ -484,6 +485,14 @@ ELSEWHERE = {  # other tests run these as printed
     "journal unshare X --with X": "tests/promises/test_shared_journals.py",
     "journal follow X": "tests/promises/test_journal_feed.py",
     "journal erase X --from X": "tests/promises/test_journal_erasing.py",
+    "journal erase X --from X --others": "tests/akshi_mesh/features/journal/test_reviews.py",
+    "journal erase X --author X --after ID --everywhere": (
+        "tests/akshi_mesh/features/journal/test_reviews.py"
+    ),
+    "journal erase X --author X --all --everywhere": (
+        "tests/akshi_mesh/features/journal/test_reviews.py"
+    ),
+    "journal read X --author X --by-arrival": "tests/akshi_mesh/features/journal/test_reviews.py",
     "journal acknowledge X": "tests/promises/test_journal_gaps.py",
     "journal refetch X": "tests/promises/test_journal_gaps.py",
     "journal refetch X --author X --from X": "tests/promises/test_journal_differences.py",
