@@ -6,12 +6,13 @@ peer once listed the file is not enough, because this node must be able to fetch
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 
 from sync.journal.tables.authors import AuthorTable
 from sync.journal.tables.files import FileRow, FileTable
 from sync.journal.tables.rows import Log
 from sync.sql import SqlConnection
+from sync.support import Feature, PeerSupport
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,11 +31,14 @@ class FileCopies:
     def holders(self, rows: Iterable[FileRow]) -> Iterator[tuple[FileRow, list[bytes]]]:
         """Yield each file with the trusted peers that hold it, and can be expected to serve it.
 
-        A peer serves a file only if it would send its entry, so it does not serve the files of a
-        former writer. This node cannot see whom a peer admits, and assumes that they agree.
+        A peer with `journal-tallies` serves the files of every entry that it shows. An older peer
+        does not serve those of a former writer. This node cannot see whom such a peer admits, and
+        assumes that they agree.
         """
         may_sync = cache(self.may_sync)
         authors = AuthorTable(self.database, set())
+        support = PeerSupport(self.database, me=b"")  # this node is never its own holder
+        serves_all = cache(partial(support.supports, feature=Feature.JOURNAL_TALLIES))
 
         @cache
         def is_admitted(journal: str, log: bytes) -> bool:
@@ -44,8 +48,9 @@ class FileCopies:
         for row in rows:
             is_served = row.is_own or is_admitted(row.journal, row.log)
             sql = "SELECT peer FROM journal_file_holders WHERE file = ?"
-            listed = self.database.rows(sql, (row.id,)) if is_served else []
-            yield row, [peer for (peer,) in listed if may_sync(peer, row.journal)]
+            listed = self.database.rows(sql, (row.id,))
+            serving = [peer for (peer,) in listed if is_served or serves_all(peer)]
+            yield row, [peer for peer in serving if may_sync(peer, row.journal)]
 
     def first_only_here(self, log: Log, end: int) -> int:
         """Return the first of this node's entries with a file that has no copy, or else `end`."""

@@ -15,7 +15,7 @@ from sync.journal.entry import EntryPlace
 from sync.journal.tables.files import FileRow
 
 if TYPE_CHECKING:
-    from akshi_mesh.api.shapes import PeerFiles
+    from akshi_mesh.api.shapes import JournalGap, PeerFiles
     from akshi_mesh.context.node_context import NodeContext
     from akshi_mesh.features.files.reading import FileReader, OpenedFile
     from akshi_mesh.features.files.store import FileStore
@@ -88,6 +88,19 @@ class FileService:
 
     def with_peer(self, peer: bytes) -> "PeerFiles | None":
         return self.exchange.reports.with_peer(peer) if self._used.is_set() else None
+
+    def gaps_with(self, peer: bytes) -> "list[JournalGap]":
+        return list(self.exchange.gaps.with_peer(peer)) if self._used.is_set() else []
+
+    def remarks_on(self, peer: bytes) -> list[str]:
+        return self.exchange.gaps.remarks(peer) if self._used.is_set() else []
+
+    def acknowledge(self, journal: str) -> int:
+        return self.exchange.gaps.acknowledge(journal) if self._used.is_set() else 0
+
+    def forget_acknowledgments(self, journal: str) -> None:
+        if self._used.is_set():
+            self.exchange.gaps.forget_acknowledgments(journal)
 
     def has_files(self, journal: str, places: Sequence[EntryPlace], peer: bytes) -> bool:
         return not self._has_any() or self.exchange.reports.has_files(journal, places, peer)

@@ -22,6 +22,7 @@ _COUNT: Final = (
 )
 _ADD: Final = _COUNT.format("+", "new", FILE_OVERHEAD_BYTES)
 _SUBTRACT: Final = _COUNT.format("-", "old", FILE_OVERHEAD_BYTES)
+_WARN_AGAIN: Final = "DELETE FROM acknowledged_files WHERE stored = old.stored;"
 FILES_SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS journal_files (
         id INTEGER PRIMARY KEY AUTOINCREMENT, journal TEXT NOT NULL,
@@ -48,7 +49,7 @@ FILES_SCHEMA: Final = (
     # Entries that an older release stored, and that may have files.
     "CREATE TABLE IF NOT EXISTS journal_file_backlog"
     " (log BLOB, seq INTEGER, PRIMARY KEY (log, seq)) STRICT, WITHOUT ROWID",
-    # These two names do not start with `journal_`, because a repair must copy their rows.
+    # These three names do not start with `journal_`, because a repair must copy their rows.
     """CREATE TABLE IF NOT EXISTS file_uploads (
         id TEXT PRIMARY KEY, sponsor BLOB, journal TEXT NOT NULL, size_bytes INTEGER NOT NULL,
         sha256 TEXT NOT NULL, at_ms INTEGER NOT NULL,
@@ -59,6 +60,12 @@ FILES_SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS file_trash (  -- files that have yet to be unlinked
         name TEXT PRIMARY KEY, log BLOB, seq INTEGER
     ) STRICT, WITHOUT ROWID""",
+    # Missing files about which the owner wants no warning, until they have arrived once.
+    "CREATE TABLE IF NOT EXISTS acknowledged_files (stored TEXT PRIMARY KEY) STRICT, WITHOUT ROWID",
+    "CREATE TRIGGER IF NOT EXISTS journal_files_arrived AFTER UPDATE ON journal_files"
+    f" WHEN new.sponsor IS NOT NULL BEGIN {_WARN_AGAIN} END",
+    "CREATE TRIGGER IF NOT EXISTS journal_files_deleted AFTER DELETE ON journal_files"
+    f" BEGIN {_WARN_AGAIN} END",
     *(
         f"CREATE TRIGGER IF NOT EXISTS {table}_usage_{event} AFTER {event}"
         f" ON {table} BEGIN {body} END"

@@ -6,12 +6,14 @@ from typing import TYPE_CHECKING, Final, NoReturn, cast
 import trio
 
 from akshi_mesh.features.files.transfer.fetcher import FileFetcher
+from akshi_mesh.features.files.transfer.gaps import FileGaps
 from akshi_mesh.features.files.transfer.holders import FileHolders
 from akshi_mesh.features.files.transfer.peers import FileLink, FilePeers, FileRanges
 from akshi_mesh.features.files.transfer.protocol import NUMBER_MAX, FileMode, number_of
 from akshi_mesh.features.files.transfer.reads import FileReads
 from akshi_mesh.features.files.transfer.reports import FileReports
 from akshi_mesh.features.files.transfer.sender import FileSender
+from akshi_mesh.features.files.transfer.topics import FileTopics
 from akshi_mesh.process.containment import contained
 from sandbox.pacing.signal import Signal
 from sync.journal.tables.files import FileRow
@@ -36,11 +38,13 @@ class FileExchange:
         assert journals.keepers is not None, "the node runs"
         self._keepers = journals.keepers
         self.peers = peers = FilePeers(node, store)
-        self.holders = FileHolders(peers, journals.delivery.changed)
+        self.topics = FileTopics(peers)
+        self.holders = FileHolders(peers, self.topics, journals.delivery.changed)
         self.fetcher = FileFetcher(peers, self.holders)
         self.reads = FileReads(peers, self.holders, self.fetcher)
-        self.sender = FileSender(peers, self.holders, self.reads, reader)
-        self.reports = FileReports(peers, self.holders, self.fetcher, self.sender)
+        self.sender = FileSender(peers, self.topics, self.holders, self.reads, reader)
+        self.gaps = FileGaps(peers)
+        self.reports = FileReports(peers, self.holders, self.fetcher, self.sender, self.gaps)
         node.warnings.append(self.reports.warnings)
         self._due = Signal()
         self._changed = FileRanges()
@@ -49,6 +53,7 @@ class FileExchange:
     async def run(self) -> NoReturn:
         peers = self.peers
         peers.table.observers.append(self._note_change)
+        await self.topics.load()
         peers.sharing.on_change.fill(self._note_sharing)
         peers.node.follow(lambda _config: self._note_sharing(*peers.links))
         self._note_sharing(*peers.sharing.links)
@@ -59,8 +64,9 @@ class FileExchange:
                 with trio.move_on_after(ROOM_S):
                     await self._due.wait()
                 with contained("files.not_fetched"):
+                    answered_id = peers.answered_id()  # a new link does not hide the known gaps
                     while self._renewed:
-                        self._renew(self._renewed.pop(), nursery)
+                        self._renew(self._renewed.pop(), nursery, answered_id)
                     self._spread()
                     self.fetcher.recheck_room()
                 await trio.sleep(GATHER_S)
@@ -71,6 +77,7 @@ class FileExchange:
             self._changed.include(row.log, number, number)
         if row.is_held:
             self._keepers.grew(row.journal)
+        self.topics.note_change(row)
         self.reads.note_change(row)
         self._due.notify()
 
@@ -83,11 +90,13 @@ class FileExchange:
             for link in self.peers.links.values():
                 link.to_ask.include(log, first, last)
                 link.to_tell.include(log, first, last)
-        if self._changed:
+        newest_id = self.peers.node.database.value("SELECT max(id) FROM journal_files") or 0
+        if self._changed or newest_id > self.peers.spread_id:
             self._changed.clear()
+            self.peers.spread_id = newest_id
             self.peers.wake()
 
-    def _renew(self, peer: bytes, nursery: trio.Nursery) -> None:
+    def _renew(self, peer: bytes, nursery: trio.Nursery, answered_id: int) -> None:
         peers = self.peers
         current = peers.sharing.links.get(peer)
         if current and current.theirs is not None:
@@ -104,7 +113,7 @@ class FileExchange:
         if current is None:
             return
         if peer not in peers.links:
-            peers.links[peer] = FileLink(current)
+            peers.links[peer] = FileLink(current, answered_id)
             nursery.start_soon(self._serve, peers.links[peer])
         link = peers.links[peer]
         link.must_ask_all = True

@@ -3,13 +3,14 @@
 
 import time
 from collections.abc import Container, Sequence
-from typing import Final, NoReturn
+from typing import Final, NamedTuple, NoReturn
 
 import trio
 
 from akshi_mesh.features.files.transfer import protocol
 from akshi_mesh.features.files.transfer.peers import RETRY, FileLink, FilePeers, FileRanges
 from akshi_mesh.features.files.transfer.protocol import CHANGED, ITEMS_MAX, NUMBER_MAX, FileMode
+from akshi_mesh.features.files.transfer.topics import FileTopics, LogInterest
 from akshi_mesh.transport.streams.errors import StreamReset
 from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable
@@ -33,12 +34,18 @@ HELD_BY: Final = "EXISTS (SELECT 1 FROM journal_file_holders WHERE file = f.id A
 _Item = tuple[bytes, int, int, bytes]
 
 
+class _ListRequest(NamedTuple):
+    journal: str
+    watch: bool
+
+
 class FileHolders:
     """Asks peers for their lists. `changed` is notified when an answer has news."""
 
-    def __init__(self, peers: FilePeers, changed: Signal) -> None:
+    def __init__(self, peers: FilePeers, topics: FileTopics, changed: Signal) -> None:
         self.changed = changed
         self._peers = peers
+        self._topics = topics
         self._db = peers.node.database
 
     def held_here(self, log: bytes, first: int, last: int) -> list[int]:
@@ -78,12 +85,13 @@ class FileHolders:
         failures = 0
         while True:
             await link.list_due.wait()
+            spread_id = self._peers.spread_id
             told = link.to_tell
             link.to_tell = FileRanges()
             try:
-                for journal, items in (await self._items(link, told)).items():
+                for request, items in (await self._items(link, told)).items():
                     for start in range(0, len(items) or 1, ITEMS_MAX):
-                        await self._ask(link, journal, items[start : start + ITEMS_MAX])
+                        await self._ask(link, request, items[start : start + ITEMS_MAX])
                 failures = 0
             except (StreamReset, StorageUnavailable):
                 failures += 1
@@ -91,27 +99,41 @@ class FileHolders:
                     link.to_tell.include(log, first, last)
                 link.must_ask_all = True
                 link.list_due.notify()
+            # A peer that keeps failing is asked rarely, and must not hide gaps meanwhile.
+            link.answered_id = NUMBER_MAX if failures else spread_id
+            self._peers.rounds += 1
             await trio.sleep(RETRY.pause_s(failures) if failures else PAUSE_S)
 
-    async def _items(self, link: FileLink, told: FileRanges) -> dict[str, list[_Item]]:
-        """Return what to send for each journal. A new mode needs no items."""
+    async def _items(self, link: FileLink, told: FileRanges) -> dict[_ListRequest, list[_Item]]:
+        """Return the items of each request. A new mode needs no items."""
         peers = self._peers
         asked = link.to_ask
         link.to_ask = FileRanges()
-        if link.must_ask_all:
+        is_review = link.must_ask_all
+        if is_review:
             link.must_ask_all = False
-            asked.update((row.log, (0, NUMBER_MAX)) for row in peers.sharing.rows(link.sync))
-        items: dict[str, list[_Item]] = {}
+            link.probed.clear()
+            asked.update(dict.fromkeys(self._topics.candidates(link.sync), (0, NUMBER_MAX)))
+        items: dict[_ListRequest, list[_Item]] = {}
         for log in {*asked, *told}:
             await trio.lowlevel.checkpoint()
-            if journal := peers.journal_of(link.peer, log):
+            topic = self._topics.topic(link, log, is_review=is_review)
+            if topic is None:
+                continue
+            journal, interest = topic
+            if interest is LogInterest.PROBE:
+                found = await self._pages(link, journal, log, 0, NUMBER_MAX)
+                if found:
+                    link.probed.add(log)
+            else:
                 found = await self._pages(link, journal, log, *asked[log]) if log in asked else []
                 found += [(log, *told[log], CHANGED)] if log in told else []
-                if found:
-                    items.setdefault(journal, []).extend(found)
+            if found:
+                request = _ListRequest(journal, watch=interest is not LogInterest.SYNCED)
+                items.setdefault(request, []).extend(found)
         for journal, mode in link.told_modes.items():
             if mode != peers.mode(journal) and peers.shares(link.peer, journal):
-                items.setdefault(journal, [])
+                items.setdefault(_ListRequest(journal, watch=False), [])
         return items
 
     async def _pages(
@@ -130,9 +152,12 @@ class FileHolders:
             await trio.sleep(REST_FACTOR * (time.thread_time() - started_s))
         return items
 
-    async def _ask(self, link: FileLink, journal: str, items: Sequence[_Item]) -> None:
+    async def _ask(self, link: FileLink, asked: _ListRequest, items: Sequence[_Item]) -> None:
+        journal = asked.journal
         mode = self._peers.mode(journal)
         request = {"journal": journal, "mode": mode}
+        if asked.watch:
+            request["watch"] = True
         streams = self._peers.node.links.streams
         async with await streams.open(link.peer, "file-list", request) as stream:
             await stream.send_all(b"".join(protocol.LIST_ITEM.pack(*item) for item in items))

@@ -12,6 +12,7 @@ from akshi_mesh.transport.streams.errors import StreamReset
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable
+from sync.journal.entry import LogName
 from sync.journal.link import JournalLink
 from sync.journal.tables.files import FileRow, FileTable
 
@@ -49,11 +50,13 @@ class FileLink:
     """The state of the transfer on one link."""
 
     sync: JournalLink
+    answered_id: int = 0  # `FilePeers.spread_id` when the last finished comparison began
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     to_ask: FileRanges = field(default_factory=FileRanges)
     to_tell: FileRanges = field(default_factory=FileRanges)
     told_modes: dict[str, FileMode] = field(default_factory=dict)
     must_ask_all: bool = True
+    probed: set[bytes] = field(default_factory=set)  # logs; see `topics.py`
     list_due: Signal = field(default_factory=Signal)
     fetch_due: Signal = field(default_factory=Signal)
     reads: trio.Semaphore = field(default_factory=lambda: trio.Semaphore(READS_MAX))
@@ -71,6 +74,8 @@ class FilePeers:
     Attributes:
         unfit: The smallest file of each log for which there is no space, and why.
         wrong: The peers that sent wrong bytes, each with the row ID of the file.
+        spread_id: The row ID of the newest file that the links know about.
+        rounds: The number of finished comparisons.
     """
 
     def __init__(self, node: "NodeContext", store: "FileStore") -> None:
@@ -81,6 +86,8 @@ class FilePeers:
         self.links: dict[bytes, FileLink] = {}
         self.unfit: dict[bytes, tuple[FileRow, str]] = {}
         self.wrong: set[tuple[bytes, int]] = set()
+        self.spread_id = 0
+        self.rounds = 0
 
     def mode(self, journal: str) -> FileMode:
         config = self.node.config
@@ -101,11 +108,32 @@ class FilePeers:
         may_sync = self.node.mesh.journals.peers.may_sync
         return bool(link and journal in link.journals and may_sync(peer, journal))
 
-    def journal_of(self, peer: bytes, log_id: bytes) -> str | None:
-        """Return a log's journal, if this node would send the log's entries to `peer`."""
+    def carried(self, peer: bytes, log_id: bytes) -> LogName | None:
+        """Return a stored log's name, if `peer` may have its files.
+
+        The author's standing does not matter. Both nodes may still show the entries of a former
+        writer, and an entry signs the hashes of its files, so a file cannot add anything to it.
+        """
         link = self.sharing.links.get(peer)
-        log = self.node.mesh.journals.store.log(log_id)
-        return log.name.journal if link and log and self.sharing.is_shared(link, log.name) else None
+        store = self.node.mesh.journals.store
+        log = store.log(log_id)
+        if link is None or log is None or log.name.journal not in link.shared:
+            return None
+        node = store.authors.node_of(log.name.author)
+        return log.name if self.sharing.carries(link, log.name.journal, node) else None
+
+    def journal_of(self, peer: bytes, log_id: bytes) -> str | None:
+        name = self.carried(peer, log_id)
+        return name.journal if name else None
+
+    def sole_writers(self, link: JournalLink, journal: str) -> list[bytes]:
+        """Return the nodes whose logs a write-only link carries, or nothing for any other link."""
+        ends = ((self.node.me, link.only_mine), (link.peer, link.only_theirs))
+        return [node for node, journals in ends if journal in journals]
+
+    def answered_id(self) -> int:
+        """Return the row ID up to which all linked peers have been asked about the files."""
+        return min([self.spread_id, *(link.answered_id for link in self.links.values())])
 
     def is_missing(self, row: FileRow) -> bool:
         current = self.table.find(row.journal, row.place, row.number)

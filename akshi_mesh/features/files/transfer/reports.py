@@ -8,6 +8,7 @@ from typing import Final
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.api.shapes import PeerFiles
 from akshi_mesh.features.files.transfer.fetcher import FileFetcher
+from akshi_mesh.features.files.transfer.gaps import FileGaps
 from akshi_mesh.features.files.transfer.holders import HELD_BY, FileHolders
 from akshi_mesh.features.files.transfer.peers import FilePeers
 from akshi_mesh.features.files.transfer.protocol import FileMode
@@ -27,6 +28,7 @@ class FileReports:
     holders: FileHolders
     fetcher: FileFetcher
     sender: FileSender
+    gaps: FileGaps
 
     def has_sole_copies(self, journal: str) -> bool:
         """Return whether no peer has one of the files that were attached here."""
@@ -64,8 +66,9 @@ class FileReports:
             if self.peers.fetches_all(journal):
                 sql = f"SELECT {_TOTALS} AND sponsor IS NULL AND journal = ? AND {HELD_BY}"
                 ((count, size_bytes),) = self.peers.node.database.rows(sql, (journal, peer))
-                found["to_fetch"] += count
-                found["to_fetch_bytes"] += size_bytes
+                awaited, awaited_bytes = self.gaps.awaited(peer, journal)
+                found["to_fetch"] += count + awaited
+                found["to_fetch_bytes"] += size_bytes + awaited_bytes
         for stream, sent in self.sender.sending.items():
             if stream.peer == peer:
                 found["to_send_bytes"] = max(0, found["to_send_bytes"] - sent.offset)

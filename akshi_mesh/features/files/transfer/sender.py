@@ -17,6 +17,7 @@ from akshi_mesh.features.files.transfer.peers import (
     FileRanges,
 )
 from akshi_mesh.features.files.transfer.reads import FileReads
+from akshi_mesh.features.files.transfer.topics import FileTopics
 from akshi_mesh.transport.streams.errors import StreamRefused, StreamReset
 from akshi_mesh.transport.streams.stream import LinkStream
 from sync.journal.content import FILES_MAX
@@ -27,13 +28,19 @@ STREAMS_MAX: Final = 2 * READS_MAX  # per peer; each holds one chunk in memory
 
 
 class FileSender:
-    """Serves a file only to a peer to which this node would send its entry."""
+    """Serves the verified files of the entries that this node shows, if the link carries them."""
 
     def __init__(
-        self, peers: FilePeers, holders: FileHolders, reads: FileReads, reader: FileReader
+        self,
+        peers: FilePeers,
+        topics: FileTopics,
+        holders: FileHolders,
+        reads: FileReads,
+        reader: FileReader,
     ) -> None:
         self.sending: dict[LinkStream, FileInTransit] = {}
         self._peers = peers
+        self._topics = topics
         self._holders = holders
         self._reads = reads
         self._reader = reader
@@ -73,6 +80,9 @@ class FileSender:
         if not (is_valid and isinstance(stream.request.get("mode"), int)):
             raise StreamReset("the request for files is malformed")
         self._holders.note_mode(stream.peer, journal, stream.request["mode"])
+        if stream.request.get("watch") is True:
+            for log, *_ in items:
+                self._topics.note_watch(stream.peer, log)
         mode = peers.mode(journal)
         if link := peers.links.get(stream.peer):
             link.told_modes[journal] = mode
@@ -113,6 +123,7 @@ class FileSender:
                 opened = await self._reader.open(row, offset=offset, scan_secrets=False)
         elif row and not row.is_held and stream.request.get("forward") is True:
             self._reads.want(row, stream.peer)
+            self._topics.note_watch(stream.peer, log)  # the peer waits to hear that it has arrived
         if row is None or opened is None:
             await stream.send_all(protocol.MISSING)
             return

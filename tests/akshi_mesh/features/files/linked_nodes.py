@@ -8,6 +8,7 @@ import trio
 
 from akshi_mesh.config.model import JournalConfig
 from akshi_mesh.features.files.reading import OpenedFile
+from akshi_mesh.features.files.transfer import protocol
 from akshi_mesh.features.journal import operations as journals
 from bench.local_node import local_node
 from sync.journal.entry import EntryPlace
@@ -28,18 +29,40 @@ async def until(condition):
             await trio.sleep(0.01)
 
 
+async def request(asker, server, service, body, **arguments):
+    arguments = {"journal": JOURNAL, "mode": 1, **arguments}
+    async with await asker.node.links.streams.open(server.key, service, arguments) as stream:
+        await stream.send_all(body)
+        await stream.send_eof()
+        return b"".join([chunk async for chunk in stream])
+
+
+def get_item(place, offset=0):
+    return protocol.GET_ITEM.pack(place.log, place.seq * 16, offset)
+
+
+async def falls_silent(*members):
+    with trio.fail_after(WAIT_S):
+        while any(member.opened for member in members):
+            for member in members:
+                member.opened.clear()
+            await trio.sleep(0.3)
+
+
 class LinkedNode:
-    """`opened` has the requests of the streams that this node has opened."""
+    """`opened` has the requests of the streams that this node opened, `opened_to` their peers."""
 
     def __init__(self, name, node):
         self.name = name
         self.node = node
         self.key = node.me
         self.opened = []
+        self.opened_to = set()
         real_open = node.links.streams.open
 
         async def counted_open(peer, service, request):
             self.opened.append({"service": service, **request})
+            self.opened_to.add(peer)
             return await real_open(peer, service, request)
 
         node.links.streams.open = counted_open

@@ -21,8 +21,11 @@ from tests.akshi_mesh.features.files.linked_nodes import (
     JOURNAL,
     ON_DEMAND,
     WAIT_S,
+    falls_silent,
+    get_item,
     nodes,
     photo,
+    request,
     until,
 )
 
@@ -37,26 +40,6 @@ LARGE = photo(3 << 20)
 def quick_nodes(monkeypatch):
     monkeypatch.setattr("bench.local_node.scan", SCAN_ONCE)
     monkeypatch.setattr(os, "fsync", os.fstat)
-
-
-async def request(asker, server, service, body, **arguments):
-    arguments = {"journal": JOURNAL, "mode": 1, **arguments}
-    async with await asker.node.links.streams.open(server.key, service, arguments) as stream:
-        await stream.send_all(body)
-        await stream.send_eof()
-        return b"".join([chunk async for chunk in stream])
-
-
-def get_item(place, offset=0):
-    return protocol.GET_ITEM.pack(place.log, place.seq * 16, offset)
-
-
-async def falls_silent(*members):
-    with trio.fail_after(WAIT_S):
-        while any(member.opened for member in members):
-            for member in members:
-                member.opened.clear()
-            await trio.sleep(0.3)
 
 
 @pytest.mark.parametrize("entries", [1, pytest.param(17, marks=NIGHT)])
@@ -113,17 +96,6 @@ async def test_peer_gets_no_file_or_list_of_a_journal_that_it_lacks(tmp_path):
         for journal in ("private", "unknown", [], None):
             with pytest.raises(StreamRefused, match="not shared"):
                 await request(bob, ann, "file-get", get_item(private), journal=journal)
-
-
-async def test_file_of_a_former_writer_is_not_served(tmp_path):
-    async with nodes(tmp_path, ann="", hub="", bob="") as (ann, hub, bob):
-        await ann.link(hub)
-        await bob.link(hub, all_writers=False)
-        place = await ann.attach(b"photo")
-        own = await hub.attach(b"own")
-        await until(lambda: hub.has(place) and bob.has(own))
-        await hub.node.call(journals.unshare, JOURNAL, peer="ann")
-        assert await request(bob, hub, "file-get", get_item(place)) == protocol.MISSING
 
 
 async def test_malformed_and_excessive_requests_are_refused(tmp_path):

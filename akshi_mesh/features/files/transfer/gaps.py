@@ -1,0 +1,146 @@
+"""Report the files that this node should have, but cannot get from any peer.
+
+A file is a *gap* if its entry is shown, this node fetches all files of the journal, the file is
+missing or damaged here, and no peer that still shares the journal has listed it. Every new file is
+in that state until the peers have answered, so it counts as a file to fetch until then.
+"""
+
+import shlex
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from functools import cache
+from typing import Final
+
+import trio
+
+from akshi_mesh.api.shapes import JournalGap
+from akshi_mesh.cli.output import plural
+from akshi_mesh.features.files.transfer.peers import FilePeers
+from sync.journal.tables.files import IS_SHOWN
+
+CACHED_S: Final = 1.0  # `peers` asks once for each peer; trust can change without a database write
+_MISSING: Final = f"FROM journal_files f WHERE journal = ?1 AND sponsor IS NULL AND {IS_SHOWN}"
+_HOLDERS: Final = "(SELECT group_concat(hex(peer)) FROM journal_file_holders WHERE file = f.id)"
+_GROUPS: Final = (
+    f"SELECT log, {_HOLDERS}, id > ?2, stored IN acknowledged_files, count(*), sum(size_bytes)"
+    f" {_MISSING} GROUP BY 1, 2, 3, 4"
+)
+_FORGET: Final = (
+    "DELETE FROM acknowledged_files WHERE stored IN"
+    " (SELECT stored FROM journal_files WHERE journal = ? AND sponsor IS NULL)"
+)
+
+
+@dataclass(slots=True)
+class UnlistedFiles:
+    """Counts the missing files that no peer has listed. Each counter is keyed by author's node."""
+
+    gaps: Counter[bytes] = field(default_factory=Counter)
+    unacknowledged: Counter[bytes] = field(default_factory=Counter)  # a part of `gaps`
+    awaited: Counter[bytes] = field(default_factory=Counter)  # a peer has yet to answer
+    awaited_bytes: Counter[bytes] = field(default_factory=Counter)
+
+
+class FileGaps:
+    def __init__(self, peers: FilePeers) -> None:
+        self._peers = peers
+        self._db = peers.node.database
+        self._engine = peers.node.mesh.journals
+        self._cached: dict[str, UnlistedFiles] = {}
+        self._cached_for: tuple[int, ...] = ()
+
+    def with_peer(self, peer: bytes) -> Iterator[JournalGap]:
+        """Describe the gaps in the journals that `peer` shares. Acknowledged ones have no hint."""
+        for journal in filter(
+            self._peers.fetches_all, sorted(self._engine.peers.shared_with(peer))
+        ):
+            unlisted = self._unlisted(journal)
+            if count := self._on_link(peer, journal, unlisted.gaps):
+                text = f"this node lacks {plural(count, 'file')} of {journal!r} that no peer lists"
+                hint = (
+                    "connect a peer that has the files, or restore a backup; if they are lost: "
+                    f"akshi-node journal acknowledge {shlex.quote(journal)}"
+                )
+                if self._on_link(peer, journal, unlisted.unacknowledged):
+                    yield {"text": text, "hint": hint}
+                else:
+                    yield {"text": f"{text} (acknowledged)", "hint": ""}
+
+    def awaited(self, peer: bytes, journal: str) -> tuple[int, int]:
+        """Return the count and size of the new files that `peer` may be about to list."""
+        if not self._peers.shares(peer, journal):
+            return 0, 0
+        unlisted = self._unlisted(journal)
+        count = self._on_link(peer, journal, unlisted.awaited)
+        return count, self._on_link(peer, journal, unlisted.awaited_bytes)
+
+    def remarks(self, peer: bytes) -> list[str]:
+        """Name the journals that `peer` shares, and whose files this node lacks on purpose."""
+        return [
+            f"files on demand in {journal!r}"
+            for journal in sorted(self._engine.peers.shared_with(peer))
+            if not self._peers.fetches_all(journal)
+            and self._db.value(f"SELECT 1 {_MISSING} LIMIT 1", (journal,))
+        ]
+
+    def acknowledge(self, journal: str) -> int:
+        """Stop warning about the journal's present gaps, and return their number."""
+        if not self._peers.fetches_all(journal):
+            return 0
+        is_listed = cache(self._is_listed)
+        sql = f"SELECT stored, {_HOLDERS} {_MISSING} AND id <= ?2"
+        rows = self._db.rows(sql, (journal, self._peers.answered_id()))
+        names = [stored for stored, holders in rows if not is_listed(journal, holders)]
+        with self._db.transaction():
+            for name in names:
+                self._db.execute("INSERT OR IGNORE INTO acknowledged_files VALUES (?)", (name,))
+        return len(names)
+
+    def forget_acknowledgments(self, journal: str) -> None:
+        with self._db.transaction():
+            self._db.execute(_FORGET, (journal,))
+
+    def _on_link(self, peer: bytes, journal: str, counts: Counter[bytes]) -> int:
+        """Add up the counts of the authors that the link with `peer` carries."""
+        link = self._peers.sharing.links.get(peer) or self._engine.peers.former.get(peer)
+        writers = self._peers.sole_writers(link, journal) if link else ()
+        return sum(counts[node] for node in writers) if writers else counts.total()
+
+    def _unlisted(self, journal: str) -> UnlistedFiles:
+        period = int(trio.current_time() / CACHED_S)
+        state = (self._db.written, self._peers.spread_id, self._peers.rounds, period)
+        if state != self._cached_for:
+            self._cached_for = state
+            self._cached.clear()
+        if journal not in self._cached:
+            self._cached[journal] = self._count(journal)
+        return self._cached[journal]
+
+    def _count(self, journal: str) -> UnlistedFiles:
+        unlisted = UnlistedFiles()
+        store = self._engine.store
+        groups = self._db.rows(_GROUPS, (journal, self._peers.answered_id()))
+        is_listed = cache(self._is_listed)
+        for log_id, holders, is_awaited, is_acknowledged, count, size_bytes in groups:
+            if is_listed(journal, holders):
+                continue
+            log = store.log(log_id)
+            assert log is not None, "logs are never deleted"
+            node = store.authors.node_of(log.name.author)
+            if is_awaited:
+                unlisted.awaited[node] += count
+                unlisted.awaited_bytes[node] += size_bytes
+            else:
+                unlisted.gaps[node] += count
+                unlisted.unacknowledged[node] += 0 if is_acknowledged else count
+        return unlisted
+
+    def _is_listed(self, journal: str, holders: str | None) -> bool:
+        """Return whether one of `holders`, given as in `_HOLDERS`, can still be asked for files."""
+        for peer in map(bytes.fromhex, holders.split(",") if holders else ()):
+            link = self._peers.sharing.links.get(peer) or self._engine.peers.former.get(peer)
+            has_left = link and link.theirs is not None and journal not in link.theirs
+            if not has_left and self._engine.peers.may_sync(peer, journal):
+                return True
+        return False
