@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 if TYPE_CHECKING:
-    from akshi_mesh.api.shapes import PeerFiles, PeerGap, PoolInfo
+    from akshi_mesh.api.shapes import JournalGap, PeerFiles, PeerGap, PoolInfo
     from akshi_mesh.context.providers.agents import Encoder
     from akshi_mesh.transport.broker_session import BrokerSession
     from akshi_mesh.transport.broker_url import BrokerUrl
@@ -143,6 +143,18 @@ class FilesProvider(Protocol):
 
     def with_peer(self, peer: bytes) -> PeerFiles | None:
         """Return what is left to exchange with `peer`, or None if this node has no files."""
+
+    def gaps_with(self, peer: bytes) -> list[PeerGap]:
+        """Describe the missing files that no peer lists. An acknowledged gap has no hint."""
+
+    def remarks_on(self, peer: bytes) -> list[str]:
+        """Name the journals that `peer` shares, and whose files this node lacks on purpose."""
+
+    def acknowledge(self, journal: str) -> int:
+        """Stop warning about a journal's missing files that no peer lists, and count them."""
+
+    def forget_acknowledgments(self, journal: str) -> None:
+        """Warn about the journal's missing files again."""
 
     def has_files(self, journal: str, places: Sequence[EntryPlace], peer: bytes) -> bool:
         """Return whether `peer` has the files of these entries. Raises Denied if it never will."""

@@ -15,7 +15,7 @@ from sync.journal.entry import EntryPlace
 from sync.journal.tables.files import FileRow
 
 if TYPE_CHECKING:
-    from akshi_mesh.api.shapes import JournalGap, PeerFiles
+    from akshi_mesh.api.shapes import PeerFiles, PeerGap
     from akshi_mesh.context.node_context import NodeContext
     from akshi_mesh.features.files.reading import FileReader, OpenedFile
     from akshi_mesh.features.files.store import FileStore
@@ -89,7 +89,7 @@ class FileService:
     def with_peer(self, peer: bytes) -> "PeerFiles | None":
         return self.exchange.reports.with_peer(peer) if self._used.is_set() else None
 
-    def gaps_with(self, peer: bytes) -> "list[JournalGap]":
+    def gaps_with(self, peer: bytes) -> "list[PeerGap]":
         return list(self.exchange.gaps.with_peer(peer)) if self._used.is_set() else []
 
     def remarks_on(self, peer: bytes) -> list[str]:

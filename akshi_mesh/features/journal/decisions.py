@@ -4,6 +4,7 @@
 """
 
 import shlex
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -11,6 +12,7 @@ import trio
 
 from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.cli.output import plural
+from akshi_mesh.context.providers.mesh import FilesProvider
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.gaps import JournalGaps
 from akshi_mesh.features.journal.operations import RefetchedAuthor, RefetchOutcome
@@ -40,6 +42,7 @@ class DifferenceDecisions:
     trust: TrustedNodes
     audit: AuditLog
     gaps: JournalGaps
+    files: Callable[[], FilesProvider]  # that service is built later
 
     async def refetch(self, journal: str, who: str, source: str) -> RefetchedAuthor:
         """Let the peer `source` supply the reported number of entries by `who`, and wait for them.
@@ -132,11 +135,14 @@ class DifferenceDecisions:
             nodes = self.mesh.journals.tallies.acknowledge(journal)
             nodes |= self._acknowledge_untallied(journal)
         missing = plural(count, "missing entry")
+        if file_count := self.files().acknowledge(journal):
+            files = plural(file_count, "missing file")
+            missing = f"{missing} and {files}" if count else files
         if not nodes:
             return f"{journal}: {missing} acknowledged"
         authors = self.gaps.differences.names_of(sorted(nodes))
         text = f"{journal}: acknowledged that the entries by {authors} differ from a peer's"
-        return f"{text}; {missing} acknowledged" if count else text
+        return f"{text}; {missing} acknowledged" if count or file_count else text
 
     def _acknowledge_untallied(self, journal: str) -> set[bytes]:
         """Acknowledge the authors that are left out on the links to older peers."""
@@ -171,4 +177,5 @@ class DifferenceDecisions:
             self.gaps.forget_acknowledgments(journal)
             engine.store.differences.set_own_writers_only(journal, is_set=False)
             self.mesh.after_commit(engine.update_terms())
-        return f"{journal}: missing entries and other writers are reported again"
+        self.files().forget_acknowledgments(journal)
+        return f"{journal}: missing entries, files and other writers are reported again"

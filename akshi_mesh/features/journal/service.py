@@ -617,7 +617,9 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         started_s=now().mono_s,
         owner_redaction=CurrentRedaction(node.all_secrets, node.key.seed, with_parts=True),
     )
-    service.decisions = DifferenceDecisions(node.mesh, node.trust, node.audit, gaps)
+    service.decisions = DifferenceDecisions(
+        node.mesh, node.trust, node.audit, gaps, files=lambda: node.files
+    )
     service.eraser = JournalEraser(node.mesh, node.trust, node.home.database_path, service.ask)
     node.warnings.append(service.eraser.warnings)
     service.append_files = lambda *args, **kwargs: node.files.uploads.append(*args, **kwargs)

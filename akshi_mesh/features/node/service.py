@@ -204,9 +204,9 @@ class Peers:
             "compared_ms": backlog.compared_ms,
             "unaccepted": list(backlog.unaccepted),
             "refused_journals": list(backlog.refused),
-            "gaps": self._node.journal.gaps_with(key),
+            "gaps": self._node.journal.gaps_with(key) + self._node.files.gaps_with(key),
             "comparison": self._comparison.result(key),
-            "remarks": self._node.journal.remarks_on(key),
+            "remarks": self._node.journal.remarks_on(key) + self._node.files.remarks_on(key),
             "files": files,
         }
 

@@ -14,7 +14,7 @@ from typing import Final
 
 import trio
 
-from akshi_mesh.api.shapes import JournalGap
+from akshi_mesh.api.shapes import PeerGap
 from akshi_mesh.cli.output import plural
 from akshi_mesh.features.files.transfer.peers import FilePeers
 from sync.journal.tables.files import IS_SHOWN
@@ -50,7 +50,7 @@ class FileGaps:
         self._cached: dict[str, UnlistedFiles] = {}
         self._cached_for: tuple[int, ...] = ()
 
-    def with_peer(self, peer: bytes) -> Iterator[JournalGap]:
+    def with_peer(self, peer: bytes) -> Iterator[PeerGap]:
         """Describe the gaps in the journals that `peer` shares. Acknowledged ones have no hint."""
         for journal in filter(
             self._peers.fetches_all, sorted(self._engine.peers.shared_with(peer))
@@ -62,10 +62,14 @@ class FileGaps:
                     "connect a peer that has the files, or restore a backup; if they are lost: "
                     f"akshi-node journal acknowledge {shlex.quote(journal)}"
                 )
-                if self._on_link(peer, journal, unlisted.unacknowledged):
-                    yield {"text": text, "hint": hint}
-                else:
-                    yield {"text": f"{text} (acknowledged)", "hint": ""}
+                is_acknowledged = not self._on_link(peer, journal, unlisted.unacknowledged)
+                yield {
+                    "text": f"{text} (acknowledged)" if is_acknowledged else text,
+                    "hint": "" if is_acknowledged else hint,
+                    "kind": "files",
+                    "journal": journal,
+                    "is_acknowledged": is_acknowledged,
+                }
 
     def awaited(self, peer: bytes, journal: str) -> tuple[int, int]:
         """Return the count and size of the new files that `peer` may be about to list."""
