@@ -21,7 +21,7 @@ await sodium.ready;
 
 export class Refused extends Error {}
 
-function need(claim, why) {
+export function need(claim, why) {
   if (!claim) throw new Refused(why);
 }
 
@@ -34,12 +34,12 @@ function parsed(why, parse) {
   }
 }
 
-const join = (...parts) => Buffer.concat(parts.map((part) => Buffer.from(part)));
-const sha256 = (...parts) => createHash("sha256").update(join(...parts)).digest();
+export const join = (...parts) => Buffer.concat(parts.map((part) => Buffer.from(part)));
+export const sha256 = (...parts) => createHash("sha256").update(join(...parts)).digest();
 const same = (a, b) => a instanceof Uint8Array && b instanceof Uint8Array && !Buffer.compare(a, b);
-const isBytes = (value, n) => value instanceof Uint8Array && (n === undefined || value.length === n);
-const isUint = (value) => (Number.isSafeInteger(value) || typeof value === "bigint") && value >= 0;
-const isText = (value, max = Infinity) => typeof value === "string" && [...value].length <= max;
+export const isBytes = (value, n) => value instanceof Uint8Array && (n === undefined || value.length === n);
+export const isUint = (value) => (Number.isSafeInteger(value) || typeof value === "bigint") && value >= 0;
+export const isText = (value, max = Infinity) => typeof value === "string" && [...value].length <= max;
 const isSigned = (signature, message, key) => sodium.crypto_sign_verify_detached(signature, message, key);
 const didOf = (key) => `did:key:z${base58.encode(join([0xed, 0x01], key))}`;
 
@@ -51,7 +51,7 @@ function keyOf(did) {
 
 // ---- envelope.md, "Strict CBOR"
 
-function strict(data, why) {
+export function strict(data, why) {
   let values = 0;
   function look(value, depth) {
     need(++values <= 2048 && depth <= 16, why);
@@ -69,7 +69,7 @@ function strict(data, why) {
 }
 
 /** Read a map whose keys are those of `tests`. The keys in `optional` may be absent. */
-function fields(data, why, tests, optional = []) {
+export function fields(data, why, tests, optional = []) {
   const map = strict(data, why);
   need(map instanceof Map && [...map.keys()].every((key) => isUint(key) && key in tests), why);
   for (const key of Object.keys(tests).map(Number)) {
@@ -202,7 +202,7 @@ export function verifyRevocations(data, options) {
 const leafOf = (data) => sha256([0], data);
 const split = (n) => 2 ** Math.ceil(Math.log2(n) - 1);
 
-function rootOf(leaves) {
+export function rootOf(leaves) {
   if (leaves.length <= 1) return leaves[0] ?? sha256();
   const k = split(leaves.length);
   return sha256([1], rootOf(leaves.slice(0, k)), rootOf(leaves.slice(k)));
@@ -323,7 +323,7 @@ function tileName(folder, n, width) {
   return `tile/${folder}/${path}${width < 256 ? `.p/${width}` : ""}`;
 }
 
-const chunks = (items, n) => Array.from({ length: Math.ceil(items.length / n) }, (_, at) => items.slice(at * n, (at + 1) * n));
+export const chunks = (items, n) => Array.from({ length: Math.ceil(items.length / n) }, (_, at) => items.slice(at * n, (at + 1) * n));
 
 function entriesOf(data, width) {
   const entries = [];
