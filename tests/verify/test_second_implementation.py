@@ -6,6 +6,7 @@
 import hashlib
 import io
 import json
+import random
 import re
 import shutil
 import sqlite3
@@ -23,6 +24,7 @@ from akshi_mesh.features.audit.export import write_bundle
 from akshi_mesh.features.task import operations as task_operations
 from identity.envelope import Kind
 from identity.keys import Did, SigningKey
+from sync.errors import JournalError
 from testnet.processes import agent
 from tests.akshi_mesh.features.audit import bundles
 from tests.akshi_mesh.features.audit.limited_log import LimitedLog
@@ -30,6 +32,7 @@ from tests.akshi_mesh.features.audit.logs import KEY, SmallLog
 from tests.akshi_mesh.features.audit.signing_nodes import done, signing_pair
 from tests.forging import one_bit_off
 from tests.promises import world
+from tests.sync.journal import tally_vectors
 from tests.sync.task_nodes import NETWORK, arrived
 from tests.testnet.pair import Pair, wait_until
 from tests.vectors.load import vectors
@@ -44,9 +47,15 @@ LIMIT_S = 120
 # Answers each line of arguments, so that thousands of cases need one process.
 DRIVER = """
 import { createInterface } from "node:readline";
+import { readFileSync } from "node:fs";
+import { readMessage, tallyOf } from "./tallies.js";
 import { Refused, run } from "./verify.js";
+function answer(args) {
+  if (args[0] === "tally") return tallyOf(JSON.parse(args[1]));
+  return args[0] === "message" ? readMessage(readFileSync(args[1])) : run(args);
+}
 for await (const line of createInterface({ input: process.stdin })) {
-  try { console.log(JSON.stringify(run(JSON.parse(line)))); }
+  try { console.log(JSON.stringify(answer(JSON.parse(line)))); }
   catch (error) {
     if (!(error instanceof Refused)) throw error;
     console.log(JSON.stringify(error.message));
@@ -59,7 +68,7 @@ for await (const line of createInterface({ input: process.stdin })) {
 def folder(tmp_path_factory):
     """A folder with the verifier and its libraries."""
     folder = tmp_path_factory.mktemp("js")
-    for name in ("verify.js", "package.json"):
+    for name in ("verify.js", "tallies.js", "package.json"):
         shutil.copy(ROOT / "docs/spec/js" / name, folder)
     (folder / "node_modules").symlink_to(TOOLS / "verify/node_modules")
     return folder
@@ -203,6 +212,49 @@ def test_js_verifier_matches_the_checkpoint_vector(js):
     entries = [bytes.fromhex(entry["bytes"]) for entry in known["entries"]]
     found = js("checkpoint", bytes.fromhex(known["checkpoint"]["envelope"]), *entries)
     assert found["log"] == known["log_id"]
+
+
+def test_js_tallies_match_the_vectors(js):
+    cases = vectors("tallies")["tallies"]
+    found = {name: js("tally", json.dumps(case))["message"] for name, case in cases.items()}
+    assert [name for name, case in cases.items() if found[name] != case["message"]] == []
+
+
+@pytest.mark.parametrize("seed", range(24))
+def test_js_tallies_match_the_engine_after_random_erasures_and_trimming(js, seed):
+    draw = random.Random(seed)
+    is_long = seed in (1, 3)  # left out, with over 1,024 hidden entries, with and without the mark
+    scene = tally_vectors.Scene()
+    if seed % 3 == 0:
+        scene.mark_trimmed()
+    for _ in range(draw.randint(1, 3)):
+        scene.author.start(scene.now)
+        places = scene.write_log(1_100 if is_long else draw.randint(1, 9))
+        scene.fetch()
+        share = 0.97 if is_long else draw.random()
+        scene.erase(scene.holder, *(place for place in places if draw.random() < share))
+        if draw.random() < 0.5:
+            scene.drop(scene.holder, draw.choice(places))
+    case = scene.case(is_left_out=seed % 2 == 1)
+    assert js("tally", json.dumps(case))["message"] == case["message"]
+
+
+def test_js_reads_and_rejects_the_same_tally_messages_as_the_node(js):
+    known = vectors("tallies")
+    refused = {
+        name: js("message", bytes.fromhex(data)) for name, data in known["malformed"].items()
+    }
+    assert [name for name, answer in refused.items() if not is_refusal(answer)] == []
+    for name, case in known["messages"].items():
+        original = bytes.fromhex(case["data"])
+        assert js("message", original) == case["says"], name
+        for data in damaged(original):
+            try:
+                tally_vectors.meaning(data)
+            except JournalError:
+                assert is_refusal(js("message", data)), data.hex()
+            else:
+                assert not is_refusal(js("message", data)), data.hex()
 
 
 def test_js_verifier_accepts_a_real_receipt_and_rejects_corrupt_ones(js, signed):

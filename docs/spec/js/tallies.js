@@ -35,8 +35,8 @@ function hiddenIn(log, isTrimmed) {
 }
 
 /** journal.md §4: the tag of the row that the log had when it was `size` entries long. */
-function tagOf({ entries, previous }, size) {
-  const root = rootOf(entries.slice(0, size).map((entry) => sha256([0], hex.decode(entry))));
+function tagOf({ leaves, previous }, size) {
+  const root = rootOf(leaves.slice(0, size).map((leaf) => hex.decode(leaf)));
   if (!previous) return root.subarray(0, 8);
   return sha256(root, hex.decode(previous.epoch), eightBytes(previous.size), hex.decode(previous.root)).subarray(0, 8);
 }
@@ -60,13 +60,14 @@ function fingerprintOf(log, isTrimmed) {
 function rowOf(logs, isTrimmed) {
   const total = logs.reduce((total, log) => total + fingerprintOf(log, isTrimmed), 0n);
   const isForked = logs.some((log) => log.hidden_from !== null);
+  const hasErasedEntry = (log) => [...Array(log.size).keys()].some((index) => isIn(log.erased, index) && (isTrimmed || !isIn(log.holes, index)));
   return {
     journal: logs[0].journal,
     node: logs[0].node,
     left_out: Math.min(NUMBER_MAX, sum(logs.map((log) => (log.is_compared ? 0 : log.size)))),
     hidden: Math.min(NUMBER_MAX, sum(logs.map((log) => hiddenIn(log, isTrimmed).length))),
     fingerprint: hex.encode(eightBytes(BigInt.asUintN(64, total))),
-    cause: isForked ? 2 : Number(logs.some((log) => log.erased.length > 0)),
+    cause: isForked ? 2 : Number(logs.some(hasErasedEntry)),
   };
 }
 
@@ -78,8 +79,7 @@ function hashOf(rows) {
 
 /** The tally of a node that stores `logs`, on a link on which the journals in `trimmed` have that mark. */
 export function tallyOf({ logs, trimmed }) {
-  // The zero byte sorts a name before all longer names that start with it.
-  const authors = Map.groupBy(logs, ({ journal, node }) => `${journal}\0${node}`);
+  const authors = Map.groupBy(logs, authorOf);
   const rows = [...authors.keys()]
     .sort()
     .map((author) => authors.get(author))
@@ -93,7 +93,8 @@ export function tallyOf({ logs, trimmed }) {
 const MALFORMED = "a malformed message";
 const isJournal = (v) => isText(v) && /^[A-Za-z0-9_][A-Za-z0-9._-]{0,63}$/.test(v);
 const areJournals = (v) => Array.isArray(v) && v.length <= 128 && v.every(isJournal);
-const areAuthors = (v) => isBytes(v) && v.length % 33 === 0 && v.length <= 33 * AUTHORS_MAX;
+const authorOf = ({ journal, node }) => `${journal}\0${node}`; // the zero byte sorts a name before its extensions
+const areAuthors = (v) => isBytes(v) && v.length > 0 && v.length % 33 === 0 && v.length <= 33 * AUTHORS_MAX;
 const isHash = (v) => isBytes(v, 8);
 const isCount = (v) => isUint(v) && v <= NUMBER_MAX;
 const hexOrNull = (data) => (data === undefined ? null : hex.encode(data));
@@ -101,7 +102,7 @@ const hexOrNull = (data) => (data === undefined ? null : hex.encode(data));
 function readNames(data) {
   const tests = { 0: isUint, 1: areJournals, 2: areJournals, 3: areJournals, 4: areJournals, 5: (v) => isBytes(v), 6: areAuthors, 7: areAuthors };
   const { 1: names, 5: marks, 6: permits = [], 7: writers = [] } = fields(data, MALFORMED, tests, [2, 3, 4, 5, 6, 7]);
-  need(marks === undefined || marks.length === names.length, MALFORMED);
+  need(marks === undefined || (marks.length > 0 && marks.length === names.length), MALFORMED);
   const marked = (bit) => names.filter((_, index) => marks?.[index] & bit);
   const authors = (list) => chunks(list, 33).map((author) => {
     need(author[0] < names.length, MALFORMED);
@@ -111,8 +112,8 @@ function readNames(data) {
 }
 
 function readDigest(data) {
-  const tests = { 0: isUint, 1: (v) => isBytes(v, 32), 2: (v) => v === true, 3: (v) => isHash(v) || isBytes(v, 0) };
-  return { hash: hexOrNull(fields(data, MALFORMED, tests, [2, 3])[3]) };
+  const tests = { 0: isUint, 1: (v) => isBytes(v, 32), 2: (v) => v === true, 3: (v) => isHash(v) || isBytes(v, 0), 4: (v) => v === true };
+  return { hash: hexOrNull(fields(data, MALFORMED, tests, [2, 3, 4])[3]) };
 }
 
 function readAskTally(data) {
@@ -128,6 +129,7 @@ function readTally(data) {
   const rows = listed.map(([journal, node, left_out, hidden, fingerprint, cause]) => (
     { journal, node: hex.encode(node), left_out, hidden, fingerprint: hex.encode(fingerprint), cause }
   ));
+  need(rows.every((row, n) => n === 0 || authorOf(rows[n - 1]) < authorOf(row)), MALFORMED);
   return { rows, hash: hexOrNull(hash), rest: hexOrNull(rest) };
 }
 

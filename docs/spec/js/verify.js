@@ -1,5 +1,6 @@
 // A second implementation of what a node signs. It follows ../envelope.md, ../journal.md,
-// ../tasks.md, ../fleet.md and ../audit.md, and shares no code with the node.
+// ../tasks.md, ../fleet.md and ../audit.md, and shares no code with the node. tallies.js does the
+// same for ../tallies.md.
 //
 //   node verify.js envelope FILE [--network NAME] [--me DID] [--now MS]
 //   node verify.js checkpoint FILE [ENTRY_FILE ...] [--network NAME]

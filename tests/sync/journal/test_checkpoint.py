@@ -2,7 +2,7 @@
 
 import json
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import pytest
 from hypothesis import given
@@ -17,6 +17,7 @@ from sync.journal import messages
 from sync.journal.entry import Checkpoint, Cursor, Entry, LogName, Previous
 from sync.merkle import leaf_hash
 from tests.forging import one_bit_off
+from tests.vectors.load import vectors
 
 pytestmark = pytest.mark.slow("long")
 
@@ -28,6 +29,12 @@ LOG = LogName("notes", KEY.public_key, bytes(16))
 RAW = bytes.fromhex(VECTORS["checkpoint"]["envelope"])
 NETWORK = VECTORS["network"]
 MESSAGES = {name: bytes.fromhex(data) for name, data in VECTORS["messages"].items()}
+MESSAGES |= {
+    f"tallies: {name}": bytes.fromhex(case["data"])
+    for name, case in vectors("tallies")["messages"].items()
+}
+MESSAGES["discarded"] = messages.encode(messages.HeldEntries(LOG.id, 3, 0, (0, 1), (2,)))
+MESSAGES["kept"] = messages.encode(messages.ErasuresApplied(LOG.id, 1, 1, ("17",)))
 
 
 def sealed(body: bytes, **fields: Any) -> bytes:
@@ -187,11 +194,26 @@ values = st.recursive(
 )
 
 
-@given(st.integers(0, 8), st.dictionaries(st.integers(1, 7), values, max_size=6))
+@given(
+    st.integers(0, len(get_args(messages.Message))),
+    st.dictionaries(st.integers(1, 8), values, max_size=6),
+)
 def test_message_parse_round_trips_or_rejects_arbitrary_fields(
     kind: int, fields: dict[int, Any]
 ) -> None:
     data = cbor.dumps({0: kind, **fields})
+    try:
+        assert messages.encode(messages.parse(data)) == data
+    except JournalError:
+        return
+
+
+@given(st.sampled_from(list(MESSAGES.values())), st.integers(1, 8), values)
+def test_message_parse_round_trips_or_rejects_one_replaced_field(
+    valid: bytes, field: int, value: Any
+) -> None:
+    fields: Any = cbor.loads(valid, size_max=messages.MESSAGE_BYTES_MAX)
+    data = cbor.dumps({**fields, field: value})
     try:
         assert messages.encode(messages.parse(data)) == data
     except JournalError:
