@@ -2,7 +2,8 @@
 
 Normally this only saves the sizes that `progress.py` has learned, and costs no message. But a size
 says nothing about gaps, and waits for the next digest. So the peer is asked about a log if it may
-have a gap there, or if a caller waits. Spec: docs/spec/journal.md.
+have a gap there, if it has ever discarded an entry of this node, or if a caller waits.
+Spec: docs/spec/journal.md.
 """
 # ruff: noqa: S608 - only constants are interpolated into SQL
 
@@ -14,9 +15,19 @@ from typing import Final, NamedTuple
 from sync.hook import Hook
 from sync.journal.entry import SIZE_MAX, is_erasures
 from sync.journal.link import JournalLink
-from sync.journal.messages import GAPS_MAX, AskHeld, Effect, HeldEntries, Probe, Want
+from sync.journal.messages import (
+    DISCARDED_MAX,
+    GAPS_MAX,
+    AskHeld,
+    Digest,
+    Effect,
+    HeldEntries,
+    Probe,
+    Want,
+)
 from sync.journal.sharing import Sharing
 from sync.journal.store import JournalStore
+from sync.journal.tables.discards import DiscardTable
 from sync.journal.tables.rows import Log
 from sync.journal.tables.schema import JOURNAL_ID
 from sync.journal.unsynced import CHECKED_MAX
@@ -24,6 +35,7 @@ from sync.journal.unsynced import CHECKED_MAX
 Span = tuple[int, int]  # the first index, and the index after the last
 AWAITED_MAX: Final = 256  # logs per peer whose changes are reported
 ANSWERS_MAX: Final = 8_192  # per peer and budget period; more than a disk confirms in that time
+DISCARDED_AN_ANSWER: Final = 8  # reading this many indexes costs as much as one more answer
 _OWN_AUTHORS: Final = "(SELECT ?1 UNION SELECT author FROM journal_attestations WHERE node = ?1)"
 
 
@@ -53,6 +65,7 @@ class DeliveredLogs:
         self._db = store.database
         self._sharing = sharing
         self._me = me
+        self.discards = DiscardTable(store.database)
         self.on_change: Hook[[], None] = Hook(lambda: None)  # it must not use the engine
 
     def own_log(self, log_id: bytes) -> Log | None:
@@ -122,7 +135,7 @@ class DeliveredLogs:
             if link.undelivered is not None and log.name.journal in link.mine:
                 link.undelivered.setdefault(log.id, 0)
 
-    def save_progress(self, link: JournalLink) -> list[Effect]:
+    def save_progress(self, link: JournalLink, digest: Digest) -> list[Effect]:
         """Store the sizes that the peer has confirmed, and ask about those that may hide a gap."""
         if link.undelivered is None:
             logs = (self.lacking(link.peer, journal) for journal in sorted(link.journals))
@@ -138,7 +151,8 @@ class DeliveredLogs:
             copy = self.copy_of(link.peer, log_id)
             size = min(size_of(log_id), log.size)
             was_sent = log_id in link.pushed or log_id in link.answered
-            if link.reads_held and not (was_sent and copy.size >= log.whole_from):
+            is_whole = was_sent and copy.size >= log.whole_from and not digest.has_discarded
+            if link.reads_held and not is_whole:
                 unsure.append(log_id)
                 link.undelivered[log_id] = 0  # ask again if the answer is lost
                 continue
@@ -173,6 +187,7 @@ class DeliveredLogs:
         size = min(held.size, log.size)
         link.progress.confirm(log.id, size, now_ms)
         gaps = zip(held.gaps[::2], held.gaps[1::2], strict=True)
+        self.discards.keep(link.peer, log.id, [seq for seq in held.discarded if seq < size])
         self._keep(link, log, PeerCopy(size, [*earlier, *gaps]))
 
     def note_leaf(self, link: JournalLink, log_id: bytes, span: Span) -> None:
@@ -219,6 +234,7 @@ class DeliveredLogs:
         size, reported = link.awaited.pop(log_id)
         held = self._held(link, log_id)
         state = (held.size >= size, held.gaps)
+        link.budget.held_answers += len(held.discarded) // DISCARDED_AN_ANSWER
         if held.size < size or held.gaps:
             link.awaited[log_id] = (size, state)
         return [] if state == reported else [link.send_effect(held)]
@@ -235,7 +251,13 @@ class DeliveredLogs:
         )
         if len(gaps) == GAPS_MAX:
             gaps.append((gaps[-1][0], log.size))
-        return HeldEntries(log_id, log.size, log.removed, tuple(chain.from_iterable(_merged(gaps))))
+        discarded = []
+        if link.reads_tallies:
+            discarded = self.discards.latest(link.peer, log_id, DISCARDED_MAX + 1)
+        if len(discarded) > DISCARDED_MAX:  # leave unconfirmed what the list cannot cover
+            gaps.append((0, discarded.pop(0) + 1))
+        bounds = tuple(chain.from_iterable(_merged(gaps)))
+        return HeldEntries(log_id, log.size, log.removed, bounds, tuple(discarded))
 
 
 def _copy(size: int | None = 0, gaps: str | None = "", doubted_from: int | None = None) -> PeerCopy:

@@ -8,6 +8,7 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.context.trusted_nodes import TrustedNodes
+from akshi_mesh.features.journal.discarded_writes import DiscardedWrites
 from akshi_mesh.process.machine_clock import now
 from sandbox.formats.hints import run_on
 from sandbox.pacing.signal import Signal
@@ -38,6 +39,7 @@ class JournalDelivery:
         self._files = files
         self._mesh = mesh
         self._logs = mesh.journals.delivered
+        self._discarded = DiscardedWrites(mesh)
         self._trust = trust
         self._links = links
         self._keeper_tags = keeper_tags
@@ -56,6 +58,23 @@ class JournalDelivery:
                 raise BadRequest(f"another node wrote {place}; ask that node about its delivery")
         return places
 
+    def erased_patches(self, journal: str, record_id: str, peer: str) -> list[EntryPlace]:
+        """Return the own patches of a record that `peer` has erased, which may be gone here too."""
+        return sorted(self._discarded.erased_by(self._peers(journal, peer), journal, record_id))
+
+    def obstacle(self, journal: str, peer: str) -> str | None:
+        """Return why waiting for `peer` may be in vain, if it ends the handshake without an answer.
+
+        That is how a node treats a caller that it does not trust. It proves nothing, and the trust
+        can return, so `wait` continues.
+        """
+        links = [self._links.info(key) for key in self._peers(journal, peer)]
+        if not links or any(link.state == "up" or link.cause != "unanswered" for link in links):
+            return None
+        name = self._trust.name_of(links[0].peer)
+        why = f"{name} is reachable, but gave {links[0].last_failure}"
+        return "; ".join(filter(None, (why, links[0].hint)))
+
     def undelivered(self, journal: str, peer: str) -> list[tuple[bytes, int, int]]:
         """Return (log ID, start, stop) for own entries that have not fully reached `peer`."""
         keys = self._peers(journal, peer)
@@ -66,7 +85,12 @@ class JournalDelivery:
             self._ask(key, first, is_waiting=False)
         entries = [(log, *span) for log, spans in first.items() for span in spans]
         awaiting = [self._files.awaiting_files(journal, key) for key in keys] or [set()]
-        return entries + [(log, seq, seq + 1) for log, seq in set.intersection(*awaiting)]
+        discarded = [self._discarded.in_journal(key, journal) for key in keys]
+        unstored = sorted(set[EntryPlace]().union(*discarded))
+        for key in keys:
+            unstored = self._missing(key, journal, unstored)
+        singles = {*set.intersection(*awaiting), *unstored}
+        return entries + [(log, seq, seq + 1) for log, seq in singles]
 
     async def wait(
         self,
@@ -79,7 +103,8 @@ class JournalDelivery:
     ) -> bool:
         """Return whether `peer` has the own entries among `places`, or gets them in `wait_s`.
 
-        Raises Denied if `journal` is not shared with `peer`, or `peer` refuses the entries.
+        Raises Denied if `journal` is not shared with `peer`, `peer` refuses the entries, or it has
+        discarded one because of an erasure. An entry that it erased after storing it did arrive.
         """
         if not wait_s >= 0:
             raise BadRequest("expected a `wait_s` of 0 or more")
@@ -96,11 +121,12 @@ class JournalDelivery:
             for key in keys:
                 try:
                     if not files or self._files.has_files(journal, missing, key):
-                        missing = self._missing(key, missing)
+                        missing = self._missing(key, journal, missing)
                 except Denied as refusal:  # another keeper may fetch the files
                     refused[key] = refused[key] or refusal
             if not missing:
                 return True
+            self._check_discards(journal, missing, keys)
             refusals = list(filter(None, refused.values()))
             if refusals and len(refusals) == len(keys):
                 raise refusals[0]
@@ -109,7 +135,7 @@ class JournalDelivery:
                 pause_s = min(2 * pause_s, AGAIN_MAX_S)
                 again_s = trio.current_time() + pause_s
             for key in keys:
-                logs = {place.log for place in self._missing(key, missing)}
+                logs = {place.log for place in self._missing(key, journal, missing)}
                 self._ask(key, logs, is_waiting=wait_s > 0, again=is_overdue and bool(logs))
             if trio.current_time() >= end_s:
                 return False
@@ -118,9 +144,25 @@ class JournalDelivery:
             with trio.move_on_at(min(end_s, again_s)):
                 await changed.wait()
 
-    def _missing(self, key: bytes, places: Sequence[EntryPlace]) -> list[EntryPlace]:
+    def _check_discards(
+        self, journal: str, places: Sequence[EntryPlace], keys: Sequence[bytes]
+    ) -> None:
+        """Raise Denied if one of the peers has discarded an entry that none of them has stored.
+
+        Waiting for another keeper would never end, because a member hands its entries to only one.
+        """
+        for key in keys:
+            places = self._missing(key, journal, places)  # the others only wait for their files
+        for key in keys:
+            if discarded := self._discarded.among(key, journal, places):
+                raise self._discarded.refusal(self._trust.name_of(key), journal, min(discarded))
+
+    def _missing(self, key: bytes, journal: str, places: Sequence[EntryPlace]) -> list[EntryPlace]:
+        discarded = self._discarded.among(key, journal, places)
         copies = {log: self._logs.copy_of(key, log) for log in {place.log for place in places}}
-        return [place for place in places if not copies[place.log].has(place.seq)]
+        return [
+            place for place in places if place in discarded or not copies[place.log].has(place.seq)
+        ]
 
     def _ask(
         self, key: bytes, logs: Iterable[bytes], *, is_waiting: bool, again: bool = False

@@ -4,6 +4,7 @@ from typing import Final
 
 from sync.journal.tables.agent_records import AGENT_RECORDS_SCHEMA
 from sync.journal.tables.differences import DIFFERENCES_SCHEMA
+from sync.journal.tables.discards import DISCARDS_SCHEMA
 from sync.journal.tables.files import FILES_SCHEMA
 from sync.journal.tables.handled import CONSUMERS_SCHEMA
 from sync.journal.tables.permits import PERMITS_SCHEMA
@@ -133,4 +134,8 @@ JOURNALS_SCHEMA: Final = (
     *WRITES_SCHEMA,
     *PERMITS_SCHEMA,
     *DIFFERENCES_SCHEMA,
+    *DISCARDS_SCHEMA,
+    """CREATE TABLE IF NOT EXISTS kept_records (  -- see `ErasuresApplied.kept`
+        peer BLOB NOT NULL, journal TEXT NOT NULL, ids TEXT NOT NULL, PRIMARY KEY (peer, journal)
+    ) STRICT, WITHOUT ROWID""",
 )
