@@ -2,16 +2,20 @@
 
 Storing an erasure is not enough, because it may wait for the peer's owner. So the signer keeps
 asking, and the peer answers with the number of leading records that name no stored entry.
+
+That is not enough for a whole record either, because the signer names only the patches that it has.
+So the answer also lists the erased records of which the peer keeps other patches.
 """
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from sync.journal.entry import BATCH_ENTRIES_MAX, EntryPlace, base_journal, is_erasures
+from sync.hook import Hook
+from sync.journal.entry import BATCH_ENTRIES_MAX, ERASURES, EntryPlace, base_journal, is_erasures
 from sync.journal.link import JournalLink
-from sync.journal.messages import AskApplied, Effect, ErasuresApplied
+from sync.journal.messages import KEPT_MAX, AskApplied, Effect, ErasuresApplied
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Log
 
@@ -20,11 +24,21 @@ ASKED_MAX: Final = 32  # erasure logs per reconciliation
 
 @dataclass(eq=False, repr=False)
 class ErasureConfirmations:
-    """Handles `AskApplied` and `ErasuresApplied`."""
+    """Handles `AskApplied` and `ErasuresApplied`.
+
+    Attributes:
+        check_records: Called with a journal, a signer that has erased records in it, and the ID of
+            its erasure log. If it returns True, it calls the engine's `confirm_erasures` later.
+        awaited: The peers and journals for which `ask_again` has no answer yet.
+    """
 
     store: JournalStore
     me: bytes
     postponed: dict[bytes, bytes] = field(default_factory=dict)  # signers, by erasure log
+    check_records: Hook[[str, bytes, bytes], bool] = field(
+        default_factory=lambda: Hook(lambda *_: False)
+    )
+    awaited: set[tuple[bytes, str]] = field(default_factory=set)
 
     def of(self, journal: str, places: Iterable[EntryPlace]) -> dict[bytes, bool]:
         """Map the peers that store our erasures of `places` to whether they have applied them."""
@@ -36,6 +50,15 @@ class ErasureConfirmations:
             for peer, is_applied in self.store.database.rows(sql, source):
                 answers.setdefault(peer, []).append(is_applied)
         return {peer: all(got) for peer, got in answers.items() if len(got) == len(last_in_log)}
+
+    def keeping(self, journal: str, record_id: str) -> set[bytes]:
+        """Return the peers that keep, or may keep, patches of a record that we could not name."""
+        rows = self.store.database.rows(
+            "SELECT peer FROM kept_records WHERE journal = ?"
+            " AND (? IN (SELECT value FROM json_each(ids)) OR json_array_length(ids) >= ?)",
+            (journal, record_id, KEPT_MAX),
+        )
+        return {peer for (peer,) in rows}
 
     def note_sharing(self, link: JournalLink) -> None:
         """Remember that the peer gets this node's entries, and so may have to erase some."""
@@ -59,9 +82,43 @@ class ErasureConfirmations:
             " WHERE coalesce(c.applied, 0) < l.size ORDER BY l.id DESC LIMIT ?",
             (json.dumps(list(filter(is_erasures, names))), self.me, link.peer, ASKED_MAX),
         )
-        return [link.send_effect(AskApplied(key)) for (key,) in rows]
+        log_ids = [key for (key,) in rows]
+        sql = "SELECT journal FROM kept_records WHERE peer = ?"
+        for (journal,) in self.store.database.rows(sql, (link.peer,)):
+            if journal + ERASURES in names:
+                log_ids += self._newest_log(journal)
+        return [link.send_effect(AskApplied(key)) for key in dict.fromkeys(log_ids)]
 
-    def answer(self, link: JournalLink, log_id: bytes) -> list[Effect]:
+    def ask_again(self, links: Iterable[JournalLink], journal: str) -> list[Effect]:
+        """Ask even the peers that have confirmed, because other patches may have reached them."""
+        name = journal + ERASURES
+        effects: list[Effect] = []
+        self.awaited = {key for key in self.awaited if key[1] != journal}
+        log_ids = self._newest_log(journal)
+        for link in links if log_ids else ():
+            if link.reads_tallies and name in link.shared and (name, self.me) not in link.refused:
+                self.awaited.add((link.peer, journal))
+                effects.append(link.send_effect(AskApplied(log_ids[0])))
+        return effects
+
+    def _newest_log(self, journal: str) -> list[bytes]:
+        """Return the ID of this node's latest erasure log of `journal`, if it has one."""
+        rows = self.store.database.rows(
+            "SELECT key FROM journal_logs WHERE author = ?"
+            " AND journal = (SELECT id FROM journal_names WHERE name = ?) ORDER BY id DESC LIMIT 1",
+            (self.me, journal + ERASURES),
+        )
+        return [key for (key,) in rows]
+
+    def complete(
+        self, link: JournalLink, log_ids: Iterable[bytes], kept: Sequence[str]
+    ) -> list[Effect]:
+        """Confirm the erasure logs for which `check_records` has found the IDs `kept`."""
+        return [effect for log_id in log_ids for effect in self.answer(link, log_id, kept)]
+
+    def answer(
+        self, link: JournalLink, log_id: bytes, kept: Sequence[str] | None = None
+    ) -> list[Effect]:
         """Confirm an erasure log, if the peer on `link` has signed it."""
         log = self.store.shared_log(log_id, link.shared)
         if log is None or not is_erasures(log.name.journal) or log.name.author != link.peer:
@@ -70,13 +127,23 @@ class ErasureConfirmations:
         if self.store.database.value(sql, (log.id,)):
             self.postponed[log.id] = link.peer
             return []
+        if not link.reads_tallies:
+            kept = ()
+        if kept is None and self._starts_check(log):
+            return []
         applied = self.store.database.value(
             "SELECT coalesce(min(source_seq), ?2) FROM erasures"
             " WHERE source = ?1 AND source_seq < ?2 AND unapplied IS NOT NULL",
             (log.id, log.size),
         )
         applied = min(applied, self._first_ungranted(log))
-        return [link.send_effect(ErasuresApplied(log.id, log.size, applied))]
+        return [link.send_effect(ErasuresApplied(log.id, log.size, applied, tuple(kept or ())))]
+
+    def _starts_check(self, source: Log) -> bool:
+        """Pass an erasure log to `check_records` if its signer has retired any ID."""
+        key = (base_journal(source.name.journal), source.name.author)
+        sql = "SELECT 1 FROM retired_records WHERE journal = ? AND eraser = ?"
+        return bool(self.store.database.value(sql, key)) and self.check_records(*key, source.id)
 
     def _first_ungranted(self, source: Log) -> int:
         """Return the first erasure without `eraser:NAME`, so that its patch could be stored."""
@@ -106,3 +173,9 @@ class ErasureConfirmations:
             )
         row = (log.id, link.peer, min(answer.size, log.size), applied)
         self.store.database.execute("REPLACE INTO journal_confirmations VALUES (?, ?, ?, ?)", row)
+        key = (link.peer, base_journal(log.name.journal))
+        self.awaited.discard(key)
+        self.store.database.execute("DELETE FROM kept_records WHERE (peer, journal) = (?, ?)", key)
+        if answer.kept:
+            sql = "INSERT INTO kept_records VALUES (?, ?, ?)"
+            self.store.database.execute(sql, (*key, json.dumps(answer.kept)))

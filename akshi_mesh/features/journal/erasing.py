@@ -6,9 +6,10 @@
 import hashlib
 import re
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 import trio
@@ -24,11 +25,15 @@ from akshi_mesh.features.journal.operations import (
 )
 from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.process.machine_clock import now
+from akshi_mesh.transport.errors import DialFailed
 from sync.engine import SyncEngine
 from sync.journal.entry import EntryPlace, check_name
 from sync.journal.erasures import ERASED_MAX
 from sync.journal.view import JournalView
 from sync.support import Feature
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.journal.keepers import Keepers
 
 log = structlog.get_logger()
 
@@ -54,10 +59,12 @@ class JournalEraser:
     trust: TrustedNodes
     database_path: Path
     ask: Callable[[Callable[[JournalReader], Any]], Awaitable[Any]]  # see `JournalService.ask`
+    keepers: "Keepers | None" = None
 
     def __post_init__(self) -> None:
         self._engine = self.mesh.journals
         self._db = self._engine.store.database
+        self._listed: dict[str, dict[bytes, str]] = {}  # the keepers' names, by journal and key
 
     async def report(self, journal: str, names: Sequence[str]) -> ErasureReport:
         """Describe the entries with these IDs or places. Raises if any of them is unknown."""
@@ -72,6 +79,8 @@ class JournalEraser:
             for place, entry in zip(places, stored, strict=True)
         ]
         is_erased = all(entry.is_erased for entry in entries)
+        if own and is_erased and journal not in self._listed:
+            await self._list_keepers(journal)
         peers = self.peers(journal, own) if is_erased else []
         former = await self.former_peers(journal, peers) if own and is_erased else ()
         return ErasureReport(journal, entries, peers, self.old_copies(), former)
@@ -94,10 +103,41 @@ class JournalEraser:
         if count := sum(not target.is_erased for target in targets):
             log.info("journal.erased", journal=journal, entries=count)
         own = [EntryPlace.parse(target.place) for target in targets if target.everywhere]
+        if own:
+            await self.reach_keepers(journal)
         with trio.move_on_after(CONFIRM_S):
             while any(peer.state == "pending" for peer in self.peers(journal, own)):  # noqa: ASYNC110 - confirmations have no event
                 await trio.sleep(CHECK_S)
         return await self.report(journal, [target.place for target in targets])
+
+    async def _list_keepers(self, journal: str) -> None:
+        """Ask the registrar for the keepers, because a member knows only those that it has met."""
+        if self.keepers and self.keepers.policy.tags(journal):
+            with trio.move_on_after(CONFIRM_S):
+                others = await self.keepers.others(journal)
+                self._listed[journal] = {member.key: member.name for member in others}
+
+    def _keepers_of(self, journal: str) -> set[bytes]:
+        tags = self.keepers.policy.tags(journal) if self.keepers else ()
+        listed = self._listed.get(journal, ()) if tags else ()
+        return {*listed, *(key for tag in tags for key in self.trust.tagged(tag))} - {self.mesh.me}
+
+    async def reach_keepers(self, journal: str) -> None:
+        """Link to all keepers. They pass erasures on, but each confirms only on its own link."""
+        keepers = self.keepers
+
+        async def reach(key: bytes) -> None:
+            assert keepers is not None, "there are keepers"
+            with suppress(DialFailed):  # it is reported as offline
+                await keepers.links.reach(key)
+                while self._engine.peers.offered(journal).get(key) is False:  # noqa: ASYNC110
+                    await trio.sleep(CHECK_S)  # its names have no event
+
+        await self._list_keepers(journal)
+        with trio.move_on_after(CONFIRM_S):
+            async with trio.open_nursery() as nursery:
+                for key in self._keepers_of(journal):
+                    nursery.start_soon(reach, key)
 
     async def _places(self, journal: str, names: Sequence[str]) -> list[EntryPlace]:
         """Resolve IDs and places. A writer can copy an ID, so an ID may name several entries."""
@@ -128,8 +168,14 @@ class JournalEraser:
         self, journal: str, own: Sequence[EntryPlace], needed: Feature = Feature.JOURNAL_ERASURES
     ) -> list[ErasurePeer]:
         """Return the state of the erasures of `own` on each peer that shares `journal`."""
+        return list(self.peer_states(journal, own, needed).values())
+
+    def peer_states(
+        self, journal: str, own: Sequence[EntryPlace], needed: Feature
+    ) -> dict[bytes, ErasurePeer]:
+        """Return the same as `peers`, by key."""
         if not own:
-            return []
+            return {}
         peers = self._engine.peers
         answers = self._engine.confirmations.of(journal, own)
         stalled = peers.stalled(journal)
@@ -140,8 +186,10 @@ class JournalEraser:
             for peer in known
             if peers.may_write(peer, journal) or self.trust.covers(peer, "reader", journal)
         }
-        found = []
-        for peer in sorted(sharing.union(answers), key=self.trust.name_of):
+        found = {}
+        for peer in sorted(
+            sharing.union(answers, self._keepers_of(journal)), key=self.trust.name_of
+        ):
             state: ErasureState = "offline"
             is_older = self.mesh.support.lacks(peer, needed)
             if answers.get(peer) or (peer in answers and not is_older):
@@ -150,7 +198,10 @@ class JournalEraser:
                 state = "stalled" if peer in stalled else "unsupported"
             elif peer in linked:
                 state = "pending" if journal in peers.shared_with(peer) else "unshared"
-            found.append(ErasurePeer(self.trust.name_of(peer), state, _DETAILS[state]))
+            name = self.trust.name_of(peer)
+            if name.startswith("did:"):
+                name = self._listed.get(journal, {}).get(peer, name)
+            found[peer] = ErasurePeer(name, state, _DETAILS[state])
         return found
 
     async def former_peers(self, journal: str, current: Sequence[ErasurePeer]) -> tuple[str, ...]:

@@ -3,6 +3,7 @@
 `sync/journal/patch_erasures.py` finds the patches, and continues if the node is killed.
 """
 
+import shlex
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
@@ -16,6 +17,7 @@ from akshi_mesh.features.journal.operations import ErasurePeer, Note
 from akshi_mesh.features.records.notes import read_notes
 from akshi_mesh.features.records.operations import KeepingPeer, RecordErasure
 from identity.keys import Did
+from sandbox.formats.hints import run_on
 from sync.errors import JournalError, RecordRefused
 from sync.journal.entry import EntryPlace, check_name
 from sync.journal.erasures import ERASED_MAX
@@ -59,11 +61,9 @@ class RecordEraser:
         places = self._patches.signed(*self._key)
         erased = len(places) - before
         log.info("journal.erased", journal=self.journal, entries=erased)
-        with trio.move_on_after(CONFIRM_S):
-            while any(peer.state == "pending" for peer in self._peers(places)):  # noqa: ASYNC110
-                await trio.sleep(POLL_S)
-        peers = self._peers(places)
-        keeping = [self._keeping(peer) for peer in peers if peer.state != "confirmed"]
+        await self._await_answers(places)
+        peers = self._peers(places, field)
+        keeping = [_keeping(peer) for peer in peers if peer.state != "confirmed"]
         former = await self._entries.former_peers(self.journal, peers) if places else ()
         keeping += [{"name": name, "state": "former", "reason": _FORMER} for name in former]
         # This node cannot erase missing patches, so say why some may be missing.
@@ -126,17 +126,58 @@ class RecordEraser:
         now = self.records.journals.clock()
         self._mesh.after_commit(self._mesh.journals.erase_record(*self._key, now, only=only))
 
-    def _peers(self, places: list[EntryPlace]) -> list[ErasurePeer]:
-        return self._entries.peers(self.journal, places, Feature.RECORD_ERASURES)
+    async def _await_answers(self, places: list[EntryPlace]) -> None:
+        """Ask the peers again, even those that have confirmed, and wait briefly for them."""
+        engine = self._mesh.journals
 
-    def _keeping(self, peer: ErasurePeer) -> KeepingPeer:
-        reason = peer.detail
-        if peer.state == "deferred":
-            reason = (
-                "keeps the values until its owner approves, if its status asks for that, or runs: "
-                f"akshi-node trust add {Did(self._mesh.me)} --allow eraser:{self.journal}"
-            )
-        return {"name": peer.name, "state": peer.state, "reason": reason}
+        def is_pending() -> bool:
+            is_asked = any(journal == self.journal for _, journal in engine.confirmations.awaited)
+            peers = self._entries.peers(self.journal, places, Feature.RECORD_ERASURES)
+            return is_asked or any(peer.state == "pending" for peer in peers)
+
+        await self._entries.reach_keepers(self.journal)
+        with self._mesh.transaction():
+            self._mesh.after_commit(engine.ask_applied(self.journal))
+        with trio.move_on_after(CONFIRM_S):
+            while is_pending():  # noqa: ASYNC110
+                await trio.sleep(POLL_S)
+
+    def _peers(self, places: list[EntryPlace], field: str | None) -> list[ErasurePeer]:
+        """Return each peer's state. It has only confirmed if it keeps no other edits either."""
+        peers = self._entries.peer_states(self.journal, places, Feature.RECORD_ERASURES)
+        for key, peer in peers.items():
+            if peer.state == "deferred":
+                reason = (
+                    "keeps the values until its owner approves, if its status asks for that, or "
+                    f"runs: akshi-node trust add {Did(self._mesh.me)} --allow eraser:{self.journal}"
+                )
+                peers[key] = ErasurePeer(peer.name, "deferred", reason)
+            elif peer.state == "confirmed" and self._may_keep_more(key, field):
+                peers[key] = self._with_edits(peer.name, "may keep", field)
+        for key in self._mesh.journals.confirmations.keeping(*self._key):
+            if key not in peers or peers[key].state == "confirmed":
+                peers[key] = self._with_edits(self._entries.trust.name_of(key), "keeps", field)
+        return list(peers.values())
+
+    def _may_keep_more(self, key: bytes, field: str | None) -> bool:
+        """Return whether a peer has entries that this node lacks, and cannot check them itself.
+
+        Release 0.10 does not look for other patches, and no peer knows which field was erased.
+        """
+        engine = self._mesh.journals
+        if self._mesh.support.lacks(key, Feature.JOURNAL_TALLIES):
+            return any(journal == self.journal for journal, _ in engine.peers.left_out(key))
+        return field is not None and any(
+            found.author.journal == self.journal and found.is_short_here
+            for found in engine.tallies.with_peer(key)
+        )
+
+    def _with_edits(self, name: str, verb: str, field: str | None) -> ErasurePeer:
+        option = [] if field is None else [f"--field={field}"]
+        separator = ["--"] if self.record_id.startswith("-") else []
+        words = shlex.join([*option, *separator, self.record_id])
+        command = f"{run_on(name)} akshi-node records erase {self.journal} {words}"
+        return ErasurePeer(name, "deferred", f"{verb} edits that this node lacks; {command}")
 
     def _notes(self, *, has_patches: bool) -> list[Note]:
         texts = [
@@ -149,3 +190,7 @@ class RecordEraser:
                 "check the ID, which is now blocked permanently"
             )
         return [{"text": text, "hint": ""} for text in texts]
+
+
+def _keeping(peer: ErasurePeer) -> KeepingPeer:
+    return {"name": peer.name, "state": peer.state, "reason": peer.detail}

@@ -205,6 +205,8 @@ def _survivor_warnings(node: NodeContext) -> list[str]:
 
 
 def build(node: NodeContext) -> RecordService:
+    from akshi_mesh.features.records.kept_edits import KeptEdits  # loads the engines
+
     _report_late_patches(node)
     node.warnings.append(partial(_survivor_warnings, node))
     node.hooks.on_journal_removed.append(node.router.changed)  # wakes `watch`
@@ -212,6 +214,7 @@ def build(node: NodeContext) -> RecordService:
     node.warnings.append(lambda: keep_warnings(node.database, node.config.journals))
     service = RecordService(cast("JournalService", node.journal), node)
     node.early_runs.append(AgentAccess(node, service).run)
+    node.runs.append(KeptEdits(node.mesh).run)
     return service
 
 

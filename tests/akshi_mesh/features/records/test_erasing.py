@@ -8,8 +8,11 @@ import trio
 
 from akshi_mesh.features.journal.erasing import JournalEraser
 from akshi_mesh.features.records import commands, operations, service
+from akshi_mesh.features.records.kept_edits import kept_records
 from sync.errors import RecordRefused
-from sync.records.patch import RANK_MAX, FieldValue, Patch
+from sync.journal.entry import EntryPlace
+from sync.records.index import finish
+from sync.records.patch import DELETE, RANK_MAX, FieldValue, Patch
 from tests.akshi_mesh.features.records.desk import Desk
 
 UNUSABLE = {
@@ -76,3 +79,22 @@ def test_question_says_if_the_id_is_unknown(patches, monkeypatch):
     with pytest.raises(KeyboardInterrupt):
         commands.erase(Mock(call=lambda *_: {"patches": patches}), "notes", "71")
     assert ("has no record '71'" in confirm.call_args.args[0]) == (not patches)
+
+
+@pytest.mark.parametrize(
+    ("patch", "expected"), [(UNUSABLE["last rank"][0], ["17"]), (Patch(2, DELETE, {}), [])]
+)
+def test_record_is_kept_if_it_has_an_edit_that_its_eraser_did_not_name(patch, expected):
+    desk = Desk()
+    desk.sign("17", str(patch))
+    desk.sign("18", "not retired")
+    (named,) = desk.sign("19", "named, but not yet applied")
+    with desk.database.transaction():
+        for record_id in ("17", "19"):
+            sql = "INSERT INTO retired_records VALUES ('notes', ?, ?, 0, false)"
+            desk.database.execute(sql, (record_id, b"office"))
+        sql = "INSERT INTO erasures (log, seq, journal, eraser) VALUES (?, ?, 'notes', ?)"
+        desk.database.execute(sql, (*EntryPlace.parse(str(named)), b"office"))
+        index = desk.records.index("notes")
+        assert finish(kept_records(index, b"office")) == expected
+        assert finish(kept_records(index, b"another")) == []
