@@ -7,7 +7,7 @@ from logging.handlers import BufferingHandler
 import pytest
 
 from akshi_mesh.api.errors import Denied
-from akshi_mesh.client import connect
+from akshi_mesh.client import File, connect
 from tests.brokers import needs_broker
 from tests.forks import running_fleet
 from tests.promises import world
@@ -77,7 +77,14 @@ def test_peer_that_keeps_an_edit_does_not_confirm(nodes):
         records.update_many({"17": {"name": "Ada"}, "18": {"name": "Bob"}})
         guest.must("records", "update", "kept", "17", "phone=555")  # the office refuses it
         world.wait_until(lambda: len(copies.history("17")) == 2, "both edits")
+        records.update("18", {"photo": File(b"roof", name="roof.jpg")})
         records.erase("17")
+
+        def doubts_the_photo():
+            keeping = records.erase("18", field="photo")["keeping"]
+            return any("may keep edits" in peer["reason"] for peer in keeping)
+
+        world.wait_until(lambda: office.must("peers") and doubts_the_photo(), "a tally")
         world.wait_until(lambda: records.erase("18")["confirmed"] == ["laptop"], "the erasures")
         report = records.erase("17")
         assert report["confirmed"] == []

@@ -119,7 +119,9 @@ class JournalEraser:
 
     def _keepers_of(self, journal: str) -> set[bytes]:
         tags = self.keepers.policy.tags(journal) if self.keepers else ()
-        listed = self._listed.get(journal, ()) if tags else ()
+        if not tags:
+            return set()
+        listed = self._listed.get(journal, ())
         return {*listed, *(key for tag in tags for key in self.trust.tagged(tag))} - {self.mesh.me}
 
     async def reach_keepers(self, journal: str) -> None:
