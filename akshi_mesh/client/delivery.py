@@ -27,7 +27,7 @@ async def wait_synced(
         passed = operation.bind(*arguments, peer, wait_s=left_s, files=files)
         is_synced = bool(await requests.call(operation, passed))
         if not is_synced and wait_s > 0:
-            await _log_obstacle(requests, arguments[0], peer, logged)
+            await _log_obstacle(requests, str(arguments[0]), peer, logged)
         return is_synced
 
     while not await requests.with_retries(ask, end_s=end_s):
@@ -37,9 +37,7 @@ async def wait_synced(
     return True
 
 
-async def _log_obstacle(
-    requests: RequestSender, journal: object, peer: str, logged: set[str]
-) -> None:
+async def _log_obstacle(requests: RequestSender, journal: str, peer: str, logged: set[str]) -> None:
     """Log why `peer` does not sync, if the node knows a reason that is not yet in `logged`."""
     why = None
     with suppress(NotFound):  # release 0.10 does not have the route
