@@ -185,7 +185,8 @@ class AsyncJournalMixin:
             files: Whether the attached files must have arrived too.
 
         Raises:
-            Denied: The journal is not shared with the peer, or the peer refuses this node.
+            Denied: The journal is not shared with the peer, the peer refuses this node, or it has
+                discarded the write because it had erased the record.
         """
         from akshi_mesh.client.delivery import wait_synced
 

@@ -15,7 +15,7 @@ transaction on each side. Reconciliation costs a 38-byte digest, 1 KB to find a 
 per request. Only links, requests and searches are not persisted, and all are bounded.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
@@ -326,6 +326,17 @@ class JournalEngine(JournalWriter):
                 effects += self.confirmations.answer(link, log_id)
         return effects
 
+    def confirm_erasures(
+        self, signer: bytes, log_ids: Iterable[bytes], kept: Sequence[str]
+    ) -> list[Effect]:
+        """Send the confirmations that `ErasureConfirmations.check_records` has taken over."""
+        link = self._sharing.links.get(signer)
+        return self.confirmations.complete(link, log_ids, kept) if link else []
+
+    def ask_applied(self, journal: str) -> list[Effect]:
+        """Ask the connected peers which erased records of `journal` they keep edits of."""
+        return self.confirmations.ask_again(self._sharing.links.values(), journal)
+
     def watch_transit(self, is_in_transit: InTransit) -> None:
         """Keep waiting for requested entries for as long as `is_in_transit` returns True."""
         self._wants.is_in_transit = is_in_transit
@@ -491,7 +502,7 @@ class JournalEngine(JournalWriter):
                 self.retention.unsynced.confirm(link.shared, link.progress.size_of)
                 self.confirmations.note_sharing(link)
                 self.tallies.keep_marks(link)
-                effects += self.delivered.save_progress(link)
+                effects += self.delivered.save_progress(link, message)
                 effects += self._transfer.follow_up_erasures(link)
                 return effects + self._transfer.ask_for_holes(link)
             case messages.Have():

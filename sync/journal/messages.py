@@ -37,6 +37,7 @@ from sync.journal.entry import (
     KEY_BYTES,
     LOG_ID_BYTES,
     SIZE_MAX,
+    TAG_CHARS_MAX,
     base_journal,
     check_name,
 )
@@ -50,6 +51,8 @@ SIZE_BYTES: Final = 8
 ROW_BYTES: Final = LOG_ID_BYTES + SIZE_BYTES + TAG_BYTES
 ROWS_MAX: Final = 1_000  # rows per message
 GAPS_MAX: Final = 64  # reported per log; the last one covers any others
+DISCARDED_MAX: Final = 1_024  # reported per log; a gap covers any earlier ones
+KEPT_MAX: Final = 64  # record IDs per confirmation, at most 33 KB
 RANGE_PARTS: Final = 16  # one for each value of the next hex digit of a log ID
 RANGE_DEPTH_MAX: Final = 8  # enough for billions of logs
 RANGE_ROWS_MAX: Final = 256  # 8 KB
@@ -85,6 +88,7 @@ def pack_rows(rows: Iterable[Row]) -> bytes:
 LogId = Annotated[bytes, Length(LOG_ID_BYTES)]
 Hash = Annotated[bytes, Length(HASH_BYTES)]
 Size = Annotated[int, Between(0, SIZE_MAX)]
+RecordId = Annotated[str, Length(1, TAG_CHARS_MAX)]
 Signed = Annotated[bytes, Length(1, SIGNED_BYTES_MAX)]
 # Each item is the index of a journal in `Names.names`, followed by the key of a node.
 Pairs = Annotated[tuple[bytes, ...], OPTIONAL, Packed(1 + KEY_BYTES), Length(0, PAIRS_MAX)]
@@ -127,6 +131,8 @@ class Digest(Record):
     wants_answer: Annotated[bool, 2, OPTIONAL] = False  # even if the digests are equal
     # The hash of the sender's tally, or COUNTING. It is absent if the tally is empty.
     tally: Annotated[bytes | None, 3, Length(0, FINGERPRINT_BYTES)] = None
+    # The sender has discarded some entry of the receiver, so sizes alone confirm nothing.
+    has_discarded: Annotated[bool, 4, OPTIONAL] = False
 
     def check(self) -> None:
         if self.tally and len(self.tally) != FINGERPRINT_BYTES:
@@ -306,11 +312,16 @@ class AskApplied(Record):
 
 @dataclass(frozen=True, slots=True)
 class ErasuresApplied(Record):
-    """The sender has `size` records of an erasure log, and no entry of the first `applied`."""
+    """The sender has `size` records of an erasure log, and no entry of the first `applied`.
+
+    `kept` are IDs that the signer has retired, but of which the sender has patches that the signer
+    did not name. If there are KEPT_MAX, any other ID may be among them too.
+    """
 
     log: Annotated[LogId, 1]
     size: Annotated[Size, 2]
     applied: Annotated[Size, 3]
+    kept: Annotated[tuple[RecordId, ...], 4, OPTIONAL, Length(0, KEPT_MAX)] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -323,12 +334,16 @@ class AskHeld(Record):
 
 @dataclass(frozen=True, slots=True)
 class HeldEntries(Record):
-    """The sender has the entries from `removed` to `size` on disk, except for `gaps`."""
+    """The sender has the entries from `removed` to `size` on disk, except for `gaps`.
+
+    It never showed those at the indexes `discarded`, because they were erased before they arrived.
+    """
 
     log: Annotated[LogId, 1]
     size: Annotated[Size, 2]
     removed: Annotated[Size, 3]
     gaps: Annotated[tuple[Size, ...], 4, Length(0, 2 * GAPS_MAX)]  # the start and end of each
+    discarded: Annotated[tuple[Size, ...], 5, OPTIONAL, Length(0, DISCARDED_MAX)] = ()
 
     def check(self) -> None:
         if len(self.gaps) % 2:

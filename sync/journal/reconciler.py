@@ -16,6 +16,7 @@ from sync.journal.ranges import RangeSearch
 from sync.journal.sharing import Comparison, Sharing, parts, rows_to_send
 from sync.journal.store import JournalStore
 from sync.journal.summaries import tag
+from sync.journal.tables.discards import DiscardTable
 from sync.journal.tables.rows import Log
 from sync.journal.tallies import JournalTallies
 from sync.journal.transfer import EntryTransfer
@@ -67,7 +68,10 @@ class JournalReconciler:
         self, link: JournalLink, comparison: Comparison, *, asks: bool = False
     ) -> messages.Digest:
         tally = self.tallies.hash_for(link, comparison)
-        return messages.Digest(comparison.rows.digest(link.digest_prefix), asks, tally)
+        discards = DiscardTable(self.store.database)
+        has_discarded = link.reads_tallies and discards.has_any_of(link.peer)
+        digest = comparison.rows.digest(link.digest_prefix)
+        return messages.Digest(digest, asks, tally, has_discarded)
 
     def is_quiet_turn(self, link: JournalLink, now: Moment) -> bool:
         """Return whether a metered link sends its periodic digest now."""

@@ -655,6 +655,15 @@ async def wait_synced(
     return await journals.delivery.wait(journal, own, peer, wait_s=wait_s, files=files)
 
 
+@operations.reads(for_clients=True)
+async def why_unsynced(
+    journals: "JournalService", caller: Caller, journal: str, peer: str
+) -> str | None:
+    """Return why `wait_synced` may never end, if the peer is reachable but rejects this node."""
+    caller.check_journal(journal)
+    return journals.delivery.obstacle(journal, peer)
+
+
 @operations.reads(offline=True, for_clients=True)
 async def read(
     journals: "JournalService",

@@ -570,7 +570,6 @@ class JournalService:
 
 def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
     from akshi_mesh.features.journal.decisions import DifferenceDecisions
-    from akshi_mesh.features.journal.erasing import JournalEraser
     from akshi_mesh.features.journal.purging import JournalPurger
     from akshi_mesh.features.journal.retention import JournalTrimmer  # loads the engines
 
@@ -620,8 +619,7 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
     service.decisions = DifferenceDecisions(
         node.mesh, node.trust, node.audit, gaps, files=lambda: node.files
     )
-    service.eraser = JournalEraser(node.mesh, node.trust, node.home.database_path, service.ask)
-    node.warnings.append(service.eraser.warnings)
+    _build_eraser(node, service, keepers)
     service.append_files = lambda *args, **kwargs: node.files.uploads.append(*args, **kwargs)
     service.build_delivery = partial(_build_delivery, node, policy)
     _build_followers(node, service)
@@ -648,6 +646,14 @@ def _build_gaps(node: "NodeContext", trimmer: "JournalTrimmer") -> "JournalGaps"
     )
     node.warnings += gaps.status_lines, partial(old_peer_warnings, node)
     return gaps
+
+
+def _build_eraser(node: "NodeContext", service: JournalService, keepers: "Keepers") -> None:
+    from akshi_mesh.features.journal.erasing import JournalEraser
+
+    path = node.home.database_path
+    service.eraser = JournalEraser(node.mesh, node.trust, path, service.ask, keepers)
+    node.warnings.append(service.eraser.warnings)
 
 
 def _build_delivery(node: "NodeContext", policy: "KeeperPolicy") -> "JournalDelivery":

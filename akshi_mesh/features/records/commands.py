@@ -300,7 +300,7 @@ def erase(
     session.answer(report, text=lines)
     NotePrinter().print(report)
     if report["confirmed"]:
-        output.note("a peer confirms only the edits that this node had, and keeps any others")
+        output.note("with release 0.10 on either side, a peer may keep edits that this node lacks")
     output.note("backups, task results, agents' databases and indirect peers may keep copies")
 
 

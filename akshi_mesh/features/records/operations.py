@@ -313,6 +313,7 @@ async def wait_synced(
     """Return whether all of this node's patches of a record reach `peer` within `wait_s`."""
     caller.check_journal_write(journal)
     places = await records.own_places(journal, record_id)
+    places += records.journals.delivery.erased_patches(journal, record_id, peer)
     return await records.journals.delivery.wait(journal, places, peer, wait_s=wait_s, files=files)
 
 
