@@ -8,6 +8,7 @@ from dataclasses import asdict, replace
 
 from testnet.world.faults import Plan
 from testnet.world.oracle import PromiseBroken
+from testnet.world.splits.world import SplitWorld
 from testnet.world.world import World
 
 EXIT_VIOLATION = 5
@@ -44,6 +45,9 @@ def simulate(arguments: Sequence[str]) -> int:
     journals.add_argument("--erasures", action="store_true", help="erase journal entries")
     journals.add_argument("--records", action="store_true", help="edit and erase records")
     journals.add_argument(
+        "--splits", action="store_true", help="revoke, remove and downgrade writers, and repair"
+    )
+    journals.add_argument(
         "--forked", action="store_true", help="make one node sign two conflicting journal histories"
     )
     parser.add_argument(
@@ -56,12 +60,10 @@ def simulate(arguments: Sequence[str]) -> int:
         "--about", default="", metavar="TEXT", help="print only trace lines that contain TEXT"
     )
     options = parser.parse_args(arguments)
+    if options.splits and (options.shared or options.nodes < 2):
+        parser.error("--splits needs at least 2 nodes, and has no tasks for --shared to batch")
     for seed in range(options.seed, options.seed + options.seeds):
-        plan = replace(Plan.of(seed), forked=options.forked, shares_commits=options.shared)
-        plan = replace(plan, erasures=options.erasures, records=options.records)
-        world = World(
-            seed, nodes=options.nodes, plan=plan.with_consumers() if options.consumers else plan
-        )
+        world = _world(seed, options)
         began_s = time.perf_counter()
         try:
             report = world.run()
@@ -71,13 +73,25 @@ def simulate(arguments: Sequence[str]) -> int:
             again = replay(seed, options.nodes, forked=options.forked, shared=options.shared)
             again += " --erasures" if options.erasures else ""
             again += " --records" if options.records else ""
+            again += " --splits" if options.splits else ""
             print(f"replay: {again}" + (" --consumers" if options.consumers else ""))
             return EXIT_VIOLATION
         if options.trace:
             print("\n".join(world.trace.last(options.trace, about=options.about)))
-        facts = " ".join(f"{name}={value}" for name, value in asdict(report).items())
+        counts = world.counts if isinstance(world, SplitWorld) else {}
+        facts = " ".join(f"{name}={value}" for name, value in {**asdict(report), **counts}.items())
         print(f"kept: {facts} took={time.perf_counter() - began_s:.2f}s")
     return 0
+
+
+def _world(seed: int, options: argparse.Namespace) -> World:
+    if options.splits:
+        return SplitWorld(seed, nodes=options.nodes)
+    plan = replace(Plan.of(seed), forked=options.forked, shares_commits=options.shared)
+    plan = replace(plan, erasures=options.erasures, records=options.records)
+    return World(
+        seed, nodes=options.nodes, plan=plan.with_consumers() if options.consumers else plan
+    )
 
 
 def replay(seed: int, nodes: int, *, forked: bool = False, shared: bool = False) -> str:

@@ -159,7 +159,7 @@ class Faults:
             site.steps_to_crash = None
             site.skew_ms = 0
             for other in world.sites:
-                if other.me != site.me and other.me not in site.trusted:
+                if other.me in site.once_distrusted:
                     self._trust(site, other)
         if world.plan.loses_data:
             # Force every link to reconnect. If the hello that announced a restart was dropped,

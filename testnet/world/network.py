@@ -164,7 +164,7 @@ class Network:
         """Send a message; return False if the queue is full, which is temporary."""
         if self.dice.random() < FULL and self.conditions is not CALM:
             peer = wire.far(process).site.me
-            self._later(process, "has room again", lambda: process.mesh.link_room(peer))
+            self._later(process, "has room again", lambda: process.link_room(peer))
             return False
         self.carried += 1
         delays = self.conditions.deliveries(self.dice)

@@ -155,10 +155,13 @@ class World:
             return
         self.trace.now_s = self.agenda.now_s
         site.epochs += 1
-        process = Process(self, site, epoch or self.dice.randbytes(EPOCH_BYTES))
+        process = self.new_process(site, epoch or self.dice.randbytes(EPOCH_BYTES))
         site.process = process
         self.on(process, f"starts, run {process.epoch.hex()[:4]}", process.begin)
         self.submit_requests(site)
+
+    def new_process(self, site: Site, epoch: bytes) -> Process:
+        return Process(self, site, epoch)
 
     def kill(self, site: Site, why: str) -> None:
         """Kill a simulated node's process, and schedule its restart.

@@ -364,7 +364,7 @@ class Revocations:
             return True
         keep(self.database, author, data)
         log.warning("trust.revoked", did=str(Did(author)))
-        for peer in self.linked - {author}:
+        for peer in sorted(self.linked - {author}):  # so that a simulation is reproducible
             if not self.send(peer, ENVELOPE, data):
                 self._last_sent.setdefault(peer, b"")  # resend all when the link has capacity
         return True
