@@ -169,6 +169,7 @@ simulate: $(DEV) ## simulate whole meshes with faults, and check that planted bu
 	$(BIN)/python -m testnet sim --seed 20 --seeds $(if $(SHORT),1,6) --nodes 5 --forked
 	$(BIN)/python -m testnet sim --seed 30 --seeds $(if $(SHORT),1,12) --nodes 5 --shared
 	$(BIN)/python -m testnet sim --seed 3 --seeds $(if $(SHORT),1,12) --nodes 4 --consumers
+	$(BIN)/python -m testnet sim --seed 27 --seeds $(if $(SHORT),4,60) --nodes 5 --splits
 	$(if $(SHORT),,$(BIN)/python -m testnet sim --seed 1 --seeds 6 --nodes 4 --erasures)
 	$(if $(SHORT),,$(BIN)/python -m testnet sim --seed 1 --seeds 6 --nodes 4 --records)
 

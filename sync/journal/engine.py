@@ -441,6 +441,7 @@ class JournalEngine(JournalWriter):
         for link in self._sharing.links.values():
             link.mine = self._sharing.names(link.peer, link.theirs or ())
             link.asked_holes = 0
+            link.stall.note_change()
             effects.append(self._sharing.send_names(link))  # refused authors may be admitted now
         for link in self.peers.former.values():
             link.mine = self._sharing.names(link.peer, link.theirs or ())

@@ -13,6 +13,7 @@ from sync.journal.members import EntrySource
 from sync.journal.messages import ROWS_MAX, Message, SendSync
 from sync.journal.progress import PeerProgress
 from sync.journal.push_tree import Writer
+from sync.journal.stalls import StallWatch
 from sync.journal.terms import NO_TERMS, LinkTerms
 from sync.metering import QuietDigests
 
@@ -77,6 +78,7 @@ class LinkBudget:
     erasures_checked: bool = False
     # Writers for which the peer was already told that its push was redundant.
     repeated: dict[Writer, None] = field(default_factory=dict)
+    refusals: dict[Writer, None] = field(default_factory=dict)  # writers that we have refused
 
     def may_serve(self, log: bytes, start: int) -> bool:
         """Count a request for `log`'s entries from index `start`, and return whether to serve it.
@@ -118,6 +120,7 @@ class JournalLink:
     is_level: bool = False  # a matching digest arrived since `LevelAsked`
     progress: PeerProgress = field(default_factory=PeerProgress)  # outlives the link
     quiet_digests: QuietDigests = field(default_factory=QuietDigests)
+    stall: StallWatch = field(default_factory=StallWatch)
 
     # Author admission. The dicts are insertion-ordered sets, so the oldest key can be evicted.
     refused: dict[Writer, None] = field(default_factory=dict)  # writers that the peer refused

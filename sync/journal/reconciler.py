@@ -122,6 +122,8 @@ class JournalReconciler:
         comparison = self.sharing.comparison(link)
         rows = comparison.rows
         mine = self._digest(link, comparison)
+        if link.stall.is_due(_disagreement(link, mine, theirs), now.mono_s):
+            return [self.sharing.send_names(link)]
         if mine.digest == theirs.digest:
             answer: list[Effect] = [link.send_effect(mine)] if theirs.wants_answer else []
             return answer + self._on_match(link, comparison, theirs, now)
@@ -251,6 +253,14 @@ class JournalReconciler:
                 return self.sharing.fork_found(frozen, proof.raw, is_new=is_new)
             case None:
                 return []
+
+
+def _disagreement(link: JournalLink, mine: messages.Digest, theirs: messages.Digest) -> object:
+    """Return the part of two digests that differs, if a lost `Names` could be the cause."""
+    if mine.digest != theirs.digest:
+        return mine.digest, theirs.digest
+    has_marks = link.my_terms.trimmed or link.my_terms.own_writers_only
+    return (mine.tally, theirs.tally) if has_marks and mine.tally != theirs.tally else None
 
 
 def _quiet_state(digest: bytes, *, is_same: bool) -> bytes:

@@ -129,7 +129,10 @@ class Sharing:
 
     def update_terms(self, link: JournalLink) -> list[Effect]:
         """Send `Names` again if the terms have changed."""
-        return [] if self.terms_for(link) == link.my_terms else [self.send_names(link)]
+        if self.terms_for(link) == link.my_terms:
+            return []
+        link.stall.note_change()
+        return [self.send_names(link)]
 
     def may_inform(self, peer: bytes, journal: str) -> bool:
         """Return whether `peer` may hold an informant's permit for `journal`."""
@@ -371,7 +374,8 @@ class Sharing:
         """
         attestation = membership = None
         # A peer that takes all writers would mistake an agent without an attestation for a node.
-        may_begin_log = link.reads_all_writers and (not message.start or message.proof is not None)
+        may_relay = link.reads_all_writers or bool(link.sends_all)
+        may_begin_log = may_relay and (not message.start or message.proof is not None)
         if again or may_begin_log or author not in link.attested:
             # Older peers cannot parse it.
             if link.reads_mutual or not self._store.authors.is_mutual(author):

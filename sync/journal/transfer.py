@@ -167,9 +167,10 @@ class EntryTransfer:
             log = self.store.log(message.log)
             start = 0 if log is None else log.size
             return [link.send_effect(messages.Want(message.log, start, needs_attestation=True))]
-        if not remember(link.refusals_sent, key):
-            return []
-        return [self.sharing.refusal(link, name)]
+        is_new = remember(link.refusals_sent, key)
+        # If the entries come again in a later period, the refusal was lost.
+        is_due = remember(link.budget.refusals, key)
+        return [self.sharing.refusal(link, name)] if is_new or is_due else []
 
     def _stored(
         self,
