@@ -29,6 +29,7 @@ from sync.journal.delivered import DeliveredLogs
 from sync.journal.entry import (
     ERASURES,
     NONCE_BYTES,
+    SIZE_MAX,
     Checkpoint,
     Entry,
     EntryPlace,
@@ -217,7 +218,7 @@ class JournalEngine(JournalWriter):
         return effects + self._transfer.ask(now)
 
     def _reconcile(self, link: JournalLink, now: Moment) -> list[Effect]:
-        if link.my_terms.permits:
+        if link.reads_tallies:
             self.store.permits.expire(link.peer, now.wall_ms)
         if names := self._sharing.update_terms(link):
             link.quiet_digests.reset()  # in case the peer's reply is lost
@@ -364,12 +365,17 @@ class JournalEngine(JournalWriter):
 
     def permit(self, peer: bytes, author: JournalNode, count: int, now: Moment) -> list[Effect]:
         """Let `peer` supply `count` entries of an `author` that is not admitted, for the owner."""
-        self.store.permits.grant(peer, author, count, now_ms=now.wall_ms)
+        known = (found for found in self.tallies.with_peer(peer) if found.author == author)
+        stored_there = next((found.there.stored for found in known), SIZE_MAX)
+        self.store.permits.grant(peer, author, count, stored_there=stored_there, now_ms=now.wall_ms)
         link = self._sharing.links.get(peer)
         if link is None:
             return []
-        link.asked_holes = 0
-        return [self._sharing.send_names(link)]  # this also withdraws the refusal of the author
+        link.tally.confirmed_permits.discard(author)
+        link.tally.is_awaited = True
+        # The permit takes effect after the next comparison, so withdraw any earlier one until then.
+        names = self._sharing.update_terms(link)
+        return names or [self._reconciler.periodic_digest(link, now, must_ask=True)]
 
     def update_terms(self) -> list[Effect]:
         """Tell the peers at once about a change of permits, `keep` or `own_writers_only`."""

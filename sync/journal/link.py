@@ -14,7 +14,7 @@ from sync.journal.messages import ROWS_MAX, Message, SendSync
 from sync.journal.progress import PeerProgress
 from sync.journal.push_tree import Writer
 from sync.journal.stalls import StallWatch
-from sync.journal.terms import NO_TERMS, LinkTerms
+from sync.journal.terms import NO_TERMS, JournalNode, LinkTerms
 from sync.metering import QuietDigests
 
 ANNOUNCE_S: Final = 0.2  # announcement delay; a guess at how long pushes take to arrive
@@ -52,6 +52,7 @@ class TallyState:
     is_awaited: bool = False  # a command waits for the differences
     asked_at: float = -math.inf
     repeats: int = 0  # consecutive answers that had the same authors and causes
+    confirmed_permits: set[JournalNode] = field(default_factory=set)  # the owner's, on this link
     reminded_at: float = -math.inf  # when `Names` was last repeated because of a permit
 
     def note_new_terms(self) -> None:

@@ -114,9 +114,13 @@ class Sharing:
         )
         permits = (
             author
-            for author, remaining in self._store.permits.of(peer)
+            for author, remaining, _ in self._store.permits.of(peer)
             if author.journal in link.mine
-            and (remaining is not None or self.may_inform(peer, author.journal))
+            and (
+                self.may_inform(peer, author.journal)
+                if remaining is None
+                else author in link.tally.confirmed_permits
+            )
         )
         admitted = self._policy.author_admitted
         return LinkTerms(

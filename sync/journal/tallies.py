@@ -163,10 +163,11 @@ class JournalTallies:
 
     def _ask(self, link: JournalLink, now: Moment) -> list[Effect]:
         state = link.tally
-        # Only the rows can show that a permit may end, which is worth their bytes on any link.
-        if self.is_quiet(link.peer) and not (state.is_awaited or link.my_terms.permits):
+        # Only the rows can start or end a permit, which is worth their bytes on any link.
+        has_permit = bool(self._store.permits.of(link.peer))
+        if self.is_quiet(link.peer) and not (state.is_awaited or has_permit):
             return []
-        pause_s = min(ASK_S * 2**state.repeats, ASK_MAX_S)
+        pause_s = ASK_S if has_permit else min(ASK_S * 2**state.repeats, ASK_MAX_S)
         if now.mono_s - state.asked_at < (ASK_FOR_CALLER_S if state.is_awaited else pause_s):
             return []
         state.asked_at = now.mono_s
@@ -227,7 +228,31 @@ class JournalTallies:
             changed = set(before).symmetric_difference(differences)
             for journal in sorted({old.author.journal for old in changed if old.is_short_here}):
                 self.on_change(journal)
-        return self._review_permits(link, differences, now) if link.my_terms.permits else []
+        if not (link.reads_tallies and self._store.permits.of(link.peer)):
+            return []
+        self._confirm_permits(link, differences)
+        return self._review_permits(link, differences, now)
+
+    def _confirm_permits(self, link: JournalLink, differences: Iterable[Difference]) -> None:
+        """Put the owner's permits into effect, unless the peer has gained entries since the report.
+
+        Logs only grow, so the peer then still has exactly the entries that the owner has checked.
+        """
+        permits = self._store.permits
+        lacking = {found.author: found for found in differences if found.lacking}
+        for author, _, stored_there in permits.of(link.peer):
+            if stored_there is None or author in link.tally.confirmed_permits:
+                continue
+            if author.journal not in link.journals:
+                continue  # the tally says nothing about this permit
+            if author not in lacking:
+                permits.end(link.peer, author)
+            elif lacking[author].there.stored > stored_there:
+                permits.end(link.peer, author)
+                permits.exceeded.setdefault((link.peer, author), 0)
+            else:
+                link.tally.confirmed_permits.add(author)
+                link.asked_holes = 0
 
     def _review_permits(
         self, link: JournalLink, differences: Iterable[Difference], now: Moment
@@ -239,7 +264,7 @@ class JournalTallies:
         # journal matches ours if we compare nothing in that journal, and so proves nothing.
         compared = {source.journal for source in self._sharing.comparison(link).compared}
         is_stalled = False
-        for author, remaining in self._store.permits.of(link.peer):
+        for author, remaining, _ in self._store.permits.of(link.peer):
             if author not in link.my_terms.permits or author.journal not in link.journals:
                 continue  # the tally says nothing about this permit
             if remaining == 0 or lacking.isdisjoint({author, OTHERS}):

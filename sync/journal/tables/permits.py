@@ -5,6 +5,8 @@ whether the key's owner or its thief made it. So a permit has only two sources:
 
 - The **owner** has looked at a report, and permits that number of entries for a limited time. A
   peer that lies, or a thief who keeps writing, therefore cannot turn it into a standing right.
+  A count does not say *which* entries, so the permit also records how many the peer had. It takes
+  effect on a link only once a tally shows that the peer has gained none since.
 - The **informant** is the peer that first told this node of the revocation. It stopped accepting
   the author before it told us, so whatever it has predates our knowledge, and needs no count.
 
@@ -30,7 +32,7 @@ REMEMBERED_MS: Final = DAY_MS
 PERMITS_SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS permits (
         peer BLOB NOT NULL, journal TEXT NOT NULL, node BLOB NOT NULL,
-        remaining INTEGER, until_ms INTEGER,  -- both are null for an informant
+        remaining INTEGER, stored_there INTEGER, until_ms INTEGER,  -- all null for an informant
         PRIMARY KEY (peer, journal, node)
     ) STRICT, WITHOUT ROWID""",
     """CREATE TABLE IF NOT EXISTS informants (
@@ -41,10 +43,11 @@ _ONE: Final = "WHERE (peer, journal, node) = (?1, ?2, ?3)"
 
 
 class Permit(NamedTuple):
-    """A stored permit. `remaining` counts entries, and is None for an informant."""
+    """A stored permit. Its counts of entries are None for an informant."""
 
     author: JournalNode
     remaining: int | None
+    stored_there: int | None  # what the peer had of the author, according to the owner's report
 
 
 class PermitTable:
@@ -53,7 +56,8 @@ class PermitTable:
     Attributes:
         exceeded: For each peer and author, the size of a batch that did not fit the owner's permit.
             A tally only gives a lower bound if each side has logs that the other lacks, and a batch
-            cannot be stored in part, so the next report must show at least this number.
+            cannot be stored in part, so the next report must show at least this number. It is 0 if
+            the permit ended because the peer had gained entries since the report.
     """
 
     def __init__(self, database: SqlConnection) -> None:
@@ -61,19 +65,21 @@ class PermitTable:
         self.exceeded: dict[tuple[bytes, JournalNode], int] = {}
 
     def of(self, peer: bytes) -> list[Permit]:
-        sql = "SELECT journal, node, remaining FROM permits WHERE peer = ? ORDER BY journal, node"
-        rows = self._db.rows(sql, (peer,))
-        return [Permit(JournalNode(journal, node), count) for journal, node, count in rows]
+        sql = "SELECT journal, node, remaining, stored_there FROM permits WHERE peer = ?"
+        rows = self._db.rows(f"{sql} ORDER BY journal, node", (peer,))
+        return [Permit(JournalNode(journal, node), *counts) for journal, node, *counts in rows]
 
-    def grant(self, peer: bytes, author: JournalNode, count: int, *, now_ms: int) -> None:
+    def grant(
+        self, peer: bytes, author: JournalNode, count: int, *, stored_there: int, now_ms: int
+    ) -> None:
         """Permit `count` entries for the owner. This replaces an earlier permit."""
-        row = (peer, *author, count, now_ms + OWNER_PERMIT_MS)
-        self._db.execute("REPLACE INTO permits VALUES (?, ?, ?, ?, ?)", row)
+        row = (peer, *author, count, stored_there, now_ms + OWNER_PERMIT_MS)
+        self._db.execute("REPLACE INTO permits VALUES (?, ?, ?, ?, ?, ?)", row)
 
     def inform(self, peer: bytes, authors: Iterable[JournalNode]) -> None:
         """Permit the informant `peer` to supply all that it has of `authors`."""
         for author in authors:
-            sql = "INSERT OR IGNORE INTO permits VALUES (?, ?, ?, NULL, NULL)"
+            sql = "INSERT OR IGNORE INTO permits VALUES (?, ?, ?, NULL, NULL, NULL)"
             self._db.execute(sql, (peer, *author))
 
     def remember(self, peer: bytes, nodes: Iterable[bytes], *, now_ms: int) -> None:
@@ -89,7 +95,7 @@ class PermitTable:
     def inform_remembered(self, journal: str, now_ms: int) -> None:
         """Give the remembered informants their permits in a journal that this node is joining."""
         self._db.execute(
-            "INSERT OR IGNORE INTO permits SELECT peer, ?, node, NULL, NULL FROM informants"
+            "INSERT OR IGNORE INTO permits SELECT peer, ?, node, NULL, NULL, NULL FROM informants"
             " WHERE abs(? - since_ms) <= ?",
             (journal, now_ms, REMEMBERED_MS),
         )

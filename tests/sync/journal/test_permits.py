@@ -65,6 +65,7 @@ def test_a_thief_cannot_follow_the_permitted_entries():
     depot.policy.strangers.clear()
     link(mesh, top, depot)
     link(mesh, depot, laptop)
+    mesh.settle(15)
     permit(mesh, top, depot, laptop, 3)
     mesh.settle()
     mesh.write(laptop, "stolen")
@@ -130,3 +131,19 @@ def test_the_informant_supplies_its_entries_if_it_may_relay(may_relay):
     mesh.settle(QUIET_S)
     assert len(top.texts(mesh.now)) == (5 if may_relay else 2)
     assert bool(top.store.permits.of(depot.id)) != may_relay
+
+
+def test_a_thiefs_new_logs_cannot_take_the_place_of_the_reported_entries():
+    mesh, top, depot, laptop = split_mesh()
+    depot.policy.strangers.clear()
+    visit(mesh, top, depot)
+    permit(mesh, top, depot, laptop, 3)
+    for number in range(12):
+        laptop.start(mesh.now)
+        mesh.write(laptop, f"stolen {number}")
+    visit(mesh, depot, laptop)
+    link(mesh, top, depot)
+    mesh.settle(QUIET_S)
+    assert top.texts(mesh.now) == ["edit 0", "edit 1"]
+    assert top.store.permits.of(depot.id) == []
+    assert differences(top, depot) == {laptop.id: (2, 17, 15)}
