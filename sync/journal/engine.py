@@ -40,7 +40,7 @@ from sync.journal.entry import (
 from sync.journal.erasures import JournalErasures
 from sync.journal.file_copies import FileCopies
 from sync.journal.fork_search import ForkSearch
-from sync.journal.link import JournalLink, LinkBudget
+from sync.journal.link import JournalLink, LinkBudget, TallyVerdict
 from sync.journal.members import MemberPolicy, NoFleets
 from sync.journal.messages import (
     Effect,
@@ -293,8 +293,16 @@ class JournalEngine(JournalWriter):
         self.patches.is_due |= bool(record_id)
 
     def _erased(self, journal: str, now: Moment) -> list[Effect]:
-        self.note_room()
+        self._note_erasure(journal)
         return [*self.flush(now), EntriesAppended(journal)]
+
+    def _note_erasure(self, journal: str) -> None:
+        """Use the freed space, and let the peers see soon whether they now show other entries."""
+        self.note_room()
+        self._deadline = None
+        for link in self._sharing.links.values():
+            if link.reads_tallies and journal in link.mine:
+                self._reconciler.reconcile_soon(link.peer, self._now)
 
     def _step_erasures(self, now: Moment) -> list[Effect]:
         self._now = now
@@ -306,7 +314,7 @@ class JournalEngine(JournalWriter):
 
     def release_erasures(self, journal: str, node: bytes) -> tuple[int, list[Effect]]:
         """Apply some of `node`'s erasures that wait for the owner. Repeat until the count is 0."""
-        self.note_room()
+        self._note_erasure(journal)
         return self.erasures.release(journal, node), [EntriesAppended(journal)]
 
     def release_erasures_of_others(
@@ -316,7 +324,7 @@ class JournalEngine(JournalWriter):
 
         Repeat until the count is 0, or pass at most ERASED_MAX reviewed places as `only`.
         """
-        self.note_room()
+        self._note_erasure(journal)
         return self.rejections.release(journal, signer, only), [EntriesAppended(journal)]
 
     def confirm_unlinked(self) -> list[Effect]:
@@ -348,7 +356,7 @@ class JournalEngine(JournalWriter):
         for link in self._sharing.links.values():
             link.quiet_digests.reset()
 
-    def ask_progress(self, peer: bytes, now: Moment) -> list[Effect]:
+    def ask_progress(self, peer: bytes, now: Moment, *, must_ask: bool = False) -> list[Effect]:
         """Ask a connected `peer` to confirm its entries now, unless it was just asked."""
         link = self._sharing.links.get(peer)
         if link is None or not link.reads_members or self._wants.is_asking(peer):
@@ -356,12 +364,14 @@ class JournalEngine(JournalWriter):
         asked_at = link.progress.asked_at
         if asked_at is not None and now.mono_s - asked_at < ASK_AGAIN_S:
             return []
-        return [self._reconciler.periodic_digest(link, now)]
+        return [self._reconciler.periodic_digest(link, now, must_ask=must_ask)]
 
     def ask_tally(self, peer: bytes, now: Moment) -> list[Effect]:
         """Compare with a connected `peer` now for a caller, and ask for its tally if it differs."""
         link = self._sharing.links.get(peer)
-        return self.ask_progress(peer, now) + self.tallies.ask_for_caller(link, now) if link else []
+        if link is None:
+            return []
+        return self.ask_progress(peer, now, must_ask=True) + self.tallies.ask_for_caller(link, now)
 
     def permit(self, peer: bytes, author: JournalNode, count: int, now: Moment) -> list[Effect]:
         """Let `peer` supply `count` entries of an `author` that is not admitted, for the owner."""
@@ -488,6 +498,10 @@ class JournalEngine(JournalWriter):
         effects += self._transfer.fill_hole(link, message, now)
         if not any(isinstance(effect, EntriesAppended) for effect in effects):
             return effects
+        stored = self.store.log(message.log)
+        if link.reads_tallies and stored and is_erasures(stored.name.journal):
+            link.tally.verdict = TallyVerdict.PENDING  # only one side may apply these erasures
+            self._reconciler.reconcile_soon(link.peer, now)
         if log := self.delivered.own_log(message.log):  # it returns after a restore
             self.delivered.note_growth(log)
             note_returned(self.store.database, log.name, message.entries)

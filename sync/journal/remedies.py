@@ -9,12 +9,15 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import cache
+from typing import Final
 
 from sync.journal.differences import OTHERS, Difference
 from sync.journal.messages import Cause, Policy
 from sync.journal.sharing import Sharing
 from sync.journal.store import JournalStore
 from sync.journal.terms import JournalNode
+
+ERASURES_READ_MAX: Final = 256  # to find their signers, of which there is rarely more than one
 
 
 class Remedy(Enum):
@@ -69,6 +72,18 @@ class Remedies:
             else:
                 advice.append(Advice(found, self._other_remedy(found)))
         return advice
+
+    def has_signed_erasure(self, author: JournalNode) -> bool:
+        """Return whether a peer could apply a signed erasure of an entry that is erased here."""
+        signers = self.store.database.rows(
+            "SELECT DISTINCT eraser FROM (SELECT eraser FROM journal_logs l"
+            " INDEXED BY journal_logs_author CROSS JOIN erasures e ON e.log = key"
+            " WHERE e.journal = ?1 AND erased AND eraser <> x'' AND author IN"
+            " (SELECT ?2 UNION SELECT author FROM journal_attestations WHERE node = ?2) LIMIT ?3)",
+            (*author, ERASURES_READ_MAX),
+        )
+        may_erase = self.sharing.admission.may_erase
+        return any(may_erase(author.journal, signer, if_approved=True) for (signer,) in signers)
 
     def is_reader(self, author: JournalNode) -> bool:
         """Return whether `author` may read the journal here, but not write to it."""

@@ -45,7 +45,7 @@ _KINDS: Final = {
 _PER_AUTHOR: Final = frozenset({Remedy.REFETCH, Remedy.READER_WROTE, Remedy.FORK})
 
 
-class Wording(NamedTuple):
+class GapWording(NamedTuple):
     text: str
     hint: str
     is_warning: bool
@@ -158,7 +158,7 @@ class DifferenceReports:
     def _gap(self, group: DifferenceGroup) -> PeerGap:
         text, hint, is_warning = self._wording(group)
         if group.is_acknowledged:
-            text, hint, is_warning = Wording(f"{text} (acknowledged)", "", is_warning=False)
+            text, hint, is_warning = GapWording(f"{text} (acknowledged)", "", is_warning=False)
         return {
             "text": text,
             "hint": hint,
@@ -173,13 +173,13 @@ class DifferenceReports:
             "is_warning": is_warning,
         }
 
-    def _wording(self, group: DifferenceGroup) -> Wording:
+    def _wording(self, group: DifferenceGroup) -> GapWording:
         peer = self.name_of(group.peer)
         what = self._subject(group)
         match group.remedy:
             case Remedy.REFETCH | Remedy.HOLES:
                 text = f"this node lacks {what}, which {peer} has"
-                return Wording(text, self._refetch_hint(group), is_warning=True)
+                return GapWording(text, self._refetch_hint(group), is_warning=True)
             case Remedy.ACCEPT_ALL_WRITERS:
                 return self._left_out(group)
             case Remedy.APPLY_ERASURES | Remedy.APPLY_ERASURES_OF_OTHERS:
@@ -187,19 +187,22 @@ class DifferenceReports:
             case Remedy.OWN_ENTRIES_REFUSED:
                 return self._refused(group)
             case Remedy.PEER_LACKS:
-                return Wording(f"{peer} lacks {what}", self._status_hint(group), is_warning=False)
+                return GapWording(
+                    f"{peer} lacks {what}", self._status_hint(group), is_warning=False
+                )
             case Remedy.READER_WROTE:
                 return self._reader_wrote(group)
             case Remedy.FORK:
                 return self._fork(group)
             case Remedy.ERASED_HERE:
-                text = f"this node has erased {what}, which {peer} still has"
-                return Wording(text, _acknowledge_hint(group), is_warning=True)
+                return self._erased_here(group)
             case Remedy.ERASED_THERE:
                 text = f"{peer} has erased {what}, which this node still has"
-                return Wording(text, _acknowledge_hint(group), is_warning=False)
+                return GapWording(text, _acknowledge_hint(group), is_warning=False)
             case Remedy.UNEXPLAINED:
-                return Wording(self._counts(group), _acknowledge_hint(group), group.is_short_here)
+                return GapWording(
+                    self._counts(group), _acknowledge_hint(group), group.is_short_here
+                )
             case _:
                 assert_never(group.remedy)
 
@@ -232,7 +235,7 @@ class DifferenceReports:
             f"--from {self._argument(group.peer)}"
         )
 
-    def _left_out(self, group: DifferenceGroup) -> Wording:
+    def _left_out(self, group: DifferenceGroup) -> GapWording:
         peer = self.name_of(group.peer)
         names = self.names_of(group.nodes)
         who = f"the author {names} is" if len(group.nodes) == 1 else f"the authors {names} are"
@@ -242,18 +245,26 @@ class DifferenceReports:
         )
         source = self._argument(group.peer)
         accept = f"akshi-node journal accept {group.journal} --from {source} --all-writers"
-        return Wording(text, f"if {peer} may decide who writes: {accept}", is_warning=True)
+        return GapWording(text, f"if {peer} may decide who writes: {accept}", is_warning=True)
 
-    def _unapplied(self, group: DifferenceGroup) -> Wording:
+    def _unapplied(self, group: DifferenceGroup) -> GapWording:
         assert group.signer is not None, "the remedy applies a signer's erasures"
         signer = self.name_of(group.signer)
         command = f"akshi-node journal erase {group.journal} --from {self._argument(group.signer)}"
         if group.remedy is Remedy.APPLY_ERASURES_OF_OTHERS:
             command += " --others"
         text = f"{self._counts(group)}, because erasures by {signer} are not applied here"
-        return Wording(text, f"unless {signer} was stolen, run: {command}", is_warning=True)
+        return GapWording(text, f"unless {signer} was stolen, run: {command}", is_warning=True)
 
-    def _refused(self, group: DifferenceGroup) -> Wording:
+    def _erased_here(self, group: DifferenceGroup) -> GapWording:
+        peer = self.name_of(group.peer)
+        text = f"this node has erased {self._subject(group)}, which {peer} still has"
+        hint = _acknowledge_hint(group)
+        if self.engine.remedies.has_signed_erasure(group.differences[0].author):
+            hint = f"{self._status_hint(group)}; {hint}"
+        return GapWording(text, hint, is_warning=True)
+
+    def _refused(self, group: DifferenceGroup) -> GapWording:
         peer = self.name_of(group.peer)
         journal = group.journal
         hint = (
@@ -263,26 +274,28 @@ class DifferenceReports:
             f"akshi-node journal erase {journal} --refused --output {journal}-refused.tar.gz"
         )
         # The sharer refuses them on purpose and stays quiet, so this side has to warn.
-        return Wording(f"{peer} does not accept {self._subject(group)}", hint, is_warning=True)
+        return GapWording(f"{peer} does not accept {self._subject(group)}", hint, is_warning=True)
 
-    def _reader_wrote(self, group: DifferenceGroup) -> Wording:
+    def _reader_wrote(self, group: DifferenceGroup) -> GapWording:
         text = f"this node refuses {self._subject(group)}, which may only read it"
         hint = self._status_hint(group)
         if group.nodes != [group.peer]:  # the peer only relays them, and would point back here
             reader = self._argument(group.nodes[0])
             hint = f"if they are wanted: akshi-node journal share {group.journal} --with {reader}"
-        return Wording(text, hint, is_warning=False)
+        return GapWording(text, hint, is_warning=False)
 
-    def _fork(self, group: DifferenceGroup) -> Wording:
+    def _fork(self, group: DifferenceGroup) -> GapWording:
         text = f"{self._counts(group)}, because of a fork"
         sources = self.engine.sharing.logs.written_on(group.nodes[0], [group.journal])
         keys = {source.author for source in sources}
         for _, author, _ in open_forks(self.database, group.journal):
             if author in keys:
-                return Wording(text, f"akshi-node trust accept-fork {Did(author)}", is_warning=True)
+                return GapWording(
+                    text, f"akshi-node trust accept-fork {Did(author)}", is_warning=True
+                )
         if group.shown_here > group.shown_there:
-            return Wording(text, self._status_hint(group), is_warning=False)
-        return Wording(text, _acknowledge_hint(group), group.is_short_here)
+            return GapWording(text, self._status_hint(group), is_warning=False)
+        return GapWording(text, _acknowledge_hint(group), group.is_short_here)
 
 
 def _acknowledge_hint(group: DifferenceGroup) -> str:

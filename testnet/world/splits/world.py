@@ -93,7 +93,7 @@ class SplitWorld(World):
         limit_s = self.agenda.now_s + SETTLE_S
         shown: list[ShownByAuthor] = []
         quiet_at_s = 0.0
-        trouble = "entries keep moving"
+        problem = "entries keep moving"
         while self.agenda.now_s < limit_s:
             self._until(self.agenda.now_s + POLL_S)
             previous = shown
@@ -101,13 +101,13 @@ class SplitWorld(World):
             if shown != previous or not self._is_connected():
                 quiet_at_s = self.agenda.now_s + QUIET_S
             elif self.agenda.now_s >= quiet_at_s:
-                trouble = self.split_oracle.wrong_verdict()
-                if not trouble:
+                problem = self.split_oracle.wrong_verdict()
+                if not problem:
                     self._run_status()
                     self.split_oracle.check_reports()
                     self.split_oracle.check_records()
                     return
-        raise PromiseBroken(trouble)
+        raise PromiseBroken(problem)
 
     def _run_status(self) -> None:
         """Ask for the details, as `status` does. Unasked, a node may refresh them only hourly."""

@@ -57,7 +57,7 @@ WITHOUT_TEXT = """
     tasks_clock tasks_homes tasks_parked_keys tasks_peers tasks_posted tasks_restores tasks_running
     tasks_mark tasks_sponsored tasks_turn tasks_unsent task_calls_in_doubt unshown_confirmations
     task_lasting_calls acknowledged_differences own_writers_only peer_differences peer_marks
-    permits
+    permits informants discarded_by_peers discarded_entries kept_records
 """
 MARKER = "zqx12345"
 

@@ -3,7 +3,7 @@
 from sync.journal import erasures
 from sync.journal.messages import PolicyChanged
 from sync.journal.remedies import Remedy
-from tests.sync.journal.tallying import QUIET_S, bar, erase, link, split_mesh, visit
+from tests.sync.journal.tallying import QUIET_S, bar, erase, link, notes_of, split_mesh, visit
 from tests.sync.journal_mesh import Mesh
 
 
@@ -80,3 +80,14 @@ def test_signed_erasures_beyond_the_daily_limit_can_be_applied(monkeypatch):
     visit(mesh, author, other)
     erase(mesh, author, "one")
     assert remedies(mesh, other, author) == [[Remedy.APPLY_ERASURES], [Remedy.ERASED_HERE]]
+
+
+def test_a_signed_erasure_is_told_from_a_local_one():
+    mesh = Mesh(2)
+    author, other = mesh.nodes
+    mesh.write(author, "one")
+    visit(mesh, author, other)
+    erase(mesh, other, "one")
+    erase(mesh, author, "one")
+    signed = [node.engine.remedies.has_signed_erasure(notes_of(author)) for node in mesh.nodes]
+    assert signed == [True, False]

@@ -348,3 +348,19 @@ def test_a_known_difference_is_unsettled_after_a_change_here():
     assert not top.engine.tallies.is_settled(depot.id)
     mesh.settle(QUIET_S)
     assert top.engine.tallies.is_settled(depot.id)
+
+
+def test_the_peer_learns_of_a_local_erasure_within_a_second():
+    mesh, author, other = linked_pair("one")
+    erase(mesh, other, "one")
+    mesh.settle(1)
+    assert verdicts(author, other) == {TallyVerdict.DIFFERENT}
+
+
+def test_a_node_that_receives_erasures_is_not_up_to_date_until_it_has_compared():
+    mesh, author, other = linked_pair("one")
+    with other.database.transaction():
+        place = places(mesh, other)["one"]
+        mesh.perform(other, other.engine.erase_everywhere("notes", [place], mesh.now))
+    mesh.settle()
+    assert author.engine.tallies.verdict(other.id) is TallyVerdict.PENDING
