@@ -5,12 +5,14 @@ import pytest
 from sync.journal.link import TallyVerdict
 from sync.journal.messages import Informed
 from sync.journal.tables.permits import OWNER_PERMIT_MS
+from tests.sync.journal.staging import agent_of
 from tests.sync.journal.tallying import (
     QUIET_S,
     bar,
     differences,
     erase,
     link,
+    notes_of,
     permit,
     split_mesh,
     verdicts,
@@ -147,3 +149,42 @@ def test_a_thiefs_new_logs_cannot_take_the_place_of_the_reported_entries():
     assert top.texts(mesh.now) == ["edit 0", "edit 1"]
     assert top.store.permits.of(depot.id) == []
     assert differences(top, depot) == {laptop.id: (2, 17, 15)}
+
+
+@pytest.mark.parametrize("is_revoked", [True, False])
+def test_a_permit_covers_an_agent_unless_its_own_key_is_revoked(is_revoked):
+    mesh = Mesh(3)
+    top, depot, laptop = mesh.nodes
+    agent = agent_of(mesh, laptop).public_key
+    mesh.write(laptop, "by the agent", author=agent)
+    visit(mesh, depot, laptop)
+    if is_revoked:
+        top.policy.blocked.add(agent)
+    bar(mesh, top, laptop)
+    link(mesh, top, depot)
+    mesh.settle(QUIET_S)
+    permit(mesh, top, depot, laptop, 1)
+    mesh.settle(QUIET_S)
+    assert top.texts(mesh.now) == ([] if is_revoked else ["by the agent"])
+
+
+def test_a_permit_that_a_wrong_clock_dated_too_late_ends():
+    mesh, top, depot, laptop = split_mesh()
+    next_month_ms = mesh.now.wall_ms + 30 * OWNER_PERMIT_MS
+    with top.database.transaction():
+        top.store.permits.grant(depot.id, notes_of(laptop), 3, stored_there=5, now_ms=next_month_ms)
+    visit(mesh, top, depot)
+    assert (len(top.texts(mesh.now)), top.store.permits.of(depot.id)) == (2, [])
+
+
+def test_a_permit_ends_if_the_peer_has_gained_a_single_entry():
+    mesh, top, depot, laptop = split_mesh()
+    depot.policy.strangers.clear()
+    visit(mesh, top, depot)
+    permit(mesh, top, depot, laptop, 3)
+    laptop.start(mesh.now)
+    mesh.write(laptop, "stolen")
+    visit(mesh, depot, laptop)
+    link(mesh, top, depot)
+    mesh.settle(QUIET_S)
+    assert top.texts(mesh.now) == ["edit 0", "edit 1"]
