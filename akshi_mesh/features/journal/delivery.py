@@ -62,18 +62,20 @@ class JournalDelivery:
         """Return the own patches of a record that `peer` has erased, which may be gone here too."""
         return sorted(self._discarded.erased_by(self._peers(journal, peer), journal, record_id))
 
-    def obstacle(self, journal: str, peer: str) -> str | None:
+    def obstacle(self, journal: str, peer: str, *, with_hint: bool) -> str | None:
         """Return why waiting for `peer` may be in vain, if it ends the handshake without an answer.
 
         That is how a node treats a caller that it does not trust. It proves nothing, and the trust
-        can return, so `wait` continues.
+        can return, so `wait` continues. The hint names every journal that the peer has synced, so
+        only the owner may see it.
         """
         links = [self._links.info(key) for key in self._peers(journal, peer)]
         if not links or any(link.state == "up" or link.cause != "unanswered" for link in links):
             return None
         name = self._trust.name_of(links[0].peer)
         why = f"{name} is reachable, but gave {links[0].last_failure}"
-        return "; ".join(filter(None, (why, links[0].hint)))
+        hint = links[0].hint if with_hint else "for the remedy, run on this node: akshi-node peers"
+        return "; ".join(filter(None, (why, hint)))
 
     def undelivered(self, journal: str, peer: str) -> list[tuple[bytes, int, int]]:
         """Return (log ID, start, stop) for own entries that have not fully reached `peer`."""

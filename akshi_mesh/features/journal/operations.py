@@ -661,7 +661,7 @@ async def why_unsynced(
 ) -> str | None:
     """Return why `wait_synced` may never end, if the peer is reachable but rejects this node."""
     caller.check_journal(journal)
-    return journals.delivery.obstacle(journal, peer)
+    return journals.delivery.obstacle(journal, peer, with_hint=caller.client is None)
 
 
 @operations.reads(offline=True, for_clients=True)
