@@ -217,10 +217,15 @@ class JournalEngine(JournalWriter):
                     effects += self._reconcile(link, now)
         return effects + self._transfer.ask(now)
 
-    def _reconcile(self, link: JournalLink, now: Moment) -> list[Effect]:
+    def _review_terms(self, link: JournalLink, now: Moment) -> list[Effect]:
+        """End the permits whose time is over, and send `Names` if any of the terms has changed."""
         if link.reads_tallies:
+            self.store.permits.start_time(link.peer, link.my_terms.permits, now.wall_ms)
             self.store.permits.expire(link.peer, now.wall_ms)
-        if names := self._sharing.update_terms(link):
+        return self._sharing.update_terms(link)
+
+    def _reconcile(self, link: JournalLink, now: Moment) -> list[Effect]:
+        if names := self._review_terms(link, now):
             link.quiet_digests.reset()  # in case the peer's reply is lost
             return names
         is_quiet = self.metering.is_quiet(link.peer)
@@ -523,6 +528,8 @@ class JournalEngine(JournalWriter):
                 self.retention.unsynced.confirm(link.shared, link.progress.size_of)
                 self.confirmations.note_sharing(link)
                 self.tallies.keep_marks(link)
+                if link.my_terms.permits and link.may_look(len(link.my_terms.permits)):
+                    effects += self._review_terms(link, now)  # a digest postpones `_reconcile`
                 effects += self.delivered.save_progress(link, message)
                 effects += self._transfer.follow_up_erasures(link)
                 return effects + self._transfer.ask_for_holes(link)

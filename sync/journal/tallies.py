@@ -151,6 +151,7 @@ class JournalTallies:
             return self._settle(link, [], now)
         theirs = _EMPTY if peer_hash is None else state.answer
         if theirs is not None and theirs.hash == peer_hash:
+            link.budget.looked += len(theirs.rows)
             return self._settle(link, self._compare(link, mine, theirs), now)
         return self._ask(link, now)
 
@@ -288,10 +289,12 @@ class JournalTallies:
         if not link.reads_tallies:
             return TallyVerdict.UNSUPPORTED
         state = link.tally
-        if state.verdict is TallyVerdict.SAME and self._sharing.log_count <= BACKLOG_LOGS_MAX:
+        is_cheap = self._sharing.log_count <= BACKLOG_LOGS_MAX
+        if state.verdict is not TallyVerdict.PENDING and is_cheap:
             mine = self.own_tally(link, self._sharing.comparison(link))
-            if mine is None or mine.hash != state.peer_hash:
-                return TallyVerdict.PENDING  # the peer may have made the same change
+            was_same = state.verdict is TallyVerdict.SAME
+            if mine is None or (mine.hash == state.peer_hash) != was_same:
+                return TallyVerdict.PENDING  # this node has changed, and the peer may have too
         return state.verdict
 
     def is_settled(self, peer: bytes) -> bool:
@@ -329,10 +332,17 @@ class JournalTallies:
                 was_behind = found.here.stored < found.there.stored
                 if was_behind and self._stored_by(found.author) >= found.there.stored:
                     continue
+                had_holes = found.here.hidden > 0 and found.here.stored == found.there.stored
+                if had_holes and not found.there.hidden and not self._hides_any(found.author):
+                    continue
                 if not self._peers.may_sync(found.peer, found.author.journal):
                     continue
             current.append(found)
         return current
+
+    def _hides_any(self, author: JournalNode) -> bool:
+        logs = self._sharing.logs
+        return not logs.irregular.keys().isdisjoint(logs.written_on(author.node, [author.journal]))
 
     def acknowledge(self, journal: str) -> set[bytes]:
         """Acknowledge the known differences in `journal`, and return the nodes of their authors."""

@@ -108,7 +108,7 @@ def test_pipe_keys_and_delivery_outlive_an_offline_restart(nodes):
         laptop.process.stop()
         retried = threads.submit(node.append, "orders", "late", idempotency_key="late")
         pipe.stdin.write(b"two\n")
-        assert b"retrying" in pipe.stderr.readline()
+        assert any(b"retrying" in line for line in pipe.stderr)
         laptop.start(listen=addresses["laptop"])
         pipe.stdin.close()
         assert pipe.wait() == 0

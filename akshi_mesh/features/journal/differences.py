@@ -230,7 +230,7 @@ class DifferenceReports:
             "a thief may have written them, so list them first: "
             f"{run_on(self.name_of(group.peer))} "
             f"akshi-node journal read {journal} --author {author} --by-arrival; "
-            "if they are all honest, run here: "
+            "if they are honest, or once the others are erased there, run here: "
             f"akshi-node journal refetch {journal} --author {author} "
             f"--from {self._argument(group.peer)}"
         )
@@ -245,7 +245,8 @@ class DifferenceReports:
         )
         source = self._argument(group.peer)
         accept = f"akshi-node journal accept {group.journal} --from {source} --all-writers"
-        return GapWording(text, f"if {peer} may decide who writes: {accept}", is_warning=True)
+        hint = f"if {peer} may decide who writes, even a node that you have removed: {accept}"
+        return GapWording(text, hint, is_warning=True)
 
     def _unapplied(self, group: DifferenceGroup) -> GapWording:
         assert group.signer is not None, "the remedy applies a signer's erasures"

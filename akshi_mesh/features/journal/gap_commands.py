@@ -12,7 +12,7 @@ from akshi_mesh.features.node import operations as node_operations
 _WHY_INCOMPLETE: Final = {
     "exceeded": "{peer} has more entries than were reported, so this node refused {rest}; "
     "check the new ones before you repeat this command",
-    "ended": "{peer} no longer has {rest}",
+    "ended": "{peer} has since erased or removed {rest}",
     "offline": "{peer} is not connected; it may send {rest} within 24 hours",
     "waiting": "{peer} has not yet sent {rest}, and may do so within 24 hours",
 }

@@ -19,6 +19,7 @@ from akshi_mesh.features.journal.erase_command import TEXT_CHARS_SHOWN, confirm_
 from akshi_mesh.features.journal.operations import EntryInfo, ErasureReview, ReviewedEntry
 from sandbox.formats.hints import run_on
 from sandbox.formats.plain_text import truncate
+from sync.journal.redaction import MARK
 
 JOURNALS_SHOWN: Final = 10
 
@@ -110,11 +111,18 @@ def erase_refused(session: Session, journal: str, path: Path, *, yes: bool) -> N
         output.note("a peer has, or once had, each of this node's remaining entries")
         return
     question = f"save {_count(review)} to {path}, and permanently erase them from {journal}?"
+    if any(_is_redacted(item) for page in _pages(session, review) for item in page):
+        output.note(f"the archive will have {MARK} in place of the secrets that this node knows")
     _confirm(session, review, question, yes=yes)
     entries = (item["entry"] for page in _pages(session, review) for item in page)
     save_entries(session, filter(None, entries), path)
     output.note(f"saved the entries and their files to {shlex.quote(str(path))}")
     _erase(session, review, "erased", file=str(path))
+
+
+def _is_redacted(item: ReviewedEntry) -> bool:
+    entry = item["entry"]
+    return entry is not None and (MARK in entry["text"] or MARK in entry["tag"])
 
 
 def _count(review: ErasureReview) -> str:
@@ -170,7 +178,7 @@ def _row(item: ReviewedEntry) -> Sequence[str]:
 
 
 def _within_hour(at_ms: int) -> str:
-    return f"{output.when(at_ms).rpartition(':')[0]} (+1 h)"
+    return f"within an hour after {output.when(at_ms).rpartition(':')[0]}"
 
 
 def _change(entry: EntryInfo, *, is_delete: bool) -> str:

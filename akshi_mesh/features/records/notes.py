@@ -4,7 +4,13 @@ from typing import TYPE_CHECKING
 
 from akshi_mesh.features.journal.config import QuotaConfig
 from akshi_mesh.features.journal.limits import QUOTA_WARNED
-from akshi_mesh.features.journal.notes import READ_ONLY, SHOWN_MAX, fork_notes, refusal_notes
+from akshi_mesh.features.journal.notes import (
+    READ_ONLY,
+    SHOWN_MAX,
+    STATUS,
+    fork_notes,
+    refusal_notes,
+)
 from akshi_mesh.features.journal.operations import Note
 from sync.journal.quota import ENTRY_OVERHEAD_BYTES, RAISE_QUOTA, describe_quota
 from sync.journal.view import JournalView
@@ -24,6 +30,8 @@ def read_notes(records: "RecordService", journal: str, record_id: str | None = N
     if lacking := absent(journal)[1]:
         text = f"records may be incomplete: {lacking:,} of the journal's entries are missing"
         hint = f"if no peer has them: akshi-node journal acknowledge {journal}"
+        if journals.mesh and journals.mesh.journals.rejections.signers_of_withheld(journal):
+            hint = STATUS  # a writer has erased them, and `status` says how to accept that
         notes.append({"text": text, "hint": hint})
     notes += _received_quotas(records, journal)
     for name, malformed, is_oversized in database.rows(

@@ -9,6 +9,7 @@ whether the key's owner or its thief made it. So a permit has only two sources:
   effect on a link only once a tally shows that the peer has gained none since.
 - The **informant** is the peer that first told this node of the revocation. It stopped accepting
   the author before it told us, so whatever it has predates our knowledge, and needs no count.
+  Its time starts when it can first be used, so that a tally that never settles cannot prolong it.
 
 A new device learns of lost devices before it joins any journal, so the table `informants` remembers
 who told it until `features/journal/device_shares.py` has joined that peer's journals.
@@ -24,7 +25,7 @@ from sync.clock import DAY_MS
 from sync.journal.terms import JournalNode
 from sync.sql import SqlConnection
 
-OWNER_PERMIT_MS: Final = DAY_MS  # long enough for a station that connects once a day
+PERMIT_MS: Final = DAY_MS  # long enough for a station that connects once a day
 # An own device announces its journals within seconds. If it has none, it is forgotten after this
 # time, so that it cannot supply a thief's entries to a journal that is shared much later.
 REMEMBERED_MS: Final = DAY_MS
@@ -32,7 +33,7 @@ REMEMBERED_MS: Final = DAY_MS
 PERMITS_SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS permits (
         peer BLOB NOT NULL, journal TEXT NOT NULL, node BLOB NOT NULL,
-        remaining INTEGER, stored_there INTEGER, until_ms INTEGER,  -- all null for an informant
+        remaining INTEGER, stored_there INTEGER, until_ms INTEGER,  -- null for a new informant
         PRIMARY KEY (peer, journal, node)
     ) STRICT, WITHOUT ROWID""",
     """CREATE TABLE IF NOT EXISTS informants (
@@ -73,7 +74,7 @@ class PermitTable:
         self, peer: bytes, author: JournalNode, count: int, *, stored_there: int, now_ms: int
     ) -> None:
         """Permit `count` entries for the owner. This replaces an earlier permit."""
-        row = (peer, *author, count, stored_there, now_ms + OWNER_PERMIT_MS)
+        row = (peer, *author, count, stored_there, now_ms + PERMIT_MS)
         self._db.execute("REPLACE INTO permits VALUES (?, ?, ?, ?, ?, ?)", row)
 
     def inform(self, peer: bytes, authors: Iterable[JournalNode]) -> None:
@@ -120,9 +121,15 @@ class PermitTable:
     def end(self, peer: bytes, author: JournalNode) -> None:
         self._db.execute(f"DELETE FROM permits {_ONE}", (peer, *author))
 
+    def start_time(self, peer: bytes, authors: Iterable[JournalNode], now_ms: int) -> None:
+        """Start the time of the informant's permits for `authors`, unless it is running."""
+        for author in authors:
+            sql = f"UPDATE permits SET until_ms = ?4 {_ONE} AND until_ms IS NULL"
+            self._db.execute(sql, (peer, *author, now_ms + PERMIT_MS))
+
     def expire(self, peer: bytes, now_ms: int) -> None:
-        """End the owner's permits that have run out, or that a wrong clock dated too late."""
+        """End the permits that have run out, or that a wrong clock dated too late."""
         self._db.execute(
             "DELETE FROM permits WHERE peer = ? AND until_ms NOT BETWEEN ?2 AND ?2 + 2 * ?3",
-            (peer, now_ms, OWNER_PERMIT_MS),
+            (peer, now_ms, PERMIT_MS),
         )

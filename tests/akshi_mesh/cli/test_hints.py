@@ -493,6 +493,9 @@ ELSEWHERE = {  # other tests run these as printed
         "tests/akshi_mesh/features/journal/test_reviews.py"
     ),
     "journal read X --author X --by-arrival": "tests/akshi_mesh/features/journal/test_reviews.py",
+    "journal erase X --refused --output X-refused.tar.gz": (
+        "tests/akshi_mesh/features/journal/test_reviews.py"
+    ),
     "journal acknowledge X": "tests/promises/test_journal_gaps.py",
     "journal refetch X": "tests/promises/test_journal_gaps.py",
     "journal refetch X --author X --from X": "tests/promises/test_journal_differences.py",

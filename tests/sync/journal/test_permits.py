@@ -4,7 +4,7 @@ import pytest
 
 from sync.journal.link import TallyVerdict
 from sync.journal.messages import Informed
-from sync.journal.tables.permits import OWNER_PERMIT_MS
+from sync.journal.tables.permits import PERMIT_MS
 from tests.sync.journal.staging import agent_of
 from tests.sync.journal.tallying import (
     QUIET_S,
@@ -97,7 +97,7 @@ def test_a_permit_is_for_one_author():
 def test_an_unused_permit_expires():
     mesh, top, depot, laptop = split_mesh()
     permit(mesh, top, depot, laptop, 3)
-    mesh.now_s += OWNER_PERMIT_MS / 1000 + 1
+    mesh.now_s += PERMIT_MS / 1000 + 1
     visit(mesh, top, depot)
     assert (len(top.texts(mesh.now)), top.store.permits.of(depot.id)) == (2, [])
 
@@ -170,7 +170,7 @@ def test_a_permit_covers_an_agent_unless_its_own_key_is_revoked(is_revoked):
 
 def test_a_permit_that_a_wrong_clock_dated_too_late_ends():
     mesh, top, depot, laptop = split_mesh()
-    next_month_ms = mesh.now.wall_ms + 30 * OWNER_PERMIT_MS
+    next_month_ms = mesh.now.wall_ms + 30 * PERMIT_MS
     with top.database.transaction():
         top.store.permits.grant(depot.id, notes_of(laptop), 3, stored_there=5, now_ms=next_month_ms)
     visit(mesh, top, depot)
@@ -188,3 +188,16 @@ def test_a_permit_ends_if_the_peer_has_gained_a_single_entry():
     link(mesh, top, depot)
     mesh.settle(QUIET_S)
     assert top.texts(mesh.now) == ["edit 0", "edit 1"]
+
+
+def test_an_informant_that_never_finishes_its_tally_loses_its_permit():
+    mesh, top, depot, laptop = split_mesh()
+    top.policy.takes_all_writers = lambda _peer, _journal: True
+    depot.engine.tallies.hash_for = lambda _link, _comparison: b""
+    link(mesh, top, depot)
+    mesh.perform(top, top.handle(Informed(depot.id, laptop.id, ("notes",)), mesh.now))
+    mesh.settle(QUIET_S)
+    assert top.store.permits.of(depot.id)
+    mesh.now_s += PERMIT_MS / 1000
+    mesh.settle(QUIET_S)
+    assert top.store.permits.of(depot.id) == []

@@ -364,3 +364,17 @@ def test_a_node_that_receives_erasures_is_not_up_to_date_until_it_has_compared()
         mesh.perform(other, other.engine.erase_everywhere("notes", [place], mesh.now))
     mesh.settle()
     assert author.engine.tallies.verdict(other.id) is TallyVerdict.PENDING
+
+
+def test_a_difference_ends_as_soon_as_its_holes_are_filled():
+    mesh, author, other = linked_pair("one", "two")
+    with other.database.transaction():
+        other.engine.retention.drop("notes", other.view.sizes("notes", after=b""))
+    mesh.settle(QUIET_S)
+    assert differences(other, author) == {author.id: (0, 2, 2)}
+    with other.database.transaction():
+        other.store.want_again(other.store.log(places(mesh, author)["one"].log))
+        mesh.perform(other, other.engine.ask_for_holes("notes", after=0))
+    mesh.settle()
+    assert differences(other, author) == {}
+    assert other.engine.tallies.verdict(author.id) is TallyVerdict.PENDING

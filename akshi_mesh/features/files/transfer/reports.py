@@ -46,9 +46,17 @@ class FileReports:
             return 0, 0
         sql = f"SELECT log, {_TOTALS} AND journal = ? AND sponsor IS NOT NULL AND NOT {HELD_BY}"
         sql += "" if link else f" AND log IN ({_OWN_LOGS})"
+        # The peer never fetches the files of entries that it has erased, and does not say which.
+        partly_erased = {
+            found.author.node
+            for found in node.mesh.journals.tallies.with_peer(peer)
+            if found.author.journal == journal and found.there.hidden > found.here.hidden
+        }
         count = size_bytes = 0
         for log_id, files, log_bytes in node.database.rows(f"{sql} GROUP BY log", (journal, peer)):
             log = node.mesh.journals.store.log(log_id)
+            if log and node.mesh.journals.store.authors.node_of(log.name.author) in partly_erased:
+                continue
             if link is None or (log and sharing.is_shared(link, log.name)):
                 count += files
                 size_bytes += log_bytes
