@@ -54,6 +54,8 @@ class PeerCopy(NamedTuple):
         return seq < self.end and not any(start <= seq < stop for start, stop in self.gaps)
 
     def lacking(self, size: int) -> list[Span]:
+        if not self.gaps:  # the usual case, once for each of thousands of logs
+            return [(self.end, size)] if self.end < size else []
         return _merged([*self.gaps, (self.end, size)])
 
 

@@ -566,12 +566,20 @@ class JournalStore:
 
 
 def _state(row: Sequence[Any]) -> LogState:
-    _, name, author, size, head, frozen_at, disputed, node, whole_from, *more = row
-    is_member, is_partial, *previous = more
-    before = None if previous[0] is None else Previous(*previous)
+    _, name, author, size, root, frozen_at, disputed, node, whole_from, member, partial = row[:11]
+    previous = None if row[11] is None else Previous(*row[11:])
     return LogState(
-        *(name, author, size, head, before, frozen_at, bool(disputed)),
-        *(node, whole_from, bool(is_member), bool(is_partial)),
+        name,
+        author,
+        size,
+        root,
+        previous,
+        frozen_at,
+        bool(disputed),
+        node,
+        whole_from,
+        bool(member),
+        bool(partial),
     )
 
 

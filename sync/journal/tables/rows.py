@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from sync.journal.entry import LogName, Previous
 from sync.merkle import Frontier
@@ -51,9 +52,11 @@ class Hole:
         return self.after.size
 
 
-@dataclass(frozen=True, slots=True)
-class LogState:
-    """The summary of a log that two nodes compare during reconciliation."""
+class LogState(NamedTuple):
+    """The summary of a log that two nodes compare during reconciliation.
+
+    A node builds one for each log when it starts, and a frozen dataclass is several times slower.
+    """
 
     journal: str
     author: bytes

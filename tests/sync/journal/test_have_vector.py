@@ -1,6 +1,5 @@
 """Digests and have-vector rows identify exactly where two nodes differ."""
 
-from dataclasses import replace
 from itertools import pairwise
 
 from hypothesis import given
@@ -29,15 +28,15 @@ def test_tags_distinguish_different_logs() -> None:
     before = Previous(bytes(16), 1, bytes(32))
     tags = [
         tag(log),
-        tag(replace(log, previous=before)),
-        tag(replace(log, previous=Previous(bytes(16), 2, bytes(32)))),
-        tag(replace(log, frozen_at=3)),
-        tag(replace(log, frozen_at=4)),
-        tag(replace(log, frozen_at=3, disputed=True)),
+        tag(log._replace(previous=before)),
+        tag(log._replace(previous=Previous(bytes(16), 2, bytes(32)))),
+        tag(log._replace(frozen_at=3)),
+        tag(log._replace(frozen_at=4)),
+        tag(log._replace(frozen_at=3, disputed=True)),
     ]
     assert tags[0] == log.root[:8]
     assert len(set(tags)) == len(tags)
-    assert tag(replace(log, previous=before, frozen_at=3)) == tags[3]
+    assert tag(log._replace(previous=before, frozen_at=3)) == tags[3]
 
 
 def test_long_have_vector_is_split_into_self_contained_messages() -> None:

@@ -207,3 +207,14 @@ async def test_peer_can_make_a_node_watch_only_so_many_logs(tmp_path, monkeypatc
         await request(bob, ann, "file-list", items, watch=True)
         assert len(ann.node.files.exchange.topics._watched[bob.key].logs) <= 4
         await falls_silent(ann, bob)
+
+
+async def test_file_of_an_entry_that_the_peer_has_erased_is_not_to_be_sent(tmp_path):
+    async with nodes(tmp_path, author="", hub="") as (author, hub):
+        place = await author.attach(b"photo")
+        await author.link(hub, all_writers=False)
+        await until(lambda: hub.has(place))
+        await hub.node.call(journals.erase, JOURNAL, [str(place)])
+        await until(lambda: author.node.mesh.journals.tallies.with_peer(hub.key))
+        await falls_silent(author, hub)
+        assert author.node.files.with_peer(hub.key)["to_send"] == 0
