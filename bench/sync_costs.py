@@ -1,8 +1,10 @@
 """Compare the costs of journal sync with those of the previous release, which had no tallies.
 
-The commit that is checked out and the release take turns at the workloads in `sync_workloads.py`.
+The commit that is checked out and the release run each workload of `sync_workloads.py` at the same
+time, on one core. On a shared machine, consecutive runs of one release differ by up to a third.
 """
 
+import os
 import subprocess
 from functools import partial
 from pathlib import Path
@@ -17,18 +19,23 @@ WORKLOADS: Final = Path(__file__).with_name("sync_workloads.py")
 
 def _median(workload: str, rounds: int) -> Sample:
     with temporary_directory() as path:
-        samples = [
-            Sample(_cost("HEAD", workload, path), _cost(RELEASE, workload, path))
-            for _ in range(rounds)
-        ]
+        commands = [_command(commit, workload, path) for commit in ("HEAD", RELEASE)]
+        samples = [_run_together(commands) for _ in range(rounds)]
     return sorted(samples, key=lambda sample: sample.ratio)[rounds // 2]
 
 
-def _cost(commit: str, workload: str, path: Path) -> float:
-    python = command_at(commit, path)[0]
+def _command(commit: str, workload: str, path: Path) -> list[str]:
     data = path / f"data-{commit}"
-    data.mkdir(exist_ok=True)
-    return float(subprocess.check_output([python, "-I", WORKLOADS, workload, data]))
+    data.mkdir()
+    core = str(min(os.sched_getaffinity(0)))
+    python = command_at(commit, path)[0]
+    return ["taskset", "-c", core, python, "-I", str(WORKLOADS), workload, str(data)]
+
+
+def _run_together(commands: list[list[str]]) -> Sample:
+    runs = [subprocess.Popen(command, stdout=subprocess.PIPE) for command in commands]
+    current, previous = (run.communicate()[0] for run in runs)
+    return Sample(float(current), float(previous))
 
 
 def _promise(key: str, unit: str, must: float, workload: str) -> Promise:
