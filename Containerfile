@@ -4,7 +4,7 @@ FROM debian:12-slim AS build
 RUN apt-get update && apt-get install -y --no-install-recommends python3-venv
 RUN python3 -m venv /opt/akshi
 COPY . /src
-RUN /opt/akshi/bin/pip install --no-cache-dir --require-hashes -r /src/requirements.lock
+RUN /opt/akshi/bin/pip install --no-cache-dir --no-deps --require-hashes -r /src/requirements.lock
 RUN /opt/akshi/bin/pip install --no-cache-dir --no-deps --no-build-isolation /src
 
 FROM debian:12-slim

@@ -247,14 +247,16 @@ types: typecheck
 $(VENV)/bin/python:
 	$(PYTHON) -m venv $(VENV)
 
+# A lock is complete, so pip need not resolve. Without --no-deps, the pip of Debian 12 looks up a
+# dependency with an extra in the index, and fails as soon as a newer release than the pin exists.
 $(RUNTIME): requirements.lock pyproject.toml | $(VENV)/bin/python
-	$(BIN)/python -m pip install -q --disable-pip-version-check --require-hashes -r requirements.lock
+	$(BIN)/python -m pip install -q --disable-pip-version-check --no-deps --require-hashes -r requirements.lock
 	$(BIN)/python -m pip install -q --disable-pip-version-check --no-deps --no-build-isolation -e .
 	touch $@
 
 # Compiling every file of every tool would take a minute, so the tests compile only what they import.
 $(DEV): tests/locks/dev.lock $(RUNTIME)
-	$(BIN)/python -m pip install -q --disable-pip-version-check --no-compile --require-hashes -r $<
+	$(BIN)/python -m pip install -q --disable-pip-version-check --no-compile --no-deps --require-hashes -r $<
 	touch $@
 
 $(IMAGE): sandbox/microvm/image.py

@@ -39,7 +39,7 @@ agents: $(AGENTS) rust ## rebuild the example agents, and check that they are un
 
 $(AGENTS): tests/locks/agents.lock $(JS_TEMPLATE)/package-lock.json
 	$(PYTHON) -m venv .venv-agents
-	.venv-agents/bin/python -m pip install -q --disable-pip-version-check --require-hashes -r tests/locks/agents.lock
+	.venv-agents/bin/python -m pip install -q --disable-pip-version-check --no-deps --require-hashes -r tests/locks/agents.lock
 	mkdir -p .venv-agents/js
 	cp $(JS_TEMPLATE)/package.json $(JS_TEMPLATE)/package-lock.json .venv-agents/js/
 	PATH="$(CURDIR)/.venv-agents/bin:$$PATH" npm --prefix .venv-agents/js install --no-save --silent --no-audit --no-fund
