@@ -15,7 +15,7 @@ from akshi_mesh.api.operation import OWNER, Operation
 from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.compat.kept_defaults import KeptDefaults
 from akshi_mesh.config.model import Config
-from akshi_mesh.context.node_context import NodeContext, P, ResultT, Run
+from akshi_mesh.context.node_context import NodeContext, P, ResultT, Run, ServiceT
 from akshi_mesh.feature import FEATURES, HAS_ASSISTANT, defines, each, load
 from akshi_mesh.features.agents.labels import port as labels
 from akshi_mesh.features.agents.running import on_cancel
@@ -259,6 +259,10 @@ class NodeServices(NodeContext):
         self.supervisor = self._agent_host.supervisor
         self.precompile = self._agent_host.precompile
         self._policy.task_slots = self.supervisor.task_slots
+
+    def extended(self, kind: type[ServiceT]) -> ServiceT:
+        (service,) = (service for service in self._services.values() if isinstance(service, kind))
+        return service
 
     def _engine(self, observer: TaskObserver) -> SyncEngine:
         epoch = self.nonce()

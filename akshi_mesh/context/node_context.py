@@ -48,6 +48,7 @@ NONCE_BYTES = 16
 
 P = ParamSpec("P")
 ResultT = TypeVar("ResultT")
+ServiceT = TypeVar("ServiceT")
 Run = Callable[..., Awaitable[object]]
 UseConfig = Callable[[Config], None]
 
@@ -161,6 +162,10 @@ class NodeContext(Providers, ABC):
         if tag := tag_of(public_key):  # a pool task that is not assigned yet
             return f"@{tag}"
         return "self" if public_key == self.me else self.trust.name_of(public_key)
+
+    @abstractmethod
+    def extended(self, kind: type[ServiceT]) -> ServiceT:
+        """Return the service of an earlier feature, for the `build` of one that extends it."""
 
     # The services behind these methods are constructed last, so `build` must not call them.
 

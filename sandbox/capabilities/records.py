@@ -40,6 +40,7 @@ from sandbox.capabilities.named_journals import (
 )
 from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput
 from sandbox.formats import guest_json, json_cbor
+from sandbox.formats.record_updates import empty_update
 from sandbox.rules.labels import Flow, Label
 from sandbox.rules.permissions import Use, refusal
 
@@ -222,17 +223,7 @@ class AppendFiles(PlannedCall):
 
 
 def _read_update(given: object) -> Json:
-    update = read_fields(
-        given,
-        id="",
-        fields={},
-        files={},
-        version=None,
-        force=False,
-        delete=False,
-        unchanged=[],
-        cleared=[],
-    )
+    update = read_fields(given, **empty_update(), files={}, delete=False)
     if not all(isinstance(name, str) for name in update["unchanged"] + update["cleared"]):
         raise MalformedInput("unchanged and cleared must list the names of fields")
     return update | {"files": {name: _read_source(file) for name, file in update["files"].items()}}

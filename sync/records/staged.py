@@ -10,10 +10,11 @@ from typing import Any, Final
 
 from sync.errors import RecordRefused
 from sync.journal.content import EntryFile
-from sync.records.changes import check_id, checked_values
+from sync.records.changes import check_id
 from sync.records.index import RecordIndex, Steps
 from sync.records.merge import MergedRecord, PlacedPatch
 from sync.records.patch import Patch
+from sync.records.updates import change_request
 from sync.records.writing import ChangeRequest, PlannedWrite
 
 STAGED: Final = "staged"
@@ -64,9 +65,9 @@ def staged_patch(nonce: bytes, text: str) -> PlacedPatch:
 def write_request(update: Json, describe: Callable[[Json], EntryFile]) -> ChangeRequest:
     """Convert an agent's update. `describe` finds an upload. Raises JournalError."""
     files = {name: describe(source) for name, source in update["files"].items()}
-    values = None if update["delete"] else checked_values(update["fields"] | files)
-    options = {key: update[key] for key in ("version", "force", "unchanged", "cleared")}
-    return ChangeRequest(check_id(update["id"]), values, **options)
+    if update["delete"]:
+        return ChangeRequest(check_id(update["id"]), None, update["version"])
+    return change_request({**update, "fields": update["fields"] | files})
 
 
 def files_written_back(write: PlannedWrite, given: Mapping[str, object]) -> dict[str, str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import PeerFiles, PeerGap, PoolInfo
@@ -134,10 +134,6 @@ class PoolProvider(Protocol):
 
 
 class FilesProvider(Protocol):
-    @property
-    def uploads(self) -> Any:
-        """The `FileUploads`, whose methods take the journal feature's own types."""
-
     async def fetch(self, row: FileRow) -> None:
         """Return when a missing file is held, or cannot be fetched."""
 

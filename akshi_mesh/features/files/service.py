@@ -9,12 +9,14 @@ import trio
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.features.files.state import FileState, owner_of
 from akshi_mesh.features.journal.config import QuotaConfig
+from akshi_mesh.features.journal.service import JournalService
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import settled_ms
 from sync.journal.entry import EntryPlace
 from sync.journal.tables.files import FileRow
 
 if TYPE_CHECKING:
+    from akshi_mesh.api.operation import Caller
     from akshi_mesh.api.shapes import PeerFiles, PeerGap
     from akshi_mesh.context.node_context import NodeContext
     from akshi_mesh.features.files.reading import FileReader, OpenedFile
@@ -22,6 +24,8 @@ if TYPE_CHECKING:
     from akshi_mesh.features.files.sweeper import FileSweeper
     from akshi_mesh.features.files.transfer.exchange import FileExchange
     from akshi_mesh.features.files.uploads import FileUploads, StoredUpload
+    from akshi_mesh.features.journal.operations import FileSource
+    from akshi_mesh.features.journal.writes import NewEntry, Written
 
 TABLES: Final = ()  # they are part of the journals' schema
 _IS_USED: Final = (
@@ -77,7 +81,25 @@ class FileService:
         from akshi_mesh.features.files.transfer.exchange import FileExchange
 
         assert self._node is not None, "the node runs"
-        return FileExchange(self._node, self.store, self._reader)
+        return FileExchange(self._node, self._journals, self.store, self._reader)
+
+    @cached_property
+    def _journals(self) -> JournalService:
+        assert self._node is not None, "the node runs"
+        return self._node.extended(JournalService)
+
+    def append(
+        self,
+        caller: "Caller",
+        journal: str,
+        entry: "NewEntry",
+        *,
+        sources: "Sequence[FileSource]",
+        key: str | None,
+    ) -> "Written":
+        """Implement the journals' `EntryFiles`."""
+        writes = self._journals.writes
+        return self.uploads.append(writes, caller, journal, entry, sources=sources, key=key)
 
     async def fetch(self, row: FileRow) -> None:
         if self._node is not None:
@@ -196,6 +218,7 @@ def build(node: "NodeContext") -> FileService:
         on_unlinked=confirm_erasures,
     )
     node.files = service = FileService(state, node)
+    node.extended(JournalService).files = service
     node.early_runs.append(service.run)
     node.erasure.steps.insert(0, service.purge)
     node.warnings.append(service.warnings)

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, closing, contextmanager, nullcontext
 from dataclasses import KW_ONLY, dataclass, field
 from functools import cached_property, lru_cache, partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
@@ -77,7 +77,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.journal.keepers import KeeperPolicy, Keepers
     from akshi_mesh.features.journal.retention import JournalTrimmer
     from akshi_mesh.features.journal.reviews import ErasureReviews
-    from akshi_mesh.features.journal.writes import JournalWrites, Written
+    from akshi_mesh.features.journal.writes import JournalWrites, NewEntry, Written
     from sync.engine import SyncEngine
 
 SAME_MS: Final = 60_000  # search cache lifetime; future-dated entries may become visible
@@ -118,6 +118,21 @@ TABLES: Final = (
 )
 
 
+class EntryFiles(Protocol):
+    """What this feature needs from `files`, which extends it and so may not be imported here."""
+
+    def append(
+        self,
+        caller: Caller,
+        journal: str,
+        entry: "NewEntry",
+        *,
+        sources: Sequence[FileSource],
+        key: str | None,
+    ) -> "Written":
+        """Write a plain entry with the caller's uploads."""
+
+
 @dataclass(eq=False, repr=False)
 class JournalService:
     """The service for journals. Operations that read many entries run in a thread."""
@@ -147,8 +162,8 @@ class JournalService:
     sharing: JournalSharing = field(init=False)  # only set on a running node
     eraser: "JournalEraser" = field(init=False)  # only set on a running node
     decisions: "DifferenceDecisions" = field(init=False)  # only set on a running node
-    append_files: "Callable[..., Written]" = field(init=False)  # see `FileUploads.append`
     build_delivery: "Callable[[], JournalDelivery]" = field(init=False)  # likewise
+    files: "EntryFiles" = field(init=False)  # set by the feature `files`, on a running node
     _last_search: tuple[object, SearchResult] = field(
         default=(None, SearchResult([], 0)), init=False
     )
@@ -369,7 +384,7 @@ class JournalService:
 
         if files:
             entry = NewEntry(tag, text)
-            written = self.append_files(self.writes, caller, journal, entry, sources=files, key=key)
+            written = self.files.append(caller, journal, entry, sources=files, key=key)
         else:
             written = self.append_batch(journal, [text], tag=tag, caller=caller, key=key)
         return self.reader().appended(journal, written.places[0])
@@ -620,7 +635,6 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         node.mesh, node.trust, node.audit, gaps, files=lambda: node.files
     )
     _build_eraser(node, service, keepers)
-    service.append_files = lambda *args, **kwargs: node.files.uploads.append(*args, **kwargs)
     service.build_delivery = partial(_build_delivery, node, policy)
     _build_followers(node, service)
     _build_sharing(node, service, keepers)

@@ -1,7 +1,7 @@
 """Give each patch that sets a file the bytes of that file."""
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import Caller
@@ -12,23 +12,22 @@ from sync.records.patch import Patch
 from sync.records.writing import ChangeRequest, PlannedWrite
 
 if TYPE_CHECKING:
-    from akshi_mesh.context.node_context import NodeContext
     from akshi_mesh.features.files.uploads import FileUploads
+    from akshi_mesh.features.records.service import RecordService
 
 
 class PatchFiles:
     """The uploads of one call. A call without files never touches the file service."""
 
-    def __init__(self, node: "NodeContext | None", caller: Caller, journal: str) -> None:
-        self._node = node
+    def __init__(self, records: "RecordService", caller: Caller, journal: str) -> None:
+        self._records = records
         self._owner = owner_of(caller)
         self._journal = journal
         self._upload_ids: dict[tuple[str, str], str] = {}  # by record and field
 
     @property
     def _uploads(self) -> "FileUploads":
-        assert self._node is not None, "the node runs"
-        return cast("FileUploads", self._node.files.uploads)
+        return self._records.files.uploads
 
     def add(self, request: ChangeRequest, sources: Mapping[str, Any]) -> ChangeRequest:
         """Return `request` with a field for each of the caller's uploads."""

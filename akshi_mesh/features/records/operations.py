@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final, NotRequired, TypedDict
 
 from akshi_mesh.api.operation import Caller, Operations
 from akshi_mesh.features.journal.operations import PATIENT_S, FileSource, Note
+from sandbox.formats.record_updates import UpdateFields
 
 if TYPE_CHECKING:
     from akshi_mesh.features.records.service import RecordService
@@ -70,15 +71,9 @@ class RecordPage(TypedDict):
     notices: NotRequired[list[Note]]
 
 
-class RecordUpdate(TypedDict):
+class RecordUpdate(UpdateFields):
     """The arguments of one update in a batch."""
 
-    id: str
-    fields: dict[str, Any]
-    version: NotRequired[str | None]
-    force: NotRequired[bool]
-    unchanged: NotRequired[list[str]]
-    cleared: NotRequired[list[str]]
     files: NotRequired[dict[str, FileSource] | None]
 
 
@@ -249,12 +244,16 @@ async def update(
     force: bool = False,
     unchanged: Sequence[str] = (),
     cleared: Sequence[str] = (),
+    apply: dict[str, Any] | None = None,
+    replace: bool = False,
     idempotency_key: str | None = None,
 ) -> WriteInfo:
     """Create a record, or write the fields that differ from what `version` showed.
 
     `force` writes every given field. `unchanged` names fields that count as equal, and `cleared`
-    those whose null is written even if the field is missing.
+    those whose null is written even if the field is missing. `apply` changes counters and sets, as
+    in ``{"qty": {"add": -2}, "tags": {"members": {"new": false}}}``. `replace` clears every other
+    field, and restores a deleted record.
     """
     caller.check_journal_write(journal)
     given = RecordUpdate(
@@ -265,6 +264,8 @@ async def update(
         force=force,
         unchanged=list(unchanged),
         cleared=list(cleared),
+        apply=apply or {},
+        replace=replace,
     )
     (write,) = await records.writer.update(caller, journal, [given], idempotency_key)
     return write

@@ -45,7 +45,6 @@ from sync.records.staged import (
 from sync.records.writing import ChangeRequest, PlannedWrite, plan_writes
 
 if TYPE_CHECKING:
-    from akshi_mesh.features.files.service import FileService
     from akshi_mesh.features.records.service import RecordService
 
 PAGE_MAX: Final = 100  # records; each is decoded on the event loop, to find its places
@@ -98,7 +97,7 @@ class RecordAdapter:
         self._node = node
         self._records = records
         self._reads = reads
-        self.files = TaskFiles(cast("FileService", node.files), nursery)
+        self.files = TaskFiles(records.files, nursery)
 
     async def read(self, context: CallContext, call: calls.RecordRead) -> Json:
         with _as_faults():
@@ -212,7 +211,7 @@ class RecordAdapter:
         updates = call.options["updates"]
         describe = partial(self.files.describe, context, journal)
         requests = [write_request(update, describe) for update in updates]
-        call.plan.shown = (json.dumps(dict(map(_shown, requests)), ensure_ascii=False),)
+        call.plan.shown = (json.dumps(dict(map(_shown, requests, updates)), ensure_ascii=False),)
         uploads = {
             update["id"]: {name: source["upload"] for name, source in update["files"].items()}
             for update in updates
@@ -302,11 +301,12 @@ class RecordAdapter:
             await self.files.write(context, call, upload)
 
 
-def _shown(request: ChangeRequest) -> tuple[str, object]:
+def _shown(request: ChangeRequest, update: Json) -> tuple[str, object]:
     """Describe an update for an approval."""
     values = DELETE if request.values is None else request.values
     fields = {name: json.loads(value.text) for name, value in values.items()}
-    return request.id, fields | ({"_force": True} if request.force else {})
+    options = {f"_{key}": update[key] for key in ("apply", "force", "replace") if update[key]}
+    return request.id, fields | options
 
 
 @contextmanager

@@ -11,6 +11,7 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import ControlError, Denied
+from akshi_mesh.features.files.service import FileService
 from akshi_mesh.features.journal.record_use import (
     RECORD_USE,
     count_trimmed,
@@ -19,6 +20,7 @@ from akshi_mesh.features.journal.record_use import (
     keep_warnings,
     note_use,
 )
+from akshi_mesh.features.journal.service import JournalService
 from akshi_mesh.features.records.agent_access import AgentAccess
 from sync.errors import JournalError, RecordRefused
 from sync.journal.entry import EntryPlace, check_name
@@ -28,7 +30,6 @@ from sync.records.schema import INDEX_TABLES, RECORDS_SCHEMA
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
     from akshi_mesh.context.stopped_node import StoppedNode
-    from akshi_mesh.features.journal.service import JournalService
     from akshi_mesh.features.records.listing import RecordLists
     from akshi_mesh.features.records.operations import RecordInfo
     from akshi_mesh.features.records.reading import RecordReads
@@ -51,6 +52,11 @@ class RecordService:
 
     journals: JournalService
     node: NodeContext | None = None
+
+    @cached_property
+    def files(self) -> FileService:
+        assert self.node is not None, "the node runs"
+        return self.node.extended(FileService)
 
     @cached_property
     def reader(self) -> RecordReads:
@@ -212,7 +218,7 @@ def build(node: NodeContext) -> RecordService:
     node.hooks.on_journal_removed.append(node.router.changed)  # wakes `watch`
     node.mesh.journals.retention.on_trim.fill(partial(count_trimmed, node.database))
     node.warnings.append(lambda: keep_warnings(node.database, node.config.journals))
-    service = RecordService(cast("JournalService", node.journal), node)
+    service = RecordService(node.extended(JournalService), node)
     node.early_runs.append(AgentAccess(node, service).run)
     node.runs.append(KeptEdits(node.mesh).run)
     return service

@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, get_type_hints
 
 import trio
 
@@ -21,9 +21,10 @@ from akshi_mesh.features.records.operations import UPDATES_MAX, RecordUpdate, Wr
 from sync.errors import RecordRefused, StorageUnavailable
 from sync.journal.content import PATCH_MARK
 from sync.journal.entry import EntryPlace
-from sync.records.changes import FieldValues, check_id, checked_values
+from sync.records.changes import FieldValues, check_id
 from sync.records.index import Steps
 from sync.records.merge import MergedRecord, PlacedPatch
+from sync.records.updates import change_request
 from sync.records.writing import ChangeRequest, PlannedWrite, patches_for, plan_writes
 
 if TYPE_CHECKING:
@@ -32,15 +33,8 @@ if TYPE_CHECKING:
 KEEPER_S: Final = (
     1.0  # a write waits this long for a fleet's keeper, then counts as an offline edit
 )
-_KINDS: Final[Mapping[str, Any]] = {  # the API server does not look inside a `RecordUpdate`
-    "id": str,
-    "fields": dict[str, Any],
-    "version": str | None,
-    "force": bool,
-    "unchanged": list[str],
-    "cleared": list[str],
-    "files": dict[str, Any] | None,
-}
+# The API server does not look inside a `RecordUpdate`.
+_KINDS: Final[Mapping[str, Any]] = get_type_hints(RecordUpdate)
 
 
 @dataclass(eq=False, repr=False)
@@ -60,7 +54,7 @@ class RecordWrites:
                 f"the batch has {len(updates):,} updates; at most {UPDATES_MAX} are allowed"
             )
         requests: dict[str, ChangeRequest] = {}
-        files = PatchFiles(self.records.node, caller, journal)
+        files = PatchFiles(self.records, caller, journal)
         for update in updates:
             request = files.add(_request(update), update.get("files") or {})
             if requests.setdefault(request.id, request) is not request:
@@ -73,7 +67,7 @@ class RecordWrites:
         self, caller: Caller, journal: str, record_id: str, version: str | None, key: str | None
     ) -> WriteInfo:
         request = ChangeRequest(check_id(record_id), None, version)
-        files = PatchFiles(self.records.node, caller, journal)
+        files = PatchFiles(self.records, caller, journal)
         (write,) = await self._write(caller, journal, [request], key, files)
         return write
 
@@ -108,9 +102,7 @@ class RecordWrites:
         key: str | None,
         files: PatchFiles,
     ) -> list[WriteInfo]:
-        content = [
-            (request.id, request.values, request.version, request.force) for request in requests
-        ]
+        content = list(map(_identity, requests))
         repeated = partial(self._writes.repeated, caller, journal, key, content)
         # A fleet's member has the other members' patches only while it reads the journal.
         notes = []
@@ -213,14 +205,15 @@ def _request(update: Mapping[str, Any]) -> ChangeRequest:
             decode(value, _KINDS[name])
         except ValueError as malformed:
             raise BadRequest(f"{name!r} of an update {malformed}") from malformed
-    return ChangeRequest(
-        check_id(update["id"]),
-        checked_values(update["fields"]),
-        update.get("version"),
-        update.get("force", False),
-        frozenset(update.get("unchanged", ())),
-        frozenset(update.get("cleared", ())),
-    )
+    return change_request(update)
+
+
+def _identity(request: ChangeRequest) -> tuple[object, ...]:
+    """Return what a repeat with the same idempotency key must match.
+
+    Release 0.10 stored hashes of the first four items, and its callers may retry after an upgrade.
+    """
+    return (request.id, request.values, request.version, request.force)
 
 
 def _results(journal: str, planned: Sequence[PlannedWrite], written: Written) -> list[WriteInfo]:

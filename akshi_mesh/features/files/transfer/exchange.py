@@ -1,7 +1,7 @@
 """Start and stop the transfer on each link, and pass local changes on to it."""
 
 from functools import partial
-from typing import TYPE_CHECKING, Final, NoReturn, cast
+from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
 
@@ -33,8 +33,13 @@ REVIEW_S: Final = 3_600.0  # until a peer that sent wrong bytes, or a full keepe
 class FileExchange:
     """Assembles the parts of the transfer."""
 
-    def __init__(self, node: "NodeContext", store: "FileStore", reader: "FileReader") -> None:
-        journals = cast("JournalService", node.journal)
+    def __init__(
+        self,
+        node: "NodeContext",
+        journals: "JournalService",
+        store: "FileStore",
+        reader: "FileReader",
+    ) -> None:
         assert journals.keepers is not None, "the node runs"
         self._keepers = journals.keepers
         self.peers = peers = FilePeers(node, store)
