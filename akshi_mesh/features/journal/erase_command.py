@@ -1,21 +1,18 @@
 """`journal erase`: show the entries, ask, erase them, and say which peers have confirmed."""
 
 import shlex
-import sys
 from pathlib import Path
 from typing import Annotated
-
-import click
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
-from akshi_mesh.errors import Refused, UsageError
-from akshi_mesh.features.journal import operations
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.journal import operations, review_commands
+from akshi_mesh.features.journal.erase_prompt import TEXT_CHARS_SHOWN, confirm_erasure
 from akshi_mesh.features.journal.operations import ErasedEntry, ErasureReport
 from sandbox.formats.plain_text import truncate
 
-TEXT_CHARS_SHOWN = 200
 FORMER_PEERS_SHOWN = 20  # a fleet can have thousands
 Author = Annotated[
     str | None, Option(metavar="WHO", help="Name or DID of a node. It includes the node's agents.")
@@ -61,8 +58,6 @@ def erase(
 
     Example: akshi-node journal erase notes 3f9c0a7e5b1d48c2a6e07d91b4f2c835
     """
-    from akshi_mesh.features.journal import review_commands  # it imports this module
-
     if [bool(entries), peer is not None, author is not None, refused].count(True) != 1:
         why = "expected a journal's name, and then either the IDs of entries or --from PEER"
         why += ", --author WHO or --refused"
@@ -122,12 +117,6 @@ def _erase_entries(session: Session, journal: str, entries: list[str], *, yes: b
             output.note(_preview(target))
         confirm_erasure(f"permanently erase {output.plural(len(new), 'entry')} from {journal}?")
     _show(session, session.call(operations.erase, journal, [target.place for target in targets]))
-
-
-def confirm_erasure(question: str) -> None:
-    if not (sys.stdin.isatty() and click.confirm(question, err=True)):
-        why = "nothing was erased, because the erasure was not confirmed"
-        raise Refused(why, hint="to erase without a question, add --yes")
 
 
 def _preview(target: ErasedEntry) -> str:

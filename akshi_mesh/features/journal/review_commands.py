@@ -15,7 +15,7 @@ from akshi_mesh.cli.shortened import note_shortened, same_command
 from akshi_mesh.cli.transfers import describe_file
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.journal import operations
-from akshi_mesh.features.journal.erase_command import TEXT_CHARS_SHOWN, confirm_erasure
+from akshi_mesh.features.journal.erase_prompt import TEXT_CHARS_SHOWN, confirm_erasure
 from akshi_mesh.features.journal.operations import EntryInfo, ErasureReview, ReviewedEntry
 from sandbox.formats.hints import run_on
 from sandbox.formats.plain_text import truncate

@@ -18,7 +18,7 @@ from akshi_mesh.cli.transfers import Destination, save_file, write_with_files
 from akshi_mesh.client.errors import PartlyWritten
 from akshi_mesh.client.record_pages import PagedList
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.journal.erase_command import confirm_erasure
+from akshi_mesh.features.journal.erase_prompt import confirm_erasure
 from akshi_mesh.features.journal.operations import FileSource
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.inputs import parse_fields, parse_files, read_updates
