@@ -44,6 +44,7 @@ class Feature(Enum):
     JOURNAL_RANGES = ("journal-ranges", "store journal entries from more than 4,096 runs of a node")
     JOURNAL_TALLIES = ("journal-tallies", "tell whether it shows the same journal entries")
     RECORD_ERASURES = ("record-erasures", "erase a record of several authors")
+    RECORD_OPERATIONS = ("record-operations", "show the counters and sets of records")
     LONG_TASKS = ("long-tasks", "accept a task that lasts more than 7 days")
     WINDOWS = ("windows", "move files and journals quickly over a long distance")
     WIDE_CIRCUITS = ("wide-circuits", "relay large files quickly between two other nodes")

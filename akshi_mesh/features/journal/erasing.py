@@ -172,6 +172,17 @@ class JournalEraser:
         """Return the state of the erasures of `own` on each peer that shares `journal`."""
         return list(self.peer_states(journal, own, needed).values())
 
+    def holders(self, journal: str) -> set[bytes]:
+        """Return the peers that get this node's entries of `journal`, even if they are offline."""
+        peers = self._engine.peers
+        trusted = (entry.public_key for entry in self.trust.store)
+        sharing = {
+            peer
+            for peer in {*peers.announced(), *peers.former, *trusted}
+            if peers.may_write(peer, journal) or self.trust.covers(peer, "reader", journal)
+        }
+        return sharing | self._keepers_of(journal)
+
     def peer_states(
         self, journal: str, own: Sequence[EntryPlace], needed: Feature
     ) -> dict[bytes, ErasurePeer]:
@@ -182,16 +193,8 @@ class JournalEraser:
         answers = self._engine.confirmations.of(journal, own)
         stalled = peers.stalled(journal)
         linked = peers.announced()
-        known = {*linked, *peers.former, *(entry.public_key for entry in self.trust.store)}
-        sharing = {
-            peer
-            for peer in known
-            if peers.may_write(peer, journal) or self.trust.covers(peer, "reader", journal)
-        }
         found = {}
-        for peer in sorted(
-            sharing.union(answers, self._keepers_of(journal)), key=self.trust.name_of
-        ):
+        for peer in sorted(self.holders(journal).union(answers), key=self.trust.name_of):
             state: ErasureState = "offline"
             is_older = self.mesh.support.lacks(peer, needed)
             if answers.get(peer) or (peer in answers and not is_older):
