@@ -1,9 +1,10 @@
-"""Erase a record, or the files of one field, and say which peers keep them.
+"""Erase records, or the files of one field, and say which peers keep them.
 
 `sync/journal/patch_erasures.py` finds the patches, and continues if the node is killed.
 """
 
 import shlex
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
@@ -13,9 +14,10 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.features.journal.erasing import CONFIRM_S
+from akshi_mesh.features.journal.notes import SHOWN_MAX
 from akshi_mesh.features.journal.operations import ErasurePeer, Note
 from akshi_mesh.features.records.notes import read_notes
-from akshi_mesh.features.records.operations import KeepingPeer, RecordErasure
+from akshi_mesh.features.records.operations import ERASURES_MAX, BatchErasure, KeepingPeer
 from identity.keys import Did
 from sandbox.formats.hints import run_on
 from sync.errors import JournalError, RecordRefused
@@ -37,68 +39,106 @@ _FORMER: Final = "no longer syncs this journal, and keeps any copy that it has"
 
 @dataclass(eq=False, repr=False)
 class RecordEraser:
-    """Serves one call of `records erase` on a running node."""
+    """Serves one call of `records erase` on a running node. A `field` needs a single ID."""
 
     records: "RecordService"
     journal: str
-    record_id: str
+    record_ids: Sequence[str]
+    field: str | None = None
 
     def __post_init__(self) -> None:
         assert self.records.journals.eraser is not None, "the node runs"
         self._entries = self.records.journals.eraser
         self._mesh = self._entries.mesh
         self._patches = self._mesh.journals.patches
-        self._key = (check_name(self.journal), check_id(self.record_id))
+        check_name(self.journal)
+        self._ids = list(dict.fromkeys(map(check_id, self.record_ids)))
+        if not 0 < len(self._ids) <= ERASURES_MAX:
+            why = f"expected 1 to {ERASURES_MAX:,} IDs, but got {len(self._ids):,}"
+            raise BadRequest(f"nothing was erased: {why}")
 
-    async def erase(self, field: str | None) -> RecordErasure:
+    async def erase(self) -> BatchErasure:
         journals = self.records.journals
         notes = await journals.fetch_from_keepers(self.journal)
         if self.journal not in self._mesh.journals.store.journals():
             why = f"no journal {self.journal!r} on this node"
             raise NotFound(why, hint="akshi-node journal list")
-        before = len(self._patches.signed(*self._key))
-        await (self._erase_all() if field is None else self._erase_files(field))
-        places = self._patches.signed(*self._key)
-        erased = len(places) - before
+        before, _ = await self._signed()
+        await self._erase_here()
+        counts, places = await self._signed()
+        erased = sum(counts.values()) - sum(before.values())
         log.info("journal.erased", journal=self.journal, entries=erased)
         await self._await_answers(places)
-        peers = self._peers(places, field)
+        peers = await self._peers(places)
         keeping = [_keeping(peer) for peer in peers if peer.state != "confirmed"]
         former = await self._entries.former_peers(self.journal, peers) if places else ()
         keeping += [{"name": name, "state": "former", "reason": _FORMER} for name in former]
         # This node cannot erase missing patches, so say why some may be missing.
-        notes += read_notes(self.records, *self._key)
+        only_id = self._ids[0] if len(self._ids) == 1 else None
+        notes += read_notes(self.records, self.journal, only_id)
+        unknown = [record_id for record_id, count in counts.items() if not count]
         return {
-            "id": self.record_id,
+            "ids": self._ids,
             "journal": self.journal,
-            "field": field,
             "erased": erased,
             "confirmed": [peer.name for peer in peers if peer.state == "confirmed"],
             "keeping": keeping,
-            "notes": [*notes, *self._notes(has_patches=bool(places))],
+            "notes": [*notes, *self._notes(unknown)],
         }
 
-    async def _merged(self) -> MergedRecord:
+    async def _signed(self) -> tuple[dict[str, int], list[EntryPlace]]:
+        """Count each record's erased patches, and return those that a peer has to confirm.
+
+        A peer confirms each erasure log up to an index, so the last patch that a log names stands
+        for all the others. This keeps polling cheap, however many records are erased.
+        """
+        tombstones = self._mesh.journals.store.tombstones
+        counts = {}
+        unsealed = []  # their erasures have no index yet
+        last_in_log: dict[bytes, tuple[int, EntryPlace]] = {}
+        for record_id in self._ids:
+            await trio.lowlevel.checkpoint()
+            places = self._patches.signed(self.journal, record_id)
+            counts[record_id] = len(places)
+            for place in places:
+                if source := tombstones.source_of(self.journal, place, self._mesh.me):
+                    log_id, seq = source
+                    last_in_log[log_id] = max((seq, place), last_in_log.get(log_id, (seq, place)))
+                else:
+                    unsealed.append(place)
+        return counts, [*unsealed, *(place for _, place in last_in_log.values())]
+
+    async def _merged(self, record_id: str) -> MergedRecord:
         with suppress(RecordRefused):  # an oversized record is erased without a delete
-            return await self.records.merged(*self._key)
+            return await self.records.merged(self.journal, record_id)
         return MergedRecord()
 
-    async def _erase_all(self) -> None:
-        merged = await self._merged()
-        is_marked = not merged.is_visible and self._patches.is_retired(*self._key)
+    async def _erase_here(self) -> None:
+        if self.field is not None:
+            (record_id,) = self._ids
+            await self._erase_files(record_id, self.field)
+            return
+        for record_id in self._ids:
+            await trio.lowlevel.checkpoint()
+            await self._retire(record_id)
+        for record_id in self._ids:  # one sweep of the journal serves them all
+            while self._patches.is_sweeping(self.journal, record_id):  # noqa: ASYNC110
+                await trio.sleep(POLL_S)
+
+    async def _retire(self, record_id: str) -> None:
+        merged = await self._merged(record_id)
+        is_marked = not merged.is_visible and self._patches.is_retired(self.journal, record_id)
         with self._mesh.transaction():
             if merged.fields and not is_marked:
                 with suppress(JournalError):  # a forged rank prevents only the delete
-                    self.records.commit(*self._key, merged, ERASE)
-            self._erase(None)
-        while self._patches.is_sweeping(*self._key):  # noqa: ASYNC110
-            await trio.sleep(POLL_S)
+                    self.records.commit(self.journal, record_id, merged, ERASE)
+            self._erase(record_id, None)
 
-    async def _erase_files(self, field: str) -> None:
+    async def _erase_files(self, record_id: str, field: str) -> None:
         while True:
-            version = (await self._merged()).version
-            patches = await self.records.patches(*self._key)
-            merged = await self._merged()
+            version = (await self._merged(record_id)).version
+            patches = await self.records.patches(self.journal, record_id)
+            merged = await self._merged(record_id)
             if merged.version == version:
                 break
         places = [
@@ -107,24 +147,25 @@ class RecordEraser:
             if patch.values.get(field, NULL).is_file
         ]
         is_cleared = field in merged.fields and merged.winner(field) == NULL
-        if not places and not (is_cleared and self._patches.signed(*self._key)):
+        if not places and not (is_cleared and self._patches.signed(self.journal, record_id)):
             raise BadRequest(
-                f"nothing was erased: field {field[:64]!r} of {self.record_id!r} has no file",
+                f"nothing was erased: field {field[:64]!r} of {record_id!r} has no file",
                 hint="other values can only be erased with their whole record",
             )
         with self._mesh.transaction():
             if merged.is_visible and merged.winner(field).is_file:
                 with suppress(JournalError):  # without this patch, an older value returns
-                    self.records.commit(*self._key, merged, {field: NULL})
-            self._erase(places[:ERASED_MAX])
+                    self.records.commit(self.journal, record_id, merged, {field: NULL})
+            self._erase(record_id, places[:ERASED_MAX])
         for start in range(ERASED_MAX, len(places), ERASED_MAX):
             await trio.lowlevel.checkpoint()
             with self._mesh.transaction():
-                self._erase(places[start : start + ERASED_MAX])
+                self._erase(record_id, places[start : start + ERASED_MAX])
 
-    def _erase(self, only: list[EntryPlace] | None) -> None:
+    def _erase(self, record_id: str, only: list[EntryPlace] | None) -> None:
         now = self.records.journals.clock()
-        self._mesh.after_commit(self._mesh.journals.erase_record(*self._key, now, only=only))
+        effects = self._mesh.journals.erase_record(self.journal, record_id, now, only=only)
+        self._mesh.after_commit(effects)
 
     async def _await_answers(self, places: list[EntryPlace]) -> None:
         """Ask the peers again, even those that have confirmed, and wait briefly for them."""
@@ -142,7 +183,7 @@ class RecordEraser:
             while is_pending():  # noqa: ASYNC110
                 await trio.sleep(POLL_S)
 
-    def _peers(self, places: list[EntryPlace], field: str | None) -> list[ErasurePeer]:
+    async def _peers(self, places: list[EntryPlace]) -> list[ErasurePeer]:
         """Return each peer's state. It has only confirmed if it keeps no other edits either."""
         peers = self._entries.peer_states(self.journal, places, Feature.RECORD_ERASURES)
         for key, peer in peers.items():
@@ -152,14 +193,18 @@ class RecordEraser:
                     f"runs: akshi-node trust add {Did(self._mesh.me)} --allow eraser:{self.journal}"
                 )
                 peers[key] = ErasurePeer(peer.name, "deferred", reason)
-            elif peer.state == "confirmed" and self._may_keep_more(key, field):
-                peers[key] = self._with_edits(peer.name, "may keep", field)
-        for key in self._mesh.journals.confirmations.keeping(*self._key):
+            elif peer.state == "confirmed" and self._may_keep_more(key):
+                peers[key] = self._with_edits(peer.name, "may keep")
+        keepers: set[bytes] = set()
+        for record_id in self._ids:
+            await trio.lowlevel.checkpoint()
+            keepers |= self._mesh.journals.confirmations.keeping(self.journal, record_id)
+        for key in keepers:
             if key not in peers or peers[key].state == "confirmed":
-                peers[key] = self._with_edits(self._entries.trust.name_of(key), "keeps", field)
+                peers[key] = self._with_edits(self._entries.trust.name_of(key), "keeps")
         return list(peers.values())
 
-    def _may_keep_more(self, key: bytes, field: str | None) -> bool:
+    def _may_keep_more(self, key: bytes) -> bool:
         """Return whether a peer has entries that this node lacks, and cannot check them itself.
 
         Release 0.10 does not look for other patches, and no peer knows which field was erased.
@@ -167,27 +212,34 @@ class RecordEraser:
         engine = self._mesh.journals
         if self._mesh.support.lacks(key, Feature.JOURNAL_TALLIES):
             return any(journal == self.journal for journal, _ in engine.peers.left_out(key))
-        return field is not None and any(
+        return self.field is not None and any(
             found.author.journal == self.journal and found.is_short_here
             for found in engine.tallies.with_peer(key)
         )
 
-    def _with_edits(self, name: str, verb: str, field: str | None) -> ErasurePeer:
-        option = [] if field is None else [f"--field={field}"]
-        separator = ["--"] if self.record_id.startswith("-") else []
-        words = shlex.join([*option, *separator, self.record_id])
-        command = f"{run_on(name)} akshi-node records erase {self.journal} {words}"
+    def _with_edits(self, name: str, verb: str) -> ErasurePeer:
+        command = f"{run_on(name)} akshi-node records erase {self.journal}"
+        if len(self._ids) > 1:
+            command = f"with the same IDs, {command} --stdin"
+        else:
+            option = [] if self.field is None else [f"--field={self.field}"]
+            separator = ["--"] if self._ids[0].startswith("-") else []
+            command += f" {shlex.join([*option, *separator, *self._ids])}"
         return ErasurePeer(name, "deferred", f"{verb} edits that this node lacks; {command}")
 
-    def _notes(self, *, has_patches: bool) -> list[Note]:
+    def _notes(self, unknown: Sequence[str]) -> list[Note]:
         texts = [
             f"an old copy of the database may still have the values; delete it: {path}"
             for path in self._entries.old_copies()
         ]
-        if not has_patches:
+        if unknown:
+            names = ", ".join(map(repr, unknown[:SHOWN_MAX]))
+            if len(unknown) > SHOWN_MAX:
+                names += f" and {len(unknown) - SHOWN_MAX:,} more"
+            blocked = "the ID, which is" if len(unknown) == 1 else "the IDs, which are"
             texts.append(
-                f"this node has no values of {self.record_id!r}, and erases any that arrive; "
-                "check the ID, which is now blocked permanently"
+                f"this node has no values of {names}, and erases any that arrive; "
+                f"check {blocked} now blocked permanently"
             )
         return [{"text": text, "hint": ""} for text in texts]
 

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
 
 UPDATES_MAX: Final = 500  # per batch, which is committed without a pause
 PAGE_MAX: Final = 1_000
+ERASURES_MAX: Final = 1_000  # IDs per call, which fit in a request at their full length
 
 
 class FieldInfo(TypedDict):
@@ -108,6 +109,17 @@ class RecordErasure(TypedDict):
     id: str
     journal: str
     field: str | None
+    erased: int
+    confirmed: list[str]
+    keeping: list[KeepingPeer]
+    notes: list[Note]
+
+
+class BatchErasure(TypedDict):
+    """How far the erasure of several records has come. A peer in `confirmed` has erased all."""
+
+    ids: list[str]
+    journal: str
     erased: int
     confirmed: list[str]
     keeping: list[KeepingPeer]
@@ -325,4 +337,23 @@ async def erase(
     """Permanently erase a record, whose ID cannot be used again, or only the files of `field`."""
     from akshi_mesh.features.records.erasing import RecordEraser
 
-    return await RecordEraser(records, journal, record_id).erase(field)
+    report = await RecordEraser(records, journal, [record_id], field).erase()
+    return {
+        "id": record_id,
+        "journal": journal,
+        "field": field,
+        "erased": report["erased"],
+        "confirmed": report["confirmed"],
+        "keeping": report["keeping"],
+        "notes": report["notes"],
+    }
+
+
+@operations.changes(timeout_s=PATIENT_S)
+async def erase_many(
+    records: "RecordService", journal: str, record_ids: Sequence[str]
+) -> BatchErasure:
+    """Permanently erase up to 1,000 records, and then wait once for the peers to confirm."""
+    from akshi_mesh.features.records.erasing import RecordEraser
+
+    return await RecordEraser(records, journal, record_ids).erase()

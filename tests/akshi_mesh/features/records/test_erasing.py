@@ -6,10 +6,11 @@ from unittest.mock import Mock
 import pytest
 import trio
 
+from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.features.journal.erasing import JournalEraser
 from akshi_mesh.features.records import commands, operations, service
 from akshi_mesh.features.records.kept_edits import kept_records
-from sync.errors import RecordRefused
+from sync.errors import JournalError, RecordRefused
 from sync.journal.entry import EntryPlace
 from sync.records.index import finish
 from sync.records.patch import DELETE, RANK_MAX, FieldValue, Patch
@@ -22,8 +23,7 @@ UNUSABLE = {
 }
 
 
-@pytest.mark.parametrize("kind", UNUSABLE)
-async def test_record_that_takes_no_delete_is_still_erased_for_good(kind, nursery):
+def erasing_desk(nursery):
     async def keep_waking():
         while True:
             await trio.sleep(0.001)
@@ -36,8 +36,41 @@ async def test_record_that_takes_no_delete_is_still_erased_for_good(kind, nurser
     desk = Desk()
     mesh = desk.journals.mesh
     desk.journals.eraser = JournalEraser(mesh, Mock(store=()), Path("node.db"), ask)
-    places = desk.sign("17", *map(str, UNUSABLE[kind]))
     nursery.start_soon(keep_waking)
+    return desk
+
+
+async def test_erase_many_erases_each_record_and_asks_the_peers_once(nursery, monkeypatch):
+    desk = erasing_desk(nursery)
+    for name in "abc":
+        await desk.update(name, {"n": 1})
+        await desk.update(name, {"n": 2})
+    ask = Mock(wraps=desk.engine.ask_applied)
+    monkeypatch.setattr(desk.engine, "ask_applied", ask)
+    report = await operations.erase_many.function(desk.records, "notes", ["a", "typo", "c", "a"])
+    assert (report["ids"], report["erased"], ask.call_count) == (["a", "typo", "c"], 4, 1)
+    assert await desk.ids() == ["b"]
+    (note,) = report["notes"]
+    assert "no values of 'typo'," in note["text"]
+    again = await operations.erase_many.function(desk.records, "notes", ["a", "c"])
+    assert (again["erased"], again["notes"]) == (0, [])
+
+
+@pytest.mark.parametrize(
+    "record_ids", [[], ["a", ""], ["a", *map(str, range(operations.ERASURES_MAX))]]
+)
+async def test_refused_batch_erases_nothing(record_ids, nursery):
+    desk = erasing_desk(nursery)
+    await desk.update("a", {"n": 1})
+    with pytest.raises((BadRequest, JournalError)):
+        await operations.erase_many.function(desk.records, "notes", record_ids)
+    assert await desk.ids() == ["a"]
+
+
+@pytest.mark.parametrize("kind", UNUSABLE)
+async def test_record_that_takes_no_delete_is_still_erased_for_good(kind, nursery):
+    desk = erasing_desk(nursery)
+    places = desk.sign("17", *map(str, UNUSABLE[kind]))
     report = await operations.erase.function(desk.records, "notes", "17")
     assert report["erased"] == len(places)
     assert await desk.value("17") is None
