@@ -193,12 +193,12 @@ def _lock_header(requirements: str) -> str:
     return f"{_LOCK_HEADER}{hashlib.sha256(requirements.encode()).hexdigest()}\n"
 
 
-def requirements_of(source: Path) -> Requirements:
+def requirements_of(source: Path, *, allows_foreign: bool = False) -> Requirements:
     """Return the dependencies that the Python agent at `source` declares."""
     if not source.is_dir():
-        return read_requirements(source.parent, source)
-    mains = (source / name for name in MAIN_NAMES)
-    return read_requirements(source, next(filter(Path.is_file, mains), None))
+        return read_requirements(source.parent, source, allows_foreign=allows_foreign)
+    main = next(filter(Path.is_file, (source / name for name in MAIN_NAMES)), None)
+    return read_requirements(source, main, allows_foreign=allows_foreign)
 
 
 def make_environment(folder: Path, requirements: Requirements) -> None:

@@ -7,7 +7,7 @@ versions and hashes.
 pip, `packaging` and poetry-core do the parsing, but never open a file or URL. The result contains
 only names, versions, hashes and sources (see `sources.py`). URLs, paths and other indexes are
 rejected, because they would let the project's author run code outside the jail or choose where this
-machine connects.
+machine connects. Only a tier 2 agent can supply wheels for URLs and paths (see `foreign.py`).
 """
 
 import json
@@ -30,6 +30,7 @@ from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 from akshi_mesh.authoring import locks
+from akshi_mesh.authoring.foreign import KINDS, ForeignLibrary, with_indirect, with_name
 from akshi_mesh.authoring.own_packages import is_ours, name_at
 from akshi_mesh.authoring.package_index import bare_url
 from akshi_mesh.authoring.sources import (
@@ -57,7 +58,6 @@ BY_HAND: Final = (
     "library with `pip wheel`, list it by name and exact version, and set PIP_FIND_LINKS to the "
     "wheel's folder"
 )
-_ELSEWHERE: Final = frozenset({"git", "path", "url", "file", "workspace"})
 _NODE: Final = "akshi-node"  # projects list this for the SDK, which every agent already has
 Table = dict[str, Any]
 
@@ -89,6 +89,7 @@ class Requirements:
         allows_pre: whether pre-releases may be selected.
         python: the `requires-python` of inline script metadata.
         sources: the indexes that the project names for single libraries, even indirect ones.
+        foreign: the dependencies from a path, git or a URL. `wanted` has the direct ones by name.
     """
 
     file: str = REQUIREMENTS
@@ -99,6 +100,7 @@ class Requirements:
     allows_pre: bool = False
     python: str = ""
     sources: list[LibrarySource] = field(default_factory=list)
+    foreign: list[ForeignLibrary] = field(default_factory=list)
 
     @property
     def sources_text(self) -> str:
@@ -136,10 +138,13 @@ class Requirements:
         return replace(self, wanted=wanted, constraints=constraints, lock=lock, sources=sources)
 
 
-def read_requirements(folder: Path, main: Path | None = None) -> Requirements:
+def read_requirements(
+    folder: Path, main: Path | None = None, *, allows_foreign: bool = False
+) -> Requirements:
     """Return the dependencies of the project in `folder`, whose entry script is `main`.
 
-    Akshi's own distributions are left out.
+    Akshi's own distributions are left out. A caller that `allows_foreign` dependencies must never
+    ask an index for them.
 
     Raises:
         UsageError: a file is malformed, or lists a dependency that is not from the index.
@@ -148,6 +153,11 @@ def read_requirements(folder: Path, main: Path | None = None) -> Requirements:
     found = _read_first_source(folder, main)
     # They stay in `text`, so that the locks of earlier releases remain valid.
     found.wanted = [library for library in found.wanted if not is_ours(library.name)]
+    if allows_foreign:
+        in_project = [lib.name for lib in found.wanted] if found.file == PYPROJECT else []
+        found.foreign = with_indirect(found.foreign, in_project, folder)
+    elif found.foreign:
+        raise UsageError(found.foreign[0].refusal)
     return found
 
 
@@ -208,8 +218,8 @@ def script_requirements(script: Path) -> Requirements:
         found.text = "\n".join(line[2:] for line in block)
         with _reading(script.name):
             about = toml_values(found.text, file=f"{script.name}, below `# /// script`,")
-            _add(found, _strings(about.get("dependencies", [])))
-            _read_uv_sources(about, found, ())
+            _add(found, _strings(about.get("dependencies", [])), script.parent)
+            _read_uv_sources(about, found, (), script.parent)
             found.python = str(about.get("requires-python", ""))
     return found
 
@@ -294,8 +304,7 @@ def _reading(file: str) -> Iterator[None]:
 
 
 def _parse_requirement(text: str, where: str, hashes: Iterable[str] = ()) -> WantedLibrary:
-    """Parse a requirement. Raises UsageError if it is malformed or refers to a URL or path."""
-    refusal = f"{where}: expected a library name and version specifier, not {text[:200]!r}"
+    """Parse a requirement. Raises UsageError if it is malformed."""
     try:
         requirement = Requirement(text)
         for clause in requirement.specifier:  # `===` would accept any string
@@ -303,15 +312,31 @@ def _parse_requirement(text: str, where: str, hashes: Iterable[str] = ()) -> Wan
     except (ValueError, RecursionError) as malformed:
         is_path = "/" in text or text.startswith(".")
         why = BY_HAND if is_path else str(malformed).partition("\n")[0]
-        raise UsageError(f"{refusal}; {why}") from malformed
-    if requirement.url and not is_ours(requirement.name):
-        raise UsageError(f"{refusal}; {BY_HAND}")
+        raise UsageError(_refusal(text, where, why)) from malformed
     return WantedLibrary(requirement, tuple(hashes))
 
 
-def _add(found: Requirements, texts: Iterable[str]) -> None:
-    wanted = (_parse_requirement(text, found.file) for text in texts)
-    found.wanted += [lib for lib in wanted if lib.name != _NODE]
+def _refusal(text: str, where: str, why: str = BY_HAND) -> str:
+    return f"{where}: expected a library name and version specifier, not {text[:200]!r}; {why}"
+
+
+def _move_url(library: WantedLibrary, found: Requirements, folder: Path, refusal: str) -> None:
+    """Move the URL of `library`, if it has one, to `found.foreign`."""
+    if library.requirement.url and not is_ours(library.name):
+        try:
+            foreign = ForeignLibrary.at(library.name, library.requirement.url, folder)
+        except ValueError as malformed:
+            raise UsageError(refusal) from malformed
+        found.foreign.append(replace(foreign, refusal=refusal))
+        library.requirement.url = None
+
+
+def _add(found: Requirements, texts: Iterable[str], folder: Path) -> None:
+    for text in texts:
+        library = _parse_requirement(text, found.file)
+        _move_url(library, found, folder, _refusal(text, found.file))
+        if library.name != _NODE:
+            found.wanted.append(library)
 
 
 def _strings(listed: object) -> list[str]:
@@ -354,9 +379,10 @@ class _PipFiles:
         if self._extras is not None and not any(lib.hashes for lib in self._found.wanted):
             own = Requirements(PYPROJECT)
             with _reading(PYPROJECT):
-                _read_project(settings(self._folder, PYPROJECT), own, self._extras)
+                _read_project(self._folder, own, self._extras)
             self._found.wanted += own.wanted
             self._found.sources += own.sources
+            self._found.foreign += own.foreign
             self._found.text += "".join(f"{lib.requirement}\n" for lib in own.wanted)
 
     def _read(self, path: Path, *, is_constraint: bool) -> None:
@@ -400,7 +426,8 @@ class _PipFiles:
         ]
         if not all(value.replace(":", "", 1).isalnum() for value in hashes):
             raise UsageError(f"{where}: a hash must contain only hexadecimal digits")
-        wanted = _parse_requirement(text, where, hashes)
+        wanted = _parse_requirement(with_name(text, self._folder), where, hashes)
+        _move_url(wanted, self._found, self._folder, _refusal(text, where))
         (self._found.constraints if is_constraint else self._found.wanted).append(wanted)
 
     def _options(self, options: Any, line: str, where: str) -> None:
@@ -441,27 +468,30 @@ class _PipFiles:
 
 def _read_pyproject(folder: Path, found: Requirements) -> None:
     about = settings(folder, PYPROJECT)
-    _read_project(about, found, ())
+    _read_project(folder, found, ())
     files = table(about, "tool", "setuptools", "dynamic", "dependencies").get("file", [])
     for file in [files] if isinstance(files, str) else _strings(files):
         reader = _PipFiles(folder, found)
         reader.read(reader.named(folder / PYPROJECT, file, PYPROJECT))
 
 
-def _read_project(about: Table, found: Requirements, extras: Collection[str]) -> None:
+def _read_project(folder: Path, found: Requirements, extras: Collection[str]) -> None:
+    about = settings(folder, PYPROJECT)
     project = table(about, "project")
     poetry = table(about, "tool", "poetry")
-    _add(found, _strings(project.get("dependencies", [])))
+    _add(found, _strings(project.get("dependencies", [])), folder)
     for extra in sorted(extras):
-        _add(found, _strings(table(project, "optional-dependencies").get(extra, [])))
+        _add(found, _strings(table(project, "optional-dependencies").get(extra, [])), folder)
     # If [project] lists dependencies, Poetry's table only adds their sources.
-    of_poetry = list(_read_poetry(poetry, found))
+    of_poetry = list(_read_poetry(poetry, found, folder))
     if "dependencies" not in project:
-        _add(found, of_poetry)
-    _read_uv_sources(about, found, extras)
+        _add(found, of_poetry, folder)
+    _read_uv_sources(about, found, extras, folder)
 
 
-def _read_uv_sources(about: Table, found: Requirements, extras: Collection[str]) -> None:
+def _read_uv_sources(
+    about: Table, found: Requirements, extras: Collection[str], folder: Path
+) -> None:
     """Add the sources in `[tool.uv]`. Raises UsageError if a dependency has an untrusted one.
 
     Ignoring the source would be unsafe: the index may have a different library with that name.
@@ -472,8 +502,7 @@ def _read_uv_sources(about: Table, found: Requirements, extras: Collection[str])
         if not index.get("explicit"):
             refuse_index(index["url"], found.file, _uv_remedy(index, AS_EXTRA))
     for name, source in _uv_sources(about):
-        if canonicalize_name(name) in names:
-            _refuse_elsewhere(name, source, found.file)
+        if canonicalize_name(name) in names and not _add_foreign(found, name, source, folder):
             index = indexes[source["index"]]
             refuse_index(index["url"], found.file, _uv_remedy(index, AS_SOURCE))
     _add_uv_sources(about, found, extras)
@@ -512,13 +541,17 @@ def _add_source(found: Requirements, name: str, url: str, marker: str | None) ->
         found.sources.append(source)
 
 
-def _refuse_elsewhere(name: str, terms: Table, file: str) -> None:
-    kinds = sorted(_ELSEWHERE & terms.keys())
-    if kinds and not is_ours(name):
-        raise UsageError(f"{file}: {name} comes from a {kinds[0]} source; {BY_HAND}")
+def _add_foreign(found: Requirements, name: str, terms: Table, folder: Path) -> bool:
+    """Add the library `name` to `found.foreign` and return True, if its `terms` have a location."""
+    kinds = sorted(KINDS & terms.keys())
+    if not kinds or is_ours(name):
+        return False
+    refusal = f"{found.file}: {name} comes from a {kinds[0]} source; {BY_HAND}"
+    found.foreign.append(replace(ForeignLibrary.of_table(name, terms, folder), refusal=refusal))
+    return True
 
 
-def _read_poetry(poetry: Table, found: Requirements) -> Iterator[str]:
+def _read_poetry(poetry: Table, found: Requirements, folder: Path) -> Iterator[str]:
     """Yield the requirements in Poetry's table, and add their sources to `found`."""
     indexes = {"pypi": default_index()}
     for source in poetry.get("source", []):
@@ -530,9 +563,10 @@ def _read_poetry(poetry: Table, found: Requirements) -> Iterator[str]:
     for name, choices in table(poetry, "dependencies").items():
         for choice in choices if isinstance(choices, list) else [choices]:
             terms = {"version": choice} if isinstance(choice, str) else {"version": "*", **choice}
-            if is_ours(name) and _ELSEWHERE & terms.keys():
+            if is_ours(name) and KINDS & terms.keys():
                 continue
-            _refuse_elsewhere(name, terms, PYPROJECT)
+            if _add_foreign(found, name, terms, folder):
+                terms = {key: value for key, value in terms.items() if key not in KINDS}
             source_name = terms.pop("source", "").lower()
             refuse_index(indexes.get(source_name, default_index()), PYPROJECT, AS_SOURCE)
             is_optional = terms.get("optional")
@@ -556,7 +590,7 @@ def _read_pipfile(folder: Path, found: Requirements) -> None:
     indexes = {"pypi": default_index()} | {source.get("name"): source["url"] for source in sources}
     for name, given in table(about, "packages").items():
         terms = {"version": given} if isinstance(given, str) else given
-        _refuse_elsewhere(name, terms, PIPFILE)
+        _add_foreign(found, name, terms, folder)
         if "index" in terms:
             _add_source(found, name, indexes.get(terms["index"], ""), None)
         version = terms.get("version", "*")
@@ -566,5 +600,7 @@ def _read_pipfile(folder: Path, found: Requirements) -> None:
             [*markers, *([f"({terms['markers']})"] if "markers" in terms else [])]
         )
         _add(
-            found, [f"{name}[{extras}]{'' if version == '*' else version}{marker and ';'}{marker}"]
+            found,
+            [f"{name}[{extras}]{'' if version == '*' else version}{marker and ';'}{marker}"],
+            folder,
         )

@@ -10,7 +10,6 @@ import hashlib
 import os
 import re
 import shutil
-import sys
 import sysconfig
 import tempfile
 import time
@@ -23,8 +22,15 @@ from typing import Final
 
 from packaging.markers import Marker
 from packaging.specifiers import SpecifierSet
+from packaging.utils import canonicalize_name
 
 from akshi_mesh.authoring.confined_pip import PIP_S_MAX, pip_command
+from akshi_mesh.authoring.environments.layout import (
+    VENV_SCHEME,
+    base_interpreter,
+    create_prefix,
+    finish_environment,
+)
 from akshi_mesh.authoring.environments.lock import (
     LOCK_SUFFIX,
     PYTHON_VERSION,
@@ -33,6 +39,7 @@ from akshi_mesh.authoring.environments.lock import (
     LockedLibrary,
 )
 from akshi_mesh.authoring.environments.space import (
+    CHARGE,
     LIMIT_PIP,
     LibrariesTooLarge,
     LibraryQuota,
@@ -76,11 +83,6 @@ _MENTIONED: Final = re.compile(r"(?:the requirement|Collecting|\n   ) ([\w.-]{1,
 _AVAILABLE: Final = re.compile(r"\(from versions: (\d[^()]{0,20000})\)")
 
 
-def base_interpreter() -> Path:
-    """Return the Python that runs the node, outside any virtual environment."""
-    return Path(getattr(sys, "_base_executable", sys.executable)).resolve()
-
-
 def environment_key(lock: Lock) -> str:
     """Return a folder name that depends on the lock, the platform and the base interpreter."""
     abi = sysconfig.get_config_var("SOABI")  # a patch release of Python keeps its environments
@@ -100,6 +102,7 @@ def install(
     quota: LibraryQuota | None = None,
     *,
     sources: Sequence[LibrarySource] = (),
+    wheels: Sequence[Path] = (),
 ) -> None:
     """Create the environment `folder` atomically and durably, unless it is installed already.
 
@@ -108,7 +111,8 @@ def install(
     which is locked with `flock` while in use, and remains only after a kill.
 
     A library in `sources` is requested only from its own index. A lock has no sources, so a node
-    that has only the lock asks all of its indexes, and the hashes keep a namesake out.
+    that has only the lock asks all of its indexes, and the hashes keep a namesake out. No
+    index is asked for a library that is among the agent's own `wheels`.
 
     Raises:
         NoWheel: A library does not support this Python or platform, or is not in the index.
@@ -125,28 +129,23 @@ def install(
             if is_installed(folder):
                 return
             new = work / "environment"
-            packages = _create_empty(new)
+            create_prefix(new)
             if libraries:
                 with _limited(folder.parent, quota) as bytes_max:
                     _unpack(
                         libraries,
-                        packages,
+                        new,
                         work,
                         on_progress,
                         check_cancelled,
                         bytes_max=bytes_max,
                         sources=sources,
+                        wheels=wheels,
                     )
-                if quota:
-                    quota.charge(new, folder.parent)
-            make_world_readable(new)
-            for path in new.rglob("*"):
-                check_cancelled()
-                if not path.is_symlink():
-                    flush_path(path)
-            with replacing(new / STAMP) as stamp:
-                os.fchmod(stamp.fileno(), 0o644)
-                stamp.write(str(lock).encode())
+            finish_environment(new, reserved=(STAMP, CHARGE))
+            if libraries and quota:
+                quota.charge(new, folder.parent)
+            _seal(new, lock, check_cancelled)
             with suppress(FileNotFoundError):
                 folder.rename(work / "damaged")
             new.rename(folder)
@@ -155,6 +154,18 @@ def install(
         why = f"could not install the libraries: {failure.strerror}"
         hint = f"make sure that {folder.parent} is writable and has free space, then try again"
         raise CommandFailed(why, hint=hint) from failure
+
+
+def _seal(new: Path, lock: Lock, check_cancelled: Callable[[], object]) -> None:
+    """Flush a complete environment, and then mark it as installed."""
+    make_world_readable(new)
+    for path in new.rglob("*"):
+        check_cancelled()
+        if not path.is_symlink():
+            flush_path(path)
+    with replacing(new / STAMP) as stamp:
+        os.fchmod(stamp.fileno(), 0o644)
+        stamp.write(str(lock).encode())
 
 
 def libraries_here(lock: Lock) -> list[LockedLibrary]:
@@ -210,30 +221,16 @@ def _limited(environments: Path, quota: LibraryQuota | None) -> Iterator[int]:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)) from failure
 
 
-def _create_empty(folder: Path) -> Path:
-    """Create a relocatable virtual environment (PEP 405), and return its site-packages."""
-    python = base_interpreter()
-    packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(folder)}))
-    packages.mkdir(parents=True)
-    (folder / "bin").mkdir()
-    for name in ("python", "python3"):
-        (folder / "bin" / name).symlink_to(python)
-    (folder / "pyvenv.cfg").write_text(
-        f"home = {python.parent}\nversion = {PYTHON_VERSION}\n"
-        "include-system-site-packages = false\n"
-    )
-    return packages
-
-
 def _unpack(
     libraries: list[LockedLibrary],
-    packages: Path,
+    prefix: Path,
     work: Path,
     on_progress: Callable[[str], object],
     check_cancelled: Callable[[], object],
     *,
     bytes_max: int,
     sources: Sequence[LibrarySource],
+    wheels: Sequence[Path],
 ) -> None:
     """Install `libraries` from the indexes that have their locked wheels.
 
@@ -243,6 +240,9 @@ def _unpack(
     environment = index_environment()
     indexes = pip_indexes(environment)
     named = named_indexes(sources, indexes)
+    for wheel in wheels:
+        own = canonicalize_name(wheel.name.partition("-")[0])
+        named[own] = PipIndex(wheel.parent.as_uri(), is_flat=True)
     chosen = dict(named)
     untried: dict[str, list[PipIndex]] = {}
     listings: dict[str, list[IndexListing]] = {}
@@ -250,7 +250,7 @@ def _unpack(
         variables = environment | restricting(chosen)
         errors = _run_pip(
             libraries,
-            packages,
+            prefix,
             work,
             on_progress,
             check_cancelled,
@@ -280,7 +280,7 @@ def _unpack(
 
 def _run_pip(
     libraries: list[LockedLibrary],
-    packages: Path,
+    prefix: Path,
     work: Path,
     on_progress: Callable[[str], object],
     check_cancelled: Callable[[], object],
@@ -310,11 +310,18 @@ def _run_pip(
     scratch.mkdir(exist_ok=True)
     (scratch / "pins").write_text("\n".join(str(replace(lib, marker="")) for lib in libraries))
     options = ("--require-hashes", "--no-deps", "--compile", "--progress-bar=off", "-r", "pins")
-    prelude = _LOG_INDEX_FAILURES + LIMIT_PIP.format(bytes_max=bytes_max)
-    argv = pip_command("install", into=packages, prelude=prelude)
+    prelude = VENV_SCHEME + _LOG_INDEX_FAILURES + LIMIT_PIP.format(bytes_max=bytes_max)
+    argv = pip_command("install", into=prefix, prelude=prelude)
     errors = follow_installer(
         "pip",
-        [*argv, *options, "--target", str(packages)],
+        [
+            *argv,
+            *options,
+            "--ignore-installed",
+            "--no-warn-script-location",
+            "--prefix",
+            str(prefix),
+        ],
         folder=scratch,
         environment=environment,
         on_line=on_line,

@@ -5,12 +5,18 @@ import json
 import os
 import stat
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from io import BufferedReader
 from pathlib import Path
 from typing import Final, Self
 
+from akshi_mesh.authoring.environments.companions import (
+    model_files,
+    models_path,
+    wheel_files,
+    wheels_path,
+)
 from akshi_mesh.authoring.environments.lock import InvalidLock, Lock, lock_path, read_lock
 from akshi_mesh.process.home import Home
 from identity.cid import wasm_cid
@@ -91,30 +97,48 @@ def source_files(spec: AgentSpec) -> dict[str, Path]:
     """Return the real path of each file that the agent's jail sees, by its name in the jail.
 
     These are the files that tier 1 would load, without bundled libraries, nodes' homes and granted
-    folders. A directory that is itself within a granted folder contributes only its modules.
+    folders. A directory that is itself within a granted folder contributes only its modules and
+    wheels. Even a single file brings the folders of `companions.py`.
 
     Raises:
         InvalidAgent: The directory is a node's home, is nested too deeply or has too many files.
     """
     source = Path(os.path.realpath(spec.source))
-    if not source.is_dir():
-        return {Path(spec.source).name: source}
+    private = granted_folders([spec])
     if _is_home(source):
         why = "this directory is a node's home; move the agent to a directory of its own"
         raise InvalidAgent(spec.source, why=why)
-    private = granted_folders([spec])
     if _is_home(source.parent):  # owners also keep code in the directory of agents' databases
         private.add(Home(source.parent).databases_path)
-    is_private = any(source.is_relative_to(folder) for folder in private)
-    private.add(lock_path(source))  # only its pins count
     files: dict[str, Path] = {}
-    for path, is_module in loaded_files(source, lambda inner: inner in private or _is_home(inner)):
-        if path not in private and (is_module or not is_private):
-            files[path.relative_to(source).as_posix()] = path
+    for name, path in _named_files(Path(spec.source), private):
+        files[name] = path
         if len(files) > FILES_MAX:
             why = f"the source exceeds {FILES_MAX} files; move its data out of the directory"
             raise InvalidAgent(spec.source, why=why)
     return files
+
+
+def _named_files(given: Path, private: set[Path]) -> Iterator[tuple[str, Path]]:
+    def skips(folder: Path) -> bool:
+        return folder in private or _is_home(folder)
+
+    source = Path(os.path.realpath(given))
+    if source.is_dir():
+        is_private = any(source.is_relative_to(folder) for folder in private)
+        excluded = {*private, lock_path(source)}  # only the lock's pins count
+        for path, is_module in loaded_files(source, skips):
+            if path not in excluded and (is_module or not is_private):
+                yield path.relative_to(source).as_posix(), path
+    else:
+        yield given.name, source
+    wheels = wheels_path(given)
+    if not skips(wheels):
+        yield from ((f"{wheels.name}/{path.name}", path) for path in wheel_files(wheels))
+    models = models_path(given)
+    if private.isdisjoint(models.parents):
+        for path, real in model_files(models, skips):
+            yield path.relative_to(models.parent).as_posix(), real
 
 
 def open_regular(path: Path) -> BufferedReader:

@@ -11,7 +11,7 @@ from typing import Final
 from akshi_mesh.errors import UsageError
 
 RESERVE_BYTES: Final = 64 << 20  # the node must still be able to write
-_CHARGE: Final = "charged-to"  # a file in an environment, with its sender and its size
+CHARGE: Final = "charged-to"  # a file in an environment, with its sender and its size
 _BLOCK_BYTES: Final = 4_096  # even an empty file or directory has a cost
 # Runs before pip, which opens every wheel before it unpacks the first. A wheel cannot understate
 # its size, because `zipfile` cuts each member at the declared size, and then finds a wrong CRC.
@@ -48,7 +48,7 @@ class LibraryQuota:
     bytes_max: int
 
     def left_bytes(self, environments: Path) -> int:
-        charges = (file.read_text().rpartition(" ") for file in environments.glob(f"*/{_CHARGE}"))
+        charges = (file.read_text().rpartition(" ") for file in environments.glob(f"*/{CHARGE}"))
         used_bytes = sum(int(size) for sender, _, size in charges if sender == self.sender)
         return max(0, self.bytes_max - used_bytes)
 
@@ -57,7 +57,7 @@ class LibraryQuota:
         size_bytes = sum(max(path.lstat().st_size, _BLOCK_BYTES) for path in new.rglob("*"))
         if size_bytes > self.left_bytes(environments):
             raise LibrariesTooLarge(self.bytes_max)
-        (new / _CHARGE).write_text(f"{self.sender} {size_bytes}")
+        (new / CHARGE).write_text(f"{self.sender} {size_bytes}")
 
 
 def require_room(folder: Path) -> int:

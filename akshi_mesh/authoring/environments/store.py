@@ -18,6 +18,7 @@ import json
 import os
 import shlex
 import shutil
+import stat
 import tempfile
 import time
 import weakref
@@ -29,6 +30,7 @@ from typing import Final
 
 import trio
 
+from akshi_mesh.authoring.environments.companions import WHEELS_SUFFIX, wheel_files
 from akshi_mesh.authoring.environments.install import environment_key, install, is_installed
 from akshi_mesh.authoring.environments.lock import Lock
 from akshi_mesh.authoring.environments.source import (
@@ -49,6 +51,7 @@ from sandbox.runtimes.native.runner.code import RunnerCode
 # An unused version stays this long, so that the next `dev`, `test` or `add` installs nothing.
 UNUSED_S: Final = 86_400.0
 _CHUNK_BYTES: Final = 1 << 20
+_EXECUTABLE_MAGIC: Final = (b"#!", b"\x7fELF")
 
 
 class CodeStore:
@@ -86,7 +89,8 @@ class CodeStore:
         files = source_files(spec)
         source = Path(os.path.realpath(spec.source))
         for folder in granted_folders(others):
-            if source in folder.parents and any(folder in file.parents for file in files.values()):
+            is_around = source.is_relative_to(folder)
+            if not is_around and any(folder in file.parents for file in files.values()):
                 why = f"it includes {folder}, which is granted to another agent; move that folder"
                 raise InvalidAgent(spec.source, why=why)
         with self._locked():
@@ -100,7 +104,11 @@ class CodeStore:
                 self._read(version.cid)
             except (FileNotFoundError, InvalidAgent):
                 replace_file(self._manifest(version.cid), version.encode())
-            return self.kept(version.cid)
+            code = self.kept(version.cid)
+            for name in version.files:  # in a copy from 0.10, no file is executable
+                with suppress(FileNotFoundError):
+                    _set_mode(code.source / name)
+            return code
 
     def kept(self, cid: str) -> RunnerCode:
         """Return a stored version, after restoring its copy if that is missing."""
@@ -131,7 +139,10 @@ class CodeStore:
         with self._locked():
             self.kept(code.cid)
             lock = self._read(code.cid).lock
-            install(lock, code.environment, on_progress, check_cancelled, sources=sources)
+            wheels = wheel_files(code.source / f"{code.main}{WHEELS_SUFFIX}")
+            install(
+                lock, code.environment, on_progress, check_cancelled, sources=sources, wheels=wheels
+            )
 
     def install_lock(
         self,
@@ -261,7 +272,15 @@ def _link(stored: Path, target: Path) -> None:
             target.hardlink_to(stored)
         except OSError:  # another file system, or one without hard links
             _copy_checked(stored, target, stored.name)
-    target.chmod(0o444)
+    _set_mode(target)
+
+
+def _set_mode(path: Path) -> None:
+    """Make a file read-only. Its content decides if it is executable, as a CID covers no modes."""
+    with path.open("rb") as file:
+        mode = 0o555 if file.read(4).startswith(_EXECUTABLE_MAGIC) else 0o444
+        if stat.S_IMODE(os.fstat(file.fileno()).st_mode) != mode:
+            path.chmod(mode)
 
 
 def _is_in_use(manifest: Path) -> bool:

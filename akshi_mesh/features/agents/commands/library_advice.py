@@ -79,7 +79,7 @@ class LibraryAdvice:
         needs_tier_2 |= any(sign in failure for sign in _TIER_1_LIMITS)
         if not (missing or needs_tier_2):
             return "", ""
-        requirements = requirements_of(self._source)
+        requirements = requirements_of(self._source, allows_foreign=True)
         listed = {library.name for library in requirements.wanted}
         unlisted = [name for name in native if name not in listed]
         if missing and missing not in {*_NATIVE, *listed}:

@@ -2,9 +2,11 @@
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Protocol
+from typing import Final, Protocol
 
 from sandbox.agent_spec import AgentSpec
+
+MODELS_SUFFIX: Final = ".tier2.hf"  # of a Hugging Face cache beside the main file
 
 
 @dataclass(frozen=True, slots=True, weakref_slot=True)
@@ -25,6 +27,11 @@ class RunnerCode:
     source: Path
     main: str
     environment: Path
+
+    def model_variables(self) -> dict[str, str]:
+        """Return the variables that make Hugging Face use the source's cache. This blocks."""
+        cache = self.source / f"{self.main}{MODELS_SUFFIX}"
+        return {"HF_HUB_CACHE": str(cache), "HF_HUB_OFFLINE": "1"} if cache.is_dir() else {}
 
 
 class RunnerCodePort(Protocol):
