@@ -71,6 +71,7 @@ PACKAGE_MEMORY_MB: Final = 64
 PYTHON_MEMORY_MB = 64  # the default for a `source`; only memory in use counts
 NATIVE_MEMORY_MB = 512  # the default for a `command`; common Python frameworks use 90 to 120
 NATIVE_MEMORY_MB_MAX = 65_536
+SCRATCH_MB: Final = 64  # the default size of a native agent's /tmp, and of its /dev/shm
 NATIVE_WALL_CLOCK_S = 300.0  # the default for a `command`; imports alone take 3 to 5 s
 WORKSPACE_MEMORY_MB: Final = 4_096  # the default with a `workspace`; agents use 300 to 900 alone
 WORKSPACE_WALL_CLOCK_S: Final = 3_600.0  # the default with a `workspace`; builds can be slow
@@ -221,6 +222,7 @@ class AgentSpec:
     renews_fuel: bool = field(default=False, metadata=NOT_HASHED)
     renews_clock: bool = field(default=False, metadata=NOT_HASHED)
     database_mb: int = field(default=DATABASE_MB_DEFAULT, metadata=NOT_HASHED)
+    scratch_mb: int = field(default=SCRATCH_MB, metadata=NOT_HASHED, kw_only=True)
     # Whether an HTTP response may exceed 1 MiB. None means yes, unless the agent predates 0.5.
     large_responses: bool | None = field(default=None, metadata=NOT_HASHED, kw_only=True)
     # Whether `a.json.gz` is decompressed if its server labels it `Content-Encoding: gzip`. None
@@ -242,6 +244,7 @@ class AgentSpec:
         self._check_number("wall_clock_s", self.wall_clock_s, 0.001, WALL_CLOCK_S_MAX)
         self._check_number("workers", self.workers, 1, WORKERS_MAX)
         self._check_number("database_mb", self.database_mb, 1, DATABASE_MB_MAX)
+        self._check_number("scratch_mb", self.scratch_mb, 1, NATIVE_MEMORY_MB_MAX)
         self._check_number("queue", self.queue, 0, QUEUE_MAX)
         self._check_number("max_restarts", self.max_restarts, 0, RESTARTS_MAX)
         self._check_number(

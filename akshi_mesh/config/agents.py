@@ -21,6 +21,7 @@ from sandbox.agent_spec import (
     FUEL_MAX,
     MEMORY_MB_MAX,
     NATIVE_MEMORY_MB,
+    NATIVE_MEMORY_MB_MAX,
     NATIVE_WALL_CLOCK_S,
     PYTHON_MEMORY_MB,
     SERVERS_MAX,
@@ -69,7 +70,7 @@ Timeout = Annotated[int, Between(1, TIMEOUT_S_MAX)]
 # TOML key paths of the `AgentSpec` fields whose key differs from the field name.
 AGENT_KEYS: Final[Mapping[str, tuple[str, ...]]] = {
     **{key: ("limits", key) for key in ("memory_mb", "fuel", "wall_clock_s", "workers", "queue")},
-    "database_mb": ("limits", "database_mb"),
+    **{key: ("limits", key) for key in ("database_mb", "scratch_mb")},
     **{key: ("limits", key) for key in ("disk_mb", "keep_days")},
     "restart_backoff_s": ("restart_backoff_secs",),
     "peers_allowed": ("peers", "allowed"),
@@ -88,6 +89,7 @@ class DefaultLimits:
 
     memory_mb: Annotated[int, Between(1, MEMORY_MB_MAX)] | None = None
     fuel: Annotated[int, Between(1, FUEL_MAX)] | None = None
+    scratch_mb: Annotated[int, Between(1, NATIVE_MEMORY_MB_MAX)] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -387,8 +387,11 @@ def _supervise(
     waiting.register(ended, select.POLLIN)
     waiting.register(lifeline, select.POLLIN)
     while not waiting.poll(None if memory is None else policy.look_ms) and memory is not None:
-        if memory.may_have_grown() and (is_over := memory.is_over(child, policy.memory_bytes)):
-            break
+        if memory.may_have_grown():
+            # The size of the tmpfs already limits its files, whether or not they are mapped.
+            is_over = memory.is_over(child, policy.memory_bytes, counts_tmpfs=False)
+            if is_over:
+                break
     with contextlib.suppress(ProcessLookupError):
         libc.pidfd_send_signal(ended, signal.SIGKILL)
     _, how = os.waitpid(child, 0)

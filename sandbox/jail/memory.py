@@ -110,8 +110,16 @@ class TreeMemory:
         self._pinned = PinnedPages(self._unexplained(self._read("meminfo")))
 
     def resident(self, root: int) -> int:
-        """Return the sum of the RSS of `root` and its descendants, in bytes."""
-        return sum(self._resident(thread) for thread, _ in self._tree(root))
+        """Return the bytes that the launcher `root`, its descendants and their files keep in RAM.
+
+        A mapped file in /tmp or /dev/shm is also part of the RSS, but counts only once.
+        """
+        processes_kb = sum(
+            number_after(b"\nVmRSS:", status) - number_after(b"\nRssShmem:", status)
+            for _, status in self._tree(root)
+        )
+        files_bytes = sum(_used_bytes(f"/proc/{root}/root/{name}") for name in ("tmp", "dev/shm"))
+        return (processes_kb << 10) + files_bytes
 
     def may_have_grown(self) -> bool:
         """Return whether the process tree's memory should be measured again.
@@ -124,10 +132,11 @@ class TreeMemory:
         self._skipped_polls = self._skipped_polls + 1 if may_rest else 0
         return not may_rest
 
-    def is_over(self, root: int, bytes_max: int) -> bool:
+    def is_over(self, root: int, bytes_max: int, *, counts_tmpfs: bool = True) -> bool:
         """Return whether process `root` and its descendants use more than `bytes_max` of memory.
 
-        Kernel buffers are included, and shared pages count once.
+        Kernel buffers are included, and shared pages count once. Without `counts_tmpfs`, mapped
+        tmpfs files are left out, which is only safe if the program has no other shared memory.
         """
         tree = self._tree(root)  # first, so that `may_have_grown` notices any later activity
         if self._pins_over(bytes_max):
@@ -143,7 +152,7 @@ class TreeMemory:
         if sum(resident.values()) <= left:
             return False
         # RSS overcounts shared pages. PSS is accurate but costs about 1 ms per 100 MiB.
-        return sum(map(self._proportional, resident)) > left
+        return sum(self._proportional(thread, counts_tmpfs) for thread in resident) > left
 
     def open_files(self, root: int) -> Iterator[os.stat_result]:
         """Yield the `stat` result of every file that the process tree has open."""
@@ -224,10 +233,11 @@ class TreeMemory:
     def _resident(self, thread: str) -> int:
         return number_after(b"\nVmRSS:", self._read(f"{thread}/status")) << 10
 
-    def _proportional(self, thread: str) -> int:
+    def _proportional(self, thread: str, counts_tmpfs: bool) -> int:
         """Return a process's proportional set size (PSS) in bytes, falling back to its RSS."""
-        shared = number_after(b"\nPss:", self._read(f"{thread}/smaps_rollup")) << 10
-        return shared or self._resident(thread)
+        rollup = self._read(f"{thread}/smaps_rollup")
+        tmpfs_kb = 0 if counts_tmpfs else number_after(b"\nPss_Shmem:", rollup)
+        return (number_after(b"\nPss:", rollup) - tmpfs_kb) << 10 or self._resident(thread)
 
     def _setting(self, name: str) -> int:
         """Return the last number in the network sysctl `name`, or 0."""
@@ -249,6 +259,14 @@ class TreeMemory:
             finally:
                 os.close(opened)
         return b""
+
+
+def _used_bytes(mount: str) -> int:
+    try:
+        usage = os.statvfs(mount)
+    except OSError:  # the process has ended
+        return 0
+    return (usage.f_blocks - usage.f_bfree) * usage.f_frsize
 
 
 def _ran_ns(pid: int) -> int | None:

@@ -44,7 +44,7 @@ _AT_RECURSIVE = 0x8000
 _STAGE: Final = "/proc"
 _KVM_COPY: Final = f"{_STAGE}/.kvm"
 _ROOT_BYTES: Final = "size=4m,mode=755"  # for directories, links and the files of a policy
-_TMP_BYTES: Final = "size=64m,nr_inodes=16k,mode=1777"  # an empty file costs the kernel 1 KiB
+_SCRATCH_BYTES_PER_FILE: Final = 4 << 10  # even an empty file costs the kernel 1 KiB
 
 
 def enter(
@@ -209,11 +209,13 @@ def _make_root(
     libc.syscall(mount, None, b"/", None, _MS_REC | _MS_PRIVATE, None)
     fresh = _MS_NOSUID | _MS_NODEV
     libc.syscall(mount, b"tmpfs", _STAGE.encode(), b"tmpfs", fresh, _ROOT_BYTES.encode())
+    files_max = policy.scratch_bytes // _SCRATCH_BYTES_PER_FILE
+    scratch = f"size={policy.scratch_bytes},nr_inodes={files_max},mode=1777"
     for path in own_directories(policy):
         place = _STAGE + path
         os.makedirs(place)
         no_exec = fresh | _MS_NOEXEC
-        libc.syscall(mount, b"tmpfs", place.encode(), b"tmpfs", no_exec, _TMP_BYTES.encode())
+        libc.syscall(mount, b"tmpfs", place.encode(), b"tmpfs", no_exec, scratch.encode())
     if policy.workspace:
         workroot.add_directories(of, _STAGE, policy.workspace, "tmp")
     mounted: list[PathGrant] = []

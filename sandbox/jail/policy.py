@@ -10,6 +10,7 @@ from typing import Final, NamedTuple, Self
 
 from sandbox.kernel import landlock
 
+SCRATCH_BYTES: Final = 64 << 20
 _LISTS: Final = ("argv", "run", "read", "write", "hidden", "trusted", "channels", "ports")
 
 
@@ -55,6 +56,7 @@ class JailPolicy(NamedTuple):
         reserve_bytes: The program is killed if free space on the workspace's disk falls below this.
         has_group: Whether a cgroup accounts for its memory. Only the launcher sets this.
         mounts: (host folder, top-level path in the jail) pairs of an agent's read-only data.
+        scratch_bytes: The size of each private tmpfs. It does not count toward `memory_bytes`.
         blanks: Files in `mounts` that appear empty, by their paths in the jail.
     """
 
@@ -88,6 +90,7 @@ class JailPolicy(NamedTuple):
     is_read_only: bool = False
     mounts: tuple[tuple[str, str], ...] = ()
     blanks: tuple[str, ...] = ()
+    scratch_bytes: int = SCRATCH_BYTES
 
     def to_json(self) -> bytes:
         return json.dumps(self._asdict()).encode()

@@ -6,6 +6,7 @@ Java's `management` and `net.properties` are deliberately excluded.
 
 import os
 import stat
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -20,9 +21,9 @@ _PATTERNS: Final = (
 )
 
 
-def public_files() -> list[str]:
+def public_files(patterns: Sequence[str] = _PATTERNS) -> list[str]:
     """Return the allowlisted /etc paths that exist and are world-readable. Does blocking I/O."""
-    return [str(path) for pattern in _PATTERNS for path in ETC.glob(pattern) if _is_public(path)]
+    return [str(path) for pattern in patterns for path in ETC.glob(pattern) if _is_public(path)]
 
 
 def _is_public(path: Path) -> bool:

@@ -12,14 +12,15 @@ def total_bytes(root: Path = Path("/")) -> int:
     `root` is the directory that contains `proc` and `sys`.
     """
     limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
-    for file in _limit_files(root):
+    for group, is_v2 in own_groups("memory", root):
+        file = group / ("memory.max" if is_v2 else "memory.limit_in_bytes")
         with suppress(OSError, ValueError):  # a cgroup without a limit has "max" or no file
             limits.append(int(file.read_text()))
     return min(limits)
 
 
-def _limit_files(root: Path) -> Iterator[Path]:
-    """Yield the memory limit files of this process's cgroup and its ancestors, for v1 and v2."""
+def own_groups(controller: str, root: Path) -> Iterator[tuple[Path, bool]]:
+    """Yield the folders of this process's cgroup and its ancestors, and whether each is v2."""
     try:
         lines = os.fsdecode((root / "proc/self/cgroup").read_bytes()).splitlines()
     except OSError:
@@ -29,6 +30,6 @@ def _limit_files(root: Path) -> Iterator[Path]:
         own = Path(path.lstrip("/"))
         for group in (own, *own.parents):
             if not controllers:
-                yield root / "sys/fs/cgroup" / group / "memory.max"
-            elif "memory" in controllers.split(","):
-                yield root / "sys/fs/cgroup/memory" / group / "memory.limit_in_bytes"
+                yield root / "sys/fs/cgroup" / group, True
+            elif controller in controllers.split(","):
+                yield root / "sys/fs/cgroup" / controller / group, False

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow("processes")
 
 PIN = """
 import os, socket, time
-assert os.getppid() == 1 and not os.path.exists("/proc/self"), "only in the jail"
+assert os.getppid() == 1 and not os.path.exists("/proc/self/status"), "only in the jail"
 server, kept = socket.create_server(("127.0.0.1", 0)), []
 def connection():
     kept.append((socket.create_connection(server.getsockname()), server.accept()[0]))
@@ -31,7 +31,7 @@ time.sleep(20)
 """
 WATCH = """
 import ctypes, os, select, time
-assert os.getppid() == 1 and not os.path.exists("/proc/self"), "only in the jail"
+assert os.getppid() == 1 and not os.path.exists("/proc/self/status"), "only in the jail"
 ctypes.CDLL(None).prctl(4, {is_dumpable})  # PR_SET_DUMPABLE: 0 hides /proc/PID/fd
 polls = [select.epoll() for _ in range(40)]
 files, numbers = [os.eventfd(0) for _ in range(40)], range(200, 250)

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 from identity.trust import Capability
 from sandbox.jail.listeners import NAME_SERVER
-from sandbox.jail.policy import JailPolicy
+from sandbox.jail.policy import SCRATCH_BYTES, JailPolicy
 from sandbox.rules.defaults import TODAY, ReleaseDefaults
 from sandbox.runtimes.base import WarmProcesses
-from sandbox.runtimes.native import in_jail, workspace_jail
+from sandbox.runtimes.native import in_jail, ordinary_machine, workspace_jail
 from sandbox.runtimes.native.folder import ProgramFolder
 from sandbox.runtimes.native.loopback.certificates import Authority
 from sandbox.runtimes.native.loopback.endpoints import Endpoints
@@ -82,6 +82,7 @@ class NativeImage:
     has_workers: bool = False  # if true, each process runs one task at a time
     capabilities: frozenset[Capability] = frozenset()
     environment: tuple[tuple[str, str], ...] = ()  # configured by the owner
+    scratch_bytes: int = SCRATCH_BYTES
     speaks_acp: bool = False  # if true, it has a workspace, and the next two fields apply
     readable: tuple[str, ...] = ()
     disk_bytes: int = 0
@@ -130,6 +131,8 @@ class NativeImage:
             run=(*files_of(self.argv[0]), folder),
             hidden=hidden,
             memory_bytes=memory_bytes,
+            scratch_bytes=self.scratch_bytes,
+            file_bytes=self.scratch_bytes,
             files=tuple(files.items()),
             loopback=loopback,
             ports=self.endpoints.ports,
@@ -153,6 +156,8 @@ class NativeImage:
         else:  # a workspace's limits allow one thread per CPU
             program = program._replace(env=(*program.env, *thread_counts(memory_bytes).items()))
         program = program._replace(env=tuple(dict((*program.env, *self.environment)).items()))
+        if not self.speaks_acp:
+            program = ordinary_machine.furnish(program, _OURS)
         if self.tier == 2:
             return program
         assert self.machine is not None, "tier 3 never runs without its machine"

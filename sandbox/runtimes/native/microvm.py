@@ -22,7 +22,7 @@ import trio
 
 from sandbox import microvm as _microvm
 from sandbox.errors import ProgramNotStarted
-from sandbox.jail.policy import KVM, JailPolicy
+from sandbox.jail.policy import KVM, SCRATCH_BYTES, JailPolicy
 from sandbox.microvm.image import manifest_of
 from sandbox.microvm.plan import (
     INITRD,
@@ -38,7 +38,7 @@ from sandbox.microvm.relay import STREAMS_MAX
 from sandbox.runtimes.native.program import COMMAND, files_of, running
 
 QEMU: Final = "/usr/bin/qemu-system-x86_64"
-GUEST_MB: Final = 288  # overhead in the guest: the kernel, init, /tmp and /dev/shm
+GUEST_MB: Final = 160  # overhead in the guest: the kernel and init
 QEMU_MB: Final = 512  # overhead on the host: translated code, buffers and the relay
 PROBE_S_MAX: Final[dict[Accelerator, float]] = {"kvm": 10.0, "tcg": 180.0}
 BUILD: Final = "akshi-node microvm"
@@ -70,7 +70,8 @@ class Microvm:
 
     def around(self, program: JailPolicy, *, a2a_port: int = 0) -> JailPolicy:
         """Return the jail policy for a QEMU process that runs `program` in its guest."""
-        memory_mb = (program.memory_bytes >> 20) + GUEST_MB
+        scratch_bytes = 2 * program.scratch_bytes  # /tmp and /dev/shm
+        memory_mb = ((program.memory_bytes + scratch_bytes) >> 20) + GUEST_MB
         plan = self.plan._replace(memory_mb=memory_mb, ports=program.ports, a2a_port=a2a_port)
         inside = program._replace(loopback=LOOPBACK_DESCRIPTOR, hidden=(), look_ms=_POLL_MS)
         python = os.path.realpath(self.python)  # without the node's virtual environment
@@ -81,6 +82,8 @@ class Microvm:
             START_PATH: f"set -- {shlex.join(launch)} guest\n",
             "/proc/empty": "",  # the guest mounts its own /proc there
         }
+        # The agent's synthetic /proc and /sys would mislead QEMU. The guest's launcher makes them.
+        shared = [file for file in program.files if not file[0].startswith(("/proc/", "/sys/"))]
         image = [f"{plan.image}/{name}" for name in (KERNEL, INITRD)]
         return program._replace(
             argv=(*launch, "host"),
@@ -88,8 +91,10 @@ class Microvm:
             cwd="/",
             run=(*program.run, *files_of(python), plan.qemu),
             read=(*program.read, *image, str(_LAUNCHER.parent.parent)),
-            files=(*program.files, *files.items()),
+            files=(*shared, *files.items()),
             memory_bytes=(memory_mb + QEMU_MB) << 20,
+            scratch_bytes=SCRATCH_BYTES,
+            file_bytes=SCRATCH_BYTES,
             processes=_QEMU_THREADS_MAX,
             processes_max=0,
             descriptors=2 * STREAMS_MAX,

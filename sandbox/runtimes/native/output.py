@@ -1,6 +1,7 @@
 """Read a native program's output: its log and, for a single-task program, its result."""
 
 import signal
+from collections import deque
 from typing import Final, Protocol
 
 import trio
@@ -16,6 +17,7 @@ LINES_AT_ONCE: Final = 500  # the burst size of the log's rate limit
 LINES_PER_S: Final = 20
 _READ_BYTES: Final = 64 << 10
 _SPLIT_BYTES: Final = 2 << 10  # per event loop step; 1,024 log lines take 1.5 ms
+_TRACEBACK_LINES: Final = 60  # an error's cause is usually within this many lines of the end
 _SIGNALS: Final = frozenset(signal.Signals)
 
 
@@ -33,16 +35,20 @@ class ProgramLog:
 
     def __init__(self, lines: AgentLines, agent: str) -> None:
         self.task_id = b""
-        self.last_line = ""
+        self.last_lines = deque([""], maxlen=_TRACEBACK_LINES)
         self._lines = lines
         self._agent = agent
         self._limit = LineLimit(burst=LINES_AT_ONCE, per_s=LINES_PER_S, now_s=trio.current_time())
+
+    @property
+    def last_line(self) -> str:
+        return self.last_lines[-1]
 
     def write(self, line: bytes) -> None:
         text = line[:LINE_CHARS_MAX].decode(errors="replace").rstrip()
         if not text:
             return
-        self.last_line = text
+        self.last_lines.append(text)
         self.write_text(text, "info", self.task_id)
 
     def write_text(self, text: str, level: str, task_id: bytes) -> None:

@@ -25,7 +25,7 @@ import signal
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -65,6 +65,7 @@ from sandbox.runtimes.native.loopback.task_finder import TaskFinder
 from sandbox.runtimes.native.loopback.tasks import ProgramTask, TaskTable, text_of
 from sandbox.runtimes.native.output import AgentLines, ProgramLog, ProgramOutput
 from sandbox.runtimes.native.program import Program, running
+from sandbox.runtimes.native.write_hints import write_hint
 
 log = structlog.get_logger()
 
@@ -336,10 +337,20 @@ class ProgramProcess:
             self.is_killed = True
             return None
         outcome = output.outcome(code, memory_mb=self.memory_bytes >> 20)
+        if code and isinstance(outcome, GuestReturned):
+            outcome = self._with_write_hint(
+                outcome, "\n".join((*self._log.last_lines, outcome.text))
+            )
         # SIGKILL is probably the host's OOM killer, and so not the agent's fault. In a microVM, it
         # means that the agent exhausted its own memory.
         was_killed = code == SIGNALLED + signal.SIGKILL and self.image.machine is None
         return None if was_killed and isinstance(outcome, GuestReturned) else outcome
+
+    def _with_write_hint(self, outcome: GuestReturned, error: str) -> GuestReturned:
+        # The runner adds the hint itself, and a workspace has other limits.
+        if outcome.ok or self.image.code or self.workspace:
+            return outcome
+        return replace(outcome, text=outcome.text + write_hint(error))
 
     async def _serve_runner(self, connected: socket.socket) -> None:
         raise NotImplementedError  # see `RunnerProcess`
@@ -394,7 +405,7 @@ class ProgramProcess:
         if task.cancelled.is_set() or task.is_killed:
             self._finder.reject_future_requests(task)
         else:
-            outcome = task.last_prompt.judged(outcome)
+            outcome = self._with_write_hint(task.last_prompt.judged(outcome), outcome.text)
         if any(not call.ended.is_set() for call in task.carried):
             self._nursery.start_soon(_end_after_carried, task, outcome)
         else:

@@ -21,7 +21,7 @@ import trio
 from sandbox import jail as _jail
 from sandbox.errors import JailMissing, ProgramNotStarted
 from sandbox.jail.policy import SYSTEM, JailPolicy
-from sandbox.kernel import landlock, libc
+from sandbox.kernel import landlock, libc, machine_cpus
 from sandbox.runtimes import obstacles
 from sandbox.runtimes.memfile import Memfile
 from sandbox.runtimes.native.elf import loader_of
@@ -310,7 +310,7 @@ def thread_counts(memory_bytes: int, workers: int = 1) -> dict[str, str]:
 
     By default, they start a thread for each CPU, whose reserved buffers count toward RLIMIT_DATA.
     """
-    cpus = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
+    cpus = machine_cpus.usable()
     threads = min(cpus // workers, memory_bytes // _MEMORY_BYTES_PER_THREAD, _POOL_THREADS_MAX)
     return dict.fromkeys(_THREAD_VARIABLES, str(max(threads, 1)))
 

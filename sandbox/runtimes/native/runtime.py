@@ -95,6 +95,7 @@ class NativeRuntime:
             has_workers=agent.keeps_slots,
             capabilities=agent.used_capabilities,
             environment=agent.environment,
+            scratch_bytes=agent.scratch_mb << 20,
             speaks_acp=agent.protocol == "acp",
             readable=agent.read,
             disk_bytes=agent.disk_mb << 20,
@@ -120,6 +121,7 @@ class NativeRuntime:
             has_workers=agent.keeps_slots,
             capabilities=agent.used_capabilities,
             environment=(*variables.items(), *agent.environment),
+            scratch_bytes=agent.scratch_mb << 20,
             code=code,
             defaults=agent.sdk_defaults,
         )

@@ -392,7 +392,7 @@ async def test_memory_limit_covers_all_processes_together(clerk: Clerk, folder: 
 
 HOARD = """
 import contextlib, ctypes, mmap, os, socket, sys, threading, time
-assert os.getppid() == 1 and not os.path.exists("/proc/self"), "only in the jail"
+assert os.getppid() == 1 and not os.path.exists("/proc/self/status"), "only in the jail"
 kept = []
 def fill(descriptor):
     os.set_blocking(descriptor, False)

@@ -21,7 +21,7 @@ pytestmark = [
 
 LIMITS = """
 import os, pwd, socket, threading
-assert os.getppid() == 1 and not os.path.exists("/proc/self"), "no jail"
+assert os.getppid() == 1 and not os.path.exists("/proc/self/status"), "no jail"
 assert 0 not in (*os.getresuid(), *os.getresgid(), *os.getgroups()), "root"
 assert socket.gethostbyname("example.org").startswith("127."), "another network"
 threading.stack_size(1 << 18)

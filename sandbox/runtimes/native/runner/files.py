@@ -16,6 +16,7 @@ _RUNNER: Final = "sandbox.runtimes.native.in_jail.runner"
 _COPIED: Final = (
     *("identity.errors", "identity.strict_json", "sandbox.errors", "sandbox.hostcall"),
     *("sandbox.formats.guest_json", "sandbox.formats.json_cbor"),
+    "sandbox.runtimes.native.write_hints",
     *(f"{_RUNNER}.frames", f"{_RUNNER}.calls", f"{_RUNNER}.main"),
 )
 _PLACEHOLDERS: Final = {  # for names that the codec imports, but only the node uses

@@ -28,6 +28,7 @@ from sandbox.hostcall import Answer, FrameKind, GuestReturned, Run
 from sandbox.runtimes.native.in_jail.runner import calls
 from sandbox.runtimes.native.in_jail.runner.calls import RunnerTask, link
 from sandbox.runtimes.native.in_jail.runner.frames import NO_TASK, AddressedParser
+from sandbox.runtimes.native.write_hints import write_hint
 
 _WHY_CHARS_MAX = 1_900  # of a traceback for the sender; the log has all of it
 _RESULT_CHARS_MAX = 256 << 10  # fits into a frame, and is far more than the node accepts
@@ -81,10 +82,13 @@ def _install_hooks() -> None:
     akshi_agent._propagate_task_ids()
     akshi_agent._allow_many_threads()
     os.register_at_fork(after_in_child=_disconnect)
-    if sys.version_info >= (3, 14):  # its default needs a named socket, which the jail forbids
-        import multiprocessing
+    if sys.version_info >= (3, 14):
+        import multiprocessing.context
 
-        multiprocessing.set_start_method("fork")
+        # Agents may rely on `fork`, which the runner has always used. Unlike `set_start_method`,
+        # this lets the agent choose another method.
+        default: Any = multiprocessing.context._default_context
+        default._default_context = multiprocessing.get_context("fork")
 
 
 def _disconnect() -> None:
@@ -180,12 +184,14 @@ def _explained(bug: BaseException) -> str:
     while trace.stack and trace.stack[0].filename.startswith((_OURS, "<frozen")):
         del trace.stack[0]
     text = _cleaned("".join(trace.format()))
+    hint = write_hint(text)  # the cause may be left out below
     with suppress(calls.Err):
         for line in text.splitlines():
             calls.call("task.log", "error", line[:_WHY_CHARS_MAX])
-    if len(text) > _WHY_CHARS_MAX:
+    if len(text) + len(hint) > _WHY_CHARS_MAX:
         trace.stack[:] = [frame for frame in trace.stack if frame.filename.startswith(_SOURCE)]
         text = _cleaned("".join(trace.format(chain=False)))
+    text += hint
     half = _WHY_CHARS_MAX // 2  # the class precedes a long message, and follows a long stack
     return text if len(text) <= _WHY_CHARS_MAX else f"{text[:half]}…{text[1 - half :]}"
 
