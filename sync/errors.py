@@ -233,6 +233,16 @@ class RecordRefused(JournalError):
         self.fields = tuple(fields)
 
 
+class TotalRefused(RecordRefused):
+    """An update without a version or `force` would overwrite a counter or a set."""
+
+    def __init__(self, record_id: str, fields: Sequence[str]) -> None:
+        super().__init__(record_id, "conflict", fields)
+        why = f"a plain value would overwrite the operations on {', '.join(map(repr, fields))}"
+        hint = "use an operation, or to overwrite them, pass force or the record's version"
+        JournalError.__init__(self, f"could not write record {record_id!r}: {why}", hint=hint)
+
+
 class NotIndexed(JournalError):
     """A journal cannot be searched, because the owner has turned its search index off."""
 

@@ -3,5 +3,6 @@
 `patch.py` is the format of those entries, `merge.py` computes a record from them, and `changes.py`
 selects an update's fields. These do no I/O, so the mock host shares them. `index.py`
 stores the merged records of a node, for `queries.py` and `writing.py`.
+Counters and sets start in `accumulator.py`.
 Spec: docs/spec/records.md.
 """

@@ -4,25 +4,33 @@ import json
 import re
 from collections.abc import Collection, Mapping
 from decimal import Decimal
+from types import MappingProxyType
 from typing import Any, Final
 
-from sync.errors import JournalError, RecordRefused
+from sync.errors import JournalError, RecordRefused, TotalRefused
 from sync.journal.entry import TAG_CHARS_MAX
 from sync.journal.redaction import MARK, NO_REDACTION, Redaction
-from sync.records.merge import RECORD_BYTES_MAX, MergedRecord, size_of
+from sync.records.merge import RECORD_BYTES_MAX, MergedRecord
+from sync.records.operations import Kind, Operation
 from sync.records.patch import (
+    APPLY,
     DELETE,
     DELETED,
+    NULL,
     PATCH_BYTES_MAX,
     RANK_MAX,
+    RESET,
     FieldValue,
     Patch,
     is_field_name,
 )
+from sync.records.register import size_of
+from sync.records.totals import is_same_total, members_growth, plan_operation
 
 OLDER_MAX: Final = 8  # logs that a patch names for a field, besides its current writes' logs
 _ID: Final = re.compile(r"[^\x00-\x1f\ud800-\udfff]+")
 FieldValues = Mapping[str, FieldValue]
+NO_OPERATIONS: Final[FieldValues] = MappingProxyType({})
 
 
 def is_id(tag: str) -> bool:
@@ -52,64 +60,152 @@ def checked_values(fields: Mapping[str, object]) -> dict[str, FieldValue]:
     return values
 
 
+def checked_operations(given: Mapping[str, object]) -> dict[str, FieldValue]:
+    """Encode a caller's operations, by field. Raises JournalError."""
+    encoded = {}
+    for name, value in given.items():
+        checked_values({name: None})
+        operation = Operation.of(value)
+        if operation.kind is Kind.UNKNOWN:
+            raise JournalError(
+                f"invalid operation for the field {name!r}",
+                hint='use {"add": AMOUNT} with a number or decimal text of up to 20 digits before '
+                'the point and 18 after it, or {"members": {TEXT: true or false}}',
+            )
+        try:
+            encoded[name] = operation.encode()
+        except ValueError as failure:
+            raise JournalError(f"could not store the field {name!r}: {failure}") from failure
+    return encoded
+
+
 def plan_update(
     record_id: str,
     record: MergedRecord,
     shown: MergedRecord | None,
     values: FieldValues,
     *,
+    apply: FieldValues = NO_OPERATIONS,
+    replace: bool = False,
     force: bool = False,
     unchanged: Collection[str] = (),
     cleared: Collection[str] = (),
     redaction: Redaction = NO_REDACTION,
 ) -> FieldValues | None:
-    """Return the fields to write, or None if the update changes nothing. Raises RecordRefused.
+    """Return the values and operations to write, or None if the update changes nothing.
 
-    `shown` is the record at the caller's version, if the caller gave one. `unchanged` names the
-    fields that a typed caller has found equal after converting them, and `cleared` those whose
-    null differs from a missing field, because the caller's class has a default. `redaction` is what
-    the caller's reads apply.
+    `shown` is the record at the caller's version, if the caller gave one. `apply` comes from
+    `checked_operations`, and `replace` clears all other fields. `unchanged` names the fields that a
+    typed caller has found equal after converting them, and `cleared` those whose null differs from
+    a missing field, because the caller's class has a default. `redaction` is what the caller's
+    reads apply. Raises RecordRefused, or another JournalError if an operation does not fit.
     """
+    if both := values.keys() & apply.keys():
+        why = f"the field {min(both)!r} has both a value and an operation"
+        raise JournalError(f"could not update record {record_id!r}: {why}", hint="give only one")
     base = record if shown is None else shown
     is_deleted = bool(record.fields) and not record.is_visible
+    force = force or (replace and is_deleted)  # the caller cannot read what it replaces
     if record.deletes() - base.deletes() or (is_deleted and not force):
         raise RecordRefused(record_id, "deleted")
+    changes = _as_meant(base, values, unchanged if force else (), redaction)
+    if base.fields and not force:
+        changes = _edits(base, changes, unchanged, cleared, has_version=shown is not None)
+    if replace:
+        changes |= _cleared_others(record, {*values, *apply}, redaction, force=force)
+    if base.fields and not (force or changes or apply):
+        return None
+    if stale := [name for name in changes if _is_newer(record, base, name)]:
+        raise RecordRefused(record_id, "stale", stale)
+    if shown is None and not force:
+        if contested := record.conflicts().keys() & {DELETED, *changes}:
+            raise RecordRefused(record_id, "conflict", sorted(contested))
+        if totals := sorted(filter(record.is_total, changes)):
+            raise TotalRefused(record_id, totals)
+    operations = {
+        name: plan_operation(record_id, record, name, given, redaction)
+        for name, given in apply.items()
+    }
+    _check_size(record_id, record, changes, operations)
+    return changes | operations
+
+
+def _as_meant(
+    base: MergedRecord, values: FieldValues, unchanged: Collection[str], redaction: Redaction
+) -> dict[str, FieldValue]:
+    """Return `values` with the secrets and the files that the caller has only passed back."""
     hidden = _redacted_fields(base, redaction) if any(MARK in name for name in values) else set()
     changes = {
         name: _as_read(base, name, _unredacted(base, name, value, redaction))
         for name, value in values.items()
         if name in base.fields or (name, value) not in hidden
     }
-    if force:  # a typed caller's class may have respelled the mark, as in a URL's password
-        winners = {name: base.winner(name) for name in changes.keys() & unchanged}
-        changes |= {name: old for name, old in winners.items() if redaction.finds_in_text(old.text)}
-    if shown is not None and not force:
-        reformatted = (
-            name for name in changes if _has_same_numbers(changes[name], base.winner(name))
-        )
-        unchanged = {*unchanged, *reformatted}
-    if base.fields and not force:
-        changes = {
-            name: value
-            for name, value in changes.items()
-            if (value != base.winner(name) and name not in unchanged)
-            or (name in cleared and name not in base.fields)
-        }
-        if not changes:
-            return None
-    if stale := [name for name in changes if record.current(name) != base.current(name)]:
-        raise RecordRefused(record_id, "stale", stale)
-    contested = record.conflicts().keys() & {DELETED, *changes}
-    if contested and shown is None and not force:
-        raise RecordRefused(record_id, "conflict", sorted(contested))
-    replaced = (write.value for name in changes for write in record.current(name))
-    growth = sum(map(size_of, changes.values())) - sum(map(size_of, replaced))
+    # A typed caller's class may have respelled the mark, as in a URL's password.
+    winners = {name: base.winner(name) for name in changes.keys() & unchanged}
+    kept = {name: old for name, old in winners.items() if redaction.finds_in_text(old.text)}
+    return changes | kept
+
+
+def _edits(
+    base: MergedRecord,
+    values: FieldValues,
+    unchanged: Collection[str],
+    cleared: Collection[str],
+    *,
+    has_version: bool,
+) -> dict[str, FieldValue]:
+    """Return those of `values` that differ from `base`."""
+
+    def is_edited(name: str, value: FieldValue) -> bool:
+        if name in cleared and name not in base.fields:
+            return True
+        old = base.winner(name)
+        if value == old or name in unchanged or is_same_total(base, name, value):
+            return False
+        return not (has_version and _has_same_numbers(value, old))
+
+    return {name: value for name, value in values.items() if is_edited(name, value)}
+
+
+def _cleared_others(
+    record: MergedRecord, given: Collection[str], redaction: Redaction, *, force: bool
+) -> dict[str, FieldValue]:
+    """Return a null for each field that has a value, and that the caller has not named."""
+    contested = record.conflicts() if force else {}
+    return {
+        name: NULL
+        for name, write in record.winners().items()
+        if write.value != NULL or name in contested
+        if name not in given and redaction.data(name) not in given
+    }
+
+
+def _is_newer(record: MergedRecord, base: MergedRecord, name: str) -> bool:
+    """Return whether a field has been written since `base`, which has some of the same patches."""
+    if record.current(name) != base.current(name):
+        return True
+    if record.operations(name) != base.operations(name):
+        return True
+    # A late plain write can change a total even if a known operation has replaced it.
+    return bool(record.operations(name)) and (
+        record.accumulators[name].below.current != base.accumulators[name].below.current
+    )
+
+
+def _check_size(
+    record_id: str, record: MergedRecord, changes: FieldValues, operations: FieldValues
+) -> None:
+    written = {**changes, **operations}
+    replaced = (write.value for name in written for write in record.current(name))
+    growth = sum(map(size_of, written.values())) - sum(map(size_of, replaced))
+    growth += members_growth(record, operations)
+    for name in changes.keys() & record.accumulators.keys():  # a new cut replaces that state
+        growth += size_of(changes[name]) - record.accumulators[name].size_bytes
     if growth > 0 and record.size_bytes + growth > RECORD_BYTES_MAX // 2:  # conflicts need space
         raise JournalError(
             f"could not update record {record_id!r}: it would exceed 512 KiB or about 1,300 fields",
             hint="split it into several records, or attach long values as files",
         )
-    return changes
 
 
 def plan_delete(record_id: str, record: MergedRecord, version: str | None) -> FieldValues | None:
@@ -125,8 +221,13 @@ def _unredacted(
     """Put back the secrets that `value` lacks only because the caller was not shown them."""
     if value.is_file or MARK not in value.text:
         return value
-    stored = [json.loads(write.value.text) for write in sorted(record.current(name), reverse=True)]
+    stored = [json.loads(shown.text) for shown in _shown_values(record, name)]
     return FieldValue.of(redaction.restored(json.loads(value.text), stored))
+
+
+def _shown_values(record: MergedRecord, name: str) -> list[FieldValue]:
+    """Return the value of a field, and then the plain values that it was merged from."""
+    return [record.winner(name), *(write.value for write in record.plain_writes(name))]
 
 
 def _redacted_fields(record: MergedRecord, redaction: Redaction) -> set[tuple[str, FieldValue]]:
@@ -157,11 +258,17 @@ def _with_exact_numbers(value: FieldValue) -> Any:
 def _as_read(record: MergedRecord, name: str, value: FieldValue) -> FieldValue:
     """Return the field's own file if `value` describes it, so that writing it back keeps it."""
     as_file = value._replace(is_file=True)
-    return as_file if any(write.value == as_file for write in record.current(name)) else value
+    return as_file if as_file in _shown_values(record, name) else value
 
 
 def make_patches(
-    record_id: str, record: MergedRecord, changes: FieldValues, *, own_log: str, floor: int
+    record_id: str,
+    record: MergedRecord,
+    changes: FieldValues,
+    applied: Collection[str] = (),
+    *,
+    own_log: str,
+    floor: int,
 ) -> list[Patch]:
     """Return the patches that write `changes`. Each file gets its own, so that it can be erased.
 
@@ -169,6 +276,7 @@ def make_patches(
         record_id: For error messages.
         record: Everything that the writer has.
         changes: The result of `plan_update` or `plan_delete`.
+        applied: The fields whose changes are operations.
         own_log: The log that will hold the patches, or empty if that is not known yet.
         floor: The clock, but at least every rank that this log has used for the record, because
             `record` omits the erased patches.
@@ -180,19 +288,41 @@ def make_patches(
     if highest + len(parts) > RANK_MAX:
         raise RecordRefused(record_id, "frozen")
     return [
-        _fitted(record_id, record, values, own_log, rank)
+        _fitted(record_id, record, values, applied, own_log=own_log, rank=rank)
         for rank, values in enumerate(parts, highest + 1)
     ]
 
 
+def _marks(
+    record: MergedRecord, values: FieldValues, applied: Collection[str]
+) -> dict[str, dict[str, int]]:
+    """Return the keys of `seen` that name operations, and plain writes that follow operations."""
+    had_ranks = {
+        name: max((write.rank for write in record.current(name)), default=0)
+        for name in values
+        if name in applied
+    }
+    resets = {name: 0 for name in values if name not in applied and record.operations(name)}
+    return {APPLY: had_ranks, RESET: resets}
+
+
 def _fitted(
-    record_id: str, record: MergedRecord, values: FieldValues, own_log: str, rank: int
+    record_id: str,
+    record: MergedRecord,
+    values: FieldValues,
+    applied: Collection[str],
+    *,
+    own_log: str,
+    rank: int,
 ) -> Patch:
     """Return a patch that names as many older logs as it has space for."""
     fields = {name: record.fields[name] for name in record.fields.keys() & {DELETED, *values}}
+    marks = _marks(record, values, applied)
     for older_max in range(OLDER_MAX, -1, -1):
         seen = {name: merged.seen(own_log, older_max) for name, merged in fields.items()}
-        patch = Patch(rank, values, {name: logs for name, logs in seen.items() if logs})
+        patch = Patch(
+            rank, values, {name: logs for name, logs in {**seen, **marks}.items() if logs}
+        )
         size_bytes = len(str(patch).encode())
         if size_bytes <= PATCH_BYTES_MAX:
             return patch

@@ -8,7 +8,7 @@ Between two steps, anything may happen to the database.
 """
 
 import json
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from json.encoder import encode_basestring
 from typing import Final, NamedTuple, TypeVar
 
@@ -119,7 +119,7 @@ class RecordIndex:
             size_bytes += len(data)
             after = arrival
             if is_id(record_id) and (patch := Patch.parse(Entry.field_of(data, "text"))):
-                patches.append(PlacedPatch(log.hex(), seq, patch))
+                patches.append(PlacedPatch(log.hex(), seq, patch.dated(Entry.time_of(data))))
             else:
                 malformed += 1
         return PatchPage(patches, malformed, after, has_more=False)
@@ -257,21 +257,23 @@ class RecordIndex:
                 record = MergedRecord()
                 after = malformed = 0
             page = self.page(record_id, after)
-            if not (after or page.has_more) and len(page.patches) == 1:  # nothing to merge
+            is_single = not (after or page.has_more) and len(page.patches) == 1
+            if is_single and not page.patches[0].patch.applied:  # nothing to merge
                 (only,) = page.patches
                 values = None if only.patch.is_delete else only.patch.values
                 self._store(row.number, only.version, values, _Merge(page.last, page.malformed))
                 return
-            if any(placed.patch.rank <= record.horizon for placed in page.patches):
-                record = None
-                continue
             for placed in page.patches:
                 record.add(placed)
             malformed += page.malformed
-            if not page.has_more or record.memory_bytes > MERGING_BYTES_MAX:
-                self._store_merged(row.number, record, page.last, malformed)
-                return
             after = page.last
+            is_abandoned = record.memory_bytes > MERGING_BYTES_MAX
+            if is_abandoned or (record.is_exact and not page.has_more):
+                self._store_merged(row.number, record, after, malformed)
+                return
+            if not page.has_more:  # a patch was late, and this pass has found the cuts
+                record = record.restarted()
+                after = malformed = 0
             removals = row.removals
             yield
             row = self.row(record_id)
@@ -315,12 +317,28 @@ class RecordIndex:
 
     def replay(self, record_id: str, until: str) -> Steps[MergedRecord]:
         """Merge a record's patches up to the version or the place `until`, if that comes."""
-        record = MergedRecord()
-        for patches in self.pages(record_id):
-            for placed in patches:
-                record.add(placed)
-                is_reached = until in {record.version, f"{placed.log}:{placed.seq}"}
-                if is_reached or record.memory_bytes > MERGING_BYTES_MAX:
-                    return record
-            yield
-        return record
+        return merge_until(lambda: self.pages(record_id), until)
+
+
+def merge_until(
+    pages: Callable[[], Iterable[list[PlacedPatch]]], until: str | None
+) -> Steps[MergedRecord]:
+    """Merge patches up to the version or the place `until`, in a second pass if one was late."""
+    record = MergedRecord()
+    while True:
+        yield from _add_until(record, pages(), until)
+        if record.is_exact or record.memory_bytes > MERGING_BYTES_MAX:
+            return record
+        record = record.restarted()
+
+
+def _add_until(
+    record: MergedRecord, pages: Iterable[list[PlacedPatch]], until: str | None
+) -> Steps[None]:
+    for patches in pages:
+        for placed in patches:
+            record.add(placed)
+            is_reached = until in {record.version, f"{placed.log}:{placed.seq}"}
+            if is_reached or record.memory_bytes > MERGING_BYTES_MAX:
+                return
+        yield

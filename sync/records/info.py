@@ -4,7 +4,8 @@ import json
 from collections.abc import Callable
 from typing import Any
 
-from sync.records.merge import FieldWrite, MergedRecord
+from sync.records.merge import MergedRecord
+from sync.records.register import FieldWrite
 
 # Returns the `author`, `writer` and `at_ms` of the entry with a log ID and an index.
 SignerOf = Callable[[str, int], tuple[str, str, int]]
@@ -29,7 +30,7 @@ def record_info(
 
 def _field_info(signer: SignerOf, write: FieldWrite) -> dict[str, Any]:
     author, writer, at_ms = signer(write.log, write.seq)
-    return {
+    info = {
         "value": json.loads(write.value.text),
         "is_file": write.value.is_file,
         "author": author,
@@ -37,3 +38,4 @@ def _field_info(signer: SignerOf, write: FieldWrite) -> dict[str, Any]:
         "place": write.place,
         "at_ms": at_ms,
     }
+    return info | {"is_operation": True} if write.is_operation else info

@@ -10,6 +10,10 @@ from sync.journal.content import EntryFile, canonical_json, has_file
 
 DELETED: Final = "_deleted"  # every patch writes it, so a delete conflicts with any unseen edit
 ERASED: Final = "_erased"  # marks the delete that an erasure writes
+# Two keys of `seen` that name fields instead of logs. Release 0.10 accepts and ignores both.
+APPLY: Final = "_apply"  # the fields that hold an operation
+RESET: Final = "_reset"  # the plain writes whose writer had an operation of that field
+AHEAD_MS: Final = 5 * 60_000  # a rank this far beyond its entry's time comes from another clock
 RANK_MAX: Final = 2**53 - 1  # the largest integer that every JSON parser keeps exact
 DEPTH_MAX: Final = 30  # of a value; parsers differ in the depth at which they give up
 PATCH_BYTES_MAX: Final = 15_000  # leaves space for the other fields of a 16 KiB entry
@@ -47,11 +51,13 @@ class Patch(NamedTuple):
     Attributes:
         rank: Above the ranks of all patches that the writer had. The highest rank wins a field.
         seen: For each field, the highest rank that the writer had from each recent log.
+        is_ahead: The rank is far ahead of the entry's time. This is not part of the text.
     """
 
     rank: int
     values: Mapping[str, FieldValue]
     seen: Mapping[str, Mapping[str, int]]
+    is_ahead: bool = False
 
     @classmethod
     def parse(cls, text: str) -> Self | None:
@@ -71,6 +77,20 @@ class Patch(NamedTuple):
     @property
     def is_delete(self) -> bool:
         return self.values in (DELETE, ERASE)
+
+    @property
+    def applied(self) -> list[str]:
+        """The fields whose values are operations."""
+        named = self.seen.get(APPLY, ())
+        return [name for name in named if name in self.values and is_field_name(name)]
+
+    def had_rank(self, name: str) -> int:
+        """Return the highest rank that the writer of an operation had for its field."""
+        return self.seen[APPLY][name]
+
+    def dated(self, at_ms: int) -> Self:
+        """Return the patch as part of an entry with this time."""
+        return self._replace(is_ahead=True) if self.rank > at_ms + AHEAD_MS else self
 
     def _is_valid(self) -> bool:
         if type(self.rank) is not int or not 0 < self.rank <= RANK_MAX:

@@ -5,13 +5,14 @@ real log in `seen`, like any other.
 """
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from sync.errors import RecordRefused
 from sync.journal.content import EntryFile
 from sync.records.changes import check_id
-from sync.records.index import RecordIndex, Steps
+from sync.records.index import RecordIndex, RecordRow, Steps, finish, merge_until
 from sync.records.merge import MergedRecord, PlacedPatch
 from sync.records.patch import Patch
 from sync.records.updates import change_request
@@ -24,27 +25,54 @@ Json = dict[str, Any]
 class TaskIndex(RecordIndex):
     """A journal's records, with the patches that a subclass returns from `staged`."""
 
+    # The last record whose staged patches were late: its row, those patches and its dumped state.
+    _remerged: tuple[RecordRow, list[PlacedPatch], str] | None = None
+
     def staged(self, record_id: str) -> list[PlacedPatch]:
         raise NotImplementedError
 
+    def refresh(self, record_ids: Sequence[str]) -> Steps[None]:
+        """For the first record, also do in steps the merge that `merged` would do at once."""
+        yield from super().refresh(record_ids)
+        while late := next(filter(self._needs_remerge, record_ids[:1]), None):
+            key = (self.row(late), self.staged(late))
+            record = yield from merge_until(partial(self._pages_after, late, key[1]), None)
+            self._remerged = (*key, record.dump())
+            yield from super().refresh(record_ids)
+
+    def _needs_remerge(self, record_id: str) -> bool:
+        if not self.staged(record_id) or self.row(record_id).is_oversized:
+            return False
+        return not self._with_staged(record_id).is_exact
+
     def merged(self, record_id: str) -> MergedRecord:
+        record = self._with_staged(record_id)
+        if record.is_exact:
+            return record
+        pages = partial(self._pages_after, record_id, self.staged(record_id))
+        return finish(merge_until(pages, None))
+
+    def _with_staged(self, record_id: str) -> MergedRecord:
         record = super().merged(record_id)
-        for placed in self.staged(record_id):
+        staged = self.staged(record_id)
+        if self._remerged and self._remerged[:2] == (self.row(record_id), staged):
+            return MergedRecord.load(self._remerged[2])
+        for placed in staged:
             record.add(placed)
         return record
+
+    def _pages_after(
+        self, record_id: str, staged: list[PlacedPatch]
+    ) -> Iterator[list[PlacedPatch]]:
+        yield staged
+        yield from self.pages(record_id)
 
     def replay(self, record_id: str, until: str) -> Steps[MergedRecord]:
         """Find a version among all combinations of earlier arrivals and earlier staged patches."""
         staged = self.staged(record_id)
         record = yield from super().replay(record_id, until)
         while staged and record.version != until:
-            record = MergedRecord.of(staged)
-            for page in self.pages(record_id):
-                for placed in page:
-                    if record.version == until:
-                        return record
-                    record.add(placed)
-                yield
+            record = yield from merge_until(partial(self._pages_after, record_id, staged), until)
             staged = staged[:-1]
         return record
 
@@ -73,7 +101,7 @@ def write_request(update: Json, describe: Callable[[Json], EntryFile]) -> Change
 def files_written_back(write: PlannedWrite, given: Mapping[str, object]) -> dict[str, str]:
     """Return, by field, the place of each file that `write` repeats and that is not `given`."""
     return {
-        name: next(old.place for old in write.record.current(name) if old.value == value)
+        name: next(old.place for old in write.record.plain_writes(name) if old.value == value)
         for patch in write.patches
         for name, value in patch.values.items()
         if value.is_file and name not in given
@@ -83,7 +111,7 @@ def files_written_back(write: PlannedWrite, given: Mapping[str, object]) -> dict
 def patch_info(placed: PlacedPatch, author: str = "", at_ms: int = 0) -> Json:
     """Return the API's `PatchInfo` for a patch that is not in a node's log."""
     log, seq, patch = placed
-    return {
+    info = {
         "place": f"{log}:{seq}",
         "author": author,
         "writer": author,
@@ -93,6 +121,7 @@ def patch_info(placed: PlacedPatch, author: str = "", at_ms: int = 0) -> Json:
         "is_file": any(value.is_file for value in patch.values.values()),
         "is_delete": patch.is_delete,
     }
+    return info | {"applied": patch.applied} if patch.applied else info
 
 
 def conflict_info(refusal: RecordRefused) -> Json:

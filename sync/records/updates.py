@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from sync.records.changes import check_id, checked_values
+from sync.records.changes import check_id, checked_operations, checked_values
 from sync.records.writing import ChangeRequest
 
 
@@ -16,4 +16,6 @@ def change_request(update: Mapping[str, Any]) -> ChangeRequest:
         force=update.get("force", False),
         unchanged=frozenset(update.get("unchanged", ())),
         cleared=frozenset(update.get("cleared", ())),
+        apply=checked_operations(update.get("apply", {})),
+        replace=update.get("replace", False),
     )

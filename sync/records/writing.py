@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 from sync.errors import JournalError
 from sync.journal.redaction import NO_REDACTION, Redaction
-from sync.records.changes import FieldValues, make_patches, plan_delete, plan_update
+from sync.records.changes import NO_OPERATIONS, FieldValues, make_patches, plan_delete, plan_update
 from sync.records.index import RecordIndex, RecordRow, Steps
 from sync.records.merge import MergedRecord
 from sync.records.patch import Patch
@@ -14,7 +14,10 @@ BATCH_BYTES_MAX: Final = 16 << 20  # of the records that one batch holds in memo
 
 
 class ChangeRequest(NamedTuple):
-    """An update of one record, or a delete if `values` is None."""
+    """An update of one record, or a delete if `values` is None.
+
+    `apply` has the operations, as `checked_operations` returns them.
+    """
 
     id: str
     values: FieldValues | None
@@ -22,6 +25,8 @@ class ChangeRequest(NamedTuple):
     force: bool = False
     unchanged: Collection[str] = ()
     cleared: Collection[str] = ()
+    apply: FieldValues = NO_OPERATIONS
+    replace: bool = False
 
 
 class PlannedWrite(NamedTuple):
@@ -38,13 +43,14 @@ def patches_for(
     record_id: str,
     record: MergedRecord,
     changes: FieldValues,
+    applied: Collection[str] = (),
     *,
     now_ms: int,
     own_log: str = "",
 ) -> list[Patch]:
     """Return the patches for `changes`. Commit them together with `RecordIndex.note_rank`."""
     floor = max(now_ms, index.row(record_id).floor)
-    return make_patches(record_id, record, changes, own_log=own_log, floor=floor)
+    return make_patches(record_id, record, changes, applied, own_log=own_log, floor=floor)
 
 
 def plan_writes(
@@ -64,7 +70,8 @@ def plan_writes(
     sizes: dict[str, int] = {}
     pending = requests
     while pending:
-        for record_id, values, version, force, unchanged, cleared in pending:
+        for request in pending:
+            record_id, values, version, *_ = request
             yield
             yield from index.refresh([record_id])
             record = index.merged(record_id)
@@ -74,23 +81,11 @@ def plan_writes(
                 shown = yield from index.shown(record_id, version)
                 record = index.merged(record_id)
                 check(record_id, record)
-            if values is None:
-                changes = plan_delete(record_id, record, version)
-            else:
-                changes = plan_update(
-                    record_id,
-                    record,
-                    shown,
-                    values,
-                    force=force,
-                    unchanged=unchanged,
-                    cleared=cleared,
-                    redaction=redaction,
-                )
+            changes = _changes(request, record, shown, redaction)
             patches = []
             if changes is not None:
                 patches = patches_for(
-                    index, record_id, record, changes, now_ms=now_ms, own_log=own_log
+                    index, record_id, record, changes, request.apply, now_ms=now_ms, own_log=own_log
                 )
             row = index.row(record_id)
             planned[record_id] = PlannedWrite(record_id, patches, record, row)
@@ -105,3 +100,22 @@ def plan_writes(
         if plan.patches:
             index.note_rank(plan.id, plan.patches[-1].rank)
     return list(planned.values())
+
+
+def _changes(
+    request: ChangeRequest, record: MergedRecord, shown: MergedRecord | None, redaction: Redaction
+) -> FieldValues | None:
+    if request.values is None:
+        return plan_delete(request.id, record, request.version)
+    return plan_update(
+        request.id,
+        record,
+        shown,
+        request.values,
+        apply=request.apply,
+        replace=request.replace,
+        force=request.force,
+        unchanged=request.unchanged,
+        cleared=request.cleared,
+        redaction=redaction,
+    )

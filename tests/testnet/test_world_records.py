@@ -54,10 +54,10 @@ def seen_per_record(patch: pytest.MonkeyPatch) -> None:
     """Each field claims whatever its writer had seen of any field."""
     fitted = changes._fitted
 
-    def coarse(*args):
-        made = fitted(*args)
+    def coarse(*args, **options):
+        made = fitted(*args, **options)
         logs = made.seen.get(DELETED, {})
-        return made._replace(seen=dict.fromkeys((DELETED, *made.values), logs))
+        return made._replace(seen={**made.seen, **dict.fromkeys((DELETED, *made.values), logs)})
 
     patch.setattr(changes, "_fitted", coarse)
 

@@ -49,7 +49,8 @@ class PatchFiles:
         for plan in planned:
             for name, value in (item for patch in plan.patches for item in patch.values.items()):
                 if value.is_file and (plan.id, name) not in self._upload_ids:
-                    earlier = max(old for old in plan.record.current(name) if old.value == value)
+                    writes = plan.record.plain_writes(name)
+                    earlier = max(old for old in writes if old.value == value)
                     place = EntryPlace.parse(earlier.place)
                     upload = await self._uploads.copy(self._owner, self._journal, place, 0)
                     self._upload_ids[plan.id, name] = upload.id

@@ -126,6 +126,8 @@ class RecordAdapter:
         record_id = check_id(options["id"])
         found = await self._records.reader.get(index.journal, record_id, None)
         self._reads.warn(context, notes_to_show(found))
+        if index.staged(record_id):
+            await self._records.drive(index.journal, index.refresh([record_id]))
         index.check_free(record_id)
         record = index.merged(record_id)
         if options["version"] is not None:
@@ -190,8 +192,7 @@ class RecordAdapter:
         return await self._records.drive(index.journal, steps())
 
     def _note(self, context: CallContext, record: MergedRecord) -> None:
-        places = {write.place for name in record.fields for write in record.current(name)}
-        self._reads.note(context.task.id, places)
+        self._reads.note(context.task.id, record.places())
 
     async def plan(self, context: CallContext, call: calls.PlannedCall) -> None:
         with _as_faults():

@@ -1,0 +1,67 @@
+"""Check an update against a record's counters and sets."""
+
+import json
+from collections.abc import Mapping
+
+from sync.errors import JournalError
+from sync.journal.redaction import Redaction
+from sync.records.accumulator import member_size
+from sync.records.amounts import decimal_of
+from sync.records.merge import MergedRecord
+from sync.records.operations import Kind, Operation, fitting_kinds
+from sync.records.patch import FieldValue
+
+
+def plan_operation(
+    record_id: str, record: MergedRecord, name: str, given: FieldValue, redaction: Redaction
+) -> FieldValue:
+    """Return the operation to write for a field. Raises JournalError if it does not fit.
+
+    An operation must not compute with a secret that `redaction` hides from the caller. A total
+    that is one more than a secret is not redacted. And a set is sorted by its stored members, so
+    by including guesses, the caller could find a secret member by bisection.
+    """
+    kind, operand = Operation.parse(given)
+    value = json.loads(record.winner(name).text)
+    failure = f"could not update record {record_id!r}: the field {name!r}"
+    accumulator = record.accumulators.get(name)
+    if not (accumulator.accepts(kind) if accumulator else kind in fitting_kinds(value)):
+        expected = "a number of up to 20 digits" if kind is Kind.ADD else "a list of strings"
+        raise JournalError(f"{failure} is not {expected}", hint="set the field to one first")
+    if kind is Kind.ADD:
+        if redaction.finds(value):
+            raise JournalError(f"{failure} contains a secret", hint="set the field instead")
+        return given
+    if not redaction.finds(value):
+        return given
+    hidden = {member: redaction.data(member) for member in value if redaction.finds(member)}
+    if not hidden or any(operand.get(shown, True) for shown in hidden.values()):
+        hint = "exclude the members that show [redacted], or set the whole field with force"
+        raise JournalError(f"{failure} contains a secret", hint=hint)
+    return Operation(kind, operand | dict.fromkeys(hidden, False)).encode()
+
+
+def members_growth(record: MergedRecord, operations: Mapping[str, FieldValue]) -> int:
+    """Return by how many bytes `operations` change the size of the record's sets."""
+    growth = 0
+    for name, value in operations.items():
+        kind, operand = Operation.parse(value)
+        if kind is not Kind.MEMBERS:
+            continue
+        known = record.accumulators[name].above.members if name in record.accumulators else {}
+        for member, is_included in operand.items():
+            if is_included != (member in known and known[member].is_included):
+                growth += member_size(member) if is_included else -member_size(member)
+    return growth
+
+
+def is_same_total(record: MergedRecord, name: str, given: FieldValue) -> bool:
+    """Return whether `given` is a field's total, apart from its spelling or its members' order."""
+    if not record.is_total(name):
+        return False
+    total = json.loads(record.winner(name).text)
+    value = json.loads(given.text)
+    if isinstance(total, list):
+        return fitting_kinds(value) == (Kind.MEMBERS,) and set(value) == set(total)
+    number = decimal_of(value)
+    return number is not None and number == decimal_of(total)
