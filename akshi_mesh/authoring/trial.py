@@ -21,6 +21,7 @@ from typing import Final
 
 import trio
 
+from akshi_mesh.authoring.editable import why_not_importable
 from akshi_mesh.authoring.libraries import ImportFailed
 from akshi_mesh.authoring.limits import NEW_MEMORY_MB
 from akshi_mesh.authoring.start_check import try_start_offline
@@ -256,7 +257,9 @@ class ProgramTrial:
         words = self._error_suffix()
         if not self._code or not any(sign in words for sign in _MISSING):
             return ""
-        remedy = "list that library in the project, or install it into .venv or node_modules"
+        remedy = why_not_importable(Path(self.spec.source), words) or (
+            "list that library in the project, or install it into .venv or node_modules"
+        )
         if "No module named 'akshi'" in words:  # the package of that name is a stranger's
             remedy = f"a program cannot import the SDK; {USE_RUNNER}"
         return f"it exited with code {self._code}{words}; {remedy}"

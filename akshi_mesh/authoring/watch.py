@@ -11,12 +11,18 @@ TASK_POLL_S: Final = 0.1  # polling interval for a running task and its files
 PAUSE_S: Final = 0.01  # one poll of a file takes 10 µs
 EMPTY_NS: Final = 1_000_000_000  # how long a file may be empty in the middle of a save
 SHARE: Final = 0.02  # fraction of a CPU core spent polling large directories
+_GENERATED: Final = frozenset({"__pycache__", "node_modules", "venv"})
 
 
 class FileWatch:
-    """Watches `paths` for changes. It polls, because editors replace files in many ways."""
+    """Watches `paths` for changes. It polls, because editors replace files in many ways.
 
-    def __init__(self, paths: Sequence[Path]) -> None:
+    In a directory, it watches the Python modules. With `every_file`, it watches all files except
+    hidden ones, backups of editors, bytecode and installed libraries.
+    """
+
+    def __init__(self, paths: Sequence[Path], *, every_file: bool = False) -> None:
+        self._every_file = every_file
         self._paths = paths
         self._seen = self._snapshot()
 
@@ -43,7 +49,8 @@ class FileWatch:
             time.sleep(max(PAUSE_S, (time.perf_counter() - began) / SHARE))
 
     def _snapshot(self) -> frozenset[tuple[str, int, int, int]]:
-        return frozenset(state for path in self._paths for state in _states(path))
+        states = _project_states if self._every_file else _states
+        return frozenset(state for path in self._paths for state in states(path))
 
 
 def _states(path: Path) -> Iterator[tuple[str, int, int, int]]:
@@ -54,6 +61,17 @@ def _states(path: Path) -> Iterator[tuple[str, int, int, int]]:
         folders[:] = [name for name in folders if name.isidentifier() and name != "__pycache__"]
         for name in files:
             if name.endswith(".py"):
+                yield from _state(Path(directory, name))
+
+
+def _project_states(path: Path) -> Iterator[tuple[str, int, int, int]]:
+    if not path.is_dir():
+        yield from _state(path)
+        return
+    for directory, folders, files in walk_folder(path):
+        folders[:] = [name for name in folders if name[0] != "." and name not in _GENERATED]
+        for name in files:
+            if name[0] not in ".#" and not name.endswith(("~", ".pyc")):
                 yield from _state(Path(directory, name))
 
 

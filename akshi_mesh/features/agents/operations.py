@@ -622,14 +622,25 @@ async def develop(
     allow: list[str] | None = None,
     tier: int = 1,
     mount: Sequence[str] = (),
+    writable_journals: Sequence[str] = (),
+    native: NativeStart | None = None,
 ) -> AgentInfo:
     """Run a Python file or directory as a temporary agent, until `forget` is called.
 
     `allow` lists its capabilities, such as ``journal`` or ``http_fetch:example.org``. With `tier`
     2, it runs as a jailed process, with the libraries in its lock file, and the directories in
-    `mount`.
+    `mount`. It may write to `writable_journals`, which `allow` must name too. With `native`, the
+    directory is a program.
     """
-    return await agents.develop(agent, source, allow=allow or [], tier=tier, mount=mount)
+    return await agents.develop(
+        agent,
+        source,
+        allow=allow or [],
+        tier=tier,
+        mount=mount,
+        writable_journals=writable_journals,
+        native=native,
+    )
 
 
 @operations.changes(urgent=True)

@@ -9,7 +9,7 @@ only recorded in the audit log.
 import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping, Sequence
 from contextlib import closing, suppress
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -23,11 +23,18 @@ from akshi_mesh.compat.kept_defaults import KeptDefaults, old_settings
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.history import erase_history
 from akshi_mesh.features.agents.labels.store import LABELS_SCHEMA, LabelStore
-from akshi_mesh.features.agents.operations import HELD, AgentBuild, AgentCaps, LogLine, PackedAgent
+from akshi_mesh.features.agents.operations import (
+    HELD,
+    AgentBuild,
+    AgentCaps,
+    LogLine,
+    NativeStart,
+    PackedAgent,
+)
 from akshi_mesh.features.agents.packages.files import AgentFiles, files_offline
 from akshi_mesh.features.agents.packages.records import TABLE as RECORDS
 from akshi_mesh.features.agents.packages.records import AgentRecords
-from akshi_mesh.features.agents.rights import read_allowed
+from akshi_mesh.features.agents.rights import read_allowed, refuse_program_folder, with_agent
 from akshi_mesh.features.agents.tables import CODE_TABLES, REQUESTS
 from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.home import Home
@@ -98,6 +105,16 @@ def module_problem(spec: AgentSpec, cid: str, *, approved: str | None) -> Module
         f"{what} has changed: {approved} was approved, but it is now {cid}",
         f"akshi-node agents reload {spec.name} --cid {cid}",
     )
+
+
+def _program_spec(
+    name: str, folder: Path, allow: Sequence[str], native: NativeStart, node: "EditedNode"
+) -> AgentSpec:
+    """Return the settings that `agents add` would give a program, without saving them."""
+    if not native.command or native.workspace:
+        raise BadRequest("native: expected a command, and no workspace")
+    refuse_program_folder(node.home, folder)
+    return with_agent(node.edit(), name, folder, read_allowed(allow), **native.settings)
 
 
 async def _hash_code(spec: AgentSpec) -> str:
@@ -428,6 +445,8 @@ class AgentService(StoppedAgents):
         allow: Sequence[str],
         tier: int = 1,
         mount: Sequence[str] = (),
+        writable_journals: Sequence[str] = (),
+        native: NativeStart | None = None,
     ) -> AgentInfo:
         """Approve and run `source` as a temporary agent that is not in runtime.toml.
 
@@ -444,6 +463,11 @@ class AgentService(StoppedAgents):
         if tier not in (1, 2):
             raise BadRequest(f"tier: expected 1 or 2, not {tier}")
         spec = with_new_limits(spec_of(name, source, read_allowed(allow)), tier)
+        if native is not None:
+            spec = await self.local.run(partial(_program_spec, name, Path(source), allow, native))
+        spec = replace(
+            spec, journals_writable=tuple(writable_journals), drop_unneeded_headers=spec.tier == 2
+        )
         if mount:
             spec = await self.local.run(lambda node: with_mounts(spec, mount, node.home.path))
         await self.approve_code(spec, await _hash_code(spec))

@@ -1,15 +1,15 @@
-"""`agents dev`: run a Python agent on a real node each time its file is saved."""
+"""`agents dev`: run an agent on a real node each time one of its files is saved."""
 
 import os
-import shlex
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, Annotated, Any, Final
+from typing import IO, TYPE_CHECKING, Annotated, Any, Final
 
 import click
 from click.core import ParameterSource
@@ -17,7 +17,7 @@ from click.core import ParameterSource
 from akshi_mesh.api.errors import ControlError, NotFound
 from akshi_mesh.authoring.compiling import noting_compilation
 from akshi_mesh.authoring.limits import with_new_limits
-from akshi_mesh.authoring.specs import COMPILED, spec_of
+from akshi_mesh.authoring.specs import COMPILED, spec_of, split_journals
 from akshi_mesh.authoring.watch import TASK_POLL_S, FileWatch
 from akshi_mesh.cli import output
 from akshi_mesh.cli.answers import failure_of
@@ -42,6 +42,9 @@ from akshi_mesh.process.config_change import config_file
 from sandbox.errors import InvalidAgent, UnknownAgent
 from sandbox.formats.agent_schemas import ADD_TAG, union_warning
 from sync.tasks.states import TaskState
+
+if TYPE_CHECKING:
+    from akshi_mesh.authoring.project import NativeProject
 
 TRACE_MS: Final = 1_000  # how long a traceback is held back in case its task is about to finish
 POLL_S: Final = 0.02
@@ -89,8 +92,17 @@ PlainOption = Annotated[
     bool,
     Option(
         "--plain",
-        help="Run the agent in this process, outside the jail, so that breakpoint() works.",
+        help="Run the agent outside the jail, so that breakpoint() works.",
     ),
+]
+DataOption = Annotated[
+    str | None, Option(metavar="JSON", help="Send this JSON, with or without TEXT; - reads stdin.")
+]
+WriteOption = Annotated[
+    bool, Option("--write", help="Also let the agent write to each --cap journal:NAME.")
+]
+CommandOption = Annotated[
+    str | None, Option(metavar="COMMAND", help="How to start a project. Detected by default.")
 ]
 
 
@@ -99,12 +111,10 @@ def dev(
     source: Annotated[Path, Argument("FILE", help="A Python file, a directory or a .wasm file.")],
     text: Annotated[str, Argument("TEXT", help="Text of the task. Defaults to hello.")] = "hello",
     *,
-    data: Annotated[
-        str | None,
-        Option(metavar="JSON", help="Send this JSON, with or without TEXT; - reads stdin."),
-    ] = None,
+    data: DataOption = None,
     name: NameOption = None,
     allow: AllowOption = None,
+    write: WriteOption = False,
     inherit: InheritOption = False,
     once: Annotated[bool, Option("--once", help="Run the agent once and exit.")] = False,
     check: Annotated[
@@ -113,6 +123,7 @@ def dev(
     plain: PlainOption = False,
     tier: PythonTierOption = None,
     mount: MountOption = None,
+    command: CommandOption = None,
 ) -> None:
     """Run an agent each time its file is saved, and show what it does. Stop with Ctrl-C.
 
@@ -121,27 +132,24 @@ def dev(
 
     Example: akshi-node agents dev clerk.py "good morning" --cap journal
     """
+    from akshi_mesh.features.agents.commands.dev_program import find_program
+
     source = Path(placed(str(source), base=Path.cwd()))
     if not source.exists():
         raise UsageError(f"{source}: no such file")
-    _refuse_native(session, source)
-    parts: list[dict[str, Any]] = [{"text": text}]
-    if data is not None:
-        if click.get_current_context().get_parameter_source("text") is ParameterSource.DEFAULT:
-            parts.clear()
-        parts.append({"data": given_json("--data", data)})
+    project = find_program(session, source, name, command, tier)
+    parts = _parts_of(text, data)
     allowed = from_here(session, allow or ())
-    read_allowed(allowed)
-    tier = _install(session, source, name, tier, plain=plain)
+    journals = _journals_to_write(allowed, write=write)
+    _refuse_mount(mount, plain=plain, is_program=project is not None)
+    tier = _install(session, source, name, tier, plain=plain, project=project)
     mounts = sample_folders(session, mount, tier)
     allowed += [f"filesystem:{folder}" for folder in mounts]
+    agent = DevAgent(source, name, tier, allowed, mounts, journals, project)
     once = once or check
     try:
         with some_node(session) as node:
-            loop = DevLoop(
-                session, node, source, parts, name=name, allow=allowed, inherit=inherit, tier=tier
-            )
-            loop.mounts = mounts
+            loop = DevLoop(session, node, agent, parts, inherit=inherit)
             try:
                 failure = loop.run_plain(once=once) if plain else loop.run(once=once)
             finally:
@@ -153,25 +161,58 @@ def dev(
             raise
 
 
+def _parts_of(text: str, data: str | None) -> list[dict[str, Any]]:
+    if data is None:
+        return [{"text": text}]
+    part = {"data": given_json("--data", data)}
+    has_text = click.get_current_context().get_parameter_source("text") != ParameterSource.DEFAULT
+    return [{"text": text}, part] if has_text else [part]
+
+
+def _journals_to_write(allowed: list[str], *, write: bool) -> tuple[str, ...]:
+    journals = split_journals(read_allowed(allowed))[1]
+    if write and not journals:
+        raise UsageError("--write needs a named journal; add --cap journal:NAME")
+    return journals if write else ()
+
+
+def _refuse_mount(mount: list[str] | None, *, plain: bool, is_program: bool) -> None:
+    if mount and plain:
+        raise UsageError("only the jail has mounts; omit --plain, or omit --mount")
+    if mount and is_program:
+        raise UsageError("a program with a command has no mounts; use --cap filesystem:DIR")
+
+
 def _install(
-    session: Session, source: Path, name: str | None, tier: int | None, *, plain: bool
+    session: Session,
+    source: Path,
+    name: str | None,
+    tier: int | None,
+    *,
+    plain: bool,
+    project: "NativeProject | None",
 ) -> int:
     """Return the agent's tier, after installing its libraries or checking that tier 2 works."""
     from akshi_mesh.authoring.libraries import install_libraries
     from akshi_mesh.authoring.runner import require_jail
+    from akshi_mesh.features.agents.commands.dev_program import install_program
     from akshi_mesh.features.agents.commands.library_advice import LibraryAdvice
     from akshi_mesh.features.agents.commands.reloading import refuse_other_tier
 
     specs = (spec for spec in session.last_config().agents if spec.source == str(source))
     spec = next((spec for spec in specs if name in (None, spec.name)), None)
+    if project:
+        if not plain and not (spec and spec.tier == 3):
+            install_program(session, project)
+        return 2
     if spec:
         refuse_other_tier(spec, tier)
         tier = spec.tier
     if tier == 2:
-        refuse_plain(plain)
         if source.suffix == COMPILED:
             raise UsageError(f"{source.name} is WebAssembly, which runs in tier 1; omit --tier")
-        require_jail(session.last_config())
+        if not plain:
+            require_jail(session.last_config())
         return 2
     with LibraryAdvice(session, source, 1, spec.name if spec else "").on_errors():
         install_libraries(source)
@@ -184,25 +225,23 @@ def sample_folders(session: Session, mount: list[str] | None, tier: int | None) 
     return [absolute_folder(session, folder) for folder in mount or ()]
 
 
-def refuse_plain(plain: bool) -> None:
-    if plain:
-        raise UsageError("the libraries of tier 2 only run in the jail; omit --plain")
+@dataclass(frozen=True, slots=True)
+class DevAgent:
+    """The agent that the command line describes.
 
+    Attributes:
+        mounts: among the folders in `allow`.
+        writable_journals: among the journals in `allow`.
+        project: set for a program that starts with a command.
+    """
 
-def _refuse_native(session: Session, source: Path) -> None:
-    """Raise UsageError if `source` is a native agent, with a hint on how to run it."""
-    from akshi_mesh.authoring.project import needs_process
-
-    why = f"{source} is a native program, and `agents dev` only runs agents that use an SDK"
-    spec = next(
-        (agent for agent in session.last_config().agents if agent.source == str(source)), None
-    )
-    if spec and spec.command:
-        hint = f"after each change: akshi-node agents reload {spec.name} --approve"
-        raise UsageError(why, hint=hint)
-    # A single Python file may be an agent whose `answer` is not written yet.
-    if not spec and source.suffix != ".py" and needs_process(source):
-        raise UsageError(why, hint=f"akshi-node agents add {shlex.quote(str(source))}")
+    source: Path
+    name: str | None
+    tier: int
+    allow: list[str]
+    mounts: list[str]
+    writable_journals: tuple[str, ...]
+    project: "NativeProject | None"
 
 
 class DevLoop:
@@ -212,30 +251,28 @@ class DevLoop:
         self,
         session: Session,
         node: Client,
-        source: Path,
+        agent: DevAgent,
         parts: list[dict[str, Any]],
         *,
-        name: str | None,
-        allow: list[str],
         inherit: bool = False,
-        tier: int = 1,
     ) -> None:
         from akshi_mesh.authoring.runner import requirement_files
 
         config = session.last_config()
+        source = agent.project.folder if agent.project else agent.source
         configured = [spec.name for spec in config.agents if spec.source == str(source)]
-        self._name = name or next(iter(configured), source.stem)
+        self._name = agent.name or next(iter(configured), agent.source.stem)
         self._is_configured = self._name in configured
         self._session = session
         self._node = node
+        self._agent = agent
         self._source = source
         self._parts = parts
-        self._allow = allow
-        self.mounts: list[str] = []  # among the folders in `allow`
+        allow = agent.allow
         settings = config_file(config, session.home)
-        self._tier = tier
-        listed = requirement_files(source) if tier == 2 else []
-        self._watch = FileWatch([source, settings, *listed])
+        self._tier = agent.tier
+        listed = requirement_files(source) if agent.tier == 2 else []
+        self._watch = FileWatch([source, settings, *listed], every_file=agent.project is not None)
         self._line = 0  # number of the last log line printed
         if self._is_configured and allow:
             raise UsageError(
@@ -270,27 +307,36 @@ class DevLoop:
             self._watch.wait_changed()
 
     def run_plain(self, *, once: bool) -> OperatorError | None:
-        """Run the agent inside this CLI process instead of a sandbox (`agents dev --plain`)."""
-        from akshi_mesh.features.agents.commands.dev_plain import run_plain
+        """Like `run`, but outside the node and its sandbox (`agents dev --plain`)."""
+        from akshi_mesh.features.agents.commands.dev_plain import NodeCalls, run_outside, run_plain
 
         if self._is_configured:
             raise UsageError(
                 f"--plain cannot be used because {self._name} is in runtime.toml; choose "
                 "another --name and pass --cap"
             )
-        return run_plain(
-            self._node, self._source, self._parts, name=self._name, allow=self._allow, once=once
-        )
+        project = self._agent.project
+        with closing(NodeCalls(self._node, self._name, self._grants())) as calls:
+            if self._tier == 1:
+                return run_plain(calls, self._source, self._parts, once=once)
+            watch = None if once else self._watch
+            return run_outside(calls, self._source, project, self._parts, watch)
+
+    def _grants(self) -> dict[str, Any]:
+        """Return the permissions for `develop`. Earlier releases know only `allow`."""
+        journals = self._agent.writable_journals
+        return {"allow": self._agent.allow, **({"writable_journals": journals} if journals else {})}
 
     def _develop(self) -> None:
-        path = str(self._source)
-        if self._tier == 2:
+        from akshi_mesh.features.agents.commands.dev_program import native_start
+
+        settings = self._grants()
+        if project := self._agent.project:
+            settings["native"] = native_start(self._session, project, self._name)
+        elif self._tier == 2:
             self._install()
-            self._node.call(
-                operations.develop, self._name, path, allow=self._allow, tier=2, mount=self.mounts
-            )
-        else:  # nodes of earlier releases do not know `tier`
-            self._node.call(operations.develop, self._name, path, allow=self._allow)
+            settings |= {"tier": 2, "mount": self._agent.mounts}
+        self._node.call(operations.develop, self._name, str(self._source), **settings)
 
     def _install(self) -> str:
         """Lock and install the libraries of tier 2 if they have changed. Return the code's CID."""
@@ -299,17 +345,23 @@ class DevLoop:
         if self._is_configured:
             spec = self._session.last_config().agent(self._name)
         else:
-            spec = spec_of(self._name, str(self._source), read_allowed(self._allow))
+            spec = spec_of(self._name, str(self._source), read_allowed(self._agent.allow))
         return install_code(self._session.home, with_new_limits(spec, 2)).cid
 
     def _reload(self) -> None:
         from akshi_mesh.features.agents.cid import file_cid
 
-        if self._is_configured:  # the user may have moved it to another tier meanwhile
-            with suppress(UsageError, UnknownAgent):  # the node reports these
-                self._tier = self._session.last_config().agent(self._name).tier
         spec = spec_of(self._name, str(self._source), {})
-        cid = self._install() if self._tier == 2 else file_cid(spec)
+        command = self._agent.project.command if self._agent.project else ()
+        if self._is_configured:  # the user may have changed its tier or command meanwhile
+            with suppress(UsageError, UnknownAgent):  # the node reports these
+                configured = self._session.last_config().agent(self._name)
+                self._tier = configured.tier
+                command = configured.command
+        if command:
+            cid = _program_cid(self._source, command)
+        else:
+            cid = self._install() if self._tier == 2 else file_cid(spec)
         with noting_compilation():
             self._node.call(operations.reload, self._name, cid=cid)
 
@@ -352,8 +404,13 @@ class DevLoop:
         return failure_of({**task, "why": task["why"].rpartition("\n")[2]})  # without the traceback
 
     def _note_advice(self, failure: str) -> None:
+        from akshi_mesh.authoring.editable import why_not_importable
         from akshi_mesh.features.agents.commands.library_advice import LibraryAdvice
 
+        if self._agent.project:
+            if remedy := why_not_importable(self._source, failure):
+                output.hint(remedy)
+            return
         configured = self._name if self._is_configured else ""
         LibraryAdvice(self._session, self._source, self._tier, configured).note(failure)
 
@@ -404,6 +461,15 @@ class DevLoop:
     def _print_failure(self, what: str, why: str) -> None:
         output.print_lines(f"{what}:")
         output.print_quoted(why)
+
+
+def _program_cid(folder: Path, command: tuple[str, ...]) -> str:
+    from sandbox.runtimes.native.folder import ProgramFolder
+
+    try:
+        return ProgramFolder(folder).cid(command)
+    except OSError as failure:  # such as an editor's temporary file, which is gone again
+        raise UsageError(f"could not read {failure.filename}: {failure.strerror}") from failure
 
 
 def print_log_line(line: LogLine, *, about: str = "") -> None:

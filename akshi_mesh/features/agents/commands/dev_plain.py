@@ -1,4 +1,6 @@
-"""`agents dev --plain`: run an agent in this process and forward its host calls to the node.
+"""`agents dev --plain`: run an agent outside the jail, and forward its host calls to the node.
+
+An agent of tier 1 runs in this process, and one of tier 2 in a child (`authoring/plain.py`).
 
 A proxy agent on the node makes each call as a separate task. Every call therefore passes the gate's
 allowlists, approvals and audit log, while `breakpoint()` works in the code under development. The
@@ -9,15 +11,17 @@ import json
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
 
+from akshi_mesh.authoring.plain import PlainAgent, developer_python
+from akshi_mesh.authoring.project import NativeProject
 from akshi_mesh.authoring.watch import TASK_POLL_S, FileWatch
 from akshi_mesh.cli import output
 from akshi_mesh.client import Client
-from akshi_mesh.errors import CommandFailed
+from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.task import operations as task_operations
@@ -45,29 +49,50 @@ def answer(task):
 
 
 def run_plain(
-    node: Client,
-    source: Path,
-    parts: Sequence[object],
-    *,
-    name: str,
-    allow: Sequence[str],
-    once: bool,
+    calls: "NodeCalls", source: Path, parts: Sequence[object], *, once: bool
 ) -> CommandFailed | None:
     """Run the agent in `source` in this process, now and after every save, until Ctrl-C."""
     sys.path.insert(0, str(SDK))
     host = import_module("akshi_testing")
     host.install()
-    host.use(NodeCalls(host, node, name))
-    with tempfile.TemporaryDirectory() as folder:
-        caller = Path(folder).resolve() / "caller.py"
-        caller.write_text(caller_of(node.call(node_operations.whoami)))
-        node.call(operations.develop, name, str(caller), allow=list(allow))
-        watch = FileWatch([source])
-        while True:
-            has_answered = _run_once(host, source, parts)
-            if once:
-                return None if has_answered else CommandFailed("the task failed")
-            watch.wait_changed()
+    host.use(_MockHost(host, calls))
+    calls.start()
+    watch = FileWatch([source])
+    while True:
+        has_answered = _run_once(host, source, parts)
+        if once:
+            return None if has_answered else CommandFailed("the task failed")
+        watch.wait_changed()
+
+
+def run_outside(
+    calls: "NodeCalls",
+    source: Path,
+    project: NativeProject | None,
+    parts: Sequence[dict[str, Any]],
+    watch: FileWatch | None,
+) -> CommandFailed | None:
+    """Run a tier 2 agent in the developer's environment: once, or after each change in `watch`."""
+    if project and project.a2a_port() is not None:
+        raise UsageError(
+            "--plain cannot run an A2A server, because other programs could connect to it; start "
+            "it yourself to debug it, or omit --plain"
+        )
+    agent = PlainAgent(source, developer_python(source), project.command if project else ())
+    output.note(
+        f"running without a jail, with {agent.python}: the agent has your files, environment "
+        "variables and network, and gets only this command's task"
+    )
+    while True:
+        began_s = time.perf_counter()
+        outcome = agent.run(parts, calls.owner, calls.call_or_log)
+        if outcome.failure is None:
+            _print_answer(outcome.parts, began_s)
+        else:
+            _print_failure(outcome.failure)
+        if watch is None:
+            return None if outcome.failure is None else CommandFailed("the task failed")
+        watch.wait_changed()
 
 
 def caller_of(owner: str) -> str:
@@ -87,33 +112,64 @@ def _run_once(host: Any, source: Path, parts: Sequence[object]) -> bool:
     try:
         answer = json.loads(host.run_agent(str(source), task))
     except host.Err as failed:
-        output.print_lines("failed:")
-        output.print_quoted(str(failed.value).removeprefix(BAD_INPUT_PREFIX))
+        _print_failure(str(failed.value))
     except Exception as bug:
         output.error_trace(bug)
     else:
-        output.print_lines(f"answer in {(time.perf_counter() - began_s) * 1_000:.0f} ms:")
-        result = answer["parts"] if isinstance(answer, dict) else answer
-        texts = [part["text"] for part in result if "text" in part]
-        data = [json.dumps(part["data"], ensure_ascii=False) for part in result if "data" in part]
-        output.print_quoted("\n".join(texts or data))
+        _print_answer(answer["parts"] if isinstance(answer, dict) else answer, began_s)
         return True
     return False
 
 
+def _print_answer(parts: Sequence[dict[str, Any]], began_s: float) -> None:
+    output.print_lines(f"answer in {(time.perf_counter() - began_s) * 1_000:.0f} ms:")
+    texts = [part["text"] for part in parts if "text" in part]
+    data = [json.dumps(part["data"], ensure_ascii=False) for part in parts if "data" in part]
+    output.print_quoted("\n".join(texts or data))
+
+
+def _print_failure(why: str) -> None:
+    output.print_lines("failed:")
+    output.print_quoted(why.removeprefix(BAD_INPUT_PREFIX))
+
+
 class NodeCalls:
-    """Forwards host function calls to a node, for an agent that runs in the CLI process.
+    """Forwards host function calls to a node, for an agent that runs outside it.
 
     Each call is sent as a task to the proxy agent `name`, which makes the call on the node.
+    `grants` holds the proxy's permissions, as arguments of `develop`.
     """
 
-    def __init__(self, host: Any, node: Client, name: str) -> None:
-        self._host = host  # the module `akshi_testing`
+    def __init__(self, node: Client, name: str, grants: Mapping[str, Any]) -> None:
+        self.owner = node.call(node_operations.whoami)
         self._node = node
         self._name = name
+        self._grants = grants
+        self._folder = tempfile.TemporaryDirectory()
+        self._is_started = False
 
-    def call(self, function: str, arguments: tuple[object, ...]) -> str:
-        """Call a host function and return its result. Raises `akshi_testing.Err` if refused."""
+    def start(self) -> None:
+        """Start the proxy, unless it runs. On a new node, this compiles the Python runtime."""
+        if not self._is_started:
+            caller = Path(self._folder.name).resolve() / "caller.py"
+            caller.write_text(caller_of(self.owner))
+            self._node.call(operations.develop, self._name, str(caller), **self._grants)
+            self._is_started = True
+
+    def close(self) -> None:
+        self._folder.cleanup()
+
+    def call_or_log(self, function: str, arguments: Sequence[object]) -> tuple[str, str]:
+        """Like `call`, but print a log line here, where the developer sees it."""
+        if function != "task.log":
+            return self.call(function, arguments)
+        level, text = arguments
+        output.print_wrapped(f"{level!s:<7} {text}")
+        return "ok", ""
+
+    def call(self, function: str, arguments: Sequence[object]) -> tuple[str, str]:
+        """Call a host function. Return "ok" and its result, or a fault's code and reason."""
+        self.start()
         request = json.dumps([function, arguments])
         task = self._node.call(task_operations.send, f"self/{self._name}", request)
         last_reason = ""
@@ -131,7 +187,19 @@ class NodeCalls:
             for line in self._node.call(operations.logs, self._name, task=task["id"]):
                 if line.kind == "warning":
                     output.print_wrapped(f"warning {line.text}")
+        return code.replace("_", "-").lower(), str(answer)
+
+
+class _MockHost:
+    """Takes the place of the mock host in the module `host`, which is `akshi_testing`."""
+
+    def __init__(self, host: Any, calls: NodeCalls) -> None:
+        self._host = host
+        self._calls = calls
+
+    def call(self, function: str, arguments: tuple[object, ...]) -> str:
+        """Call a host function and return its result. Raises `akshi_testing.Err` if refused."""
+        code, answer = self._calls.call(function, arguments)
         if code != "ok":
-            refusal = self._host.Refusal(code.replace("_", "-").lower(), answer)
-            raise self._host.Err(refusal)
-        return str(answer)
+            raise self._host.Err(self._host.Refusal(code, answer))
+        return answer

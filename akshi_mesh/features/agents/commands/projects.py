@@ -15,7 +15,6 @@ from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.agents.commands.dev import (
     MountOption,
     PythonTierOption,
-    refuse_plain,
     sample_folders,
 )
 
@@ -58,7 +57,8 @@ def run_pytest(
     sys.path.insert(0, str(SDK))  # ahead of any other copy
     jail = JailedAgents(mock_host(), needs_jail=trial_needs_jail(trial_minimum(session)))
     if tier == 2:
-        refuse_plain(plain)
+        if plain:
+            raise UsageError("the libraries of tier 2 only run in the jail; omit --plain")
         require_jail(session.last_config())
         jail = RunnerAgents(mock_host(), session.home, mounts)
     try:
