@@ -5,6 +5,7 @@ A float counts as its shortest decimal spelling, so 0.1 + 0.2 is 0.3.
 
 import math
 import re
+from collections.abc import Callable
 from dataclasses import dataclass
 from decimal import MAX_PREC, Context, Decimal
 from enum import IntEnum
@@ -56,9 +57,9 @@ class Total:
     exact: Decimal = Decimal(0)
     form: Form = Form.INTEGER
 
-    def add(self, value: object) -> bool:
+    def add(self, value: object, parse: Callable[[object], Decimal | None] = decimal_of) -> bool:
         """Add `value` if it is a number or decimal text, and return whether it is."""
-        number = decimal_of(value)
+        number = parse(value)
         if number is None:
             return False
         self.exact = _EXACT.add(self.exact, number)

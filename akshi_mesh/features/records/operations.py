@@ -78,6 +78,32 @@ class RecordUpdate(UpdateFields):
     files: NotRequired[dict[str, FileSource] | None]
 
 
+class FoundPage(TypedDict):
+    """A page of `find`. Only a null `after` marks the last. All pages have the same `position`."""
+
+    records: list[RecordInfo]
+    after: str | None
+    position: str
+    notes: list[Note]
+    notices: NotRequired[list[Note]]
+
+
+class RecordCount(TypedDict):
+    """The number of records that match."""
+
+    count: int
+    notes: list[Note]
+    notices: NotRequired[list[Note]]
+
+
+class RecordSum(TypedDict):
+    """A total. It is decimal text if any term is, or else a float if any term is."""
+
+    sum: int | float | str
+    notes: list[Note]
+    notices: NotRequired[list[Note]]
+
+
 class WriteInfo(TypedDict):
     """The fields and the patches that a call wrote. Both are empty if it changed nothing.
 
@@ -212,6 +238,73 @@ async def list_(
             journal, where or {}, order_by, unsynced, conflicts=conflicts, redaction=redaction
         )
         return (await records.lister.page(query, after, limit)).info()
+
+
+@operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
+async def find(
+    records: "RecordService",
+    caller: Caller,
+    journal: str,
+    conditions: Sequence[Any] = (),
+    *,
+    order_by: str = "",
+    limit: int = 50,
+    after: str | None = None,
+    defaults: dict[str, Any] | None = None,
+    nullable: Sequence[str] = (),
+) -> FoundPage:
+    """Return a page of the records that meet all `conditions`, such as ``["qty", "<", 5]``.
+
+    The operators are ``== < <= > >= in prefix has``. `order_by` is a field, or ``-price`` for
+    descending order. `defaults` has the values that stand for missing or null fields. In the fields
+    that `nullable` names, null stays null.
+    """
+    from sync.records.conditions import Query
+
+    caller.check_journal(journal)
+    query = Query.of(journal, conditions, order_by=order_by, defaults=defaults, nullable=nullable)
+    async with records.journals.turn_of(caller.client):
+        redaction = records.journals.redaction_for(caller)
+        return (await records.queries.find(query, redaction, limit=limit, after=after)).page
+
+
+@operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
+async def count(
+    records: "RecordService",
+    caller: Caller,
+    journal: str,
+    conditions: Sequence[Any] = (),
+    *,
+    defaults: dict[str, Any] | None = None,
+    nullable: Sequence[str] = (),
+) -> RecordCount:
+    """Count the records that meet all `conditions`, which are those of `find`."""
+    from sync.records.conditions import Query
+
+    caller.check_journal(journal)
+    query = Query.of(journal, conditions, defaults=defaults, nullable=nullable)
+    async with records.journals.turn_of(caller.client):
+        return await records.queries.count(query, records.journals.redaction_for(caller))
+
+
+@operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
+async def sum_(
+    records: "RecordService",
+    caller: Caller,
+    journal: str,
+    field: str,
+    conditions: Sequence[Any] = (),
+    *,
+    defaults: dict[str, Any] | None = None,
+    nullable: Sequence[str] = (),
+) -> RecordSum:
+    """Add up `field` exactly, over the records that meet all `conditions` of `find`."""
+    from sync.records.conditions import Query
+
+    caller.check_journal(journal)
+    query = Query.of(journal, conditions, defaults=defaults, nullable=nullable)
+    async with records.journals.turn_of(caller.client):
+        return await records.queries.sum(query, field, records.journals.redaction_for(caller))
 
 
 @operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)

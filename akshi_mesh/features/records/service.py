@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from akshi_mesh.context.stopped_node import StoppedNode
     from akshi_mesh.features.records.listing import RecordLists
     from akshi_mesh.features.records.operations import RecordInfo
+    from akshi_mesh.features.records.querying import RecordQueries
     from akshi_mesh.features.records.reading import RecordReads
     from akshi_mesh.features.records.writing import RecordWrites
     from sync.records.changes import FieldValues
@@ -69,6 +70,12 @@ class RecordService:
         from akshi_mesh.features.records.listing import RecordLists
 
         return RecordLists(self)
+
+    @cached_property
+    def queries(self) -> RecordQueries:
+        from akshi_mesh.features.records.querying import RecordQueries
+
+        return RecordQueries(self)
 
     @cached_property
     def writer(self) -> RecordWrites:

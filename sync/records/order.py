@@ -1,0 +1,106 @@
+"""Map a JSON value to bytes that sort as a user expects. Spec: docs/spec/queries.md.
+
+JSON has no decimals or dates, so programs store them as text. If such text sorted as text, "9.50"
+would follow "25.00", and each query would have to name the types of its fields. So a value's class
+follows from the value alone, and is the first byte of its key.
+
+A key loses information: "Émile" and "emile" have the same one, and so do "9.50" and 9.5. Keys
+decide ranges and the order, but not equality.
+"""
+
+import re
+import unicodedata
+from datetime import datetime
+from decimal import Decimal
+from typing import Final
+
+from sync.journal.content import canonical_json
+
+KEY_CHARS: Final = 200  # an index and a cursor hold the key, so only the start of a text counts
+
+NULL: Final = b"\x01"
+BOOLEAN: Final = b"\x02"
+NUMBER: Final = b"\x03"
+INSTANT: Final = b"\x04"
+TEXT: Final = b"\x05"
+CONTAINER: Final = b"\x06"
+
+# An exponent needs its sign, as Python's `Decimal` writes it, so that "12e45" stays an identifier.
+_DECIMAL: Final = re.compile(r"-?[0-9]+(?:\.[0-9]+)?(?:[eE][+-][0-9]{1,4})?")
+_INSTANT: Final = re.compile(
+    r"([0-9]{4})-([0-9]{2})-([0-9]{2})"
+    r"(?:[T ]([0-9]{2}):([0-9]{2})(?::([0-9]{2})(?:\.([0-9]{1,9}))?)?"
+    r"(?:Z|([+-])([01][0-9]|2[0-3]):?([0-5][0-9]))?)?"
+)
+_EXPONENT_BIAS: Final = 1 << 15
+_INVERTED: Final = bytes(range(255, -1, -1))
+# Other combining marks are vowels or change a consonant, as in Hindi and Japanese, so they stay.
+# Unicode does not decompose a letter with a stroke.
+_UNACCENTED: Final = dict.fromkeys(range(0x300, 0x370)) | str.maketrans("øłđħ\u0131", "oldhi")
+
+
+def order_key(value: object) -> bytes:
+    """Return the key of a JSON value.
+
+    >>> sorted(["Zed", 25, "Émile", "9.50", None, "2030-01-31"], key=order_key)
+    [None, '9.50', 25, '2030-01-31', 'Émile', 'Zed']
+    """
+    if value is None:
+        return NULL
+    if isinstance(value, bool):
+        return BOOLEAN + bytes([value])
+    if (number := number_of(value)) is not None:
+        return NUMBER + _number_bytes(number)
+    if isinstance(value, str):
+        return _instant_key(value) or text_key(value)
+    return CONTAINER + canonical_json(value)[:KEY_CHARS].encode()
+
+
+def text_key(text: str) -> bytes:
+    """Return the key that `text` has as text, even if it spells a number or a date."""
+    return TEXT + fold(text)[:KEY_CHARS].encode()
+
+
+def fold(text: str) -> str:
+    """Return `text` without case and accents."""
+    if text.isascii():
+        return text.lower()
+    caseless = unicodedata.normalize("NFKD", text).casefold()
+    return unicodedata.normalize("NFKD", caseless).translate(_UNACCENTED)
+
+
+def number_of(value: object) -> Decimal | None:
+    """Return the value of a number or of decimal text. A float counts as its digits in JSON."""
+    if isinstance(value, str):
+        return Decimal(value) if len(value) <= KEY_CHARS and _DECIMAL.fullmatch(value) else None
+    if isinstance(value, int | float) and not isinstance(value, bool):
+        return Decimal(repr(value))
+    return None
+
+
+def _number_bytes(number: Decimal) -> bytes:
+    """Encode the sign, the exponent of the first digit, and the digits without trailing zeros."""
+    if not number:
+        return b"\x02"
+    digits = f"{number:e}".partition("e")[0].lstrip("-").replace(".", "").rstrip("0").encode()
+    magnitude = (number.adjusted() + _EXPONENT_BIAS).to_bytes(2) + digits
+    if not number.is_signed():
+        return b"\x03" + magnitude
+    # The last byte puts -1.2 after -1.25 and -1.205, because it exceeds every inverted digit.
+    return b"\x01" + magnitude.translate(_INVERTED) + b"\xff"
+
+
+def _instant_key(text: str) -> bytes | None:
+    match = _INSTANT.fullmatch(text)
+    if match is None:
+        return None
+    *parts, fraction, sign, offset_hours, offset_minutes = match.groups("0")
+    year, month, day, hour, minute, second = map(int, parts)
+    try:
+        days = datetime(year, month, day, hour, minute, second).toordinal()
+    except ValueError:
+        return None
+    offset_s = 3_600 * int(offset_hours) + 60 * int(offset_minutes)
+    utc_s = 86_400 * days + 3_600 * hour + 60 * minute + second
+    utc_s += offset_s if sign == "-" else -offset_s
+    return INSTANT + utc_s.to_bytes(5) + int(fraction.ljust(9, "0")).to_bytes(4)
