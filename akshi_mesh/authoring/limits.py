@@ -22,12 +22,26 @@ NEW_LIMITS: Final = {"memory_mb": NEW_MEMORY_MB, "fuel": NEW_FUEL}
 # In tier 2, memory counts once it is reserved, and pandas, polars and onnxruntime reserve several
 # times what they use.
 RUNNER_LIMITS: Final = {"memory_mb": 2_048}
+# joblib passes arrays to its workers through /tmp. Only the space in use takes memory.
+NEW_SCRATCH_MB: Final = 256
 
 
-def write_new_limits(edit: "ConfigEdit", name: str, tier: int = 1) -> None:
-    """Set the default memory and CPU (fuel) limits of a newly added Python agent in `edit`."""
+def write_new_limits(
+    edit: "ConfigEdit", name: str, tier: int = 1, *, is_deployed: bool = False
+) -> None:
+    """Set the default limits of a newly added Python agent in `edit`.
+
+    A deployed agent gets no more scratch space than the default, because nobody approves that.
+    """
     limits = RUNNER_LIMITS if tier == 2 else NEW_LIMITS
+    if tier == 2 and not is_deployed:
+        limits = limits | {"scratch_mb": NEW_SCRATCH_MB}
     edit.set((*edit.agent(name), "default_limits"), limits, inline=True)
+
+
+def write_new_scratch(edit: "ConfigEdit", name: str) -> None:
+    """Set the default scratch space of a newly added agent that has a `command` in `edit`."""
+    edit.set((*edit.agent(name), "default_limits"), {"scratch_mb": NEW_SCRATCH_MB}, inline=True)
 
 
 def with_new_limits(spec: AgentSpec, tier: int = 1) -> AgentSpec:
@@ -37,7 +51,8 @@ def with_new_limits(spec: AgentSpec, tier: int = 1) -> AgentSpec:
     """
     if tier == 2:
         memory_mb = RUNNER_LIMITS["memory_mb"]
-        return replace(spec, tier=2, memory_mb=memory_mb, wall_clock_s=NATIVE_WALL_CLOCK_S)
+        spec = replace(spec, tier=2, memory_mb=memory_mb, wall_clock_s=NATIVE_WALL_CLOCK_S)
+        return replace(spec, scratch_mb=NEW_SCRATCH_MB)
     if not spec.source:
         return spec
     return replace(spec, memory_mb=NEW_MEMORY_MB, fuel=NEW_FUEL, renews_fuel=True)

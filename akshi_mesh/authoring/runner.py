@@ -49,7 +49,7 @@ def require_jail(config: Config) -> None:
     jail = probe()
     if jail.level != "full":
         why = f"this machine cannot run tier 2: {jail.why}"
-        raise UsageError(why, hint=jail.remedy or "akshi-node doctor")
+        raise UsageError(why, hint=jail.hint)
 
 
 def requirement_files(source: Path) -> list[Path]:

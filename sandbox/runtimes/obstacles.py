@@ -25,6 +25,15 @@ class Obstacle(NamedTuple):
     remedy: str
 
 
+def _sysctl(name: str, value: int) -> str:
+    """Return the commands that change a kernel setting now, and after each reboot."""
+    file = f"/etc/sysctl.d/90-{name.partition('.')[2]}.conf"
+    return f"echo {name}={value} | sudo tee {file} && sudo sysctl -p {file}"
+
+
+DEVELOP_WITHOUT_JAIL: Final = (
+    "to develop your own agent without a jail: akshi-node agents dev --tier 2 --plain SOURCE"
+)
 _DOCKER: Final = "--security-opt seccomp=unconfined --security-opt apparmor=unconfined"
 _APPARMOR: Final = Obstacle(
     "AppArmor restricts user namespaces for programs without a profile",
@@ -36,11 +45,11 @@ _SELINUX: Final = Obstacle(
     "find the rule with sudo ausearch -m avc -ts recent, or run the node as an unconfined user",
 )
 _LIMIT: Final = Obstacle(
-    "the namespace limit is 0 or has been reached", "sudo sysctl user.max_user_namespaces=16384"
+    "the namespace limit is 0 or has been reached", _sysctl("user.max_user_namespaces", 16_384)
 )
 _SWITCH: Final = Obstacle(
     "unprivileged user namespaces are disabled",
-    "sudo sysctl kernel.unprivileged_userns_clone=1",
+    _sysctl("kernel.unprivileged_userns_clone", 1),
 )
 _FILTER: Final = Obstacle(
     "a seccomp filter on the node blocks namespaces",
@@ -101,10 +110,7 @@ def of_landlock() -> Obstacle:
     """Explain why Landlock is unavailable to this process."""
     number = landlock.failure()
     if number == errno.EOPNOTSUPP:
-        return Obstacle(
-            "no landlock: it was disabled at boot",
-            "add landlock to lsm= on the kernel command line, and reboot",
-        )
+        return Obstacle("no landlock: it was disabled at boot", _enable_landlock())
     if tuple(map(int, re.findall(r"\d+", platform.release())[:2])) < _LANDLOCK_LINUX:
         return Obstacle("no landlock: this kernel is too old", "boot Linux 5.13 or newer")
     if number == errno.EPERM:
@@ -117,6 +123,22 @@ def of_landlock() -> Obstacle:
         "no landlock: this kernel was built without it",
         f"use a kernel with CONFIG_SECURITY_LANDLOCK{engine}",
     )
+
+
+def _enable_landlock() -> str:
+    """Return how to boot with Landlock. `lsm=` replaces the list, so it must repeat the others."""
+    active = _text("sys/kernel/security/lsm")
+    if not re.fullmatch(r"[a-z0-9_,]+", active):
+        return "add landlock to lsm= on the kernel command line, and reboot"
+    option = f"lsm=landlock,{active}"
+    if os.path.exists(ROOT / "usr/sbin/grubby"):  # noqa: PTH110 - no EACCES
+        return f"sudo grubby --update-kernel=ALL --args={option}, and reboot"
+    if os.path.exists(ROOT / "usr/sbin/update-grub"):  # noqa: PTH110
+        return (
+            f"""echo 'GRUB_CMDLINE_LINUX="$GRUB_CMDLINE_LINUX {option}"' | """
+            "sudo tee -a /etc/default/grub && sudo update-grub, and reboot"
+        )
+    return f"add {option} to the kernel command line, and reboot"
 
 
 def has_apparmor_restriction() -> bool:

@@ -193,6 +193,8 @@ def _components(config: "Config", host: "HostReport") -> "IsolationInfo":
 
 def _programs(agents: "Sequence[AgentSpec]", host: "HostReport") -> "IsolationInfo":
     """Return the isolation available for native programs (tier 2), and whether `agents` can run."""
+    from sandbox.runtimes.obstacles import DEVELOP_WITHOUT_JAIL
+
     found = host.programs
     remedies = [found.remedy] if found.remedy else []
     has_servers = any(server.argv for agent in agents for server in agent.mcp_servers)
@@ -202,6 +204,8 @@ def _programs(agents: "Sequence[AgentSpec]", host: "HostReport") -> "IsolationIn
         remedies.append("run MCP servers on another machine, and configure them by url")
         if has_servers:
             why += "; local MCP servers cannot run"
+    if found.level != "full":
+        remedies.append(DEVELOP_WITHOUT_JAIL)
     return {
         "tier": 2,
         "kind": "programs",

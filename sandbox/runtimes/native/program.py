@@ -58,6 +58,11 @@ class NativeJail:
     remedy: str = ""  # how to get a better level
     has_user_namespaces: bool = False
 
+    @property
+    def hint(self) -> str:
+        """What the owner of a host without tier 2 can do."""
+        return f"{self.remedy or 'akshi-node doctor'}; or, {obstacles.DEVELOP_WITHOUT_JAIL}"
+
 
 def probe(command: Sequence[str] = COMMAND) -> NativeJail:
     """Run the jail launcher `command` to find out how well this host can sandbox programs.

@@ -165,7 +165,10 @@ class NativeRuntime:
             why = (
                 f"tier {image.tier} needs namespaces, landlock and seccomp; here: {self._jail.why}"
             )
-            raise JailMissing(why=why)
+            # A task's failure has only the message, so that names the remedy too.
+            missing = JailMissing(why="; ".join(filter(None, (why, self._jail.remedy))))
+            missing.hint = self._jail.hint
+            raise missing
         if image.speaks_acp and not self._has_workspace_jail:
             if obstacle := await trio.to_thread.run_sync(workspace_jail.probe, self.command):
                 why = f"the workspace jail is unavailable: {obstacle.why}; {obstacle.remedy}"

@@ -11,10 +11,13 @@ import textwrap
 import pytest
 import trio
 
+from sandbox.errors import JailMissing
 from sandbox.kernel import machine_cpus
 from sandbox.ports import AttemptCompleted, AttemptFailed
-from sandbox.runtimes.native.program import COMMAND
+from sandbox.runtimes.native.program import COMMAND, NativeJail
+from sandbox.runtimes.native.runtime import NativeRuntime
 from tests.attacks.jail_helpers import SYSTEM_PYTHON
+from tests.sandbox.fakes import FakeNode
 from tests.sandbox.runtimes.native_world import (  # noqa: F401
     Clerk,
     clerk,
@@ -69,6 +72,15 @@ async def test_machine_files_describe_the_agents_limits_and_not_the_host(clerk, 
     assert set(sizes_kb.values()) == {"0", str(200 << 10)}
     assert re.fullmatch(r"(max|\d+00000) 100000\n", files.pop("/sys/fs/cgroup/cpu.max"))
     assert files == {"/proc/self/cgroup": "0::/\n", "/sys/fs/cgroup/memory.max": f"{200 << 20}\n"}
+
+
+async def test_agent_that_cannot_be_jailed_gets_this_machines_remedy(folder):
+    found = NativeJail("no-namespaces", "the limit is 0", remedy="sudo raise-the-limit")
+    runtime = NativeRuntime(lines=FakeNode(), find_jail=lambda: found)
+    image = await runtime.prepare(native(folder, ""))
+    with pytest.raises(JailMissing, match="sudo raise-the-limit") as raised:
+        await runtime.start(image, None)
+    assert "agents dev --tier 2 --plain" in raised.value.hint
 
 
 async def test_threads_follow_the_nodes_cpu_quota(host, folder, monkeypatch):

@@ -11,7 +11,7 @@ from typing import Any
 
 import trio
 
-from akshi_mesh.authoring.limits import with_new_limits, write_new_limits
+from akshi_mesh.authoring.limits import with_new_limits, write_new_limits, write_new_scratch
 from akshi_mesh.authoring.specs import spec_of
 from akshi_mesh.config.load import placed
 from akshi_mesh.errors import UsageError
@@ -90,6 +90,8 @@ def from_file(
     if spec.is_own_python:
         write_new_limits(edit, name, spec.tier)
         spec = with_new_limits(spec, spec.tier)
+    elif spec.command and not spec.workspace:
+        write_new_scratch(edit, name)
     edit.set((*edit.agent(name), "drop_unneeded_headers"), True)
     if terms.budget is not None:
         edit.set((*edit.agent(name), "spend", "daily"), read_budget(terms.budget))

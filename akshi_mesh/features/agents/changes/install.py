@@ -241,7 +241,7 @@ def _write_tier(
     edit.set((*agent, "tier"), tier)
     edit.remove((*agent, "default_limits"))
     if tier == 2 or has_new_limits:
-        write_new_limits(edit, name, tier)
+        write_new_limits(edit, name, tier, is_deployed=not has_new_limits)
 
 
 def _require_consent(tier: int, terms: Terms, old: AgentSpec | None) -> None:

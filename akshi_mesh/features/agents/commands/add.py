@@ -21,7 +21,7 @@ from akshi_mesh.authoring.libraries import (
     install_libraries,
     make_environment,
 )
-from akshi_mesh.authoring.limits import with_new_limits
+from akshi_mesh.authoring.limits import NEW_SCRATCH_MB, with_new_limits
 from akshi_mesh.authoring.outline import parsable
 from akshi_mesh.authoring.project import NativeProject
 from akshi_mesh.authoring.requirements import read_text, script_requirements
@@ -256,6 +256,7 @@ def _test_run(
     allowed: Allowed = {Capability.INFERENCE: ()}
     edit = ConfigEdit(config_path(session))
     spec = with_agent(edit, choices.name, project.folder, allowed, **native, **given)
+    spec = replace(spec, scratch_mb=NEW_SCRATCH_MB)
     hidden = [str(session.home.path)]
     is_server = project.a2a_port() is not None
     return try_program(spec, hidden=hidden, is_server=is_server, gets=read_allowed(choices.allow))

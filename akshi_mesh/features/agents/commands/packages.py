@@ -32,7 +32,7 @@ from akshi_mesh.process.uploads import Uploads
 from identity.files import replace_file
 from identity.keys import SignedFormat
 from identity.trust import Capability
-from sandbox.agent_spec import FUEL_DEFAULT, AgentSpec
+from sandbox.agent_spec import FUEL_DEFAULT, SCRATCH_MB, AgentSpec
 from sandbox.runtimes.files import read_file
 
 SUFFIX: Final = ".akshi"
@@ -102,6 +102,11 @@ def _note_limits(spec: AgentSpec, wishes: AgentWishes) -> None:
         output.note(
             f"{spec.name} has {spec.memory_mb} MiB of memory here, but only {given_mb} "
             f"MiB when deployed; if it needs more, pack it with --memory {spec.memory_mb}"
+        )
+    if spec.uses_runner and spec.scratch_mb > SCRATCH_MB:
+        output.note(
+            f"{spec.name} has {spec.scratch_mb} MiB of scratch space here, but only {SCRATCH_MB} "
+            "MiB when deployed; each node's owner can raise scratch_mb in [agents.limits]"
         )
     if not spec.uses_runner and "fuel" not in wishes.limits and spec.fuel > FUEL_DEFAULT:
         output.note(

@@ -189,7 +189,8 @@ def manifest_of(
     daily = str(spec.spend.daily) if spec.spend else ""
     files = listed(contents.files)
     limits = {key: math.ceil(value) for key, value in written.get("limits", {}).items()}
-    limits.pop("database_mb", None)  # disk usage is up to each node's owner
+    for key in ("database_mb", "scratch_mb"):  # storage is up to each node's owner
+        limits.pop(key, None)
     if limits.get("memory_mb", 0) >= given_memory_mb(spec):
         del limits["memory_mb"]
     if memory_mb is not None:
@@ -225,7 +226,9 @@ def not_packed(spec: AgentSpec, written: Mapping[str, Any], *, has_memory: bool)
     if not has_memory and written.get("limits", {}).get("memory_mb", 0) > given_memory_mb(spec):
         found.append(f"memory_mb = {spec.memory_mb}")
     new_limits = RUNNER_LIMITS if spec.uses_runner else NEW_LIMITS
-    if written.get("default_limits", new_limits) != new_limits:  # `agents add` writes those again
+    defaults = dict(written.get("default_limits", new_limits))
+    defaults.pop("scratch_mb", None)  # `agents pack` has its own note for this
+    if defaults != new_limits:  # `agents add` writes those again
         found.append("its default_limits")
     if spec.spend and len(written.get("spend", {})) > 1:
         found.append("everything in [agents.spend] except the daily budget")

@@ -122,7 +122,7 @@ def test_refusal_of_a_library_gives_the_whole_command(node, tmp_path, wheels):
 
     assert run(hint_of(errors))[0] == 0
     agent = written(node, "mason")
-    assert (agent["tier"], agent["default_limits"]) == (2, RUNNER_LIMITS)
+    assert (agent["tier"], agent["default_limits"]) == (2, RUNNER_LIMITS | {"scratch_mb": 256})
     assert agent["capabilities"] == {"journal": True, "database": True}
     assert node.ask("self/mason", "hello")["text"] == "hello"
     (facts,) = node.must("agents", "inspect", "my agent.py", "--json").objects
@@ -178,6 +178,7 @@ def test_silent_command_is_added_with_a_warning(node, tmp_path):
     done = node.must("agents", "add", "silent.py", *TIER_2, "--command", "python3 silent.py")
     assert "every answer would be empty; define `answer`" in done.err
     assert written(node, "silent")["command"] == ["python3", "silent.py"]
+    assert written(node, "silent")["default_limits"] == {"scratch_mb": 256}
 
 
 def test_sdk_agent_is_a_program_in_tier_3_with_a_warning(node):
@@ -242,6 +243,7 @@ def test_user_without_namespaces_gets_the_remedy_and_downloads_nothing(without_n
         assert done.returncode == 2, done
         assert "cannot run tier 2" in done.stderr
         assert "user.max_user_namespaces" in hint_of(done.stderr)
+        assert "agents dev --tier 2 --plain" in hint_of(done.stderr)
     assert "to use numpy" in done.stderr
 
 

@@ -143,6 +143,21 @@ def test_pth_file_runs_only_in_the_jail(bob, wheels, tmp_path):
     assert not mark.exists()
 
 
+def test_scratch_mb_changes_without_approval_and_stays_out_of_packages(bob, tmp_path):
+    source = "import shutil\ndef answer(task): return str(shutil.disk_usage('/tmp').total >> 20)"
+    (main := agent_needing(tmp_path)).write_text(source)
+    bob.must("agents", "add", str(main), "--name", "roomy", "--tier", "2", "--no-trial")
+    assert answer(bob, "roomy") == "256"
+    with bob.process.config.open("a") as config:
+        config.write("\n[agents.limits]\nscratch_mb = 300\n")
+    bob.must("reload")
+    assert answer(bob, "roomy") == "300"
+    file = tmp_path / "roomy.akshi"
+    packed = bob.must("agents", "pack", "roomy", "--out", str(file))
+    assert "300 MiB of scratch space here, but only 64 MiB when deployed" in packed.err
+    assert read_package(file.read_bytes()).manifest.limits is None
+
+
 def test_rollback_restores_the_tier_of_local_source(bob, tmp_path):
     bob.must("agents", "add", str(agent_needing(tmp_path)), "--name", "own", "--tier", "2")
     signer = str(Did(AUTHOR.public_key))
@@ -151,7 +166,7 @@ def test_rollback_restores_the_tier_of_local_source(bob, tmp_path):
     bob.must(*update, "--tier", "1")
     assert section(bob, "own")["default_limits"]["memory_mb"] == 256
     assert "now runs in tier 2" in bob.must("agents", "rollback", "own").err
-    assert section(bob, "own")["default_limits"] == {"memory_mb": 2_048}
+    assert section(bob, "own")["default_limits"] == {"memory_mb": 2_048, "scratch_mb": 256}
     assert answer(bob, "own") == "hi"
 
 

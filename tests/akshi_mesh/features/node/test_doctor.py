@@ -66,6 +66,7 @@ def test_doctor_detects_ubuntu_apparmor_userns_restriction(root: Path) -> None:
     assert "AppArmor restricts user namespaces" in found["programs"]["why"]
     assert "sudo apparmor_parser -r" in found["programs"]["why"]
     assert "cannot run" not in found["programs"]["why"]
+    assert "agents dev --tier 2 --plain" in found["programs"]["why"]
 
 
 def test_startup_in_docker_logs_required_options(root: Path, tmp_path: Path) -> None:
@@ -147,6 +148,26 @@ def test_each_cause_of_missing_landlock_has_specific_hint(
     monkeypatch.setattr(platform, "release", lambda: release)
     monkeypatch.setattr(landlock, "failure", lambda: error)
     assert said in obstacles.of_landlock().remedy
+
+
+@pytest.mark.parametrize(
+    ("tool", "command"),
+    [
+        ("usr/sbin/grubby", "sudo grubby --update-kernel=ALL --args=lsm=landlock,capability,bpf"),
+        (
+            "usr/sbin/update-grub",
+            """echo 'GRUB_CMDLINE_LINUX="$GRUB_CMDLINE_LINUX lsm=landlock,capability,bpf"' | """,
+        ),
+        ("other", "add lsm=landlock,capability,bpf to the kernel command line"),
+    ],
+)
+def test_hint_for_disabled_landlock_keeps_the_other_security_modules(
+    root, monkeypatch, tool, command
+) -> None:
+    with_settings(root, {"sys/kernel/security/lsm": "capability,bpf", tool: ""})
+    monkeypatch.setattr(obstacles, "ROOT", root)
+    monkeypatch.setattr(landlock, "failure", lambda: errno.EOPNOTSUPP)
+    assert obstacles.of_landlock().remedy.startswith(command)
 
 
 def test_old_landlock_abi_cannot_replace_namespaces(monkeypatch: pytest.MonkeyPatch) -> None:
