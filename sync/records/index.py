@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from sync.errors import RecordRefused
 from sync.journal.content import PATCH_MARK
-from sync.journal.entry import Entry, EntryPlace
+from sync.journal.entry import Entry, EntryPlace, wall_of
 from sync.journal.feed import JournalFeed, Position
 from sync.records.changes import FieldValues, is_id
 from sync.records.merge import RECORD_BYTES_MAX, MergedRecord, PlacedPatch
@@ -119,7 +119,8 @@ class RecordIndex:
             size_bytes += len(data)
             after = arrival
             if is_id(record_id) and (patch := Patch.parse(Entry.field_of(data, "text"))):
-                patches.append(PlacedPatch(log.hex(), seq, patch.dated(Entry.time_of(data))))
+                at_ms = wall_of(Entry.time_of(data))
+                patches.append(PlacedPatch(log.hex(), seq, patch.dated(at_ms)))
             else:
                 malformed += 1
         return PatchPage(patches, malformed, after, has_more=False)
