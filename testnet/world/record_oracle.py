@@ -7,9 +7,12 @@ from sync.records.changes import OLDER_MAX, FieldValues
 from sync.records.merge import MergedRecord
 from sync.records.patch import DELETED, FALSE, FieldValue
 from testnet.world import stored
+from testnet.world.counter_oracle import CounterOracle
 from testnet.world.oracle import Oracle
 from testnet.world.site import ORDERS, Site
 
+COUNTER = "qty"
+SET = "tags"
 Places = frozenset[EntryPlace]
 
 
@@ -29,6 +32,9 @@ class RecordOracle:
     oracle: Oracle
     id: str
     fields: dict[str, dict[EntryPlace, IntendedWrite]] = field(default_factory=dict)
+    totals: dict[str, CounterOracle] = field(
+        default_factory=lambda: {name: CounterOracle(name) for name in (COUNTER, SET)}
+    )
     _views: dict[Places, object] = field(default_factory=dict)
 
     def held(self, site: Site) -> Places:
@@ -66,8 +72,16 @@ class RecordOracle:
                 # A patch names a limited number of logs, so a long gap may show a false conflict.
                 if len({old.log for old in write.ancestors}) <= OLDER_MAX:
                     check(write.had.isdisjoint(shown), f"{where} has a false conflict")
+        for name, total in self.totals.items():
+            fault = total.fault(record, as_merged(held))
+            check(not fault, f"{name} of {self.id} on {site.name} has {fault}")
         sql = "SELECT value, version, has_conflicts FROM journal_records WHERE id = ?"
         listed = site.disk.row(sql, (self.id,)) or (None, "", False)
         view = (listed, record.version, record.winners(), record.conflicts())
         is_same = self._views.setdefault(held, view) == view
         check(is_same, f"{site.name} merged the same patches of {self.id} differently")
+
+
+def as_merged(places: Places) -> list[tuple[str, int]]:
+    """Return places as the merge spells them."""
+    return [(place.log.hex(), place.seq) for place in places]

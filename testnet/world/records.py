@@ -1,23 +1,26 @@
 """With `Plan.records`, each node reads and writes the records of `ORDERS`, and erases own patches.
 
-The first node also erases whole records. The index, the planning of writes and the erasures are the
-real code. This module stands in for `RecordService`, and lets other events run between its steps.
+Each record has plain fields, a counter and a set. The first node also erases whole records. The
+index, the planning of writes and the erasures are the real code. This module stands in for
+`RecordService`, and lets other events run between its steps.
 """
 
 from collections import Counter
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from sync.errors import RecordRefused
 from sync.journal.content import PATCH_MARK
-from sync.journal.entry import EntryPlace
-from sync.records.changes import FieldValues
+from sync.journal.entry import Entry, EntryPlace, wall_of
+from sync.records.changes import FieldValues, checked_operations, checked_values
 from sync.records.index import RecordIndex, Steps, finish
 from sync.records.merge import MergedRecord
-from sync.records.patch import DELETE, DELETED, ERASE, FALSE, FieldValue, Patch
-from sync.records.writing import ChangeRequest, patches_for, plan_writes
-from testnet.world.record_oracle import RecordOracle
+from sync.records.patch import DELETE, DELETED, ERASE, FALSE, RESET, FieldValue, Patch
+from sync.records.writing import ChangeRequest, PlannedWrite, patches_for, plan_writes
+from testnet.world import stored
+from testnet.world.counter_oracle import Verb
+from testnet.world.record_oracle import COUNTER, SET, RecordOracle, as_merged
 from testnet.world.site import ORDERS, Site
 
 if TYPE_CHECKING:
@@ -25,6 +28,8 @@ if TYPE_CHECKING:
     from testnet.world.world import World
 
 FIELDS = ("status", "due", "note")
+AMOUNTS = (-2, 1, 5, 0.1, "2.50")
+MEMBERS = "uvwx"
 IN_USE = 2  # so few records that edits collide
 PAUSE_S = 0.4  # Maximum time between steps. It keeps a node below the daily limit of erasures.
 
@@ -76,6 +81,9 @@ class SimulatedRecords:
                 self.counts["erased patches"] += 1
                 effects = process.mesh.journals.erase(ORDERS, [place], process.now())
                 process.mesh.after_commit(effects)
+            elif process.dice.random() < 0.5:
+                with suppress(RecordRefused):
+                    yield from self._count(process, history)
             else:
                 with suppress(RecordRefused):
                     yield from self._edit(process, history, record)
@@ -103,11 +111,7 @@ class SimulatedRecords:
         )
         (request,) = process.dice.choices(requests, (5, 4, 1))
         read = history.held(site)
-        log = journals.store.own_log(ORDERS, site.me, process.epoch)
-        index = RecordIndex(site.disk, ORDERS)
-        (plan,) = yield from plan_writes(
-            index, [request], now_ms=process.now().wall_ms, own_log=log.id.hex() if log else ""
-        )
+        plan = yield from self._plan(process, request)
         if journals.patches.is_retired(ORDERS, history.id) or not (request.values or plan.patches):
             return
         if request.version is not None:
@@ -115,9 +119,48 @@ class SimulatedRecords:
             self._world.oracle.check(replaced <= read, f"{site.name} accepted a stale version")
         self._append(process, history, plan.patches[0], change if request.values else DELETE)
 
+    def _count(self, process: "Process", history: RecordOracle) -> Steps[None]:
+        """Apply an operation to the counter or the set, or overwrite one of them."""
+        dice = process.dice
+        site = process.site
+        name = dice.choice((COUNTER, COUNTER, SET))
+        verb: Verb
+        value: Any
+        if dice.random() < 0.3:
+            verb = "set"
+            value = dice.choice(AMOUNTS) if name == COUNTER else dice.sample(MEMBERS, 2)
+            changes = checked_values({name: value})
+            request = ChangeRequest(history.id, changes, force=True)
+        else:
+            verb = "add" if name == COUNTER else "members"
+            members = {dice.choice(MEMBERS): dice.random() < 0.6}
+            value = dice.choice(AMOUNTS) if name == COUNTER else members
+            changes = checked_operations({name: {verb: value}})
+            request = ChangeRequest(history.id, {}, force=dice.random() < 0.7, apply=changes)
+        (patch,) = (yield from self._plan(process, request)).patches
+        if process.mesh.journals.patches.is_retired(ORDERS, history.id):
+            return
+        is_old = verb == "set" and dice.random() < 0.4
+        if is_old:  # release 0.10 writes the same patch, but without this key
+            patch = patch._replace(seen={k: logs for k, logs in patch.seen.items() if k != RESET})
+        held = as_merged(history.held(site))
+        place = self._append(process, history, patch, changes)
+        at_ms = wall_of(Entry.time_of(stored.by_place(site, ORDERS)[place]))
+        order = (patch.rank, place.log.hex(), place.seq)
+        history.totals[name].wrote(order, verb, value, held, at_ms=at_ms, is_old=is_old)
+        self.counts["stock-takes" if verb == "set" else "operations"] += 1
+
+    def _plan(self, process: "Process", request: ChangeRequest) -> Steps[PlannedWrite]:
+        log = process.mesh.journals.store.own_log(ORDERS, process.site.me, process.epoch)
+        index = RecordIndex(process.site.disk, ORDERS)
+        (plan,) = yield from plan_writes(
+            index, [request], now_ms=process.now().wall_ms, own_log=log.id.hex() if log else ""
+        )
+        return plan
+
     def _append(
         self, process: "Process", history: RecordOracle, patch: Patch, intended: FieldValues
-    ) -> None:
+    ) -> EntryPlace:
         site = process.site
         journals = process.mesh.journals
         now = process.now()
@@ -131,6 +174,7 @@ class SimulatedRecords:
         self._writers[place] = site
         self._unconfirmed[site] = place
         self.counts["patches"] += 1
+        return place
 
     def _erase_record(self, process: "Process", history: RecordOracle, old: MergedRecord) -> None:
         now = process.now()

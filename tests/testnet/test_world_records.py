@@ -12,6 +12,7 @@ from testnet.world import world as world_module
 from testnet.world.faults import Plan
 from testnet.world.oracle import PromiseBroken
 from testnet.world.world import World
+from tests.sync.records import planted
 
 pytestmark = pytest.mark.slow
 
@@ -33,7 +34,8 @@ def run(seed: int) -> World:
 def test_nodes_agree_on_records_through_all_faults() -> None:
     world = run(SEEDS[0])
     assert any(site.restores for site in world.sites)
-    assert {"conflicts", "erased patches", "erased records"} <= set(+world.records.counts)
+    expected = {"conflicts", "erased patches", "erased records", "operations", "stock-takes"}
+    assert expected <= set(+world.records.counts)
 
 
 def rank_from_the_clock(patch: pytest.MonkeyPatch) -> None:
@@ -78,6 +80,9 @@ def late_patches_kept(patch: pytest.MonkeyPatch) -> None:
         (seen_per_record, "vanished unseen"),
         (seen_omitted, "false conflict"),
         (late_patches_kept, "of the erased order"),
+        (planted.late_count_drops_later_additions, "a wrong value"),
+        (planted.old_write_hides_additions, "a silent loss"),
+        (planted.version_omits_replaced_additions, "a reused version"),
     ],
 )
 def test_world_notices_a_planted_bug(monkeypatch, breaking, symptom: str) -> None:
