@@ -3,7 +3,8 @@
 To add a key, declare it here, and convert it in `sync/records/updates.py`.
 """
 
-from functools import cache
+import json
+from functools import cache, partial
 from types import UnionType
 from typing import Any, NotRequired, TypedDict, get_origin, get_type_hints
 
@@ -24,6 +25,25 @@ class UpdateFields(TypedDict):
 def empty_update() -> dict[str, Any]:
     """Return every key with the value that stands for its absence."""
     return {name: kind and kind() for name, kind in _plain_types().items()}
+
+
+def describe_operation(value: object) -> str:
+    """Put an operation from a patch into words. A peer may have written anything.
+
+    >>> describe_operation({"add": -2, "needs": "0.11"})
+    'add -2'
+    """
+    show = partial(json.dumps, ensure_ascii=False)
+    match value:
+        case {"add": amount}:
+            return f"add {show(amount)}"
+        case {"members": dict(members)}:
+            changes = (
+                f"{'include' if is_included else 'exclude'} {show(member)}"
+                for member, is_included in members.items()
+            )
+            return ", ".join(changes) or "include nothing"
+    return f"unknown operation {show(value)}"
 
 
 @cache

@@ -17,7 +17,10 @@ ERASURES_MAX: Final = 1_000  # IDs per call, which fit in a request at their ful
 
 
 class FieldInfo(TypedDict):
-    """One value of a field, and who signed it. A file's `value` is its description."""
+    """One value of a field, and who signed it. A file's `value` is its description.
+
+    If `is_operation` is present, `value` is an operation on a counter or a set.
+    """
 
     value: Any
     is_file: bool
@@ -25,6 +28,7 @@ class FieldInfo(TypedDict):
     writer: str
     place: str
     at_ms: int
+    is_operation: NotRequired[bool]
 
 
 class RecordInfo(TypedDict):
@@ -153,7 +157,7 @@ class BatchErasure(TypedDict):
 
 
 class PatchInfo(TypedDict):
-    """One signed change of a record."""
+    """One signed change of a record. `applied` names the `values` that are operations."""
 
     place: str
     author: str
@@ -163,6 +167,7 @@ class PatchInfo(TypedDict):
     values: dict[str, Any]
     is_file: bool
     is_delete: bool
+    applied: NotRequired[list[str]]
 
 
 class HistoryPage(TypedDict):

@@ -12,7 +12,7 @@ from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.notices import with_notices
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.features.journal.following import FETCH_S, StreamNotices
-from akshi_mesh.features.journal.operations import Note
+from akshi_mesh.features.journal.operations import EntryInfo, Note
 from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.features.records.notes import read_notes
 from akshi_mesh.features.records.operations import (
@@ -31,6 +31,7 @@ from sync.records.changes import check_id
 from sync.records.index import RecordIndex
 from sync.records.info import record_info
 from sync.records.merge import MergedRecord
+from sync.records.patch import Patch
 from sync.records.queries import changes_after, check_position, issue_position
 
 if TYPE_CHECKING:
@@ -120,16 +121,7 @@ class RecordReads:
         page = index.page(record_id, int(after))
         names = self._journals.reader()
         patches = [
-            PatchInfo(
-                place=entry["place"],
-                author=entry["author"],
-                writer=entry["writer"],
-                originator_name=entry["originator_name"],
-                at_ms=entry["at_ms"],
-                values={} if patch.is_delete else json.loads(entry["text"])["set"],
-                is_file=bool(entry["files"]),
-                is_delete=patch.is_delete,
-            )
+            _patch_info(entry, patch)
             for log, seq, patch in page.patches
             if (entry := names.stored(journal, EntryPlace(bytes.fromhex(log), seq)))
         ]
@@ -204,3 +196,19 @@ class RecordReads:
             if is_unchanged and not stream_notices.is_due():
                 with trio.move_on_at(fetch_at):
                     await self._journals.followers.wait_changed([index.journal])
+
+
+def _patch_info(entry: EntryInfo, patch: Patch) -> PatchInfo:
+    info = PatchInfo(
+        place=entry["place"],
+        author=entry["author"],
+        writer=entry["writer"],
+        originator_name=entry["originator_name"],
+        at_ms=entry["at_ms"],
+        values={} if patch.is_delete else json.loads(entry["text"])["set"],
+        is_file=bool(entry["files"]),
+        is_delete=patch.is_delete,
+    )
+    if patch.applied:
+        info["applied"] = patch.applied
+    return info

@@ -12,6 +12,7 @@ from akshi_mesh.api.notices import notes_to_show
 from akshi_mesh.features.journal.operations import Note
 from akshi_mesh.features.records import operations
 from akshi_mesh.gateways.dashboard.view import Get, View
+from sandbox.formats.record_updates import describe_operation
 
 PAGE: Final = 50
 COLUMNS_MAX: Final = 6  # besides the ID; more do not fit a laptop's window
@@ -52,7 +53,13 @@ async def record(view: View) -> Response:
         raise NotFound(f"journal {name!r} has no record {record_id!r}")
     notes = notes_to_show(history)
     return view.page(
-        "record.j2", name=name, record_id=record_id, record=found, history=history, notes=notes
+        "record.j2",
+        name=name,
+        record_id=record_id,
+        record=found,
+        history=history,
+        notes=notes,
+        describe_operation=describe_operation,
     )
 
 

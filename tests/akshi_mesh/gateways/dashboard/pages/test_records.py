@@ -92,6 +92,21 @@ async def test_conflicts_name_their_authors_and_deleted_records_keep_history(tmp
         assert "agreed" in deleted.text
 
 
+async def test_operations_are_shown_in_words(tmp_path):
+    async with nodes(tmp_path, office="", van="") as (office, van), browsing(office) as browser:
+        lend = {"qty": {"add": -2}, "tags": {"members": {HOSTILE: True}}}
+        await update(van, "17", {}, apply=lend)
+        await update(office, "17", {"qty": 8})
+        await van.link(office)
+        await wait_entries(office, 2)
+        page = (await browser.ask(f"{HOME}/record?id=17")).text
+        conflicts = page.partition(">Conflicts<")[2].partition("</section>")[0]
+        assert re.search(r">8<.*current.*Add -2.*may not be reflected", conflicts, re.S)
+        assert re.search("Add -2.*Include .*&lt;img", page.partition(">History<")[2], re.S)
+        assert "<img" not in page
+        assert "needs" not in page.partition("<main")[2]
+
+
 async def test_viewing_a_journal_with_keep_or_plain_entries_does_not_use_its_records(tmp_path):
     keep = f'[[journals]]\nname = "{JOURNAL}"\nkeep = "30d"\n'
     async with nodes(tmp_path, hub=keep, van="") as (hub, van), browsing(hub) as browser:
