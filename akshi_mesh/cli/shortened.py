@@ -38,7 +38,7 @@ def same_command(**changed: object) -> str:
         value = values.get(parameter.name or "")
         flag = max(parameter.opts, key=len)
         if isinstance(parameter, click.Argument):
-            arguments.append(str(value))
+            arguments += (value or ()) if parameter.nargs < 0 else [str(value)]
         elif value is True:
             options.append(flag)
         elif value is not None and value is not False and value != parameter.default:

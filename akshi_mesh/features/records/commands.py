@@ -1,11 +1,12 @@
-"""`records list|get|history|watch|update|update-many|delete|erase`: the commands for records."""
+"""The commands for records. `find` and `erase` have their own modules."""
 
-import json
+import secrets
+import shlex
 import warnings
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Final, Literal
 
 from akshi_mesh.api.errors import NotFound, RecordConflict
 from akshi_mesh.cli import output
@@ -15,14 +16,23 @@ from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.cli.shortened import note_shortened, same_command
 from akshi_mesh.cli.transfers import Destination, save_file, write_with_files
+from akshi_mesh.client import NoNode
 from akshi_mesh.client.errors import PartlyWritten
 from akshi_mesh.client.record_pages import PagedList
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.journal.erase_prompt import confirm_erasure
 from akshi_mesh.features.journal.operations import FileSource
+from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.records import operations
-from akshi_mesh.features.records.inputs import parse_fields, parse_files, read_updates
-from akshi_mesh.features.records.operations import PatchInfo, RecordInfo, WriteInfo
+from akshi_mesh.features.records.display import field_cells, patch_row, record_row, shown_name
+from akshi_mesh.features.records.erase_command import erase
+from akshi_mesh.features.records.find_command import find
+from akshi_mesh.features.records.inputs import (
+    parse_fields,
+    parse_files,
+    parse_operations,
+    read_updates,
+)
+from akshi_mesh.features.records.operations import RecordInfo, WriteInfo
 
 Journal = Annotated[str, Argument("JOURNAL")]
 RecordId = Annotated[str, Argument("ID")]
@@ -34,14 +44,29 @@ Fields = Annotated[
     Argument("FIELD", help="NAME=TEXT, NAME:=JSON, a JSON object, or - to read one."),
 ]
 Where = Annotated[list[str] | None, Option(metavar="FIELD", help="NAME=TEXT or NAME:=JSON.")]
+Additions = Annotated[
+    list[str] | None, Option("--add", metavar="NAME=NUMBER", help="Add to a counter. Repeatable.")
+]
+Included = Annotated[
+    list[str] | None, Option("--include", metavar="NAME=TEXT", help="Put into a set. Repeatable.")
+]
+Excluded = Annotated[
+    list[str] | None, Option("--exclude", metavar="NAME=TEXT", help="Take from a set. Repeatable.")
+]
+Replace = Annotated[bool, Option(help="Clear every other field, and undo a delete.")]
 Types = Annotated[
     list[str] | None,
     Option("--type", metavar="COLUMN=TYPE", help="integer, number, boolean, array or object."),
 ]
+_OVERWRITING: Final = (
+    "to overwrite it, add --force, or the --version that `get` prints; "
+    "to change a counter or a set, use --add, --include or --exclude"
+)
 
 
 def register(app: CommandGroup) -> None:
     command(app, "list")(list_)
+    command(app, "find")(find)
     command(app, "get")(get)
     command(app, "save")(save)
     command(app, "history")(history)
@@ -79,7 +104,9 @@ def list_(
         notes.append({"notes": page["notes"], "notices": page.get("notices", [])})
     records = listed.records()
     matching = "matching " if where or conflicts or unsynced else ""
-    session.rows(records[:limit], _row, empty=f"journal {journal!r} has no {matching}records here")
+    session.rows(
+        records[:limit], record_row, empty=f"journal {journal!r} has no {matching}records here"
+    )
     NotePrinter().print(*notes)
     if not records and any(":=" not in word for word in where or ()):
         output.hint("NAME=VALUE matches only text; for a number, true, false or null, use :=")
@@ -102,12 +129,12 @@ def get(
     if session.as_json:
         output.print_json(record)
         return
-    cells = {name: _json(value) for name, value in record["value"].items()}
-    for name, rivals in record["conflicts"].items():
-        values = (f"{_json(rival['value'])} by {rival['writer']}" for rival in rivals)
-        cells[name] = f"conflict: {', '.join(values)}"
     output.print_lines(f"{record['id']}: version {record['version']}")
-    output.print_table(((_name(name), cell) for name, cell in cells.items()), indent="  ")
+    output.print_table(field_cells(record), indent="  ")
+    for name, rivals in record["conflicts"].items():
+        if any(rival.get("is_operation") for rival in rivals):
+            output.note(f"the first value of {name!r} may not reflect the change in parentheses")
+            output.hint("check the value, and then set it with `records update` and --force")
     if "_deleted" in record["conflicts"]:
         output.hint("to keep the record, update it with --force and no fields; otherwise delete it")
 
@@ -142,7 +169,7 @@ def history(session: Session, journal: Journal, record_id: RecordId) -> None:
     while after := pages[-1]["after"]:
         pages.append(session.call(operations.history, journal, record_id, after=after))
     patches = [patch for page in pages for patch in page["patches"]]
-    session.rows(patches, _patch_row, empty=f"record {record_id!r} has no history here")
+    session.rows(patches, patch_row, empty=f"record {record_id!r} has no history here")
     NotePrinter().print(*pages)
 
 
@@ -166,9 +193,9 @@ def watch(
         for batch in node.call(operations.watch, journal, after=after, wait=not no_wait):
             for change in batch.changes:
                 row = (
-                    _row(change["record"])
+                    record_row(change["record"])
                     if change["record"]
-                    else (_name(change["id"]), "(deleted)")
+                    else (shown_name(change["id"]), "(deleted)")
                 )
                 session.answer(change, text="  ".join(row))
             notes.print_batch(batch.notes)
@@ -183,32 +210,61 @@ def update(
     files: Annotated[
         list[str] | None, Option("--file", metavar="NAME=PATH", help="Attach a file. Repeatable.")
     ] = None,
+    additions: Additions = None,
+    included: Included = None,
+    excluded: Excluded = None,
     version: Version = None,
     force: Force = False,
+    replace: Replace = False,
     idempotency_key: Key = None,
 ) -> None:
     """Create a record, or change some of its fields.
 
+    Changes made with --add, --include and --exclude combine with those of other nodes.
+
     Example: akshi-node records update orders 17 status=done hours:=2.5
     """
-    if not (fields or files or force):
+    apply = parse_operations(additions or (), included or (), excluded or ())
+    if not (fields or files or apply or force):
         raise UsageError("no fields were given", hint="add one as NAME=TEXT or NAME:=JSON")
     values = parse_fields(fields)
     options: dict[str, Any] = {"version": version, "idempotency_key": idempotency_key}
+    options |= {"apply": apply or None, "force": force, "replace": replace}
 
     def send(files: dict[str, FileSource] | None = None) -> WriteInfo:
+        if additions:
+            return _add_once(session, journal, record_id, values, files=files, **options)
         written: WriteInfo = session.call(
-            operations.update, journal, record_id, values, files=files, force=force, **options
+            operations.update, journal, record_id, values, files=files, **options
         )
         return written
 
-    with _hinting(conflict="to resolve it, add --force, or the --version that `get` prints"):
+    with _hinting(conflict=_OVERWRITING):
         if files:
             paths = parse_files(files, values, is_stdin_used="-" in (fields or ()))
             write = write_with_files(session, journal, paths, send)
         else:
             write = send()
     _print_write(session, write, f"wrote {', '.join(write['fields']) or 'the record'}")
+
+
+def _add_once(
+    session: Session, *arguments: Any, idempotency_key: str | None, **options: Any
+) -> WriteInfo:
+    """Send an update with additions, which count once even if it has to be sent again.
+
+    With a key, the client retries while the node restarts. If it gives up, the user gets the key.
+    """
+    key = secrets.token_hex(16) if idempotency_key is None else idempotency_key
+    node = session.node()
+    # If this fails, nothing was written. Besides, a client only waits for a node that has answered.
+    node.call(node_operations.whoami)
+    try:
+        write: WriteInfo = node.call(operations.update, *arguments, idempotency_key=key, **options)
+    except NoNode as silent:
+        hint = f"to add only once, repeat the command with --idempotency-key={shlex.quote(key)}"
+        raise NoNode(f"the update may have been written: {silent}", hint=hint) from silent
+    return write
 
 
 def update_many(
@@ -242,7 +298,7 @@ def update_many(
         warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as notes,
         NotePrinter().printing_logged(),
         output.progress("writing"),
-        _hinting(erased="remove its row from the file", conflict="resolve it, or remove its row"),
+        _hinting(erased="remove its row from the file", conflict="remove its row, or add --force"),
     ):
         writes = records.update_many(
             updates, force=force, idempotency_key=idempotency_key, atomic=False
@@ -271,39 +327,6 @@ def delete(
     _print_write(session, session.call(operations.delete, journal, record_id, **options), "deleted")
 
 
-def erase(
-    session: Session,
-    journal: Journal,
-    record_id: RecordId,
-    *,
-    field: Annotated[
-        str | None, Option(metavar="NAME", help="Erase only this field's files.")
-    ] = None,
-    yes: Annotated[bool, Option("--yes", help="Do not ask for confirmation.")] = False,
-) -> None:
-    """Erase a record, here and on the peers that allow it.
-
-    Its ID cannot be used again. Repeat the command to see which peers have confirmed.
-
-    Example: akshi-node records erase orders 17
-    """
-    if not yes:
-        part = "" if field is None else f"the files in {field!r} of "
-        question = f"permanently erase {part}record {record_id!r} from {journal}?"
-        if field is None and not session.call(operations.history, journal, record_id)["patches"]:
-            question = f"{journal} has no record {record_id!r} here; block this ID permanently?"
-        confirm_erasure(question)
-    report = session.call(operations.erase, journal, record_id, field=field)
-    lines = [f"{journal}: {output.plural(report['erased'], 'edit')} of {record_id!r} erased here"]
-    lines += [f"{name}: confirmed" for name in report["confirmed"]]
-    lines += [f"{peer['name']}: {peer['reason']}" for peer in report["keeping"]]
-    session.answer(report, text=lines)
-    NotePrinter().print(report)
-    if report["confirmed"]:
-        output.note("with release 0.10 on either side, a peer may keep edits that this node lacks")
-    output.note("backups, task results, agents' databases and indirect peers may keep copies")
-
-
 @contextmanager
 def _hinting(**hints: str) -> Iterator[None]:
     """Replace the hint of a refusal, by its reason."""
@@ -322,27 +345,3 @@ def _print_write(session: Session, write: WriteInfo, outcome: str) -> None:
         outcome = "nothing changed"
     session.answer(write, text=f"{write['id']}: {outcome}")
     NotePrinter().print(write)
-
-
-def _row(record: RecordInfo) -> Sequence[str]:
-    contested = ", ".join(map(_name, record["conflicts"]))
-    mark = f"(conflict: {contested}) " if contested else ""
-    return _name(record["id"]), mark + _pairs(record["value"])
-
-
-def _patch_row(patch: PatchInfo) -> Sequence[str]:
-    change = "(deleted)" if patch["is_delete"] else _pairs(patch["values"])
-    return output.when(patch["at_ms"]), patch["writer"], change
-
-
-def _pairs(values: Mapping[str, Any]) -> str:
-    return " ".join(f"{_name(name)}={_json(value)}" for name, value in values.items())
-
-
-def _name(name: str) -> str:
-    """Quote an ID or a field's name if a peer could make it look like another part of the line."""
-    return name if all(char.isalnum() or char in "_-./@" for char in name) else _json(name)
-
-
-def _json(value: object) -> str:
-    return json.dumps(value, ensure_ascii=False)

@@ -1,9 +1,11 @@
-"""Parse the fields on a command line, and the records in a CSV or JSON Lines file."""
+"""Parse the fields and IDs that commands take, and the records in a CSV or JSON Lines file."""
 
 import json
+import re
 import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
+from decimal import Decimal
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -26,6 +28,8 @@ else:
 
 FORMATS: Final = {"": "jsonl", ".jsonl": "jsonl", ".ndjson": "jsonl", ".csv": "csv", ".tsv": "csv"}
 TYPES: Final = {"integer": int, "number": float, "boolean": bool, "array": list, "object": dict}
+IDS_BYTES_MAX: Final = 16 << 20  # about 500,000 random IDs
+_AMOUNT: Final = re.compile(r"[+-]?[0-9]{1,40}(\.[0-9]{1,40})?")  # the node has the exact limits
 _SYNTAX: Final = "write text as status=done, and other values as JSON, as in hours:=2.5"
 
 
@@ -55,6 +59,56 @@ def _parse_json(text: str) -> Any:
     if rounding := guest_json.rounding_note(text):
         output.note(rounding)
     return value
+
+
+def parse_operations(
+    additions: Sequence[str], included: Sequence[str], excluded: Sequence[str]
+) -> Json:
+    """Return the API's `apply` for the values of --add, --include and --exclude."""
+    sets: dict[str, dict[str, bool]] = {}
+    for flag, words in (("--include", included), ("--exclude", excluded)):
+        is_member = flag == "--include"
+        for word in words:
+            name, _, member = word.partition("=")
+            if not (name and member) or name.endswith(":"):
+                raise UsageError(f"invalid {flag} {word[:60]!r}: expected NAME=TEXT")
+            if sets.setdefault(name, {}).setdefault(member, is_member) != is_member:
+                raise UsageError(f"{member[:60]!r} is both included in and excluded from {name!r}")
+    operations: Json = {name: {"members": members} for name, members in sets.items()}
+    for word in additions:
+        name, amount = _parse_addition(word)
+        if name in operations:
+            raise UsageError(f"the field {name!r} was given twice")
+        operations[name] = {"add": amount}
+    return operations
+
+
+def _parse_addition(word: str) -> tuple[str, object]:
+    name, _, text = word.partition("=")
+    if name.endswith(":"):
+        return name[:-1], _parse_json(text)
+    if not (name and _AMOUNT.fullmatch(text)):
+        raise UsageError(f"invalid --add {word[:60]!r}: expected NAME=NUMBER, as in qty=-2")
+    if "." not in text:
+        return name, int(text)
+    is_exact = Decimal(repr(float(text))) == Decimal(text)
+    return name, float(text) if is_exact else f"{Decimal(text):f}"
+
+
+def read_ids() -> list[str]:
+    """Return the distinct IDs on standard input. Raises UsageError for any bad line."""
+    record_ids = []
+    # `splitlines` would also split at characters that an ID may contain.
+    for number, line in enumerate(given_text("-", bytes_max=IDS_BYTES_MAX).split("\n"), 1):
+        if record_id := line.removesuffix("\r"):
+            try:
+                record_ids.append(check_id(record_id))
+            except JournalError as failure:
+                why = f"standard input, line {number}: {failure}; nothing was erased"
+                raise UsageError(why) from None
+    if not record_ids:
+        raise UsageError("nothing was erased: standard input has no IDs")
+    return list(dict.fromkeys(record_ids))
 
 
 def read_updates(

@@ -8,7 +8,7 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.features.journal.erasing import JournalEraser
-from akshi_mesh.features.records import commands, operations, service
+from akshi_mesh.features.records import erase_command, operations, service
 from akshi_mesh.features.records.kept_edits import kept_records
 from sync.errors import JournalError, RecordRefused
 from sync.journal.entry import EntryPlace
@@ -108,9 +108,9 @@ async def test_status_names_a_record_that_outlived_a_permitted_erasure():
 @pytest.mark.parametrize("patches", [[], [{}]])
 def test_question_says_if_the_id_is_unknown(patches, monkeypatch):
     confirm = Mock(side_effect=KeyboardInterrupt)
-    monkeypatch.setattr(commands, "confirm_erasure", confirm)
+    monkeypatch.setattr(erase_command, "confirm_erasure", confirm)
     with pytest.raises(KeyboardInterrupt):
-        commands.erase(Mock(call=lambda *_: {"patches": patches}), "notes", "71")
+        erase_command.erase(Mock(call=lambda *_: {"patches": patches}), "notes", "71")
     assert ("has no record '71'" in confirm.call_args.args[0]) == (not patches)
 
 
