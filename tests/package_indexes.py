@@ -25,9 +25,11 @@ class _Handler(SimpleHTTPRequestHandler):
             return super().send_head()
         links = []
         for wheel in index.folder.glob(f"{self.path.split('/')[-2]}-*.whl"):
-            digest = hashlib.sha256(wheel.read_bytes()).hexdigest()
-            fragment = f"#sha256={digest}" if index.lists_hashes else ""
-            links.append(f'<a href="/{wheel.name}{fragment}">{wheel.name}</a>')
+            digest = hashlib.new(index.algorithm, wheel.read_bytes()).hexdigest()
+            fragment = f"#{index.algorithm}={digest}" if index.lists_hashes else ""
+            year = 2020 + int(wheel.name.split("-")[1][0])  # version 1.0 is from 2021
+            date = f' data-upload-time="{year}-01-01T00:00:00Z"' if index.lists_dates else ""
+            links.append(f'<a href="/{wheel.name}{fragment}"{date}>{wheel.name}</a>')
         if not links:
             return self.send_error(404)
         self.send_response(200)
@@ -49,6 +51,8 @@ class MockIndex(ThreadingHTTPServer):
         self.folder = folder
         self.password = password
         self.lists_hashes = True
+        self.lists_dates = True
+        self.algorithm = "sha256"
         self.requests = []
         self.host = f"127.0.0.1:{self.server_port}"
         self.url = f"http://{self.host}/simple"

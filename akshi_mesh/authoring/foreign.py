@@ -130,7 +130,7 @@ def _dependencies(folder: Path) -> Iterator[ForeignLibrary]:
 def _sourced(names: Collection[str], folder: Path) -> Iterator[ForeignLibrary]:
     """Yield those of `names` that have a foreign source in `folder` or its workspace's root."""
     remaining = {name for name in names if not is_ours(name)}
-    for place in (folder, _workspace(folder)[0]):
+    for place in (folder, find_workspace(folder)[0]):
         with suppress(*_INVALID):
             for name, listed in _settings(place)["tool"]["uv"]["sources"].items():
                 if canonicalize_name(name) in remaining:
@@ -140,7 +140,7 @@ def _sourced(names: Collection[str], folder: Path) -> Iterator[ForeignLibrary]:
                             yield ForeignLibrary.of_table(name, terms, place)
 
 
-def _workspace(folder: Path) -> tuple[Path, list[Path]]:
+def find_workspace(folder: Path) -> tuple[Path, list[Path]]:
     """Return the root and the members of the uv workspace that has `folder`, which may be alone."""
     folder = folder.resolve()
     for root in (folder, *folder.parents):
@@ -157,7 +157,7 @@ def _workspace(folder: Path) -> tuple[Path, list[Path]]:
 
 def _member(name: str, folder: Path) -> Path:
     """Return the folder of the workspace's member `name`, or a guess if there is none."""
-    root, members = _workspace(folder)
+    root, members = find_workspace(folder)
     for member in members:
         with suppress(*_INVALID):
             if canonicalize_name(_settings(member)["project"]["name"]) == canonicalize_name(name):

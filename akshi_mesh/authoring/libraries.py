@@ -140,6 +140,8 @@ def install_libraries(source: Path) -> None:
     if not imports:
         return
     wanted = requirements_of(source)
+    for note in wanted.notes:
+        output.note(note)
     lock = folder / LOCK
     if not wanted.wanted:
         names = ", ".join(imported_modules(source))

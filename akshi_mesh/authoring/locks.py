@@ -7,14 +7,16 @@ is the same file. Malformed values raise built-in exceptions, which the caller t
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final, Self
+from urllib.parse import unquote, urlsplit
 
 from packaging.markers import Marker
-from packaging.pylock import Pylock
+from packaging.pylock import PackageWheel, Pylock
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 PYLOCK: Final = "pylock.toml"
+UV_LOCK: Final = "uv.lock"
 PIPFILE_LOCK: Final = "Pipfile.lock"
 Table = dict[str, Any]
 
@@ -26,12 +28,17 @@ class Pin:
     Attributes:
         version: None if the library comes from git, a path or a URL instead of an index.
         digests: the SHA-256 of each of its files; empty if the lock file lists none.
+        wheels: the file names of its wheels. Only a pylock.toml tells them.
+        location, built_version: where a library without `version` is, and what it builds, if known.
     """
 
     name: str
     version: Version | None
     digests: frozenset[str]
     marker: Marker | None
+    wheels: tuple[str, ...] = ()
+    location: str = ""
+    built_version: str | None = None
 
     def requirement(self) -> Requirement:
         found = Requirement(f"{self.name}=={self.version}" if self.version else self.name)
@@ -82,7 +89,7 @@ def _read_uv(lock: Table) -> LockFile:
         )
         for package in lock.get("package", [])
     )
-    return LockFile("uv.lock", tuple(pins))
+    return LockFile(UV_LOCK, tuple(pins))
 
 
 def _read_poetry(lock: Table) -> LockFile:
@@ -99,6 +106,11 @@ def _read_poetry(lock: Table) -> LockFile:
     return LockFile("poetry.lock", tuple(pins))
 
 
+def _file_name(wheel: PackageWheel) -> str:
+    path = wheel.name or wheel.path or unquote(urlsplit(wheel.url or "").path)
+    return path.rpartition("/")[2]
+
+
 def _read_pylock(lock: Table) -> LockFile:
     read = Pylock.from_dict(lock)
     pins = []
@@ -112,6 +124,7 @@ def _read_pylock(lock: Table) -> LockFile:
                 None if package.is_direct else package.version,
                 digests,
                 package.marker,
+                tuple(map(_file_name, package.wheels or ())),
             )
         )
     return LockFile(PYLOCK, tuple(pins), frozenset(read.default_groups or ()))
@@ -131,7 +144,7 @@ def _read_pipenv(lock: Table) -> LockFile:
 
 
 READERS: Final[Mapping[str, Callable[[Table], LockFile]]] = {
-    "uv.lock": _read_uv,
+    UV_LOCK: _read_uv,
     "poetry.lock": _read_poetry,
     PYLOCK: _read_pylock,
     PIPFILE_LOCK: _read_pipenv,

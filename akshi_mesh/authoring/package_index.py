@@ -63,7 +63,12 @@ class IndexUnreachable(Unreachable):
 
     def __init__(self, libraries: str, output: str) -> None:
         why = "is unreachable"
-        if "certificate" in output.lower():
+        if "CaUsedAsEndEntity" in output:  # pip accepts such a certificate, but uv's TLS does not
+            why = (
+                "has a self-signed CA certificate, which uv rejects even in PIP_CERT; issue the "
+                "certificate with `basicConstraints=CA:FALSE`, or from a separate CA"
+            )
+        elif "certificate" in output.lower():
             why = "has an untrusted certificate; set PIP_CERT to the file of its CA"
         elif any(sign in output for sign in ("Unauthorized", "Forbidden")):
             why = "denied access; check its credentials"

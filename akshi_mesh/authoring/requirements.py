@@ -30,7 +30,13 @@ from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 from akshi_mesh.authoring import locks
-from akshi_mesh.authoring.foreign import KINDS, ForeignLibrary, with_indirect, with_name
+from akshi_mesh.authoring.foreign import (
+    KINDS,
+    ForeignLibrary,
+    find_workspace,
+    with_indirect,
+    with_name,
+)
 from akshi_mesh.authoring.own_packages import is_ours, name_at
 from akshi_mesh.authoring.package_index import bare_url
 from akshi_mesh.authoring.sources import (
@@ -90,6 +96,7 @@ class Requirements:
         python: the `requires-python` of inline script metadata.
         sources: the indexes that the project names for single libraries, even indirect ones.
         foreign: the dependencies from a path, git or a URL. `wanted` has the direct ones by name.
+        notes: what to tell the user about parts of the files that have no effect.
     """
 
     file: str = REQUIREMENTS
@@ -101,6 +108,7 @@ class Requirements:
     python: str = ""
     sources: list[LibrarySource] = field(default_factory=list)
     foreign: list[ForeignLibrary] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
 
     @property
     def sources_text(self) -> str:
@@ -174,19 +182,33 @@ def _read_first_source(folder: Path, main: Path | None) -> Requirements:
             with _reading(file):
                 read(folder, found)
             found.text += "".join(f"{lib.requirement}\n" for lib in found.wanted)
-    for file, read_lock in locks.READERS.items():
+    for file, reader in locks.READERS.items():
         if (folder / file).exists():
-            with _reading(file):
-                _add_lock(found, read_lock(settings(folder, file)))
+            _add_lock(found, read_lock_file(folder, file, reader))
             break
+    found.notes += script.notes
     _adopt_sources(found, script.sources)
     if found.file != PYPROJECT:
         # Nothing else is read from that file, so a mistake in it does not stop the installation.
-        with suppress(UsageError, InvalidAgent, OSError), _reading(PYPROJECT):
-            beside = Requirements(PYPROJECT)
-            _add_uv_sources(settings(folder, PYPROJECT), beside, ())
-            _adopt_sources(found, beside.sources)
+        with suppress(UsageError, InvalidAgent, OSError):
+            adopt_uv_sources(found, settings(folder, PYPROJECT))
     return found
+
+
+def read_lock_file(
+    folder: Path, file: str, reader: Callable[[Table], locks.LockFile]
+) -> locks.LockFile:
+    """Parse a project's lock file with one of `locks.READERS`. Raises UsageError."""
+    with _reading(file):
+        return replace(reader(settings(folder, file)), file=file)
+
+
+def adopt_uv_sources(found: Requirements, about: Table) -> None:
+    """Add the sources of a pyproject.toml that does not list the libraries, if they are valid."""
+    with suppress(UsageError), _reading(PYPROJECT):
+        beside = Requirements(PYPROJECT)
+        _add_uv_sources(about, beside, ())
+        _adopt_sources(found, beside.sources)
 
 
 def _adopt_sources(found: Requirements, sources: Iterable[LibrarySource]) -> None:
@@ -213,7 +235,13 @@ def required_python(folder: Path) -> SpecifierSet:
 def script_requirements(script: Path) -> Requirements:
     """Return the dependencies in a script's inline metadata (PEP 723)."""
     found = Requirements(script.name)
-    block = _script_block(re.split(r"\r\n?|\n", read_text(script)))
+    lines = re.split(r"\r\n?|\n", read_text(script))
+    block = _script_block(lines)
+    if not block and _script_block([line.rstrip() for line in lines]):
+        found.notes.append(
+            f"{script.name}: the script header is ignored, because of the space after `# ///` or "
+            "`# /// script`; delete that space"
+        )
     if block:
         found.text = "\n".join(line[2:] for line in block)
         with _reading(script.name):
@@ -382,6 +410,7 @@ class _PipFiles:
                 _read_project(self._folder, own, self._extras)
             self._found.wanted += own.wanted
             self._found.sources += own.sources
+            self._found.notes += own.notes
             self._found.foreign += own.foreign
             self._found.text += "".join(f"{lib.requirement}\n" for lib in own.wanted)
 
@@ -468,11 +497,21 @@ class _PipFiles:
 
 def _read_pyproject(folder: Path, found: Requirements) -> None:
     about = settings(folder, PYPROJECT)
+    _inherit_indexes(about, folder)
     _read_project(folder, found, ())
     files = table(about, "tool", "setuptools", "dynamic", "dependencies").get("file", [])
     for file in [files] if isinstance(files, str) else _strings(files):
         reader = _PipFiles(folder, found)
         reader.read(reader.named(folder / PYPROJECT, file, PYPROJECT))
+
+
+def _inherit_indexes(about: Table, folder: Path) -> None:
+    """Add the indexes that the sources in `about` name, but only its workspace's root defines."""
+    named = {source["index"] for _, source in _uv_sources(about) if "index" in source}
+    if missing := named - _uv_indexes(about).keys():
+        shared = _uv_indexes(settings(find_workspace(folder)[0], PYPROJECT))
+        inherited = [index for name, index in shared.items() if name in missing]
+        table(about, "tool", "uv").setdefault("index", []).extend(inherited)
 
 
 def _read_project(folder: Path, found: Requirements, extras: Collection[str]) -> None:
@@ -481,6 +520,8 @@ def _read_project(folder: Path, found: Requirements, extras: Collection[str]) ->
     poetry = table(about, "tool", "poetry")
     _add(found, _strings(project.get("dependencies", [])), folder)
     for extra in sorted(extras):
+        if extra not in table(project, "optional-dependencies") and not poetry:
+            found.notes.append(f"{PYPROJECT} has no extra named {extra!r}; check its spelling")
         _add(found, _strings(table(project, "optional-dependencies").get(extra, [])), folder)
     # If [project] lists dependencies, Poetry's table only adds their sources.
     of_poetry = list(_read_poetry(poetry, found, folder))

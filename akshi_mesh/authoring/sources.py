@@ -74,9 +74,14 @@ def _configured() -> list[PipIndex]:
     return [PipIndex(as_url(location)) for location in locations]
 
 
+def is_trusted(url: str) -> bool:
+    """Return whether `url` is PyPI or an index that the user has chosen."""
+    return _is_pypi(url) or any(index.is_at(url) for index in _configured())
+
+
 def refuse_index(url: str, where: str, remedy: str) -> None:
-    """Raise UsageError unless `url` is PyPI or an index that the user has chosen."""
-    if not _is_pypi(url) and not any(index.is_at(url) for index in _configured()):
+    """Raise UsageError unless the index at `url` is trusted."""
+    if not is_trusted(url):
         raise UsageError(
             f"{where}: a project cannot choose its own package index; if you trust "
             f"{bare_url(url)[:200]!r}, {remedy}"

@@ -1,22 +1,25 @@
-"""Resolve a tier 2 agent's requirements into its lock. uv only reads the metadata of wheels."""
+"""Make a tier 2 agent's lock from its requirements, or from the project's own lock.
 
-import hashlib
-import json
-import re
-import sys
+If uv's lock is current, its export becomes our lock, and no index is asked. Otherwise we resolve.
+An outdated uv lock then only states preferences, as it does for uv, so that a new requirement can
+move a version. Any other lock file is a set of constraints.
+"""
+
 import tempfile
-import tomllib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
-from typing import Final
-from urllib.parse import unquote
 
-from packaging.requirements import Requirement
-from packaging.specifiers import SpecifierSet
-from uv import find_uv_bin
+from packaging.version import Version
 
+from akshi_mesh.authoring.environments.compile import (
+    Compiler,
+    limits_of,
+    requirement_line,
+    unrelated_package,
+)
+from akshi_mesh.authoring.environments.inputs import LockInputs, named_pylocks, with_lock
 from akshi_mesh.authoring.environments.lock import (
     PYTHON_VERSION,
     UNRELATED_PACKAGE,
@@ -24,88 +27,44 @@ from akshi_mesh.authoring.environments.lock import (
     LockedLibrary,
     lock_path,
     main_file,
-    plain,
     read_lock,
 )
-from akshi_mesh.authoring.environments.survey import index_notes, require_access, survey
-from akshi_mesh.authoring.locks import PYLOCK, READERS, Pin
-from akshi_mesh.authoring.own_packages import OWN_NAMES
-from akshi_mesh.authoring.package_index import (
-    IndexUnreachable,
-    NoWheel,
-    PipIndex,
-    bare_url,
-    index_environment,
-    pip_indexes,
-    without_urls,
-)
-from akshi_mesh.authoring.requirements import (
-    BY_HAND,
-    PYPROJECT,
-    Requirements,
-    WantedLibrary,
-    read_requirements,
-    required_python,
-    script_requirements,
-)
+from akshi_mesh.authoring.environments.survey import index_notes
+from akshi_mesh.authoring.environments.this_machine import applies_here, merge, without_wheel_here
+from akshi_mesh.authoring.environments.uv_export import UvExport, export
+from akshi_mesh.authoring.foreign import ForeignLibrary
+from akshi_mesh.authoring.locks import READERS, UV_LOCK, LockFile, Pin
+from akshi_mesh.authoring.package_index import NoWheel, bare_url, index_environment, pip_indexes
+from akshi_mesh.authoring.requirements import BY_HAND, PYPROJECT, Requirements, read_lock_file
 from akshi_mesh.authoring.sources import (
+    AS_EXTRA,
     LibrarySource,
+    is_trusted,
     named_indexes,
     refuse_unknown_sources,
     unchecked_lock_note,
 )
 from akshi_mesh.errors import UsageError
-from akshi_mesh.process.installer import follow_installer
 from identity.files import replace_file
 
-# Only the pylock format has the hash of every wheel if the index lists none, as a folder does.
-_COMPILE: Final = """pip compile wanted.txt pyproject.toml --constraints limits.txt
-    --excludes ours.txt --output-file pylock.toml --universal --generate-hashes --no-build
-    --cache-dir cache --quiet --no-python-downloads --system-certs --color never"""
-_LIKE_PIP: Final = "--index-strategy=unsafe-best-match"  # the best version among all indexes
-_PROOF_CHARS_MAX: Final = 600  # uv explains a conflict release by release
-_GROUP: Final = re.compile(r'"([\w.-]{1,200})" in (dependency_groups|extras)')
-_MISSING: Final = re.compile(
-    r" ([\w.-]{1,200}) was not found|no versions of ([\w.-]{1,200})[ ,\[{]"
-)
-_DEPENDS: Final = re.compile(r" ([\w.-]{1,200})(?:[<=>\[]\S{1,200})? depends? on ([\w-]{1,200})")
-_UNBUILT: Final = re.compile(r"Wheels are required for `([\w.-]{1,200})`")
-_INDEX_FAILURES: Final = ("Failed to fetch", "error sending request", "Unauthorized", "Forbidden")
+OnNote = Callable[[str], object]
 
 
-def update_lock(source: Path, on_note: Callable[[str], object] = lambda _: None) -> Lock:
-    """Return the lock of the agent at `source`, after rewriting it if its requirements changed.
+def update_lock(source: Path, on_note: OnNote = lambda _: None) -> Lock:
+    """Return the lock of the agent at `source`, after rewriting it if its inputs have changed.
 
     Libraries keep their locked versions wherever the new requirements allow it. `on_note` is told
-    when a library could be a namesake from the wrong index.
+    of each difference from what uv would install, and when a library could be a namesake.
 
     Raises:
         UsageError: The requirements are invalid or cannot be satisfied. See also `NoWheel`.
         IndexUnreachable, CommandFailed, InvalidAgent, OSError
     """
-    main = main_file(source)
-    needs = read_requirements(main.parent, main)
-    old = read_lock(source)
-    if not needs.wanted:
-        if old.libraries:
-            lock_path(source).unlink()
-        return Lock()
-    if any(library.name == UNRELATED_PACKAGE for library in needs.wanted):
-        raise _unrelated_package(needs.file, f"remove {UNRELATED_PACKAGE} from {needs.file}")
     try:
-        python, made_for, without_sources = _inputs(main, needs)
-        if old.made_for == made_for:
-            return old
-        if old.made_for == without_sources:
-            locked = {library.name for library in old.libraries}
-            if unchecked := locked & {named.library for named in needs.sources}:
-                on_note(unchecked_lock_note(lock_path(source).name, unchecked))
-            return old
-        lock = replace(_resolve(needs, python, old, on_note), made_for=made_for)
+        return _update_lock(source, on_note)
     except ValueError as failure:
-        raise UsageError(f"could not lock the libraries in {needs.file}: {failure}") from failure
-    replace_file(lock_path(source), str(lock).encode(), mode=0o644)
-    return lock
+        name = main_file(source).name
+        raise UsageError(f"could not lock the libraries of {name}: {failure}") from failure
 
 
 def is_lock_stale(source: Path) -> bool:
@@ -113,196 +72,275 @@ def is_lock_stale(source: Path) -> bool:
     lock = read_lock(source)
     if lock_path(source).exists() and not lock.made_for:  # a package has no requirements
         return False
-    main = main_file(source)
-    needs = read_requirements(main.parent, main)
     try:
-        return (
-            lock.made_for not in _inputs(main, needs)[1:] if needs.wanted else bool(lock.libraries)
-        )
+        inputs = LockInputs.read(source)
     except ValueError:  # `update_lock` explains it
         return True
+    return not inputs.match(lock) if inputs.needs.wanted else bool(lock.libraries)
 
 
 def locked_sources(source: Path) -> list[LibrarySource]:
     """Return this machine's sources for the agent's lock. Call `update_lock` first."""
-    main = main_file(source)
-    needs = read_requirements(main.parent, main)
-    if needs.wanted and needs.sources and read_lock(source).made_for == _inputs(main, needs)[1]:
+    inputs = LockInputs.read(source)
+    needs = inputs.needs
+    if needs.wanted and needs.sources and inputs.has_used_sources(read_lock(source)):
         return needs.on_python(PYTHON_VERSION).sources
     return []
 
 
-def _inputs(main: Path, needs: Requirements) -> tuple[SpecifierSet, str, str]:
-    """Return the required Pythons, and the hash of a lock's inputs with and without the sources.
-
-    Raises ValueError.
-    """
-    python = SpecifierSet(script_requirements(main).python) or required_python(main.parent)
-    inputs = [
-        sorted((_line(library, needs), sorted(library.hashes)) for library in listed)
-        for listed in (needs.wanted, _limits(needs))
-    ]
-    text = f"{inputs} {python} {needs.allows_pre}"
-    made_for = hashlib.sha256(f"{text}{needs.sources_text}".encode()).hexdigest()
-    return python, made_for, hashlib.sha256(text.encode()).hexdigest()
-
-
-def _limits(needs: Requirements) -> list[WantedLibrary]:
-    """Return the project's constraints, including the pins of its own lock file."""
-    return needs.constraints + [
-        WantedLibrary(pin.requirement(), tuple(f"sha256:{digest}" for digest in pin.digests))
-        for pin in needs.lock.pins
-    ]
-
-
-def _line(library: WantedLibrary, needs: Requirements) -> str:
-    """Return uv's input for `library`. Raises ValueError."""
-
-    def evaluate_group(test: re.Match[str]) -> str:  # uv accepts these only inside a pylock.toml
-        is_enabled = test[2] == "dependency_groups" and test[1] in needs.lock.groups
-        return 'python_version >= "3"' if is_enabled else 'python_version < "3"'
-
-    marker = plain(_GROUP.sub(evaluate_group, str(library.requirement.marker or "")))
-    return f"{library} ; {marker}\n" if marker else f"{library}\n"
-
-
-def _targets(python: SpecifierSet) -> Iterator[tuple[SpecifierSet, list[str]]]:
-    """Yield the Pythons and platform markers to lock for, from all of them down to this node's."""
-    linux = ["sys_platform == 'linux'"]
-    yield python & ">=3.11", []
-    for minor in range(11, sys.version_info.minor + 1):
-        yield python & f">=3.{minor}", linux
-    yield python & f"==3.{sys.version_info.minor}.*", linux
-    yield python & f"~={PYTHON_VERSION}", linux
-
-
-def _resolve(
-    needs: Requirements, python: SpecifierSet, old: Lock, on_note: Callable[[str], object]
-) -> Lock:
-    if PYTHON_VERSION not in python:
-        raise NoWheel(
-            f"the project needs Python {python}, but the node runs on {PYTHON_VERSION}",
-            hint="change `requires-python`, or install the node with a matching Python",
-        )
-    environment = index_environment()
-    indexes = pip_indexes(environment)
-    named = named_indexes(needs.sources, indexes)
-    while True:
-        lock = _compile(needs, python, old, environment)
-        # uv applies a source only to a direct requirement. So if another library needs one that
-        # has a source, require that one directly, and resolve again.
-        indirect = named.keys() - {library.name for library in needs.wanted}
-        added = [
-            WantedLibrary(Requirement(f"{lib.name} ; {lib.marker}" if lib.marker else lib.name))
-            for lib in lock.libraries
-            if lib.name in indirect
-        ]
-        if not added:
-            break
-        needs = replace(needs, wanted=needs.wanted + added)
-    resolved = {library.name for library in lock.libraries}
-    ignored = refuse_unknown_sources(needs.sources, resolved, needs.file, environment)
-    tied = named_indexes(needs.on_python(PYTHON_VERSION).sources, indexes) if named else {}
-    for note in (*ignored, *index_notes(resolved - tied.keys(), environment)):
+def _update_lock(source: Path, on_note: OnNote) -> Lock:
+    inputs = LockInputs.read(source)
+    needs = inputs.needs
+    old = read_lock(source)
+    for note in needs.notes:
         on_note(note)
+    if not needs.wanted:
+        if old.libraries:
+            lock_path(source).unlink()
+        return Lock()
+    if any(library.name == UNRELATED_PACKAGE for library in needs.wanted):
+        raise unrelated_package(needs.file, f"remove {UNRELATED_PACKAGE} from {needs.file}")
+    exported = export(inputs.project, needs)
+    foreign = _foreign(needs, exported)
+    if inputs.match(old):
+        # 0.10 refused only what the agent's own file declares. It took a library that a workspace
+        # provides from the index, and such a lock stays too.
+        refused = [library for library in needs.foreign if library.refusal]
+        inputs.wheels.require(foreign if inputs.wheels.libraries else refused)
+        lock = _keep(source, old, inputs, on_note)
+        remedy = f"delete {lock_path(source).name}"
+    else:
+        inputs.wheels.require(foreign)
+        for note in _unread_notes(source, inputs, exported):
+            on_note(note)
+        lock = replace(_new_lock(inputs, exported, old, on_note), made_for=inputs.made_for)
+        replace_file(lock_path(source), str(lock).encode(), mode=0o644)
+        remedy = ""
+    if exported and (differences := _differences(lock, exported, inputs)):
+        if _is_outdated(inputs, exported):
+            remedy = f"run `{inputs.project.lock_command}`"
+        elif exported.staleness or without_wheel_here(exported.pins):
+            remedy = ""  # a new lock would be the same
+        note = f"the agent's libraries differ from {inputs.project.lock_file}: {differences}"
+        on_note(f"{note}; to make them agree, {remedy}" if remedy else note)
     return lock
 
 
-def _compile(
-    needs: Requirements, python: SpecifierSet, old: Lock, environment: Mapping[str, str]
+def _keep(source: Path, lock: Lock, inputs: LockInputs, on_note: OnNote) -> Lock:
+    """Return a lock that is current, and say what was ignored when it was made."""
+    name = lock_path(source).name
+    if not inputs.has_used_sources(lock):
+        locked = {library.name for library in lock.libraries}
+        if unchecked := locked & {named.library for named in inputs.needs.sources}:
+            on_note(unchecked_lock_note(name, unchecked))
+    if inputs.was_unread and " " not in lock.made_for:
+        if not inputs.project.lock_file:  # otherwise, the differences are named
+            unread = "uv's settings" if inputs.project.settings.text else inputs.needs.lock.file
+            on_note(f"{name} was made without {unread}, and stays; to change that, delete it")
+        lock = replace(lock, made_for=f"{lock.made_for} {inputs.project_hash}")
+        with suppress(OSError):  # the folder may be read-only
+            replace_file(lock_path(source), str(lock).encode(), mode=0o644)
+    return lock
+
+
+def _foreign(needs: Requirements, exported: UvExport | None) -> list[ForeignLibrary]:
+    """Return the libraries that must never be fetched by name, with uv's locked locations."""
+    found = {library.name: library for library in needs.foreign}
+    declared = {library.name for library in needs.wanted} | found.keys()
+    for pin in exported.pins if exported else ():
+        is_superseded = exported and exported.staleness and pin.name in declared
+        if not pin.version and not is_superseded:
+            library = ForeignLibrary.at(pin.name, pin.location, Path())
+            version = Version(pin.built_version) if pin.built_version else None
+            found[pin.name] = replace(library, version=version)
+    return list(found.values())
+
+
+def _is_outdated(inputs: LockInputs, exported: UvExport) -> bool:
+    """Return whether uv would rewrite its lock. It does not read a file like requirements.txt."""
+    is_read_by_uv = inputs.needs.file == PYPROJECT or inputs.project.lock_file != UV_LOCK
+    return is_read_by_uv and bool(exported.staleness)
+
+
+def _unread_notes(source: Path, inputs: LockInputs, exported: UvExport | None) -> Iterator[str]:
+    """Yield a note for each part of the project that a new lock does not follow."""
+    project = inputs.project
+    if exported and _is_outdated(inputs, exported):
+        yield (
+            f"{project.lock_file} {exported.staleness}, so the libraries are resolved again; to "
+            f"choose their versions with uv, run `{project.lock_command}`"
+        )
+    if project.settings.ignored and (not exported or exported.staleness):
+        names = ", ".join(sorted(project.settings.ignored))[:300]
+        yield (
+            f"these uv settings are ignored: {names}; to get uv's versions, run "
+            f"`{project.lock_command}`, and the node will follow that lock"
+        )
+    for url in project.settings.indexes:
+        if not is_trusted(url):  # a workspace's or uv.toml's; the agent's own is refused
+            yield f"the index {bare_url(url)[:200]!r} is ignored; if you trust it, {AS_EXTRA}"
+    if project.has_dev_group and inputs.needs.file == PYPROJECT:
+        yield "dependency groups, such as dev, are not installed; only `dependencies` are"
+    main = main_file(source)
+    if not (inputs.needs.lock.file or project.lock_file) and named_pylocks(main.parent):
+        yield f"no pylock file is used; name the agent's own pylock.{main.stem}.toml"
+
+
+def _new_lock(inputs: LockInputs, exported: UvExport | None, old: Lock, on_note: OnNote) -> Lock:
+    if PYTHON_VERSION not in inputs.python:
+        raise NoWheel(
+            f"the project needs Python {inputs.python}, but the node runs on {PYTHON_VERSION}",
+            hint="change `requires-python`, or install the node with a matching Python",
+        )
+    needs = _with_uv_lock(inputs, exported)
+    pins = [pin for pin in exported.pins if pin.version] if exported else []
+    preferred = [(pin.name, str(pin.version)) for pin in pins]
+    preferred += [(lib.name, lib.version) for lib in old.libraries if lib.name not in _names(pins)]
+    needs, environment = inputs.wheels.apply(needs, index_environment())
+    with tempfile.TemporaryDirectory() as folder:
+        compiler = Compiler(needs, inputs.project.settings, environment, Path(folder), preferred)
+        if exported and _is_complete(exported, needs):
+            return _from_export(exported, inputs, compiler, on_note)
+        return _resolve(pins, inputs, compiler, on_note)
+
+
+def _with_uv_lock(inputs: LockInputs, exported: UvExport | None) -> Requirements:
+    """Return the requirements, with those pins of uv's lock that resolving must not change."""
+    needs = inputs.needs
+    project = inputs.project
+    if not project.lock_file or needs.lock.file not in ("", UV_LOCK):
+        return needs
+    if exported and _is_outdated(inputs, exported):
+        return replace(needs, lock=LockFile(project.lock_file))
+    pins = exported.pins if exported else ()
+    # The export has the right versions of libraries that are locked several times, but no groups.
+    whole = read_lock_file(project.root, project.lock_file, READERS[UV_LOCK])
+    others = whole.without(lambda pin: pin.name in _names(pins)).pins
+    lock = LockFile(project.lock_file, pins + others)
+    is_current = exported and not exported.staleness  # then only an override can rule out a pin
+    return replace(needs, lock=lock) if is_current else with_lock(needs, lock)
+
+
+def _is_complete(exported: UvExport, needs: Requirements) -> bool:
+    """Return whether the export is current and has hashes, which it lacks for a folder's wheels."""
+    has_limits = needs.constraints or any(library.hashes for library in needs.wanted)
+    has_hashes = all(pin.digests or not pin.version for pin in exported.pins)
+    return not exported.staleness and not has_limits and has_hashes
+
+
+def _from_export(
+    exported: UvExport, inputs: LockInputs, compiler: Compiler, on_note: OnNote
 ) -> Lock:
-    indexes = pip_indexes(environment)
-    named = named_indexes(needs.sources, indexes)
-    argv = [find_uv_bin(), *_COMPILE.split(), "--python", sys.executable, "--python-version=3.11"]
-    if "PIP_NO_INDEX" in environment and not named:
-        argv.append("--no-index")
-    if needs.allows_pre:
-        argv.append("--prerelease=allow")
-    with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        _write_inputs(folder, needs, old, named)
-        # `environments` works only in a pyproject.toml, which --no-config would disable. These
-        # variables hide the user's settings, and the workspace table hides any parent project.
-        variables = {**environment, "XDG_CONFIG_HOME": name, "UV_NO_SYSTEM_CONFIG": "1"}
-        variables |= _credentials(indexes)
-        if "PIP_NO_INDEX" in environment and named:
-            # --no-index would also disable a source's folder of wheels, so use an empty index.
-            (folder / "empty").mkdir()
-            variables["UV_DEFAULT_INDEX"] = (folder / "empty").as_uri()
-            variables.pop("UV_INDEX", None)
-        run = partial(follow_installer, "uv", folder=folder, environment=variables)
-        for supported, platform in _targets(python):
-            bounds = [f"python_full_version {end.operator} '{end.version}'" for end in supported]
-            marker = json.dumps(" and ".join(bounds + platform))
-            settings = f"[tool.uv]\nenvironments = [{marker}]\n[tool.uv.workspace]\n"
-            (folder / PYPROJECT).write_text(settings + _project(needs, indexes))
-            errors = run([*argv, _LIKE_PIP])
-            if errors is None:
-                pins = READERS[PYLOCK](tomllib.loads((folder / PYLOCK).read_text())).pins
-                return Lock(tuple(_locked(pin, needs) for pin in pins), str(supported))
-            _check_index(errors, needs)
-        mentioned = named.keys() & re.findall(r"[\w-]+", errors or "")
-        require_access(survey(((library, named[library]) for library in mentioned), environment))
-        if not mentioned:  # otherwise, another index's denial is not the cause
-            _check_index(run(argv) or "", needs)  # with pip's strategy, uv hides a denied access
-    raise _explain(without_urls(errors or ""), needs)
+    wheels = inputs.wheels
+    if UNRELATED_PACKAGE in _names(exported.pins):
+        raise unrelated_package(inputs.project.lock_file, "remove the library that needs it")
+    libraries = []
+    for pin in exported.pins:
+        own = wheels.locked(pin.name, pin.version, _marker(pin))
+        if pin.version and not own and not pin.wheels and applies_here(pin.marker):
+            raise wheels.missing(pin.name, pin.version)
+        libraries.append(own or _locked(pin, Requirements()))
+    indexed = [pin for pin in exported.pins if pin.name not in wheels.libraries]
+    compiler.needs = replace(compiler.needs, lock=LockFile())  # another version may be needed here
+    libraries = _repaired(libraries, indexed, compiler, on_note)
+    _check_sources(libraries, compiler, on_note)
+    return Lock(tuple(libraries), str(exported.python & inputs.python & ">=3.11"))
 
 
-def _check_index(errors: str, needs: Requirements) -> None:
-    if any(sign in errors for sign in _INDEX_FAILURES):
-        raise IndexUnreachable(", ".join(library.name for library in needs.wanted), errors)
-
-
-def _project(needs: Requirements, indexes: list[PipIndex]) -> str:
-    """Return the TOML tables that tie libraries to their indexes. Raises ValueError.
-
-    uv never sees the project's own file, and all URLs here are pip's.
-    """
-    sources: dict[str, list[str]] = {}
-    tables: dict[int, str] = {}
-    for source in needs.sources:
-        if index := source.among(indexes):
-            number = indexes.index(index)
-            marker = f", marker = {json.dumps(plain(str(source.marker)))}" if source.marker else ""
-            sources.setdefault(source.library, []).append(f'{{index = "pip{number}"{marker}}}')
-            url = json.dumps(bare_url(index.url), ensure_ascii=False)
-            kind = "flat" if index.is_flat else "simple"
-            tables[number] = (
-                f'name = "pip{number}"\nurl = {url}\nformat = "{kind}"\nexplicit = true'
-            )
-    wanted = [_line(library, needs).strip() for library in needs.wanted if library.name in sources]
-    lines = [
-        '[project]\nname = "akshi-agent-libraries"\nversion = "0"',
-        f"dependencies = {json.dumps(wanted)}",
-        "[tool.uv.sources]",
-        *(f"{library} = [{', '.join(choices)}]" for library, choices in sources.items()),
-        *(f"[[tool.uv.index]]\n{table}" for table in tables.values()),
+def _resolve(known: Sequence[Pin], inputs: LockInputs, compiler: Compiler, on_note: OnNote) -> Lock:
+    """Resolve for all machines. A version that is among the `known` pins keeps their hashes."""
+    pins, python = compiler.for_all_machines(inputs.python)
+    for note in compiler.notes:
+        on_note(note)
+    digests = {
+        (pin.name, pin.version): pin.digests
+        for pin in known
+        if pin.name not in inputs.wheels.libraries
+    }
+    libraries = [
+        _locked(
+            replace(pin, digests=digests.get((pin.name, pin.version)) or pin.digests),
+            compiler.needs,
+        )
+        for pin in pins
     ]
-    return "\n".join(lines)
+    libraries = _repaired(libraries, pins, compiler, on_note)
+    _check_sources(libraries, compiler, on_note)
+    sources = compiler.needs.on_python(PYTHON_VERSION).sources if compiler.needs.sources else []
+    tied = named_indexes(sources, pip_indexes(compiler.environment))
+    # The folder of the agent's own wheels is not an index in which a namesake could be.
+    environment = index_environment() if inputs.wheels.libraries else compiler.environment
+    for note in index_notes(_names(libraries) - tied.keys(), environment):
+        on_note(note)
+    return Lock(tuple(libraries), str(python))
 
 
-def _credentials(indexes: list[PipIndex]) -> dict[str, str]:
-    """Return the variables that give uv the credentials for the indexes of `_project`."""
-    variables = {}
-    for number, index in enumerate(indexes):
-        user, _, password = index.credentials.partition(":")
-        for kind, value in (("USERNAME", user), ("PASSWORD", password)):
-            if value:
-                variables[f"UV_INDEX_PIP{number}_{kind}"] = unquote(value)
-    return variables
+def _repaired(
+    libraries: list[LockedLibrary], pins: Sequence[Pin], compiler: Compiler, on_note: OnNote
+) -> list[LockedLibrary]:
+    """Return `libraries`, with other wheels for this machine if some of `pins` have none."""
+    unusable = without_wheel_here(pins)
+    if not unusable:
+        return libraries
+    lines = [requirement_line(library, compiler.needs) for library in compiler.needs.wanted]
+    # A pin that has a wheel here keeps its own hashes, so that a namesake's cannot join them.
+    usable = {
+        (library.name, library.version): library
+        for library in libraries
+        if applies_here(library.marker) and library.name not in _names(unusable)
+    }
+    # Another index may have the same versions. uv looks for a mere preference on only one index.
+    same = [f"{pin.name}=={pin.version}" for pin in unusable]
+    result = compiler.for_this_machine(lines + same, preferred=list(usable))
+    if isinstance(result, str):
+        result = compiler.for_this_machine(lines, preferred=list(usable))
+    if isinstance(result, str):  # other machines can use the lock, and `install` explains it here
+        return libraries
+    local = [
+        usable.get((pin.name, str(pin.version))) or _locked(pin, compiler.needs) for pin in result
+    ]
+    chosen = {pin.name: pin.version for pin in result}
+    for pin in unusable:
+        if chosen.get(pin.name) != pin.version:
+            instead = f"version {chosen[pin.name]}" if pin.name in chosen else "other libraries"
+            on_note(
+                f"{pin.name} {pin.version} has no wheel for this machine, which gets {instead} "
+                f"instead; to use one version everywhere, require it in {compiler.needs.file}"
+            )
+    return merge(libraries, local)
 
 
-def _write_inputs(
-    folder: Path, needs: Requirements, old: Lock, named: Mapping[str, PipIndex]
-) -> None:
-    limits = "".join(_line(library, needs) for library in _limits(needs))
-    (folder / "limits.txt").write_text(f"{limits}{UNRELATED_PACKAGE}<0")
-    unnamed = (library for library in needs.wanted if library.name not in named)
-    (folder / "wanted.txt").write_text("".join(_line(library, needs) for library in unnamed))
-    (folder / "ours.txt").write_text("\n".join(OWN_NAMES))
-    # uv prefers the versions that are already in its output file.
-    pins = ",".join(f'{{name="{lib.name}", version="{lib.version}"}}' for lib in old.libraries)
-    (folder / PYLOCK).write_text(f'lock-version = "1.0"\ncreated-by = "uv"\npackages = [{pins}]')
+def _check_sources(libraries: Sequence[LockedLibrary], compiler: Compiler, on_note: OnNote) -> None:
+    needs = compiler.needs
+    names = _names(libraries)
+    for note in refuse_unknown_sources(needs.sources, names, needs.file, compiler.environment):
+        on_note(note)
+
+
+def _differences(lock: Lock, exported: UvExport, inputs: LockInputs) -> str:
+    """Describe how the libraries that this machine gets differ from those in uv's lock."""
+    ours = {lib.name: lib.version for lib in lock.libraries if applies_here(lib.marker)}
+    theirs = {pin.name: pin for pin in exported.pins if applies_here(pin.marker)}
+    found = []
+    for name in sorted(ours.keys() & theirs.keys()):
+        version = theirs[name].version
+        if version and version != Version(ours[name]):
+            found.append(f"{name} {ours[name]} instead of {version}")
+        elif not version and name not in inputs.wheels.libraries:
+            found.append(f"{name} {ours[name]} from an index instead of its path or URL")
+    if not exported.staleness:  # otherwise, the requirements explain these
+        found += [f"also {name} {ours[name]}" for name in sorted(ours.keys() - theirs.keys())]
+        found += [f"no {name}" for name in sorted(theirs.keys() - ours.keys())]
+    return ", ".join(found)
+
+
+def _names(libraries: Iterable[Pin | LockedLibrary]) -> set[str]:
+    return {library.name for library in libraries}
+
+
+def _marker(pin: Pin) -> str:
+    is_universal = not pin.marker or str(pin.marker) == 'python_full_version >= "3.11"'
+    return "" if is_universal else str(pin.marker)
 
 
 def _locked(pin: Pin, needs: Requirements) -> LockedLibrary:
@@ -311,50 +349,15 @@ def _locked(pin: Pin, needs: Requirements) -> LockedLibrary:
         raise UsageError(f"{pin.name} does not come from a package index", hint=BY_HAND)
     declared = [
         digest.lower().removeprefix("sha256:")
-        for own in (*needs.wanted, *_limits(needs))
+        for own in (*needs.wanted, *limits_of(needs))
         if own.name == pin.name and pin.version in own.requirement.specifier
         for digest in own.hashes
     ]
-    hashes = tuple(declared or pin.digests)
-    is_universal = not pin.marker or str(pin.marker) == 'python_full_version >= "3.11"'
-    marker = "" if is_universal else str(pin.marker)
-    return LockedLibrary(pin.name, str(pin.version), marker, hashes)
-
-
-def _unrelated_package(needed_by: str, remedy: str) -> UsageError:
-    why = f"{needed_by} requires the package {UNRELATED_PACKAGE}, which is unrelated to Akshi mesh"
-    return UsageError(why, hint=f"{remedy}; every agent already has the SDK")
-
-
-def _explain(errors: str, needs: Requirements) -> UsageError:
-    """Translate uv's error output."""
-    dependencies = _DEPENDS.findall(errors)
-    for parent, name in dependencies:
-        if name == UNRELATED_PACKAGE:
-            return _unrelated_package(parent, f"use a library other than {parent}")
-    if missing := _MISSING.search(errors):
-        hint = f"check its spelling in {needs.file}, and the index in `pip config list`"
-        return UsageError(
-            f"could not find {missing[1] or missing[2]} in the package index", hint=hint
+    if not declared and not pin.digests:
+        raise UsageError(
+            f"the package index lists only weak hashes, such as MD5, for {pin.name} {pin.version}",
+            hint="have the index list SHA-256 hashes; or run `pip download --only-binary :all: "
+            "--dest ~/wheels` for the agent's libraries, and set PIP_NO_INDEX=1 and "
+            "PIP_FIND_LINKS=~/wheels",
         )
-    # If uv could read a library's dependencies, then some of its releases do have a wheel.
-    for name in _UNBUILT.findall(errors):
-        if name not in dict(dependencies):
-            wanted = next((str(lib) for lib in needs.wanted if lib.name == name), name)
-            return NoWheel(
-                f"{wanted} has no wheel for Python {PYTHON_VERSION}, and a build would run its "
-                "code outside the jail",
-                hint="require another version or, if you trust it, run "
-                f"`pip wheel --wheel-dir ~/wheels '{wanted}'` and set PIP_FIND_LINKS=~/wheels",
-            )
-    # uv's own advice is about options that our commands do not have.
-    why = errors.partition(" hint: ")[0].partition(" URL dependencies must")[0]
-    why = why.split(" cause: Because ")[-1].removeprefix("error: ").replace(" cause:", ":")
-    if len(why) > _PROOF_CHARS_MAX:
-        why = why.rpartition("And because ")[2][:_PROOF_CHARS_MAX]
-    why = why.replace("we can conclude that", "so").replace("And because", "Also,")
-    hint = f"change or remove these requirements in {needs.file}"
-    if needs.lock.file:
-        hint += f", or update {needs.lock.file}"
-    kind = NoWheel if " Python" in why or "has no wheels" in why else UsageError
-    return kind(f"could not lock the libraries for Python {PYTHON_VERSION}: {why}", hint=hint)
+    return LockedLibrary(pin.name, str(pin.version), _marker(pin), tuple(declared or pin.digests))

@@ -154,7 +154,7 @@ def test_dependency_that_is_missing_only_elsewhere_narrows_the_lock(
         ("unbuilt", NoWheel, "unbuilt has no wheel.*pip wheel"),
         ("future", NoWheel, r"future.* requires Python >=3\.40"),
         ("picky\nplain<2", UsageError, "picky.* plain>=2.*change or remove"),
-        ("plain @ file:///plain.zip", UsageError, "plain @.*PIP_FIND_LINKS"),
+        ("plain @ file:///plain.zip", NoWheel, "plain must be built.*pip wheel"),
         ("linked", UsageError, "linked.*`plain`.* URL"),
         ("Akshi", UsageError, "remove akshi from requirements.txt"),
         ("carrier", UsageError, "^carrier requires the package akshi"),
@@ -182,7 +182,7 @@ def test_missing_wheel_suggests_a_version_that_installs(wheels, tmp_path, folder
     publish(wheels, "plain")
     publish(wheels, "plain", "2.0", tag=WINDOWS)
     with pytest.raises(NoWheel, match=r"of plain 2\.0 for Python") as refusal:
-        install(update_lock(agent_needing(tmp_path, "other", "plain")), folder)
+        install(update_lock(agent_needing(tmp_path, "other", "plain>1")), folder)
     assert "plain==1.0" in refusal.value.hint
     install(update_lock(agent_needing(tmp_path, "plain==1.0")), folder)
     assert is_installed(folder)
