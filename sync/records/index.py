@@ -316,6 +316,22 @@ class RecordIndex:
                 record = self.merged(record_id)
         return record
 
+    def after_patch(self, record_id: str, place: str) -> Steps[MergedRecord]:
+        """Return a record as it was when the patch at `place` arrived.
+
+        A retried write is usually the newest patch, which saves a replay of a counter's history.
+        """
+        yield from self.refresh([record_id])
+        row = self.row(record_id)
+        newest = self._db.value(
+            "SELECT lower(hex(key)) || ':' || seq FROM journal_patches"
+            " CROSS JOIN journal_logs ON id = log WHERE record = ? AND arrival = ?",
+            (row.number, row.merged),
+        )
+        if newest == place and not row.is_oversized:
+            return self.merged(record_id)
+        return (yield from self.replay(record_id, place))
+
     def replay(self, record_id: str, until: str) -> Steps[MergedRecord]:
         """Merge a record's patches up to the version or the place `until`, if that comes."""
         return merge_until(lambda: self.pages(record_id), until)

@@ -192,7 +192,9 @@ class RecordWrites:
         writes = []
         for record_id, (count, version) in zip(ids, written.result, strict=True):
             places = list(islice(all_places, count))
-            record = (yield from index.replay(record_id, places[-1])) if places else MergedRecord()
+            record = MergedRecord()
+            if places:
+                record = yield from index.after_patch(record_id, places[-1])
             writes.append(_info(journal, record_id, record, places, written))
             writes[-1]["version"] = record.version or version
             yield

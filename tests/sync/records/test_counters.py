@@ -369,3 +369,14 @@ def test_index_dates_a_count_by_its_entry(shelf):
     shelf.add(-3)
     shelf.arrive(count)
     assert (shelf.value["qty"], list(shelf.record.conflicts())) == (3, ["qty"])
+
+
+def test_record_after_its_newest_patch_needs_no_replay(shelf, parsed):
+    places = []
+    for _ in range(3):
+        shelf.add(1)
+        places.append(shelf.record.winners()["qty"].place)
+    parsed.clear()
+    assert finish(shelf.index.after_patch("r", places[2])).winner("qty").text == "13"
+    assert parsed == []
+    assert finish(shelf.index.after_patch("r", places[1])).winner("qty").text == "12"
