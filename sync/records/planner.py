@@ -1,8 +1,19 @@
-"""Answer a query from one snapshot of the database."""
+"""Answer a query from one snapshot of the database, with its indexes if they exist.
 
-from collections.abc import Iterable, Iterator, Mapping
-from itertools import chain
-from typing import Any
+Indexes only propose *candidates*, and `Query.matches` decides. The records that the indexes have
+not reached are scanned, and so are all of them if an index is missing. A stopped node, a full disk
+and an edit during the query are therefore not special cases, and each answer is exact.
+
+There are two plans for a page. If a condition selects few keys, *start* from those and sort them.
+Otherwise *walk* the order until the page is full: matches are then common, so the walk is short.
+Either way, SQLite tests the other conditions on their keys before any value is parsed. The slow
+case is a walk with conditions that are each wide, but that rarely hold together or early in the
+order. It costs a lookup for each record that it passes.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain, islice
+from typing import Any, Final
 
 from sync.journal.redaction import Redaction
 from sync.records.answers import (
@@ -15,43 +26,206 @@ from sync.records.answers import (
 )
 from sync.records.conditions import Place, Query
 from sync.records.index import RecordIndex
+from sync.records.key_store import KeyStore
+from sync.records.keys import (
+    ALL_VALUES,
+    OUTDATED,
+    FieldIndex,
+    Selection,
+    Span,
+    indexes_of,
+    order_index,
+    selections_of,
+)
+from sync.records.order import NULL
 from sync.records.shown import COLUMNS, shown_id, shown_rows
 from sync.sql import SqlConnection
 
+FEW_KEYS: Final = 2_000  # sorting this many takes about as long as the rest of a page
 # By stored ID, the `RecordInfo` that replaces a record, or None if the record is deleted.
 Overlay = Mapping[str, Mapping[str, Any] | None]
+_Rows = Iterable[tuple[Any, ...]]  # with the `COLUMNS`
+_Sql = tuple[str, list[object]]  # with its parameters
 
 
 class Planner:
     """Runs one query. It may read every record, so use it in a thread, and in a transaction."""
 
     def __init__(
-        self, database: SqlConnection, query: Query, redaction: Redaction, overlay: Overlay
+        self,
+        database: SqlConnection,
+        query: Query,
+        redaction: Redaction,
+        overlay: Overlay,
+        *,
+        may_use_indexes: bool,
     ) -> None:
         self._db = database
         self._query = query
         self._redaction = redaction
+        self._may_use_indexes = may_use_indexes
+        self._numbers: dict[FieldIndex, int] = {}  # of the indexes in use
+        self._followed = 0  # all of them have reached this change
+        self._outdated: set[int] = set()  # records before it whose keys are missing
         self.overlay = overlay
         self.records = RecordIndex(database, query.journal)
         self.unknown = UnknownFields(query)
 
     def first(self, after: Place | None, count: int) -> list[Match]:
         """Return the first `count` matches that follow `after`."""
-        return first_matches(self._query, matches_after(self._query, self._scanned(), after), count)
+        query = self._query
+        indexed: list[Match] = []
+        if self._open(indexes_of(query, is_ordered=True)):
+            candidates = self._shown(self._indexed(self._in_order(after)))
+            indexed = list(islice(matches_after(query, candidates, after), count))
+        scanned = matches_after(query, self._scanned(), after)
+        return first_matches(query, chain(indexed, scanned), count)
 
     def totals(self, summed: str | None) -> Totals:
+        """Count the matches, and sum their field `summed` if there is one."""
         totals = Totals(self._query, summed)
+        if self._open(indexes_of(self._query, is_ordered=False)):
+            totals.add(self._shown(self._indexed(self._in_any_order()), with_conflicts=True))
         totals.add(self._scanned(with_conflicts=True))
         return totals
 
-    def _scanned(self, *, with_conflicts: bool = False) -> Iterator[ShownRecord]:
-        sql = f"SELECT {COLUMNS} FROM journal_records r WHERE journal = ? AND value NOT NULL"  # noqa: S608
-        rows = self._db.execute(sql, (self._query.journal,))
-        return self.unknown.watch(chain(self._shown(rows, with_conflicts), self._staged()))
+    def _open(self, indexes: Sequence[FieldIndex]) -> bool:
+        """Use `indexes` and return True, if they all exist."""
+        if not (indexes and self._may_use_indexes):
+            return False
+        stored = KeyStore(self._db, self._query.journal, self._redaction).stored(indexes)
+        if len(stored) < len(indexes):
+            return False
+        self._followed = min(row.followed for row in stored.values())
+        for index, (number, _, _) in stored.items():
+            self._numbers[index] = number
+            sql = "SELECT record FROM journal_record_keys WHERE idx = ? AND key = ?"
+            self._outdated.update(record for (record,) in self._db.execute(sql, (number, OUTDATED)))
+            sql = "SELECT 1 FROM journal_record_keys WHERE idx = ? AND key > ? LIMIT 1"
+            if self._db.value(sql, (number, NULL)):
+                self.unknown.names.discard(index.field)
+        if self.unknown.names:
+            sql = "SELECT 1 FROM journal_records WHERE journal = ? AND value NOT NULL LIMIT 1"
+            self.unknown.has_records = bool(self._db.value(sql, (self._query.journal,)))
+        return True
 
-    def _shown(
-        self, rows: Iterable[tuple[Any, ...]], with_conflicts: bool
-    ) -> Iterator[ShownRecord]:
+    def _indexed(self, rows: _Rows) -> _Rows:
+        """Leave out the records that `_scanned` yields, whose keys may be out of date."""
+        for row in rows:
+            number, _, _, change, _ = row
+            if change <= self._followed and number not in self._outdated:
+                yield row
+
+    def _scanned(self, *, with_conflicts: bool = False) -> Iterator[ShownRecord]:
+        """Yield the records that the indexes do not cover, and those of the overlay."""
+        select = f"SELECT {COLUMNS} FROM journal_records r WHERE value NOT NULL"  # noqa: S608
+        changed = self._db.execute(
+            f"{select} AND journal = ? AND change > ?", (self._query.journal, self._followed)
+        )
+        outdated = (
+            self._db.rows(f"{select} AND number = ? AND change <= ?", (number, self._followed))
+            for number in self._outdated
+        )
+        rows = chain(changed, chain.from_iterable(outdated))
+        stored = self._shown(rows, with_conflicts=with_conflicts)
+        return self.unknown.watch(chain(stored, self._staged()))
+
+    def _in_order(self, after: Place | None) -> _Rows:
+        """Yield the candidates that follow `after`."""
+        order = order_index(self._query)
+        selections = selections_of(self._query)
+        others = [selection for selection in selections if selection.index != order]
+        own = [selection for selection in selections if selection.index == order]
+        start = self._narrowest(selections, FEW_KEYS) if others else None
+        if start is None or start.index == order:
+            spans = own[0].spans if own else [ALL_VALUES]
+            for span in reversed(spans) if self._query.is_descending else spans:
+                source = ("journal_record_keys o", [])
+                yield from self._sorted(source, order, span, after, others)
+        else:
+            selected, parameters = self._records_in(start)
+            joined = f"({selected}) s CROSS JOIN journal_record_keys o ON o.record = s.record"
+            selections.remove(start)
+            yield from self._sorted((joined, parameters), order, None, after, selections)
+
+    def _sorted(
+        self,
+        source: _Sql,
+        order: FieldIndex,
+        walked: Span | None,
+        after: Place | None,
+        filters: Sequence[Selection],
+    ) -> _Rows:
+        """Yield the candidates among the keys `o` of `source`, in order."""
+        span = walked or ALL_VALUES
+        low = Place(span.low, "")  # no ID is empty, so both bounds can be exclusive
+        high = Place(span.high, "")
+        direction = "DESC" if self._query.is_descending else "ASC"
+        if after is not None and self._query.is_descending:
+            high = min(high, after)
+        elif after is not None:
+            low = max(low, after)
+        key = "o.key" if walked else "+o.key"  # the sign keeps SQLite from walking the order
+        tests, parameters = self._tests("o", filters)
+        for (number,) in self._db.execute(
+            f"SELECT o.record FROM {source[0]} WHERE o.idx = ?"  # noqa: S608 - only constants
+            f" AND ({key}, o.id) > (?, ?) AND ({key}, o.id) < (?, ?){tests}"
+            f" ORDER BY {key} {direction}, o.id {direction}",
+            (*source[1], self._numbers[order], *low, *high, *parameters),
+        ):
+            sql = f"SELECT {COLUMNS} FROM journal_records r WHERE number = ?"  # noqa: S608
+            yield from self._db.rows(sql, (number,))
+
+    def _in_any_order(self) -> _Rows:
+        """Return all candidates, in a time that is proportional to the narrowest selection."""
+        selections = selections_of(self._query)
+        start = selections[0] if len(selections) == 1 else None
+        limit = FEW_KEYS
+        while start is None:
+            start = self._narrowest(selections, limit)
+            limit *= 8
+        selections.remove(start)
+        selected, parameters = self._records_in(start)
+        tests, test_parameters = self._tests("s", selections)
+        return self._db.execute(
+            f"SELECT {COLUMNS} FROM ({selected}) s CROSS JOIN journal_records r"  # noqa: S608
+            f" WHERE r.number = s.record{tests}",
+            (*parameters, *test_parameters),
+        )
+
+    def _narrowest(self, selections: Iterable[Selection], limit: int) -> Selection | None:
+        """Return the selection with the fewest keys, if it has fewer than `limit`."""
+        narrowest = None
+        for selection in selections:
+            selected, parameters = self._records_in(selection)
+            sql = f"SELECT count(*) FROM ({selected} LIMIT ?)"  # noqa: S608 - only constants
+            count = self._db.value(sql, (*parameters, limit))
+            if count < limit:
+                narrowest = selection
+                limit = count
+        return narrowest
+
+    def _records_in(self, selection: Selection) -> _Sql:
+        """Return SQL for the numbers of the selected records. None has two keys in a selection."""
+        test, parameters = _key_test("key", selection.spans)
+        sql = f"SELECT record FROM journal_record_keys WHERE idx = ? AND {test}"  # noqa: S608
+        return sql, [self._numbers[selection.index], *parameters]
+
+    def _tests(self, table: str, selections: Iterable[Selection]) -> _Sql:
+        """Return SQL conditions that the `record` of `table` is in all `selections`."""
+        sql = ""
+        parameters: list[object] = []
+        for selection in selections:
+            # With the sign, SQLite reads the record's few keys, and does not look up each operand.
+            test, keys = _key_test("+k.key", selection.spans)
+            sql += (
+                " AND EXISTS (SELECT 1 FROM journal_record_keys k"  # noqa: S608 - only constants
+                f" WHERE k.record = {table}.record AND k.idx = ? AND {test})"
+            )
+            parameters += [self._numbers[selection.index], *keys]
+        return sql, parameters
+
+    def _shown(self, rows: _Rows, *, with_conflicts: bool = False) -> Iterator[ShownRecord]:
         for row, key_id, fields in shown_rows(rows, self._redaction):
             if row.id in self.overlay:
                 continue
@@ -66,3 +240,9 @@ class Planner:
                 key_id = shown_id(self._redaction, record_id, self.records.row(record_id).number)
                 conflicts = self._redaction.data(list(info["conflicts"]))
                 yield ShownRecord(record_id, key_id, self._redaction.data(info["value"]), conflicts)
+
+
+def _key_test(column: str, spans: Sequence[Span]) -> _Sql:
+    if len(spans) == 1:
+        return f"{column} >= ? AND {column} < ?", [*spans[0]]
+    return f"{column} IN ({', '.join('?' * len(spans))})", [span.low for span in spans]

@@ -48,8 +48,48 @@ INDEX_TABLES: Final = (
         journal TEXT NOT NULL, run BLOB NOT NULL, last INTEGER NOT NULL, PRIMARY KEY (journal, run)
     ) STRICT, WITHOUT ROWID""",
 )
+# A key and an ID are stored twice, in pages that are about two thirds full.
+KEY_OVERHEAD_BYTES: Final = 40
+KEY_COPIES: Final = 3
+# The indexes of queries; see `key_store.py`. A stopped node has no use for them.
+_QUERY_SCHEMA: Final = (
+    """CREATE TABLE IF NOT EXISTS journal_record_indexes (
+        number INTEGER PRIMARY KEY,
+        journal TEXT,                         -- null once it is dropped, until its keys are gone
+        secrets TEXT NOT NULL,                -- the fingerprint of its redaction
+        digest BLOB NOT NULL,                 -- of its field, view and default
+        used_ms INTEGER NOT NULL,
+        followed INTEGER NOT NULL DEFAULT 0,  -- it has the records whose `change` is at most this
+        size_bytes INTEGER NOT NULL DEFAULT 0,
+        UNIQUE (journal, secrets, digest)
+    ) STRICT""",
+    """CREATE TABLE IF NOT EXISTS journal_record_keys (
+        record INTEGER NOT NULL, idx INTEGER NOT NULL, key BLOB NOT NULL,
+        id TEXT NOT NULL,                     -- as it is shown, to sort equal keys
+        PRIMARY KEY (record, idx, key)
+    ) STRICT, WITHOUT ROWID""",
+    "CREATE INDEX IF NOT EXISTS journal_record_keys_sorted ON journal_record_keys (idx, key, id)",
+    f"""CREATE TRIGGER IF NOT EXISTS journal_record_key_deleted AFTER DELETE ON journal_record_keys
+    WHEN length(old.key) BEGIN
+        UPDATE journal_record_indexes SET size_bytes = size_bytes - {KEY_OVERHEAD_BYTES}
+            - {KEY_COPIES} * (length(old.key) + length(CAST(old.id AS BLOB)))
+        WHERE number = old.idx;
+    END""",  # noqa: S608
+    """CREATE TRIGGER IF NOT EXISTS journal_record_emptied AFTER UPDATE OF value ON journal_records
+    WHEN new.value IS NULL AND old.value NOT NULL BEGIN
+        DELETE FROM journal_record_keys WHERE record = old.number;
+    END""",
+    # After the erasure of a replaced patch, a record returns with the same `change`. The indexes
+    # have passed that, so they get the empty key as a reminder.
+    """CREATE TRIGGER IF NOT EXISTS journal_record_returned AFTER UPDATE OF value ON journal_records
+    WHEN new.change = old.change AND new.value NOT NULL AND new.value IS NOT old.value BEGIN
+        INSERT OR IGNORE INTO journal_record_keys SELECT new.number, number, x'', ''
+        FROM journal_record_indexes WHERE journal = new.journal AND followed >= new.change;
+    END""",
+)
 RECORDS_SCHEMA: Final = (
     *INDEX_TABLES,
+    *_QUERY_SCHEMA,
     f"""CREATE TRIGGER IF NOT EXISTS journal_patch_removed AFTER DELETE ON journal_entries
     WHEN EXISTS (SELECT 1 FROM journal_patches WHERE log = old.log AND seq = old.seq) BEGIN
         DELETE FROM journal_patches WHERE log = old.log AND seq = old.seq; {_COUNT_REMOVAL}
@@ -64,9 +104,16 @@ RECORDS_SCHEMA: Final = (
 )
 
 
-def discard_index(database: SqlConnection) -> None:
-    """Have the next reads rebuild the index of a stopped node. Positions stay valid."""
+def discard_index(database: SqlConnection, *, keep_ranks: bool = False) -> None:
+    """Have the next reads rebuild the index of a stopped node. Positions stay valid.
+
+    `keep_ranks` keeps the ranks that this node has used, if they can be trusted.
+    """
+    for table in ("journal_record_indexes", "journal_record_keys"):
+        if database.has_table(table):
+            database.execute(f"DELETE FROM {table}")  # noqa: S608
     if database.has_table("journal_records"):
         database.execute("DELETE FROM journal_patches")
         database.execute("DELETE FROM journal_record_feeds")
-        database.execute(f"UPDATE journal_records SET {FORGET}, floor = 0")  # noqa: S608
+        sql = f"UPDATE journal_records SET {FORGET}, floor = iif(?, floor, 0)"  # noqa: S608
+        database.execute(sql, (keep_ranks,))

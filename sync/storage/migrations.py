@@ -21,6 +21,7 @@ from identity import cbor
 from identity.errors import Malformed
 from sync.erasure_tables import REPORTS_SCHEMA, RETIRED_SCHEMA
 from sync.errors import DatabaseDamaged
+from sync.records.schema import discard_index
 
 if TYPE_CHECKING:
     from sync.storage.database import Database
@@ -486,6 +487,14 @@ def _tallies(_database: "Database") -> None:
     """Format 34: the schema creates the tables of permits, differences and peers' marks."""
 
 
+def _record_queries(database: "Database") -> None:
+    """Format 35: the schema creates the indexes of queries, and all records are merged again.
+
+    An earlier release has merged the operations of counters and sets as if they were plain values.
+    """
+    discard_index(database, keep_ranks=True)
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -542,6 +551,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _records,
     _release_0_11,
     _tallies,
+    _record_queries,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

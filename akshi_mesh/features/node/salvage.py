@@ -42,6 +42,7 @@ _PLAIN_TABLES: Final = (
 # Earlier releases did not have these tables, and journals can be verified without them.
 _OPTIONAL_TABLES = (
     *("journal_records", "journal_record_feeds", "journal_record_runs"),
+    *("journal_record_indexes", "journal_record_keys"),
     *("journal_patches", "journal_patches_hidden"),
     *("journal_handed_over", "journal_members", "journal_removals", "journal_relayed"),
     *("journal_arrivals", "journal_feed_runs", "journal_withdrawals"),

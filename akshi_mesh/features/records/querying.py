@@ -1,22 +1,27 @@
 """Serve `find`, `count` and `sum`, as their reader is shown the records."""
 
 import json
-from collections.abc import Callable
-from contextlib import closing
-from dataclasses import dataclass, field
+import math
+import shutil
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
-import trio
-
 from akshi_mesh.api.notices import with_notices
+from akshi_mesh.features.files.folder import FREE_BYTES_MIN
 from akshi_mesh.features.journal.operations import Note
 from akshi_mesh.features.records.notes import read_notes
 from akshi_mesh.features.records.operations import FoundPage, RecordCount, RecordInfo, RecordSum
 from akshi_mesh.features.records.reading import PAGE_BYTES_MAX
+from sync.errors import StorageUnavailable
 from sync.journal.redaction import Redaction
 from sync.records.answers import Match, Totals, checked_limit
 from sync.records.conditions import Cursor, Place, Query, check_field
+from sync.records.index import RecordIndex
+from sync.records.key_store import KeyStore
+from sync.records.keys import FieldIndex, indexes_of
 from sync.records.merge import MergedRecord
 from sync.records.planner import Overlay, Planner
 from sync.storage.database import Database
@@ -51,7 +56,6 @@ class RecordQueries:
     """
 
     records: "RecordService"
-    _idle: Database | None = field(default=None, init=False)
 
     def __post_init__(self) -> None:
         self._journals = self.records.journals
@@ -70,7 +74,9 @@ class RecordQueries:
         cursor = query.parse_cursor(after) if after else None
         overlay = overlay or {}
         read = partial(_read_page, after=cursor and cursor.place, limit=checked_limit(limit))
-        (loaded, has_more), position, notes = await self._answer(query, redaction, overlay, read)
+        (loaded, has_more), position, notes = await self._answer(
+            query, redaction, overlay, read, is_ordered=True
+        )
         position = cursor.position if cursor else position
         infos = redaction.data([self._info(query.journal, record, overlay) for record in loaded])
         end = Cursor(position, loaded[-1].match.place) if has_more else None
@@ -98,7 +104,9 @@ class RecordQueries:
         self, query: Query, summed: str | None, redaction: Redaction, overlay: Overlay | None
     ) -> tuple[Totals, list[Note]]:
         read = partial(Planner.totals, summed=summed)
-        totals, _, notes = await self._answer(query, redaction, overlay or {}, read)
+        totals, _, notes = await self._answer(
+            query, redaction, overlay or {}, read, is_ordered=False
+        )
         return totals, notes + cast("list[Note]", totals.notes())
 
     async def _answer(
@@ -107,33 +115,45 @@ class RecordQueries:
         redaction: Redaction,
         overlay: Overlay,
         read: Callable[[Planner], AnswerT],
+        *,
+        is_ordered: bool,
     ) -> tuple[AnswerT, str, list[Note]]:
         """Return the result of `read`, a position that is not after it, and the notes."""
         index = self.records.index(query.journal)
         notes = await self._journals.fetch_from_keepers(query.journal)
+        is_running = self._journals.mesh is not None
+        indexes = indexes_of(query, is_ordered=is_ordered)
 
         def ask(database: Database) -> tuple[AnswerT, list[Note]]:
-            planner = Planner(database, query, redaction, overlay)
+            planner = Planner(database, query, redaction, overlay, may_use_indexes=is_running)
             return read(planner), cast("list[Note]", planner.unknown.notes())
 
         removals = None
         while removals != index.removals():
             position = await self._reader.refresh(index)
             removals = index.removals()
-            answer, unknown = await self._in_snapshot(ask)
+            if is_running:
+                await self._advance(query, redaction, indexes)
+                answer, unknown = await self.records.upkeep.in_snapshot(ask)
+            else:  # no other connection sees a stopped node's temporary tables
+                answer, unknown = ask(self._journals.database)
             await self._reader.flushed()
         return answer, str(position), notes + read_notes(self.records, query.journal) + unknown
 
-    async def _in_snapshot(self, ask: Callable[[Database], AnswerT]) -> AnswerT:
-        if self._journals.mesh is None:  # no other connection sees the temporary index
-            return ask(self._journals.database)
-
-        def answer() -> AnswerT:
-            with closing(self._journals.database.reader()) as database:
-                database.execute("BEGIN")
-                return ask(database)
-
-        return await trio.to_thread.run_sync(answer)
+    async def _advance(
+        self, query: Query, redaction: Redaction, indexes: Sequence[FieldIndex]
+    ) -> None:
+        """Create `indexes` and bring them up to date, as far as the limits and the disk allow."""
+        database = self._journals.database
+        upkeep = self.records.upkeep
+        store = KeyStore(database, query.journal, redaction)
+        room_bytes = partial(_room_bytes, database)
+        with suppress(StorageUnavailable):  # the planner scans what the indexes lack
+            if len(store.stored(indexes)) < len(indexes):  # as it is after the secrets changed
+                upkeep.drop_obsolete()
+            steps = store.advance(indexes, self._journals.clock().wall_ms, room_bytes)
+            await self.records.drive(query.journal, steps)
+        upkeep.wake_if_dropped()
 
     def _info(self, journal: str, record: _Loaded, overlay: Overlay) -> RecordInfo:
         record_id = record.match.id
@@ -167,9 +187,30 @@ def _read_page(planner: Planner, after: Place | None, limit: int) -> tuple[list[
                 " WHERE journal = ? AND id = ?",
                 (index.journal, match.id),
             )
-            merged = None if is_plain else index.merged(match.id)
+            merged = None if is_plain else _merged(index, match.id, version)
             loaded.append(_Loaded(match, json.loads(value), version, merged))
             size_bytes += merged.memory_bytes if merged else len(value)
         if size_bytes >= PAGE_BYTES_MAX:
             break
     return loaded, len(loaded) < len(matches)
+
+
+def _merged(index: RecordIndex, record_id: str, version: str) -> MergedRecord:
+    """Return the state that the stored `version` was computed from, even if it is stale."""
+    merged = index.merged(record_id)
+    if merged.version != version:  # a single patch has no stored state, and another has arrived
+        return MergedRecord.of(index.page(record_id).patches[:1])
+    return merged
+
+
+def _room_bytes(database: Database) -> float:
+    """Return the free space of the database's disk, beyond what the node keeps for its writes."""
+    if database.in_memory:
+        return math.inf
+    try:
+        usage = shutil.disk_usage(database.path)
+    except OSError:
+        return 0
+    if not usage.total:  # some network file systems report no size
+        return math.inf
+    return usage.free - min(FREE_BYTES_MIN, usage.total // 10)

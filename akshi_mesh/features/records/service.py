@@ -22,6 +22,7 @@ from akshi_mesh.features.journal.record_use import (
 )
 from akshi_mesh.features.journal.service import JournalService
 from akshi_mesh.features.records.agent_access import AgentAccess
+from akshi_mesh.features.records.query_upkeep import QueryUpkeep
 from sync.errors import JournalError, RecordRefused
 from sync.journal.entry import EntryPlace, check_name
 from sync.journal.view import JournalView
@@ -76,6 +77,10 @@ class RecordService:
         from akshi_mesh.features.records.querying import RecordQueries
 
         return RecordQueries(self)
+
+    @cached_property
+    def upkeep(self) -> QueryUpkeep:
+        return QueryUpkeep(self.journals)
 
     @cached_property
     def writer(self) -> RecordWrites:
@@ -228,6 +233,7 @@ def build(node: NodeContext) -> RecordService:
     service = RecordService(node.extended(JournalService), node)
     node.early_runs.append(AgentAccess(node, service).run)
     node.runs.append(KeptEdits(node.mesh).run)
+    node.runs.append(service.upkeep.run)
     return service
 
 

@@ -24,12 +24,13 @@ IN_FLIGHT = """
 """
 # Listed under "What remains" in docs/reference/agents.md.
 LISTED = """
-    consumer_copies journal_records
+    consumer_copies journal_records journal_record_keys
     audit journal_entries journal_unsealed memory_facts spend_ledger stored_schedules
 """
 # No text of a conversation.
 WITHOUT_TEXT = """
     journal_patches journal_patches_hidden journal_record_feeds journal_record_runs record_use
+    journal_record_indexes
     address_records agent_cards agent_codes agent_features agent_modules agent_paths
     agent_records approvals_queue audit_checkpoints audit_dropped audit_pruned audit_tiles
     blob_fetches recall_purges journal_arrivals journal_feed_runs journal_withdrawals

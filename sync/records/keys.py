@@ -1,0 +1,135 @@
+"""Define what an index holds for a record, and which of its keys a condition selects. No I/O.
+
+An index holds one *view* of one field. A selection may include records that do not match, because
+keys lose information, but it never omits a match.
+"""
+
+import hashlib
+import unicodedata
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Any, Final, NamedTuple
+
+from sync.journal.content import canonical_json
+from sync.records.conditions import Condition, Query
+from sync.records.order import NULL, order_key, text_key
+
+ITEMS_MAX: Final = 100  # keys of one list; this bounds a record's rows, and the time to write them
+# Three keys are not those of a value. A trigger in `schema.py` writes the first.
+OUTDATED: Final = b""  # the record needs new keys, although its `change` is the same
+MANY_ITEMS: Final = b"\xfe"  # stands for all items of a longer list
+PRESENT: Final = b"\xff"  # the record has the field, and no other key shows that
+
+
+class View(StrEnum):
+    VALUE = "value"  # exactly one key for each record, so that it also serves as an order
+    TEXT = "text"  # for `prefix`
+    ITEMS = "items"  # for `has`
+
+
+class Span(NamedTuple):
+    """The keys from `low`, up to but excluding `high`."""
+
+    low: bytes
+    high: bytes
+
+    @classmethod
+    def only(cls, key: bytes) -> "Span":
+        return cls(key, key + b"\0")
+
+
+ALL_VALUES: Final = Span(NULL, MANY_ITEMS)
+
+
+@dataclass(frozen=True, slots=True)
+class FieldIndex:
+    """An index, as `query` needs it. The field "" gives all records one key, to sort them by ID.
+
+    The database has only the `digest`, because a field's name or default may have to be erased.
+    """
+
+    field: str
+    view: View
+    digest: bytes
+    query: Query = field(compare=False)
+
+    @classmethod
+    def of(cls, query: Query, name: str, view: View) -> "FieldIndex":
+        default = query.defaults.get(name)
+        keeps_null = default is not None and name in query.nullable
+        # A newer Python may fold a character that this one does not know.
+        text = canonical_json([name, view, default, keeps_null, unicodedata.unidata_version])
+        return cls(name, view, hashlib.sha256(text.encode()).digest()[:16], query)
+
+    def keys_of(self, fields: Mapping[str, Any]) -> set[bytes]:
+        value = self.query.value_of(fields, self.field)
+        keys = set()
+        if self.view is View.VALUE:
+            keys = {order_key(value)}
+        elif self.view is View.TEXT and isinstance(value, str):
+            keys = {text_key(value)}
+        elif self.view is View.ITEMS and isinstance(value, list):
+            keys = set(map(order_key, value)) if len(value) <= ITEMS_MAX else {MANY_ITEMS}
+        if self.field in fields and keys <= {NULL}:
+            keys.add(PRESENT)
+        return keys
+
+
+class Selection(NamedTuple):
+    """The records with a key in one of `spans`: either one range, or single keys in order."""
+
+    index: FieldIndex
+    spans: list[Span]
+
+
+def order_index(query: Query) -> FieldIndex:
+    return FieldIndex.of(query, query.order_by, View.VALUE)
+
+
+def selections_of(query: Query) -> list[Selection]:
+    """Return selections that all contain every match. Two bounds of a field make one range."""
+    by_index: dict[FieldIndex, list[Span]] = {}
+    of_items = []
+    for condition in query.conditions:
+        view, spans = _spans_of(condition)
+        index = FieldIndex.of(query, condition.field, view)
+        if view is View.ITEMS:  # different items may meet two conditions
+            of_items.append(Selection(index, spans))
+        else:
+            by_index[index] = _intersection(by_index.get(index, [ALL_VALUES]), spans)
+    return [*map(Selection._make, by_index.items()), *of_items]
+
+
+def indexes_of(query: Query, *, is_ordered: bool) -> list[FieldIndex]:
+    indexes = [selection.index for selection in selections_of(query)]
+    return list(dict.fromkeys([*indexes, order_index(query)] if is_ordered else indexes))
+
+
+def _spans_of(condition: Condition) -> tuple[View, list[Span]]:
+    operand = condition.operand
+    if condition.operator == "prefix":
+        start = text_key(operand)
+        return View.TEXT, [Span(start, start + b"\xff")]  # UTF-8 never has this byte
+    if condition.operator == "in":
+        return View.VALUE, [Span.only(key) for key in sorted(set(map(order_key, operand)))]
+    key, beyond = only = Span.only(order_key(operand))
+    if condition.operator == "has":
+        return View.ITEMS, [only, Span.only(MANY_ITEMS)]
+    class_start = key[:1]
+    class_end = bytes([key[0] + 1])
+    spans = {
+        "==": only,
+        "<": Span(class_start, key),
+        "<=": Span(class_start, beyond),
+        ">": Span(beyond, class_end),
+        ">=": Span(key, class_end),
+    }
+    return View.VALUE, [spans[condition.operator]]
+
+
+def _intersection(first: list[Span], second: list[Span]) -> list[Span]:
+    if len(first) > 1 and len(second) > 1:  # both have single keys
+        return sorted(set(first) & set(second))
+    overlaps = (Span(max(a.low, b.low), min(a.high, b.high)) for a in first for b in second)
+    return [span for span in overlaps if span.low < span.high]
