@@ -1,10 +1,12 @@
 """The image, probe and settings of tier 3. For tests that boot a guest, see test_guests.py."""
 
+import json
 import lzma
 import os
 import platform
 import shutil
 import subprocess
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -18,6 +20,7 @@ from sandbox.agents.worker_session import limits_of
 from sandbox.errors import JailMissing
 from sandbox.jail.policy import KVM, JailPolicy, grants
 from sandbox.microvm import image
+from sandbox.microvm.plan import PLAN_PATH, POLICY_PATH
 from sandbox.runtimes.native import microvm
 from sandbox.runtimes.native.microvm import MicrovmHost
 from sandbox.runtimes.native.runtime import NativeRuntime
@@ -166,3 +169,16 @@ def test_scan_lists_three_tiers_and_explains_how_to_enable_the_third(
     found = isolation_at_start(config, scan())
     assert [(entry["tier"], entry["ok"]) for entry in found] == [(1, True), (2, True), (3, False)]
     assert "akshi-node microvm" in found[2]["remedy"]
+
+
+async def test_guest_gets_the_machine_files_and_memory_for_its_scratch_space(folder) -> None:
+    agent = native(folder, "", tier=3, memory_mb=256, scratch_mb=100)
+    prepared = await NativeRuntime(lines=FakeNode()).prepare(agent)
+    prepared = replace(prepared, machine=MicrovmHost(folder).machine("kvm"))
+    qemu = prepared.policy(loopback=3, memory_bytes=256 << 20, hidden=())
+    files = dict(qemu.files)
+    inside = JailPolicy.from_json(files[POLICY_PATH].encode())
+    assert {"/proc/meminfo", "/etc/akshi/sitecustomize.py"} <= dict(inside.files).keys()
+    assert "/proc/meminfo" not in files
+    assert (inside.scratch_bytes >> 20, qemu.scratch_bytes >> 20) == (100, 64)
+    assert json.loads(files[PLAN_PATH])["memory_mb"] == 256 + 2 * 100 + microvm.GUEST_MB

@@ -266,7 +266,8 @@ async def test_program_finds_no_credential_in_environment_or_files(
             """,
         )
     )
-    names = sorted(["PATH", *ENVIRONMENT, *thread_counts(0), *Endpoints(spec(), tuple).environment])
+    computed = ("PATH", "NODE_OPTIONS", *thread_counts(0))
+    names = sorted([*computed, *ENVIRONMENT, *Endpoints(spec(), tuple).environment])
     assert await clerk.run() == AttemptCompleted(f'[{{"text":"{names} none-needed\\n\'\' False"}}]')
 
 
