@@ -218,13 +218,14 @@ class RecordEraser:
         )
 
     def _with_edits(self, name: str, verb: str) -> ErasurePeer:
-        command = f"{run_on(name)} akshi-node records erase {self.journal}"
         if len(self._ids) > 1:
-            command = f"with the same IDs, {command} --stdin"
+            verb = f"{verb}, for some of these IDs,"
+            command = f"{run_on(name)} akshi-node records erase {self.journal} --stdin"
         else:
             option = [] if self.field is None else [f"--field={self.field}"]
             separator = ["--"] if self._ids[0].startswith("-") else []
-            command += f" {shlex.join([*option, *separator, *self._ids])}"
+            words = shlex.join([*option, *separator, *self._ids])
+            command = f"{run_on(name)} akshi-node records erase {self.journal} {words}"
         return ErasurePeer(name, "deferred", f"{verb} edits that this node lacks; {command}")
 
     def _notes(self, unknown: Sequence[str]) -> list[Note]:

@@ -504,6 +504,8 @@ ELSEWHERE = {  # other tests run these as printed
     "journal accept X --from X --all-writers": "tests/releases/test_all_writers.py",
     "trust remove X --right writers:X": "tests/releases/test_all_writers.py",
     "records erase X X": "tests/promises/test_erased_writes.py",
+    "records erase X --stdin": "tests/akshi_mesh/features/records/test_real_counters.py",
+    "records list X --conflicts": "tests/akshi_mesh/features/records/test_real_counters.py",
     "trust add X --allow eraser:X": "tests/promises/test_record_erasing.py",
     "journal share X --with X": "tests/promises/test_shared_journals.py",
     "journal share X --devices": "tests/promises/test_shared_journals.py",

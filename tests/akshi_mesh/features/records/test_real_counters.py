@@ -1,0 +1,213 @@
+"""Counters on real nodes: offline depots, kills, a hub of release 0.10, and the commands."""
+
+import re
+import shlex
+import threading
+from contextlib import contextmanager, suppress
+from functools import partial
+from random import Random
+
+import pytest
+
+from akshi_mesh.client import NoNode
+from akshi_mesh.client.requests import RequestSender
+from akshi_mesh.features.records import operations as records
+from tests.promises import world
+from tests.promises.world import wait_until
+from tests.releases.nodes import python_of
+
+pytestmark = pytest.mark.slow("processes")
+
+MOMENTS = ("never", "before", "during", "after")  # of a kill; each has an item of its own
+LOAN = {"add": -1, "needs": "0.11"}  # as release 0.10 shows it
+WRITE_S = 0.01  # about the time that an update takes
+
+
+def get(node, record_id, journal="items"):
+    return node.process.client.call(records.get, journal, record_id)["record"]
+
+
+def quantities(node):
+    found = node.process.client.call(records.list_, "items")["records"]
+    return {record["id"]: record["value"]["qty"] for record in found}
+
+
+def share(hub, *depots):
+    for depot in depots:
+        line = hub.must("invite", "--name", depot.name, "--allow", "journal:items").out
+        assert depot.join(line, "--name", hub.name, "--all-writers", "--allow-erase").code == 0
+
+
+def wait_stored(node, record_id, patches):
+    history = node.process.client.records("items").history
+    wait_until(lambda: len(history(record_id)) == patches, f"{patches} patches on {node.name}")
+
+
+@contextmanager
+def killed(node, moment, dice):
+    """Kill and restart `node` around the first update that is sent. Its answer is lost."""
+    call_once = RequestSender._call_once
+    kills = []
+
+    async def interrupted(sender, operation, passed):
+        if operation is not records.update or kills or moment == "never":
+            return await call_once(sender, operation, passed)
+        kills.append(threading.Timer(dice.uniform(0, WRITE_S), node.process.kill))
+        if moment == "during":
+            kills[0].start()
+            with suppress(NoNode):
+                await call_once(sender, operation, passed)
+            kills[0].join()
+        elif moment == "after":
+            await call_once(sender, operation, passed)
+        node.process.kill()
+        node.start()
+        raise NoNode("the node closed the connection")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(RequestSender, "_call_once", interrupted)
+        yield
+    assert bool(kills) == (moment != "never")
+
+
+def test_offline_depots_each_lend_one_of_ten_across_kills_and_a_hub_of_0_10():
+    dice = Random(135)
+    with world.directory() as parent:
+        hub, *depots = (world.node(parent, name) for name in ("hub", "ann", "bob"))
+        current = hub.process.command
+        hub.process.command = (str(python_of("57baee13")), "-P", "-m", "akshi_mesh")
+        with world.running(hub, *depots):
+            address = hub.address
+            stock = [{"id": moment, "fields": {"qty": 10}} for moment in MOMENTS]
+            hub.process.client.call(records.update_many, "items", stock, idempotency_key="load")
+            share(hub, *depots)
+            wait_until(lambda: all(len(quantities(depot)) == len(stock) for depot in depots), "all")
+            hub.process.stop()
+
+            for depot in depots:
+                for moment in MOMENTS:
+                    with killed(depot, moment, dice):
+                        lent = depot.must("records", "update", "items", moment, "--add", "qty=-1")
+                    assert "hub runs release 0.10.0" in lent.err
+                assert quantities(depot) == dict.fromkeys(MOMENTS, 9)
+                depot.process.stop()
+
+            hub.start(listen=address)
+            for patches, depot in enumerate(depots, 2):
+                depot.start()
+                for moment in MOMENTS:
+                    wait_stored(hub, moment, patches)
+                assert quantities(hub) == dict.fromkeys(MOMENTS, LOAN)
+            eight = dict.fromkeys(MOMENTS, 8)
+            wait_until(lambda: all(quantities(depot) == eight for depot in depots), "eight")
+            assert not any(get(depot, name)["conflicts"] for depot in depots for name in MOMENTS)
+
+            check_plain_writes_with_old_hub(hub, depots[0])
+
+            hub.process.stop()
+            hub.process.command = current
+            hub.start(listen=address)
+            assert quantities(hub) == quantities(depots[0]) == eight | {"never": 6, "after": 5}
+            call = hub.process.client.call
+            assert call(records.update_many, "items", stock, idempotency_key="load")[0]["is_repeat"]
+            depots[0].start()
+            depots[0].wait_linked(hub)
+            assert not depots[0].must("records", "update", "items", "never", "--add", "qty=1").err
+
+
+def check_plain_writes_with_old_hub(hub, depot):
+    """The hub shows a stock-take, and its own write over additions is a conflict until resolved."""
+    taken = depot.must("records", "update", "items", "never", "qty:=7", "--force")
+    assert "release" not in taken.err
+    wait_stored(hub, "never", 4)
+    assert get(hub, "never")["value"] == {"qty": 7}
+    depot.must("records", "update", "items", "never", "--add", "qty=-1")
+    wait_stored(hub, "never", 5)
+    assert get(hub, "never")["value"] == {"qty": LOAN}
+
+    hub.process.client.call(records.update, "items", "after", {"qty": 5}, force=True)
+    wait_stored(depot, "after", 4)
+    shown = depot.must("records", "get", "items", "after")
+    assert re.search(r"qty +conflict: 5 by hub, \(add -1\) by (self|did:|bob)", shown.out)
+    assert "--force" in shown.err
+    hint = depot.must("records", "find", "items", "--sum", "qty").err.rpartition("akshi-node ")[2]
+    assert depot.must(*hint.split()).out.startswith("after  (conflict: qty) qty=5")
+    depot.must("records", "update", "items", "after", "qty:=5", "--force")
+    assert not get(depot, "after")["conflicts"]
+
+
+@pytest.fixture(scope="module")
+def office():
+    with world.directory() as parent:
+        node = world.node(parent, "office")
+        with world.running(node):
+            for name, zip_code, qty in (("a", "10115", 0), ("b", "10115", 0), ("c", "2000", 3)):
+                node.must("records", "update", "shops", name, f"zip={zip_code}", f"qty:={qty}")
+            yield node
+
+
+def test_command_that_gives_up_prints_the_key_that_adds_once(office, monkeypatch):
+    async def lose_answer(_sender, act):
+        await act()
+        raise NoNode("the node did not respond")
+
+    lend = ("records", "update", "loans", "17", "--add", "qty=-1")
+    with monkeypatch.context() as patch:
+        patch.setattr(RequestSender, "with_retries", lose_answer)
+        failed = office.type(*lend)
+    assert (bool(failed.code), "may have been written" in failed.err) == (True, True)
+    assert "already written" in office.must(*lend, failed.err.split()[-1]).out
+    assert get(office, "17", "loans")["value"] == {"qty": -1}
+
+
+def test_plain_write_over_a_counter_says_what_to_do(office):
+    office.must("records", "update", "parts", "17", "name=bolt", "--add", "qty=2")
+    refused = office.type("records", "update", "parts", "17", "qty:=5")
+    assert "--add" in refused.err
+    assert "--force" in refused.err
+    office.must("records", "update", "parts", "17", "qty:=5", "--force", "--replace")
+    assert get(office, "17", "parts")["value"] == {"name": None, "qty": 5}
+
+
+@pytest.mark.parametrize("options", [(), ("--count",), ("--sum", "qty")])
+def test_find_notes_a_value_that_matches_only_as_text(office, options):
+    find = ("records", "find", "shops", *options)
+    assert """'zip == "10115"'""" in office.must(*find, "qty < 5", "zip == 10115").err
+    for conditions in (['zip == "10115"'], ["zip == 999"], ["qty == 0"]):
+        assert "as text" not in office.must(*find, *conditions).err
+
+
+def test_find_pages_and_its_hint_lists_the_rest(office, monkeypatch):
+    monkeypatch.setattr("akshi_mesh.features.records.find_command.PAGE_MAX", 1)
+    find = ("records", "find", "shops", "qty >= 0", 'zip prefix ""', "--order-by", "-zip")
+    first = office.must(*find, "--json", "-n", "2")
+    assert [record["id"] for record in first.objects] == ["b", "a"]
+    rest = office.must(*shlex.split(first.err.rpartition("akshi-node ")[2]))
+    assert [record["id"] for record in rest.objects] == ["b", "a", "c"]
+    totals = office.must("records", "find", "shops", "--count", "--sum", "qty", "--json")
+    assert totals.objects == [{"count": 3, "sum": 3}]
+
+
+def test_ids_on_standard_input_are_erased_and_a_peer_still_approves_beyond_100(office):
+    with world.directory() as parent:
+        depot = world.node(parent, "depot")
+        with world.running(depot):
+            ids = [f"r{number}" for number in range(103)]
+            office.process.client.records("items").update_many({name: {"qty": 1} for name in ids})
+            share(office, depot)
+            wait_until(lambda: len(quantities(depot)) == len(ids), "the records")
+
+            def erase(names, *options):
+                command = ("records", "erase", "items", *options)
+                return office.type(*command, stdin="\n".join(names).encode())
+
+            for options in (["--stdin"], ["--yes"], ["--yes", "--stdin", "r0"]):
+                assert erase(ids, *options).code
+            assert len(quantities(office)) == len(ids)
+            wait_until(lambda: "depot: confirmed" in erase(ids[:2], "--stdin", "--yes").out, "two")
+            erase_rest = partial(erase, ids[2:], "--stdin", "--yes")
+            wait_until(lambda: "depot: keeps the values until" in erase_rest().out, "the limit")
+            assert quantities(office) == {}
+            history = depot.process.client.records("items").history
+            kept = [name for name in ids if any(patch.values for patch in history(name))]
+            assert len(kept) == 3
