@@ -2,7 +2,7 @@
 
 import hashlib
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -16,7 +16,9 @@ from sandbox.capabilities.records import Json
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sync.errors import RecordRefused
 from sync.journal.content import FILES_MARK, PATCH_MARK, EntryFile, canonical_json, text_with_files
+from sync.records.answers import count_in, find_in, sum_in
 from sync.records.changes import check_id, checked_values
+from sync.records.conditions import Query
 from sync.records.index import PatchPage, RecordRow, Steps, finish
 from sync.records.info import record_info
 from sync.records.merge import PlacedPatch
@@ -103,6 +105,8 @@ class MockRecords:
                 return self._update(journal, index, options["updates"])
             case calls.ListRecords():
                 return self._list(journal, index, options)
+            case calls.QueryRecords():
+                return self._query(call, index)
             case calls.ListPatches():
                 entries = index.by_record.get(check_id(options["id"]), ())
                 patches = [
@@ -131,13 +135,25 @@ class MockRecords:
         query = RecordQuery(
             journal, order_by, options["conflicts"], canonical_json(options["where"])
         )
-        infos = filter(
-            None, (self._get(journal, index, record_id) for record_id in index.by_record)
-        )
+        infos = self._visible(journal, index)
         found = [
             (key.json_value, info) for info in infos if (key := query.key_of(info, info["id"]))
         ]
         return {"records": found, "after": None, "is_staged": False}
+
+    def _query(self, call: calls.QueryRecords, index: _MockIndex) -> Json:
+        options = call.options
+        query = Query.of(call.journal, **call.query)
+        infos = self._visible(call.journal, index)
+        if isinstance(call, calls.CountRecords):
+            return {"count": count_in(infos, query)["count"]}
+        if isinstance(call, calls.SumRecords):
+            return {"sum": sum_in(infos, query, options["field"])["sum"]}
+        page = find_in(infos, query, limit=options["limit"], after=options["after"])
+        return {"records": page["records"], "after": page["after"]}
+
+    def _visible(self, journal: str, index: _MockIndex) -> Iterator[Json]:
+        return filter(None, (self._get(journal, index, record_id) for record_id in index.by_record))
 
     def _update(self, journal: str, index: _MockIndex, updates: list[Json]) -> Json:
         if not index.by_record and any(entry.is_committed for entry in self.entries_of(journal)):

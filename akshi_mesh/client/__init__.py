@@ -84,7 +84,15 @@ from akshi_mesh.client.tasks import WAIT_S as WAIT_S
 from akshi_mesh.client.tasks import Task as Task
 
 if TYPE_CHECKING:
-    from akshi_schema.records import ConflictValue, Record, RecordList, RecordPatch, RecordWrite
+    from akshi_schema.record_operations import Add, Exclude, Include
+    from akshi_schema.records import (
+        ConflictValue,
+        Record,
+        RecordList,
+        RecordPatch,
+        RecordWrite,
+        ResultPage,
+    )
 
     from akshi_mesh.client.downloads import AsyncFileDownload, FileDownload
     from akshi_mesh.client.record_streams import ChangeStream, RecordChange
@@ -101,7 +109,7 @@ if TYPE_CHECKING:
         FileInfo,
         Note,
     )
-    from akshi_mesh.features.records.operations import KeepingPeer, RecordErasure
+    from akshi_mesh.features.records.operations import BatchErasure, KeepingPeer, RecordErasure
     from akshi_mesh.features.task.operations import TaskInfo, TaskQuestion
     from akshi_mesh.process.home import Home as Home  # not in `__all__`, as it fails on Windows
 else:
@@ -117,6 +125,7 @@ else:
                 ".client.downloads",
                 ".client.records",
                 "sandbox.sdk.python.akshi_schema.records",
+                "sandbox.sdk.python.akshi_schema.record_operations",
                 ".process.home",
             ):
                 if found := getattr(import_module(path, "akshi_mesh"), name, None):
@@ -125,6 +134,7 @@ else:
 
 
 __all__ = (
+    "Add",
     "AppendedEntry",
     "AsyncClient",
     "AsyncFileDownload",
@@ -132,6 +142,7 @@ __all__ = (
     "AsyncTaskHandle",
     "BadRequest",
     "BadToken",
+    "BatchErasure",
     "BatchStopped",
     "ChangeStream",
     "Client",
@@ -150,12 +161,14 @@ __all__ = (
     "Error",
     "Event",
     "EventStream",
+    "Exclude",
     "FeedEntry",
     "File",
     "FileDownload",
     "FileInfo",
     "FileNotAvailable",
     "Files",
+    "Include",
     "InputRequired",
     "InvalidInput",
     "InvalidRecord",
@@ -190,6 +203,7 @@ __all__ = (
     "Refused",
     "RequestOptions",
     "ResultFile",
+    "ResultPage",
     "TaskHandle",
     "TaskInfo",
     "TaskQuestion",

@@ -1,12 +1,12 @@
-"""Split many updates into requests, each of which is one transaction."""
+"""Split many updates or erasures into requests, each of which is one transaction."""
 
 import hashlib
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from akshi_mesh.client.uploads import File, description_of
-from akshi_mesh.features.records.operations import UPDATES_MAX, RecordUpdate
+from akshi_mesh.features.records.operations import UPDATES_MAX, BatchErasure, RecordUpdate
 
 REQUEST_BYTES_MAX: Final = 250_000  # the node accepts 256 KiB
 _LATER_KEYS_BYTES: Final = 40  # for the keys `unchanged` and `cleared` themselves
@@ -42,3 +42,22 @@ def batch_key(idempotency_key: str | None, number: int) -> str | None:
     if idempotency_key is None or number == 0:
         return idempotency_key
     return hashlib.sha256(f"{number} {idempotency_key}".encode()).hexdigest()
+
+
+def joined_erasures(journal: str, parts: Sequence[BatchErasure]) -> BatchErasure:
+    """Return one report for several calls. A peer has confirmed only if it did so in each."""
+    keeping = {peer["name"]: peer for part in parts for peer in part["keeping"]}
+    confirmed = [
+        name
+        for name in (parts[0]["confirmed"] if parts else ())
+        if all(name in part["confirmed"] for part in parts)
+    ]
+    notes = {note["text"]: note for part in parts for note in part["notes"]}
+    return BatchErasure(
+        ids=[record_id for part in parts for record_id in part["ids"]],
+        journal=journal,
+        erased=sum(part["erased"] for part in parts),
+        confirmed=confirmed,
+        keeping=list(keeping.values()),
+        notes=list(notes.values()),
+    )

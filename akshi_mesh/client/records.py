@@ -4,19 +4,19 @@ Every command loads the client, so import this module only in the functions that
 """
 
 import builtins
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import Enum
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
-from uuid import UUID
+from uuid import UUID, uuid4
 
-from akshi_mesh.api.errors import NotFound, RecordConflict
+from akshi_mesh.api.errors import BadRequest, NotFound, RecordConflict
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.client.downloads import AsyncFileDownload, FileDownload, open_file
 from akshi_mesh.client.errors import InvalidRecord, PartlyWritten
 from akshi_mesh.client.files import FETCH_WAIT_S, OnProgress
-from akshi_mesh.client.record_batches import batch_key, batches_of
+from akshi_mesh.client.record_batches import batch_key, batches_of, joined_erasures
 from akshi_mesh.client.record_files import files_uploaded, files_written_back, keep_own_files
 from akshi_mesh.client.record_pages import PagedList
 from akshi_mesh.client.record_streams import (
@@ -33,6 +33,7 @@ from akshi_mesh.client.uploads import description_of
 from akshi_mesh.errors import Error, UsageError
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.operations import (
+    BatchErasure,
     RecordErasure,
     RecordInfo,
     RecordUpdate,
@@ -41,22 +42,28 @@ from akshi_mesh.features.records.operations import (
 
 if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     from akshi_schema.plain import Mismatch
+    from akshi_schema.record_queries import Condition, TypedQuery
+    from akshi_schema.record_updates import RecordEdit
     from akshi_schema.records import (
         Record,
         RecordList,
         RecordPatch,
         RecordWrite,
+        ResultPage,
         codec_of,
         from_info,
         value_with_files,
     )
 else:
     from sandbox.sdk.python.akshi_schema.plain import Mismatch
+    from sandbox.sdk.python.akshi_schema.record_queries import Condition, TypedQuery
+    from sandbox.sdk.python.akshi_schema.record_updates import RecordEdit
     from sandbox.sdk.python.akshi_schema.records import (
         Record,
         RecordList,
         RecordPatch,
         RecordWrite,
+        ResultPage,
         codec_of,
         from_info,
         value_with_files,
@@ -157,6 +164,66 @@ class AsyncRecords(Generic[T]):
         records += listed.records()
         return records
 
+    async def find(
+        self, *conditions: Condition, order_by: str = "", limit: int = 50, after: str | None = None
+    ) -> ResultPage[T]:
+        """Return a page of the records that meet all conditions, such as ``("qty", "<", 5)``.
+
+        The node builds the indexes on first use. A record that is edited between two pages may be
+        missed or repeated, and ``watch(after=page.position)`` reports it.
+
+        Args:
+            conditions: Each has a field, an operator and a value. The operators are ``==``, ``<``,
+                ``<=``, ``>``, ``>=``, ``in``, ``prefix`` for text, and ``has`` for a set or a list.
+            order_by: A field, or ``-field`` to descend. By default, records are sorted by ID.
+            limit: The size of the page. Only the last page is shorter.
+            after: The `after` of the previous page of the same query.
+
+        Raises:
+            InvalidRecord: A condition is malformed, or does not fit the class. A stored record that
+                does not fit is skipped with a warning.
+        """
+        if limit < 1:
+            raise UsageError(f"invalid limit {limit}: a page needs at least one record")
+        with _converting(f"could not query {self.journal!r}"):
+            query = TypedQuery(self._codec, conditions)
+            options = {"order_by": query.sorted_by(order_by), **query.options()}
+        found = ResultPage[T]()
+        while True:
+            options |= {"limit": min(limit - len(found), operations.PAGE_MAX), "after": after}
+            page = await self._call(operations.find, self.journal, query.conditions, **options)
+            self._report_read(page)
+            found += filter(None, (fitting(self._codec, info) for info in page["records"]))
+            found.position = found.position or page["position"]
+            found.after = after = page["after"]
+            if after is None or len(found) >= limit:
+                return found
+
+    async def count(self, *conditions: Condition) -> int:
+        """Count the records that meet all conditions, even if they do not fit the class."""
+        with _converting(f"could not query {self.journal!r}"):
+            query = TypedQuery(self._codec, conditions)
+        found = await self._call(
+            operations.count, self.journal, query.conditions, **query.options()
+        )
+        self._report_read(found)
+        return found["count"]
+
+    async def sum(self, field: str, *conditions: Condition) -> Any:
+        """Return the exact sum of a field over the records that meet all conditions.
+
+        The result has the field's type. Without a class, decimal text gives a `Decimal`. Values
+        that are not numbers are left out, with a warning.
+        """
+        with _converting(f"could not query {self.journal!r}"):
+            query = TypedQuery(self._codec, conditions)
+            name = query.summed(field)
+        found = await self._call(
+            operations.sum_, self.journal, name, query.conditions, **query.options()
+        )
+        self._report_read(found)
+        return query.total(field, found["sum"])
+
     async def history(self, record_id: str | UUID) -> builtins.list[RecordPatch]:
         """Return the writes of a record that have not been erased, in order of arrival."""
         record_id = _id_text(record_id)
@@ -191,6 +258,7 @@ class AsyncRecords(Generic[T]):
         *,
         version: str | None = None,
         force: bool = False,
+        replace: bool = False,
         idempotency_key: str | None = None,
         on_progress: OnProgress | None = None,
     ) -> RecordWrite:
@@ -198,10 +266,13 @@ class AsyncRecords(Generic[T]):
 
         Args:
             record_id: Use a random ID for a new record. A `UUID` stands for its text.
-            fields: A mapping, such as a form, or an instance of the class.
+            fields: A mapping, such as a form, or an instance of the class. A mapping's values can
+                be `Add`, `Include` and `Exclude`.
             version: The version that the user saw, or "" if there was no record.
             force: Write every given field, to resolve a conflict or restore a deleted record.
-            idempotency_key: A repeat with the same key returns the first call's result.
+            replace: Also clear every other field, and restore a deleted record.
+            idempotency_key: A repeat with the same key returns the first call's result. An `Add`
+                counts once even if the client has to retry. If you repeat the call, pass a key.
             on_progress: Called with a `TransferProgress` while `File` values are uploaded.
 
         Raises:
@@ -210,8 +281,11 @@ class AsyncRecords(Generic[T]):
             InvalidRecord: The fields do not fit the class, or have no JSON form.
             Denied: This node may only read the journal, which has ``writes = "shared"``.
         """
-        update = self._encoded(_id_text(record_id), fields, version, force=force)
-        await self._compare(update, fields, idempotency_key)
+        update, edit = self._encoded(
+            _id_text(record_id), fields, version, force=force, replace=replace
+        )
+        await self._compare(update, edit, idempotency_key)
+        idempotency_key = _key_for([update], idempotency_key)
         async with files_uploaded(self._requests, self.journal, [update], on_progress):
             arguments: dict[str, Any] = {**update, "idempotency_key": idempotency_key}
             info = await self._call(
@@ -225,6 +299,7 @@ class AsyncRecords(Generic[T]):
         *,
         versions: Mapping[IdT, str] | None = None,
         force: bool = False,
+        replace: bool = False,
         idempotency_key: str | None = None,
         atomic: bool = True,
         on_progress: OnProgress | None = None,
@@ -243,20 +318,22 @@ class AsyncRecords(Generic[T]):
         shown = {_id_text(record_id): version for record_id, version in (versions or {}).items()}
         given = [(_id_text(record_id), fields) for record_id, fields in updates.items()]
         encoded = [
-            self._encoded(record_id, fields, shown.get(record_id), force=force)
+            self._encoded(record_id, fields, shown.get(record_id), force=force, replace=replace)
             for record_id, fields in given
         ]
-        batches = list(batches_of(encoded))
+        batches = list(batches_of(update for update, _ in encoded))
         if atomic and len(batches) > 1:
             raise UsageError(
                 f"nothing was written: only {len(batches[0]):,} of the {len(encoded):,} updates "
                 "fit in one transaction; pass atomic=False to use several"
             )
-        for update, (_, fields) in zip(encoded, given, strict=True):
-            await self._compare(update, fields, idempotency_key)
+        keys = [batch_key(idempotency_key, number) for number in range(len(batches))]
+        each_key = (key for batch, key in zip(batches, keys, strict=True) for _ in batch)
+        for (update, edit), key in zip(encoded, each_key, strict=True):
+            await self._compare(update, edit, key)
         infos: list[WriteInfo] = []
-        for number, batch in enumerate(batches):
-            key = batch_key(idempotency_key, number)
+        for batch, given_key in zip(batches, keys, strict=True):
+            key = _key_for(batch, given_key)
             try:
                 async with files_uploaded(self._requests, self.journal, batch, on_progress):
                     infos += await self._call(
@@ -278,6 +355,24 @@ class AsyncRecords(Generic[T]):
         report(self.journal, erasure["notes"])
         return erasure
 
+    async def erase_many(self, record_ids: Iterable[str | UUID]) -> BatchErasure:
+        """Permanently erase several records, like `erase`, but wait once for each 1,000 of them.
+
+        A peer is in the result's `confirmed` if it has erased them all. Beyond 100 IDs a day, each
+        peer's owner must approve. After a failure, repeat the call.
+        """
+        if isinstance(record_ids, str):
+            raise TypeError("erase_many takes a list of IDs; for one ID, use erase")
+        ids = list(dict.fromkeys(map(_id_text, record_ids)))
+        step = operations.ERASURES_MAX
+        parts = [
+            await self._call(operations.erase_many, self.journal, ids[start : start + step])
+            for start in range(0, len(ids), step)
+        ]
+        erasure = joined_erasures(self.journal, parts)
+        report(self.journal, erasure["notes"])
+        return erasure
+
     async def delete(
         self,
         record_id: str | UUID,
@@ -291,40 +386,67 @@ class AsyncRecords(Generic[T]):
         return self._written([info])[0]
 
     def _encoded(
-        self, record_id: str, fields: object, version: str | None, *, force: bool
-    ) -> RecordUpdate:
+        self, record_id: str, fields: object, version: str | None, *, force: bool, replace: bool
+    ) -> tuple[RecordUpdate, RecordEdit]:
         with _converting(f"could not update record {record_id!r}"):
-            encoded = self._codec.encode(fields)
-        return {"id": record_id, "fields": encoded, "version": version, "force": force}
+            edit = RecordEdit(self._codec, fields, replace=replace)
+        update = {"id": record_id, "fields": edit.fields, "version": version, "force": force}
+        return cast("RecordUpdate", update | edit.new_keys()), edit
 
-    async def _compare(self, update: RecordUpdate, given: object, key: str | None) -> None:
+    async def _compare(self, update: RecordUpdate, edit: RecordEdit, key: str | None) -> None:
         """Add to a typed update which of its fields differ only as JSON from what was shown."""
         if self._codec.kind is None and not files_written_back(update):
             return
-        shown = None
-        if update["version"] != "":
-            passed = operations.get.bind(self.journal, update["id"], version=update["version"])
-            read = partial(self._requests.call, operations.get, passed)
-            try:
-                # With an idempotency key, the whole update outlives a restart of the node.
-                found = await (read() if key is None else self._requests.with_retries(read))
-            except RecordConflict:
-                # The version is gone. The node will refuse the update too, unless it is a retry.
-                for name in files_written_back(update):
-                    update["fields"][name] = description_of(update["fields"][name])
-                return
-            shown = None if found["record"] is None else value_with_files(found["record"])
+        try:
+            shown = await self._stored(update, update["version"], key)
+        except RecordConflict:
+            # The version is gone. The node will refuse the update too, unless it is a retry.
+            for name in files_written_back(update):
+                update["fields"][name] = description_of(update["fields"][name])
+            return
         if self._codec.kind is not None:
-            missing = self._codec.missing(update["fields"])
+            missing = edit.missing()
             if shown is None and missing and not await self.history(update["id"]):
                 why = f"record {update['id']!r} does not exist, and a new one needs"
                 raise InvalidRecord(f"{why} {', '.join(missing)}")
+            current = shown
+            if edit.apply and update["version"] is not None:
+                current = await self._stored(update, None, key)
             with _converting(f"could not update record {update['id']!r}"):
-                update["fields"] = self._codec.to_store(update["fields"], shown)
-                update["unchanged"] = self._codec.unchanged(given, update["fields"], shown)
-            changed = update["fields"].keys() - update["unchanged"]
-            update["cleared"] = sorted(name for name in changed if update["fields"][name] is None)
+                update.update(cast("RecordUpdate", edit.compared(shown)))
+                try:
+                    edit.check_totals(current)
+                except Mismatch:
+                    # The withdrawal that emptied a shelf must not look refused when it is repeated.
+                    if key is None or not await self._is_used(key, update["id"]):
+                        raise
         keep_own_files(update, shown or {})
+
+    async def _stored(
+        self, update: RecordUpdate, version: str | None, key: str | None
+    ) -> dict[str, Any] | None:
+        """Return the stored fields of the record of `update`, or None if it has none."""
+        if version == "":
+            return None
+        passed = operations.get.bind(self.journal, update["id"], version=version)
+        read = partial(self._requests.call, operations.get, passed)
+        # With an idempotency key, the whole update outlives a restart of the node.
+        has_key = key is not None or "apply" in update
+        found = await (self._requests.with_retries(read) if has_key else read())
+        return None if found["record"] is None else value_with_files(found["record"])
+
+    async def _is_used(self, key: str, record_id: str) -> bool:
+        """Return whether a write had `key`, by sending an update that the node must refuse.
+
+        The node checks the key before the version, and no record ever has this version.
+        """
+        try:
+            await self._call(
+                operations.update, self.journal, record_id, {}, version="0", idempotency_key=key
+            )
+        except BadRequest as refusal:
+            return not isinstance(refusal, RecordConflict)
+        return True  # the write has been erased, so the node no longer compares its content
 
     def _report_read(self, result: Mapping[str, Any]) -> None:
         self._requests.notices.update("read", self.journal, result.get("notices", ()))
@@ -385,6 +507,21 @@ class Records(Generic[T]):
         )
         return run_blocking(listing)
 
+    def find(
+        self, *conditions: Condition, order_by: str = "", limit: int = 50, after: str | None = None
+    ) -> ResultPage[T]:
+        """Return a page of the records that meet all conditions. See `AsyncRecords.find`."""
+        finding = self._records.find(*conditions, order_by=order_by, limit=limit, after=after)
+        return run_blocking(finding)
+
+    def count(self, *conditions: Condition) -> int:
+        """Count the records that meet all conditions. See `AsyncRecords.count`."""
+        return run_blocking(self._records.count(*conditions))
+
+    def sum(self, field: str, *conditions: Condition) -> Any:
+        """Return the exact sum of a field over the matching records. See `AsyncRecords.sum`."""
+        return run_blocking(self._records.sum(field, *conditions))
+
     def history(self, record_id: str | UUID) -> builtins.list[RecordPatch]:
         """Return the writes of a record. See `AsyncRecords.history`."""
         return run_blocking(self._records.history(record_id))
@@ -403,14 +540,21 @@ class Records(Generic[T]):
         *,
         version: str | None = None,
         force: bool = False,
+        replace: bool = False,
         idempotency_key: str | None = None,
         on_progress: OnProgress | None = None,
     ) -> RecordWrite:
         """Create a record, or write the fields that have changed. See `AsyncRecords.update`."""
-        options = {"version": version, "idempotency_key": idempotency_key}
-        return run_blocking(
-            self._records.update(record_id, fields, force=force, on_progress=on_progress, **options)
+        writing = self._records.update(
+            record_id,
+            fields,
+            version=version,
+            force=force,
+            replace=replace,
+            idempotency_key=idempotency_key,
+            on_progress=on_progress,
         )
+        return run_blocking(writing)
 
     def update_many(
         self,
@@ -418,6 +562,7 @@ class Records(Generic[T]):
         *,
         versions: Mapping[IdT, str] | None = None,
         force: bool = False,
+        replace: bool = False,
         idempotency_key: str | None = None,
         atomic: bool = True,
         on_progress: OnProgress | None = None,
@@ -427,6 +572,7 @@ class Records(Generic[T]):
             updates,
             versions=versions,
             force=force,
+            replace=replace,
             idempotency_key=idempotency_key,
             atomic=atomic,
             on_progress=on_progress,
@@ -436,6 +582,10 @@ class Records(Generic[T]):
     def erase(self, record_id: str | UUID, *, field: str | None = None) -> RecordErasure:
         """Permanently erase a record, or the files of `field`. See `AsyncRecords.erase`."""
         return run_blocking(self._records.erase(record_id, field=field))
+
+    def erase_many(self, record_ids: Iterable[str | UUID]) -> BatchErasure:
+        """Permanently erase several records. See `AsyncRecords.erase_many`."""
+        return run_blocking(self._records.erase_many(record_ids))
 
     def delete(
         self,
@@ -447,6 +597,13 @@ class Records(Generic[T]):
         """Hide a record, but keep its history. See `AsyncRecords.delete`."""
         options = {"version": version, "idempotency_key": idempotency_key}
         return run_blocking(self._records.delete(record_id, **options))
+
+
+def _key_for(updates: Sequence[RecordUpdate], given: str | None) -> str | None:
+    """Give operations a key, so that the client can retry them after a lost response."""
+    if given is None and any("apply" in update for update in updates):
+        return uuid4().hex
+    return given
 
 
 def _id_text(record_id: object) -> str:

@@ -294,6 +294,7 @@ class RequestSender:
         # Released nodes send no error code for this, so these strings are part of the protocol.
         unknown = {f"{operation.name} takes no {name!r}" for name in sent}
         unknown.add(f"no such operation: {operation.name}")
+        unknown.update(f"an update has the unknown key {key!r}" for key in ("apply", "replace"))
         if str(refusal) not in unknown and "after 'now': it is not a position" not in str(refusal):
             return refusal
         hint = f"upgrade the node; {run_on('its machine')} {RESTART}"

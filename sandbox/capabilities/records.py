@@ -132,6 +132,30 @@ class ListRecords(RecordRead):
         return response(json.dumps(released, ensure_ascii=False))
 
 
+class QueryRecords(RecordRead):
+    """Base class of the queries. The port checks what their lists and objects contain."""
+
+    defaults: ClassVar[Json] = {"conditions": [], "defaults": {}, "nullable": []}
+
+    @property
+    def query(self) -> Json:
+        """The options that select and sort the records."""
+        names = self.options.keys() & {*QueryRecords.defaults, "order_by"}
+        return {name: self.options[name] for name in names}
+
+
+class FindRecords(QueryRecords):
+    defaults: ClassVar[Json] = QueryRecords.defaults | {"order_by": "", "limit": 50, "after": None}
+
+
+class CountRecords(QueryRecords):
+    pass
+
+
+class SumRecords(QueryRecords):
+    defaults: ClassVar[Json] = QueryRecords.defaults | {"field": ""}
+
+
 class ListPatches(RecordRead):
     defaults: ClassVar[Json] = {"id": "", "after": ""}
 
@@ -312,6 +336,9 @@ def piece_response(data: bytes) -> str:
 FUNCTIONS: Final[dict[bytes, type[HostCall]]] = {
     ORIGIN + b"record-get": GetRecord,
     ORIGIN + b"record-list": ListRecords,
+    ORIGIN + b"record-find": FindRecords,
+    ORIGIN + b"record-count": CountRecords,
+    ORIGIN + b"record-sum": SumRecords,
     ORIGIN + b"record-history": ListPatches,
     ORIGIN + b"record-update": UpdateRecords,
     ORIGIN + b"file-append": AppendFiles,

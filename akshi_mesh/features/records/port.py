@@ -16,7 +16,9 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.files.errors import FileHasSecret, FilesFull
 from akshi_mesh.features.files.task_files import TaskFiles
-from akshi_mesh.features.records.notes import write_notes
+from akshi_mesh.features.records.notes import old_peer_notices, write_notes
+from akshi_mesh.features.records.staged_index import PAGE_MAX, StagedIndex
+from akshi_mesh.features.records.task_queries import TaskQuery
 from akshi_mesh.features.records.task_reads import TaskReads
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from sandbox.capabilities import records as calls
@@ -26,7 +28,6 @@ from sandbox.errors import FaultCode, PortRefused
 from sync.errors import JournalError, RecordRefused
 from sync.journal.content import FILES_MARK, PATCH_MARK, text_with_files
 from sync.journal.redaction import Redaction
-from sync.journal.tables.agent_records import IS_PATCH
 from sync.journal.writer import NewEntry
 from sync.records.changes import check_id
 from sync.records.index import Steps
@@ -34,11 +35,9 @@ from sync.records.merge import MergedRecord, PlacedPatch
 from sync.records.patch import DELETE
 from sync.records.staged import (
     STAGED,
-    TaskIndex,
     conflict_info,
     files_written_back,
     patch_info,
-    staged_patch,
     write_info,
     write_request,
 )
@@ -47,45 +46,7 @@ from sync.records.writing import ChangeRequest, PlannedWrite, plan_writes
 if TYPE_CHECKING:
     from akshi_mesh.features.records.service import RecordService
 
-PAGE_MAX: Final = 100  # records; each is decoded on the event loop, to find its places
 PAGE_BYTES_MAX: Final = 128 << 10  # plus one record
-SEAL_PAUSE_S: Final = 0.01  # about the time that one flush takes
-_PATCHES: Final = (
-    "FROM journal_staged INDEXED BY journal_staged_patches"
-    f" WHERE {IS_PATCH} AND journal = ? AND author = ?"
-)
-
-
-class StagedIndex(TaskIndex):
-    """The records of a journal as one task on this node sees them."""
-
-    def __init__(self, node: NodeContext, context: CallContext, journal: str) -> None:
-        super().__init__(node.database, journal)
-        self._key = (journal, node.agent_keys[context.task.agent].public_key, context.task.id)
-
-    def staged(self, record_id: str) -> list[PlacedPatch]:
-        sql = f"SELECT nonce, text {_PATCHES} AND task = ? AND tag = ? ORDER BY number, part"
-        return [staged_patch(*row) for row in self._db.rows(sql, (*self._key, record_id))]
-
-    def staged_ids(self, after: str) -> list[str]:
-        sql = f"SELECT DISTINCT tag {_PATCHES} AND task = ? AND tag > ? ORDER BY tag LIMIT ?"
-        return [tag for (tag,) in self._db.rows(sql, (*self._key, after, PAGE_MAX))]
-
-    async def wait_sealed(self) -> None:
-        """Wait for the patches of the agent's completed tasks, which each flush signs in part."""
-        sql = (
-            "SELECT 1 FROM journal_committed c"
-            " WHERE (SELECT author FROM journal_staged WHERE task = c.task) = ?"
-        )
-        while self._db.value(sql, self._key[1:2]):  # noqa: ASYNC110 - sealing has no signal
-            await trio.sleep(SEAL_PAUSE_S)
-
-    def check_free(self, record_id: str) -> None:
-        """Refuse a record that another task has changed: in one log, they could not conflict."""
-        sql = f"SELECT task {_PATCHES} AND task <> ? AND tag = ?"
-        if other := self._db.value(sql, (*self._key, record_id)):
-            why = f"task {other.hex()[:8]} of this agent is changing record {record_id!r}"
-            raise PortRefused(FaultCode.UNAVAILABLE, f"{why}; try again when it has ended")
 
 
 class RecordAdapter:
@@ -110,6 +71,8 @@ class RecordAdapter:
             try:
                 if isinstance(call, calls.ListRecords):
                     return await self._list(context, index, call.options)
+                if isinstance(call, calls.QueryRecords):
+                    return await TaskQuery(self._records, self._reads, context, index).answer(call)
                 if isinstance(call, calls.ListPatches):
                     return self._redacted(await self._history(context, index, call.options))
                 return self._redacted(await self._get(context, index, call.options))
@@ -225,6 +188,8 @@ class RecordAdapter:
 
         await index.wait_sealed()
         notes = await self._records.journals.fetch_from_keepers(journal)
+        if any(request.apply for request in requests):
+            notes += old_peer_notices(self._records, journal)
         self._reads.warn(context, notes + write_notes(self._records, journal))
         is_current = False
         while not is_current:

@@ -21,6 +21,8 @@ from sync.records.staged import STAGED
 WHY: Final = "a record or file that it had read was erased"
 SWEEP_S: Final = 2.0  # how long the unused uploads of a finished task still count toward the quota
 DELETED_AT_ONCE: Final = 1_024
+WHOLE_JOURNAL: Final = -1  # the `seq` of a row that has a journal's name in place of a log
+_NOTE: Final = "INSERT OR IGNORE INTO task_entry_reads (task, log, seq) VALUES (?, ?, ?)"
 
 
 class TaskReads:
@@ -35,11 +37,19 @@ class TaskReads:
         """Follow a task until it ends. No checkpoint may have passed since it read `places`."""
         self._warned.setdefault(task_id, set())
         self._added.notify()
-        sql = "INSERT OR IGNORE INTO task_entry_reads (task, log, seq) VALUES (?, ?, ?)"
         with self._db.transaction():
             for place in places:
                 if not place.startswith(STAGED):
-                    self._db.execute(sql, (task_id, *EntryPlace.parse(place)))
+                    self._db.execute(_NOTE, (task_id, *EntryPlace.parse(place)))
+
+    def note_journal(self, task_id: bytes, journal: str) -> None:
+        """Like `note`, but for every entry of a journal, in one row.
+
+        A total over few records can reveal their values, and one over many has too many places.
+        """
+        self.note(task_id, ())
+        with self._db.transaction():
+            self._db.execute(_NOTE, (task_id, journal.encode(), WHOLE_JOURNAL))
 
     def warn(self, context: CallContext, notes: Iterable[Note]) -> None:
         """Write each note to the agent's log once per task. They name peers, so it gets none."""
@@ -49,9 +59,13 @@ class TaskReads:
                 warned.add(note["text"])
                 context.log("warning", "; ".join(filter(None, (note["text"], note["hint"]))))
 
-    def cancel_readers(self, _journal: str) -> None:
+    def cancel_readers(self, journal: str) -> None:
         """Call this in the transaction that erases entries, so that no approval comes between."""
         node = self._node
+        self._db.execute(
+            "UPDATE task_entry_reads SET is_erased = 1 WHERE is_erased = 0 AND log = ? AND seq = ?",
+            (journal.encode(), WHOLE_JOURNAL),
+        )
         erased = self._db.rows("DELETE FROM task_entry_reads WHERE is_erased = 1 RETURNING task")
         for (task_id,) in set(erased):
             if self._is_unfinished(task_id) and (task := node.tasks.received.get(task_id)):

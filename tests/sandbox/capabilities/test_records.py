@@ -25,7 +25,8 @@ from tests.sandbox.capabilities.journal_calls import (
 )
 from tests.sandbox.fakes import asked
 
-READS = ("record-get", "record-list", "record-history", "file-open", "file-read")
+QUERIES = ("record-find", "record-count", "record-sum")
+READS = ("record-get", "record-list", "record-history", "file-open", "file-read", *QUERIES)
 WRITES = ("record-update", "file-append", "file-write/log/")
 SECRET = 'pass"wo\\rd'  # both JSON and `repr` escape it
 UPDATE = {"id": "1", "fields": {"a": [SECRET]}, "files": {"b": {"upload": "1"}}}
@@ -114,6 +115,22 @@ def test_update_is_a_read_and_a_write_under_the_rule_for_appending():
     assert call.problem(served.task, WRITER, served.ports).code is FaultCode.NOT_ALLOWED
 
 
+@pytest.mark.parametrize("path", QUERIES)
+def test_query_has_the_labels_and_the_refusals_of_a_list(path):
+    call = request(path).call
+    listing = request("record-list").call
+    served = serving(entries=PRIVATE, writers=["other"])
+    assert call.flow(READER, served) == listing.flow(READER, served)
+    assert call.flow(READER, served).source == PRIVATE
+    assert call.problem(served.task, WRITER, served.ports).code is FaultCode.NOT_ALLOWED
+
+
+def test_query_options_omit_the_page_and_the_summed_field():
+    query = {"conditions": [], "defaults": {}, "nullable": []}
+    assert request("record-sum", field="a").call.query == query
+    assert request("record-find", order_by="a").call.query == query | {"order_by": "a"}
+
+
 async def test_secret_is_found_although_json_escapes_it():
     call = request("record-update").call
     served = serving()
@@ -154,6 +171,10 @@ async def test_record_is_returned_without_escaping_its_letters():
         ("record-update", {"updates": [{"cleared": [[]]}]}),
         ("record-update", {"updates": [{"fields": {"a": "\ud800"}}]}),
         ("record-list", {"after": "\ud800"}),
+        ("record-find", {"limit": "1"}),
+        ("record-count", {"conditions": {"a": 1}}),
+        ("record-count", {"order_by": "a"}),
+        ("record-sum", {"field": 1}),
         ("file-append", {"files": ["/etc/hosts"]}),
         ("file-append", {"tag": "a" * (journal.TAG_CHARS_MAX + 1)}),
         ("file-read", {"offset": -1}),

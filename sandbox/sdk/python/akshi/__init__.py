@@ -71,7 +71,8 @@ from akshi._task import task
 
 if TYPE_CHECKING:
     from akshi_assistant import Assistant, Tool, ToolSource, Unfinished
-    from akshi_schema.records import Record
+    from akshi_schema.record_operations import Add, Exclude, Include
+    from akshi_schema.records import Record, ResultPage
 
     from akshi._records import RecordConflict, RecordFile, Records
 
@@ -84,15 +85,18 @@ if sys.platform == "wasi" and "akshi_main" not in sys.modules:
     from akshi import _records  # noqa: F401
 
 __all__ = [
+    "Add",
     "Assistant",
     "BadInput",
     "Charge",
     "Document",
     "Ended",
     "Entry",
+    "Exclude",
     "Fault",
     "File",
     "GiveUp",
+    "Include",
     "Journal",
     "Json",
     "Message",
@@ -105,6 +109,7 @@ __all__ = [
     "Records",
     "Reply",
     "Response",
+    "ResultPage",
     "Rows",
     "Section",
     "Task",
@@ -192,7 +197,11 @@ if not TYPE_CHECKING:  # mypy would accept any misspelled name in this module
         """
         if name == "_attached":
             return _host.runtime.state().attached
-        if name in {"Record", "RecordConflict", "RecordFile", "Records"}:
+        if name in {"Add", "Exclude", "Include"}:
+            from akshi_schema import record_operations
+
+            return getattr(record_operations, name)
+        if name in {"Record", "RecordConflict", "RecordFile", "Records", "ResultPage"}:
             from akshi import _records
 
             return getattr(_records, name)

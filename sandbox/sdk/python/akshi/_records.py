@@ -9,10 +9,13 @@ from uuid import UUID
 import akshi_schema.files
 from akshi_schema.files import is_file
 from akshi_schema.plain import Mismatch
+from akshi_schema.record_queries import Condition, TypedQuery
+from akshi_schema.record_updates import RecordEdit
 from akshi_schema.records import (
     Record,
     RecordPatch,
     RecordWrite,
+    ResultPage,
     codec_of,
     from_info,
     value_with_files,
@@ -95,12 +98,8 @@ class Records(Generic[T]):
                 found.pop(key_id, None)
             ids = page.get("ids") or [info["id"] for _, info in page["records"]]
             for (key, info), key_id in zip(page["records"], ids, strict=True):
-                try:
-                    record = self._codec.record(info)
-                except Mismatch:
-                    task.log("warning", f"skipped record {info['id']!r}: it does not fit the class")
-                    continue
-                if matches(record, info["value"]):
+                record = self._fitting(info)
+                if record is not None and matches(record, info["value"]):
                     found[key_id] = ((isinstance(key, str), key is not None, key, key_id), record)
             return page
 
@@ -120,6 +119,47 @@ class Records(Generic[T]):
         ordered = sorted(found.values(), reverse=order_by.startswith("-"))
         return [record for _, record in ordered[:limit]]
 
+    def find(
+        self, *conditions: Condition, order_by: str = "", limit: int = 50, after: str | None = None
+    ) -> ResultPage[T]:
+        """Return a page of the records that meet all conditions, such as ``("qty", "<", 5)``.
+
+        Records that do not fit the class are logged and skipped.
+
+        Args:
+            conditions: Each has a field, an operator and a value. The operators are ``==``, ``<``,
+                ``<=``, ``>``, ``>=``, ``in``, ``prefix`` for text, and ``has`` for a set or a list.
+            order_by: A field, or ``-field`` to descend. By default, records are sorted by ID.
+            limit: The size of the page. Only the last page is shorter.
+            after: The `after` of the previous page of the same query.
+        """
+        if limit < 1:
+            raise ValueError(f"invalid limit {limit}: a page needs at least one record")
+        query = TypedQuery(self._codec, conditions)
+        request = {"conditions": query.conditions, "order_by": query.sorted_by(order_by)}
+        request |= query.options()
+        found = ResultPage[T]()
+        while True:
+            page = self._ask("find", **request, limit=limit - len(found), after=after)
+            found += filter(None, map(self._fitting, page["records"]))
+            found.after = after = page["after"]
+            if after is None or len(found) >= limit:
+                return found
+
+    def count(self, *conditions: Condition) -> int:
+        """Count the records that meet all conditions, even if they do not fit the class."""
+        query = TypedQuery(self._codec, conditions)
+        return int(self._ask("count", conditions=query.conditions, **query.options())["count"])
+
+    def sum(self, field: str, *conditions: Condition) -> Any:
+        """Return the exact sum of a field over the records that meet all conditions.
+
+        The result has the field's type. Without a class, decimal text gives a `Decimal`.
+        """
+        query = TypedQuery(self._codec, conditions)
+        request = {"field": query.summed(field), "conditions": query.conditions}
+        return query.total(field, self._ask("sum", **request, **query.options())["sum"])
+
     def history(self, record_id: str | UUID) -> builtins.list[RecordPatch]:
         """Return the writes of a record that have not been erased, in the order of arrival."""
         patches: list[RecordPatch] = []
@@ -137,16 +177,20 @@ class Records(Generic[T]):
         *,
         version: str | None = None,
         force: bool = False,
+        replace: bool = False,
     ) -> RecordWrite:
         """Create a record, or write the `fields` that have changed. Raises `RecordConflict`.
 
         Args:
             record_id: Use a random ID for a new record. A `UUID` stands for its text.
-            fields: A mapping, or an instance of the class.
+            fields: A mapping, or an instance of the class. A mapping's values can be `Add`,
+                `Include` and `Exclude`.
             version: The version on which the change is based, or "" if there was no record.
             force: Write every given field, to resolve a conflict or restore a deleted record.
+            replace: Also clear every other field, and restore a deleted record.
         """
-        return self._write([self._encoded(_id_text(record_id), fields, version, force=force)])[0]
+        edit = RecordEdit(self._codec, fields, replace=replace)
+        return self._write([self._encoded(_id_text(record_id), edit, version, force=force)])[0]
 
     def update_many(
         self,
@@ -154,13 +198,15 @@ class Records(Generic[T]):
         *,
         versions: Mapping[IdT, str] | None = None,
         force: bool = False,
+        replace: bool = False,
     ) -> builtins.list[RecordWrite]:
         """Update up to 256 records by ID, all or none."""
         shown = {_id_text(record_id): version for record_id, version in (versions or {}).items()}
-        encoded = [
-            self._encoded(_id_text(record_id), fields, shown.get(_id_text(record_id)), force=force)
-            for record_id, fields in updates.items()
-        ]
+        encoded = []
+        for given_id, fields in updates.items():
+            record_id = _id_text(given_id)
+            edit = RecordEdit(self._codec, fields, replace=replace)
+            encoded.append(self._encoded(record_id, edit, shown.get(record_id), force=force))
         return self._write(encoded) if encoded else []
 
     def delete(self, record_id: str | UUID, *, version: str | None = None) -> RecordWrite:
@@ -176,28 +222,40 @@ class Records(Generic[T]):
             raise Fault("invalid", f"record {record_id!r} has no file in the field {field!r}")
         return open_file(self.journal, place, 0)
 
-    def _encoded(self, record_id: str, given: object, version: str | None, *, force: bool) -> Json:
-        fields = self._codec.encode(given)
+    def _encoded(
+        self, record_id: str, edit: RecordEdit, version: str | None, *, force: bool
+    ) -> Json:
+        # Replay compares the request's text, so its keys must keep the order of release 0.10.
         update: Json = {"id": record_id, "version": version, "force": force, "files": {}}
-        files = {name: value for name, value in fields.items() if is_file(value)}
+        files = {name: value for name, value in edit.fields.items() if is_file(value)}
         shown = None
         if self._codec.kind or any(file.source is None for file in files.values()):
-            info = self._ask("get", id=record_id, version=version)["record"]
-            shown = info and value_with_files(info)
+            shown = self._stored(record_id, version)
         if self._codec.kind:
-            missing = ", ".join(self._codec.missing(fields))
+            missing = ", ".join(edit.missing())
             if shown is None and missing and not self.history(record_id):
                 why = f"record {record_id!r} does not exist, and a new one needs {missing}"
                 raise Mismatch(("", why))
-            fields = self._codec.to_store(fields, shown)
-            update["unchanged"] = self._codec.unchanged(given, fields, shown)
-            changed = fields.keys() - update["unchanged"]
-            update["cleared"] = sorted(name for name in changed if fields[name] is None)
+            update |= edit.compared(shown)
+            if edit.apply:
+                edit.check_totals(shown if version is None else self._stored(record_id, None))
+        fields = update.setdefault("fields", edit.fields)
         for name, file in files.items():
             old = (shown or {}).get(name)
             if not (is_file(old) and old == file):  # the node knows its own file's description
                 update["files"][name] = upload(self.journal, fields.pop(name))
-        return update | {"fields": fields}
+        return update | edit.new_keys()
+
+    def _stored(self, record_id: str, version: str | None) -> Json | None:
+        info = self._ask("get", id=record_id, version=version)["record"]
+        return None if info is None else value_with_files(info)
+
+    def _fitting(self, info: Json) -> Record[T] | None:
+        try:
+            return self._codec.record(info)
+        except Mismatch:
+            task.log("warning", f"skipped record {info['id']!r}: it does not fit the class")
+            return None
 
     def _write(self, updates: builtins.list[Json]) -> builtins.list[RecordWrite]:
         infos = self._ask("update", updates=updates)["writes"]

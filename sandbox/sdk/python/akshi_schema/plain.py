@@ -22,7 +22,9 @@ DECIMAL = r"-?[0-9]+(\.[0-9]+)?([eE][+-]?[0-9]{1,3})?"
 PROBLEMS_MAX = 8  # per message
 FLOAT_DIGITS = 15  # every decimal number with this many digits survives as a float
 _QUOTED_CHARS_MAX = 60
+_AS_OPERATION = "; pass it in a dict, as the value of a top-level field of an update"
 _REMEDIES = {  # by the name of the class
+    **dict.fromkeys(("Add", "Exclude", "Include", "MemberChange"), _AS_OPERATION),
     "float": "; replace it with None or a finite number",
     "NAType": "; replace it with None",
     "DataFrame": '; use to_dict("records") in pandas, or to_dicts() in polars',

@@ -15,6 +15,7 @@ from .hints import is_model
 from .plain import Json, Mismatch, Purpose, purpose, to_json
 from .record_conditions import Condition, condition_for
 from .record_fields import RecordField, as_posted, computed_keys, fields_of, has_one_form
+from .record_operations import operation_of
 from .round_trip import (
     CHANGED,
     MASKED,
@@ -32,7 +33,10 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class ConflictValue:
-    """One value of a field in conflict. `author` is its signer's DID, and `writer` its name."""
+    """One value of a field in conflict. `author` is its signer's DID, and `writer` its name.
+
+    For a change to a counter or a set, `value` equals the `Add`, `Include` or `Exclude`.
+    """
 
     value: Any
     author: str
@@ -68,6 +72,12 @@ class RecordList(list[Record[T]]):
     position: str = ""
 
 
+class ResultPage(RecordList[T]):
+    """The list that `find` returns. Pass `after` to get the next page; it is None on the last."""
+
+    after: str | None = None
+
+
 @dataclass(frozen=True)
 class RecordWrite:
     """The result of an update or a delete.
@@ -90,7 +100,10 @@ class RecordWrite:
 
 @dataclass(frozen=True)
 class RecordPatch:
-    """One write in a record's history. `author` is its signer's DID, and `writer` its name."""
+    """One write in a record's history. `author` is its signer's DID, and `writer` its name.
+
+    For a change to a counter or a set, `values` has the `Add`, `Include` or `Exclude`.
+    """
 
     values: dict[str, Any]
     author: str
@@ -116,10 +129,12 @@ def value_with_files(info: Mapping[str, Any]) -> Json:
     return value
 
 
-def _rival_value(info: Mapping[str, Any], rival: Mapping[str, Any]) -> Any:
+def _rival_value(field: RecordField, journal: str, rival: Mapping[str, Any]) -> Any:
+    if rival.get("is_operation"):
+        return operation_of(rival["value"])
     if rival["is_file"]:
-        return StoredFile(rival["value"], info["journal"], rival["place"])
-    return rival["value"]
+        return field.typed(StoredFile(rival["value"], journal, rival["place"]))
+    return field.typed(rival["value"])
 
 
 @contextmanager
@@ -139,15 +154,16 @@ class RecordCodec:
 
     def __init__(self, kind: Any, store_validated: bool = False) -> None:
         self.kind = kind
-        self._stores_validated = store_validated and kind is not None
+        self.stores_validated = store_validated and kind is not None
         self._fields = {} if kind is None else {field.name: field for field in fields_of(kind)}
-        self._named = {field.attribute: field for field in self._fields.values()} | self._fields
+        self.by_attribute = {field.attribute: field for field in self._fields.values()}
+        self._named = self.by_attribute | self._fields
         self._shape = None if kind is None else shape_of(kind)
         self._is_open = kind is None or getattr(kind, "model_config", {}).get("extra") == "allow"
         self._computed = computed_keys(kind) - self._named.keys()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return RecordCodec, (self.kind, self._stores_validated)
+        return RecordCodec, (self.kind, self.stores_validated)
 
     @_for(Purpose.RECORD_READ)
     def record(self, info: Mapping[str, Any]) -> Record[Any]:
@@ -156,7 +172,7 @@ class RecordCodec:
         for name, rivals in info["conflicts"].items():
             field = self._stored(name)
             conflicts[field.attribute] = [
-                from_info(ConflictValue, rival, value=field.typed(_rival_value(info, rival)))
+                from_info(ConflictValue, rival, value=_rival_value(field, info["journal"], rival))
                 for rival in rivals
             ]
         return from_info(
@@ -169,12 +185,16 @@ class RecordCodec:
         values = info["values"]
         if info["is_file"]:
             values = {name: StoredFile(values[name], journal, info["place"]) for name in values}
-        return from_info(RecordPatch, info, values=self._each_typed(values))
+        applied = info.get("applied", ())
+        typed = self._each_typed({name: values[name] for name in values if name not in applied})
+        for name in applied:
+            typed[self._stored(name).attribute] = operation_of(values[name])
+        return from_info(RecordPatch, info, values=typed)
 
     def stored_name(self, name: str) -> str:
         """Return the name under which a field is stored. A leading "-" of `order_by` stays."""
         bare = name.removeprefix("-")
-        return name and name.removesuffix(bare) + self._field(bare).name
+        return name and name.removesuffix(bare) + self.field_named(bare).name
 
     @_for(Purpose.RECORD_WRITE)
     def encode(self, given: Any) -> Json:
@@ -214,13 +234,13 @@ class RecordCodec:
         With `store_validated`, these are the values that a read would show. They include any other
         field that a validator changes as a result.
         """
-        if not self._stores_validated:
+        if not self.stores_validated:
             return encoded
         merged = (shown or {}) | encoded
-        after = self._fitting(merged)
+        after = self.fitting(merged)
         if after is None:  # `unchanged` refuses this, unless the record did not fit before either
             return encoded
-        before = self._fitting(shown) if shown else None
+        before = self.fitting(shown) if shown else None
         stored = dict(encoded)
         for name, field in self._fields.items():
             value = after.get(field.attribute)
@@ -266,6 +286,16 @@ class RecordCodec:
                 same.append(field.name)
         return same
 
+    @_for(Purpose.RECORD_READ)
+    def check_fits(self, stored: Json) -> None:
+        """Raise `Mismatch` unless a record with these stored fields can be read."""
+        self._value(stored)
+
+    @_for(Purpose.RECORD_READ)
+    def encode_value(self, name: str, value: Any) -> Any:
+        """Return the JSON that a mapping's `value` for the field `name` is stored as."""
+        return self._encoded({name: value})[self.field_named(name).name]
+
     def missing(self, encoded: Json) -> list[str]:
         """Return the other fields that a new record needs in order to fit the class."""
         absent = [field for name, field in self._fields.items() if name not in encoded]
@@ -282,9 +312,9 @@ class RecordCodec:
         if not isinstance(given, Mapping):
             given = self._encoded(given)
         for name, value in given.items():
-            field = self._field(name)
+            field = self.field_named(name)
             try:
-                stored = self._encoded({name: value})[field.name]
+                stored = self.encode_value(name, value)
             except Mismatch:
                 # Its JSON may depend on the field's serializer, but an instance needs none.
                 parts = parts_of(Part(value))
@@ -295,7 +325,7 @@ class RecordCodec:
             if field.name not in self._fields:
                 encoded[field.name] = stored
                 continue
-            condition = condition_for(field, value, stored, is_validated=self._stores_validated)
+            condition = condition_for(field, value, stored, is_validated=self.stores_validated)
             if condition.is_for_node:
                 encoded[field.name] = condition.stored[0]
             else:
@@ -340,7 +370,7 @@ class RecordCodec:
         encoded = {}
         failures = {}
         for name, value in members.items():
-            field = self._field(name)
+            field = self.field_named(name)
             try:
                 if is_file(value):
                     if not field.accepts(value):
@@ -357,7 +387,7 @@ class RecordCodec:
                 failures[name] = Mismatch((name, str(error)))
         others = {key: item for key, item in encoded.items() if has_one_form(item)}
         for name in list(failures):
-            field = self._field(name)
+            field = self.field_named(name)
             if field.takes_raw_input and not is_file(members[name]):
                 try:
                     encoded[field.name] = field.encode_raw(members[name], others)
@@ -373,14 +403,14 @@ class RecordCodec:
     def _stored_name_in(self, given: Any, name: str) -> str:
         """Return the name under which a member of the mapping or instance `given` is stored."""
         if not is_model(type(given)):
-            return self._field(name).name
+            return self.field_named(name).name
         from .models import input_name
 
         return input_name(type(given), name) if name in type(given).__pydantic_fields__ else name
 
     def _check_shared_names(self, given: Any, written: Json, stored: Json) -> None:
         """Raise `Mismatch` if fields are stored under one name, and one of them is lost."""
-        back = (self._fitting(stored) if self.kind else None) or {}
+        back = (self.fitting(stored) if self.kind else None) or {}
         names = [self._stored_name_in(given, name) for name in written]
         for name, stored_name in zip(written, names, strict=True):
             is_shared = name in back and names.count(stored_name) > 1
@@ -390,7 +420,7 @@ class RecordCodec:
     def _read_back(self, encoded: Json) -> Mapping[str, Any] | None:
         """Return what a read of only these fields would show, or None if they do not suffice."""
         try:
-            return self._fitting(encoded)
+            return self.fitting(encoded)
         except Exception:
             # A validator has crashed, typically on its own result. Name its field, if it has one.
             for field in map(self._stored, encoded):
@@ -448,7 +478,8 @@ class RecordCodec:
         return {}
 
     @_for(Purpose.RECORD_READ)
-    def _fitting(self, stored: Json) -> Mapping[str, Any] | None:
+    def fitting(self, stored: Json) -> Mapping[str, Any] | None:
+        """Return what a read would show, by attribute, or None if `stored` does not fit."""
         try:
             return self._members(self._value(stored))
         except Mismatch:
@@ -503,7 +534,7 @@ class RecordCodec:
     def _stored(self, name: str) -> RecordField:
         return self._fields.get(name) or RecordField(name, name, {}, False, lambda value: value)
 
-    def _field(self, name: str) -> RecordField:
+    def field_named(self, name: str) -> RecordField:
         """Return the field that the caller means, by its alias or its attribute."""
         if name not in self._named and not self._is_open:
             if name == "_deleted":
