@@ -32,10 +32,12 @@ class _Handler(SimpleHTTPRequestHandler):
             links.append(f'<a href="/{wheel.name}{fragment}"{date}>{wheel.name}</a>')
         if not links:
             return self.send_error(404)
+        page = "\n".join(links).encode()
         self.send_response(200)
+        self.send_header("Content-Length", str(len(page)))  # uv needs it over TLS
         self.send_header("Content-Type", "text/html")
         self.end_headers()
-        self.wfile.write("\n".join(links).encode())
+        self.wfile.write(page)
         return None
 
     def log_message(self, *_):

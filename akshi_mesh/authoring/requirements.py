@@ -497,7 +497,6 @@ class _PipFiles:
 
 def _read_pyproject(folder: Path, found: Requirements) -> None:
     about = settings(folder, PYPROJECT)
-    _inherit_indexes(about, folder)
     _read_project(folder, found, ())
     files = table(about, "tool", "setuptools", "dynamic", "dependencies").get("file", [])
     for file in [files] if isinstance(files, str) else _strings(files):
@@ -527,6 +526,7 @@ def _read_project(folder: Path, found: Requirements, extras: Collection[str]) ->
     of_poetry = list(_read_poetry(poetry, found, folder))
     if "dependencies" not in project:
         _add(found, of_poetry, folder)
+    _inherit_indexes(about, folder)
     _read_uv_sources(about, found, extras, folder)
 
 

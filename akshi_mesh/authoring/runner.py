@@ -10,8 +10,11 @@ from typing import Any
 import trio
 
 from akshi_mesh.authoring import locks
+from akshi_mesh.authoring.environments.inputs import named_pylocks
+from akshi_mesh.authoring.environments.lock import main_file
 from akshi_mesh.authoring.environments.resolve import locked_sources, update_lock
 from akshi_mesh.authoring.environments.store import CodeStore, StoredCode
+from akshi_mesh.authoring.environments.uv_project import UV_TOML
 from akshi_mesh.authoring.libraries import ImportFailed
 from akshi_mesh.authoring.limits import with_new_limits
 from akshi_mesh.authoring.requirements import FILES
@@ -55,7 +58,8 @@ def require_jail(config: Config) -> None:
 def requirement_files(source: Path) -> list[Path]:
     """Return the files, existing or not, that can list the libraries of the agent at `source`."""
     folder = source if source.is_dir() else source.parent
-    return [folder / name for name in (*FILES, *locks.READERS)]
+    names = (*FILES, *locks.READERS, UV_TOML, f"{main_file(source).name}.lock")
+    return [*(folder / name for name in names), *named_pylocks(folder)]
 
 
 def install_code(home: Home, spec: AgentSpec) -> RunnerCode:
