@@ -3,7 +3,7 @@
 import math
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
 
 from akshi_mesh.api.connection import Place, Suspending
 from akshi_mesh.api.operation import Operation
@@ -18,6 +18,8 @@ from akshi_mesh.client.tasks import (
     MessageOptions,
     OnQuestion,
     RequestOptions,
+    StreamOptions,
+    TaskProgress,
     TaskSession,
     request_value,
 )
@@ -259,10 +261,25 @@ class AsyncClient(AsyncJournalMixin):
         """Return the handle of an earlier task. If there is none, its methods raise `NotFound`."""
         return AsyncTaskHandle(self._requests, task_id)
 
+    @overload
     def stream(
         self,
         agent: str,
-        text: str,
+        text: object,
+        *,
+        progress: Literal[False] = False,
+        **options: Unpack[StreamOptions],
+    ) -> AsyncIterator[str]: ...
+
+    @overload
+    def stream(
+        self, agent: str, text: object, *, progress: bool, **options: Unpack[StreamOptions]
+    ) -> AsyncIterator[str | TaskProgress]: ...
+
+    def stream(
+        self,
+        agent: str,
+        text: object,
         *,
         message_id: str | None = None,
         context_id: str | None = None,
@@ -270,14 +287,19 @@ class AsyncClient(AsyncJournalMixin):
         on_question: OnQuestion | None = None,
         files: Files = (),
         expires_s: float | None = None,
-    ) -> AsyncIterator[str]:
+        progress: bool = False,
+    ) -> AsyncIterator[str | TaskProgress]:
         """Send a task as `ask` does, and yield the agent's output as it arrives.
 
-        Any intermediate output comes first, followed by the result.
+        Any intermediate output comes first, followed by the result. If `text` is not a string, it
+        is sent as data, as in `request`.
+
+        With `progress`, also yield a `TaskProgress` for each report. The node keeps only the latest
+        reports of a running task, so a slow reader can miss some.
         """
         about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
         session = TaskSession(self._requests, math.inf, on_question)
-        return session.stream(agent, text, files, **about, expires_s=expires_s)
+        return session.stream(agent, text, files, progress=progress, **about, expires_s=expires_s)
 
     def map(
         self,

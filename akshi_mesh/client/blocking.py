@@ -4,7 +4,7 @@ import math
 from collections.abc import AsyncIterator, Generator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, cast, overload
 
 from akshi_mesh.api.connection import Blocking, LocalNode, NoNode, Place
 from akshi_mesh.api.operation import Operation
@@ -19,6 +19,8 @@ from akshi_mesh.client.tasks import (
     MessageOptions,
     OnQuestion,
     RequestOptions,
+    StreamOptions,
+    TaskProgress,
     TaskSession,
     request_value,
 )
@@ -202,10 +204,25 @@ class Client(JournalMixin):
         """Return the handle of an earlier task. See `AsyncClient.task`."""
         return TaskHandle(AsyncTaskHandle(self._requests, task_id))
 
+    @overload
     def stream(
         self,
         agent: str,
-        text: str,
+        text: object,
+        *,
+        progress: Literal[False] = False,
+        **options: Unpack[StreamOptions],
+    ) -> Iterator[str]: ...
+
+    @overload
+    def stream(
+        self, agent: str, text: object, *, progress: bool, **options: Unpack[StreamOptions]
+    ) -> Iterator[str | TaskProgress]: ...
+
+    def stream(
+        self,
+        agent: str,
+        text: object,
         *,
         message_id: str | None = None,
         context_id: str | None = None,
@@ -213,11 +230,12 @@ class Client(JournalMixin):
         on_question: OnQuestion | None = None,
         files: Files = (),
         expires_s: float | None = None,
-    ) -> Iterator[str]:
+        progress: bool = False,
+    ) -> Iterator[str | TaskProgress]:
         """Send a task to an agent and yield its output as it arrives. See `AsyncClient.stream`."""
         about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
         session = TaskSession(self._requests, math.inf, on_question)
-        pieces = session.stream(agent, text, files, **about, expires_s=expires_s)
+        pieces = session.stream(agent, text, files, progress=progress, **about, expires_s=expires_s)
         with suppress(StopAsyncIteration):
             while True:
                 yield run_blocking(next_of(pieces))

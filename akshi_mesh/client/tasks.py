@@ -4,10 +4,10 @@ import math
 import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from enum import Enum
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypedDict, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypedDict, cast
 
 from akshi_mesh.api.connection import NoNode
 from akshi_mesh.api.errors import BadRequest, BadToken, Denied, NotFound
@@ -16,12 +16,13 @@ from akshi_mesh.client.errors import InputRequired, InvalidInput, NotCompleted, 
 from akshi_mesh.client.files import Files, upload_files
 from akshi_mesh.client.parts import is_invalid_input, parts_of
 from akshi_mesh.client.requests import RequestSender, ResultT, expecting_a_node
+from akshi_mesh.client.streams import EventStream
 from akshi_mesh.errors import Error, UsageError
 from identity.blobs import fits_inline, kind_of
 from sync.tasks.states import TaskState
 
 if TYPE_CHECKING:
-    from akshi_mesh.features.task.operations import Recipients, TaskInfo
+    from akshi_mesh.features.task.operations import Recipients, TaskInfo, TaskStep
 
 # Receives an agent's question and returns the reply. With `AsyncClient`, it can be async.
 OnQuestion = Callable[[str], str | Awaitable[str]]
@@ -46,6 +47,21 @@ class RequestOptions(MessageOptions, total=False):
     on_question: OnQuestion | None
     at_least_once: bool
     expires_s: float | None
+
+
+class StreamOptions(MessageOptions, total=False):
+    """The keyword arguments that `stream` shares with `ask`."""
+
+    message_id: str | None
+    on_question: OnQuestion | None
+    expires_s: float | None
+
+
+class TaskProgress(NamedTuple):
+    """An agent's progress report, or the reason why its task waits. `at_ms` is a Unix time."""
+
+    text: str
+    at_ms: int
 
 
 class TaskSession:
@@ -75,12 +91,31 @@ class TaskSession:
         return await self._answer(await self.reply(task_id, content, question_id))
 
     async def stream(
-        self, agent: str, text: str, files: Files, **options: Any
-    ) -> AsyncIterator[str]:
+        self, agent: str, message: object, files: Files, *, progress: bool, **options: Any
+    ) -> AsyncIterator[str | TaskProgress]:
         with before_sending(options):
-            content = await self._text_content(text, files)
+            if isinstance(message, str):  # unlike in `content`, this includes a `StrEnum`
+                content = await self._text_content(message, files)
+            else:
+                content = await self.data_content(message, files)
         task = await self.send(agent, content, options, wait_s=0.0)
         shown = ""
+        if progress:
+            # A cursor before the first step includes the reports made since the task was sent.
+            watch = self._operations.watch
+            passed = watch.bind(task["id"], after="0", pieces=True)
+            steps: EventStream[TaskStep] = EventStream(self._requests, watch, passed)
+            with closing(steps):
+                async for step in steps:
+                    event = step.event
+                    if event["piece"]:
+                        shown += event["piece"]
+                        yield event["piece"]
+                    elif event["question"]:
+                        await self._replied(await self.get(task["id"]))
+                    elif event["text"]:
+                        yield TaskProgress(event["text"], event["at_ms"])
+                    task = event["task"] or task
         while not task["final"]:
             task = await self._wait(task, shown=len(shown))
             if piece := task.pop("piece"):
