@@ -291,6 +291,9 @@ class GuestLog(Protocol):
 
     def log_guest_line(self, *, agent: str, task_id: bytes, level: str, text: str) -> None: ...
 
+    def warn_once(self, agent: str, task_id: bytes, text: str) -> None:
+        """Log a warning, unless the agent's log has had the same `text` since its last reload."""
+
     def guest_called(
         self, *, agent: str, task_id: bytes, function: str, target: str, fault: Fault | None
     ) -> None:

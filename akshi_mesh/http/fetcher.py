@@ -412,6 +412,8 @@ class Fetcher:
         redactor = self._secrets.redactor(request.agent, request.url, url)
         body = await without_secrets(redactor, answer.body)
         headers = _clean_headers(redactor, answer.raw)
+        if any(name.lower() == "set-cookie" for name, _ in answer.raw):
+            request.on_cookie()
         if request.method == "HEAD" and answer.status not in _BODILESS:
             headers |= _declared_framing(redactor, answer.raw)
         offers = self._offers(request, url, answer, redactor)

@@ -19,6 +19,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
 from identity.trust import Capability
@@ -178,6 +179,7 @@ class OutboundRequest:
         compression: How the body is compressed (one of `compressed_body.ENCODINGS`), or empty.
         on_unchecked_body: Called with the reason if the compressed body cannot be scanned to its
             end. Unless this raises, the request is sent without `Content-Encoding`.
+        on_cookie: Called if the final response sets a cookie, which the guest does not get.
     """
 
     agent: str
@@ -199,6 +201,7 @@ class OutboundRequest:
     as_page: bool = False
     compression: str = ""
     on_unchecked_body: Callable[[str], None] = lambda _why: None
+    on_cookie: Callable[[], None] = lambda: None
 
     @property
     def may_store_response(self) -> bool:
@@ -699,7 +702,18 @@ class Fetch(HostCall):
                 as_page=request.as_page,
                 compression=self._compression,
                 on_unchecked_body=on_unchecked_body,
+                on_cookie=partial(_warn_of_cookie, context),
             )
+        )
+
+
+def _warn_of_cookie(context: CallContext) -> None:
+    if context.agent.tier > 1:  # an ordinary HTTP client would have kept a session
+        context.ports.log.warn_once(
+            context.task.agent,
+            context.task.id,
+            "the node drops the header Set-Cookie from responses, so a login does not last; store "
+            "the server's API key or session cookie with `akshi-node secrets set`",
         )
 
 

@@ -182,6 +182,9 @@ class FakeNode:
             raise AuditUnavailable(why="disk full")
         self.state.audit.append(record)
 
+    def warn_once(self, agent: str, task_id: bytes, text: str) -> None:
+        self.log_guest_line(agent=agent, task_id=task_id, level="warning", text=text)
+
     def log_guest_line(self, *, agent: str, task_id: bytes, level: str, text: str) -> None:
         self.said.append(f"{level}: {text}")
 

@@ -27,6 +27,7 @@ from sandbox.models.traits import ModelTraits
 from sandbox.rules.endpoint import Url
 from sandbox.runtimes.native.in_jail.acp.akshi_mcp import url_hash
 from sandbox.runtimes.native.loopback.calls import HostCalls, json_response, refusal, web
+from sandbox.runtimes.native.loopback.dropped_headers import DroppedCredentials, without_tracing
 from sandbox.runtimes.native.loopback.last_prompt import LastPrompt
 from sandbox.runtimes.native.loopback.models import ask_model
 from sandbox.runtimes.native.loopback.peers import ask_peer, card_of
@@ -70,6 +71,7 @@ class Endpoints:
         self._agent = agent
         self._routes = routes
         self._traits = traits
+        self._credentials = DroppedCredentials(agent.name)
         self._model_hosts = [
             host for host in MODEL_HOSTS if not any(r.covers_host(host) for r in agent.endpoints)
         ]
@@ -95,10 +97,13 @@ class Endpoints:
         calls: HostCalls,
         last: LastPrompt | None = None,
         downloads: RefusedDownloads | None = None,
+        *,
+        warn: Callable[[str], None] = lambda _text: None,
     ) -> WebResponse:
         """Handle a request from the agent, converting refusals to error responses.
 
         The outcome of a model request is recorded in `last`, and a refused download in `downloads`.
+        `warn` writes to the agent's log.
         """
         try:
             if self._is_for_models(request):
@@ -116,6 +121,9 @@ class Endpoints:
                 if len(request.body) > BODY_BYTES_MAX:
                     return refusal(TOO_LARGE)
                 return await self._serve_tools(request, tools_of_server(server, calls))
+            self._credentials.report(request, warn)
+            if self._agent.drop_unneeded_headers:
+                request = without_tracing(request)
             return await web(request, calls, is_index=self._is_index(request))
         except MalformedInput as malformed:
             return refusal(Fault(FaultCode.INVALID, malformed.why))

@@ -2,6 +2,7 @@
 
 import gzip
 import io
+import re
 import zlib
 
 import pytest
@@ -199,6 +200,42 @@ async def test_replaced_header_needs_no_approval_with_the_setting(drops, risks, 
             await request(proxy, "GET", headers=headers)
     assert bool(proxy.owner.questions) is is_asked
     assert server.headers["x-api-key"] == f"Bearer {SECRET.decode()}"
+
+
+@pytest.mark.parametrize(
+    "header",
+    ["amz-sdk-invocation-id", "amz-sdk-request", "x-amzn-trace-id", "x-hf-download-counter"],
+)
+@pytest.mark.parametrize("drops", [False, True])
+async def test_tracing_header_is_dropped_only_with_the_setting(header, drops):
+    async with serving(saying(OK)) as server:
+        async with proxy_to(server, drop_unneeded_headers=drops) as proxy:
+            await request(proxy, "GET", headers={header: "1"})
+    assert (header in server.headers, bool(proxy.owner.questions)) == (not drops, not drops)
+
+
+async def test_request_of_boto3_is_replayed_with_another_id_and_order_of_features():
+    async with serving(saying(answer(b"first"), answer(b"second"))) as server:
+        node = None
+        for features in ("b,Z", "Z,b"):
+            headers = {"amz-sdk-invocation-id": features, "User-Agent": f"Boto3/1 m/{features}"}
+            async with proxy_to(server, node=node, drop_unneeded_headers=True) as proxy:
+                assert (await request(proxy, "POST", ORDER, headers)).body == b"first"
+            node = proxy.node
+
+
+async def test_log_names_each_dropped_credential_once_and_without_its_value():
+    headers = {"Authorization": "Bearer mine", "Cookie": "session=mine"}
+    async with serving(saying(OK, answer(b"", "Set-Cookie: session=mine"))) as server:
+        async with proxy_to(server) as proxy:
+            for _ in range(2):
+                assert (await request(proxy, "GET", headers=headers)).getheader(
+                    "set-cookie"
+                ) is None
+    assert b"mine" not in b"".join(server.requests)
+    said = f"{proxy.warnings} {proxy.node.said}"
+    assert re.findall(r"drops the header (\S+)", said) == ["Authorization", "Cookie", "Set-Cookie"]
+    assert "mine" not in said
 
 
 async def test_header_that_no_secret_replaces_is_rated_and_sent():

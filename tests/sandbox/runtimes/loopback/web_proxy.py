@@ -56,6 +56,7 @@ class Proxy:
         self.calls = calls
         self.receive = receive
         self.port = 0
+        self.warnings = []
 
     async def send(self, frame):
         if isinstance(frame, Answer):
@@ -78,7 +79,9 @@ async def proxy_to(
         host_context = node.host_context(http=fetcher, secrets=secrets, approvals=proxy.owner)
         host_context.risks = RiskTable.read(risks or {}, over=RISKS)
         session = WorkerSession(proxy, Attempt(host_context.agent_context(agent), task()))
-        respond = partial(Endpoints(agent, list, None).respond, calls=proxy.calls)
+        respond = partial(
+            Endpoints(agent, list, None).respond, calls=proxy.calls, warn=proxy.warnings.append
+        )
         to = Destination("127.0.0.1", server.port, None)
 
         async def handle(stream):
