@@ -23,6 +23,7 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import partial
+from pathlib import Path
 from typing import cast
 
 import trio
@@ -269,11 +270,16 @@ class Agent:
             return
         try:
             cid = await self._runtime.cid(self.spec)
-            problem = self._ports.modules.changed(self.spec, cid)
+            note = ""
+            if self.spec.command and self._ports.modules.changed(self.spec, cid):
+                from sandbox.runtimes.native.bytecode import bytecode_note
+
+                note = await trio.to_thread.run_sync(bytecode_note, Path(self.spec.source))
+            problem = self._ports.modules.changed(self.spec, cid)  # it may be approved by now
         except (InvalidAgent, OSError, AuditUnavailable):
             return  # `_serve` will hit the same error and report it
         if problem is not None:
-            self._refuse(problem)
+            self._refuse(replace(problem, why=f"{problem.why}; {note}") if note else problem)
 
     async def _serve(self) -> None:
         """Run the agent until it is paused, stopped or reconfigured."""

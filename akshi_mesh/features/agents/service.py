@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.readiness import Lack
 from akshi_mesh.api.shapes import AgentInfo, Done
-from akshi_mesh.authoring.limits import with_new_limits
+from akshi_mesh.authoring.limits import NEW_SCRATCH_MB, with_new_limits
 from akshi_mesh.authoring.specs import allowance, spec_of, with_mounts
 from akshi_mesh.compat.kept_defaults import KeptDefaults, old_settings
 from akshi_mesh.features.agents.cid import file_cid
@@ -114,7 +114,8 @@ def _program_spec(
     if not native.command or native.workspace:
         raise BadRequest("native: expected a command, and no workspace")
     refuse_program_folder(node.home, folder)
-    return with_agent(node.edit(), name, folder, read_allowed(allow), **native.settings)
+    spec = with_agent(node.edit(), name, folder, read_allowed(allow), **native.settings)
+    return replace(spec, scratch_mb=NEW_SCRATCH_MB)
 
 
 async def _hash_code(spec: AgentSpec) -> str:

@@ -50,6 +50,7 @@ from sandbox.hostcall import Faulted, FaultKind, GuestReturned
 from sandbox.jail.launcher import SIGNALLED
 from sandbox.pacing.rate import LoopShare
 from sandbox.runtimes.base import Exit, ProcessLabel
+from sandbox.runtimes.native.bytecode import bytecode_note
 from sandbox.runtimes.native.image import NativeImage
 from sandbox.runtimes.native.in_jail.acp.akshi_git import is_fetch
 from sandbox.runtimes.native.load import is_crowded
@@ -293,6 +294,8 @@ class ProgramProcess:
             return Faulted(FaultKind.REFUSED, str(failure))
         if has_changed:
             why = f"the agent's files have changed; akshi-node agents reload {image.agent}"
+            if note := await trio.to_thread.run_sync(bytecode_note, image.folder.path):
+                why = f"{why} ({note})"
             return Faulted(FaultKind.REFUSED, why)
         output = ProgramOutput(self._log, self._table.stays, self._share)
         ours, theirs = socket.socketpair()
@@ -388,15 +391,18 @@ class ProgramProcess:
             if request.host == tasks.HOST and request.path.startswith(conversation.PREFIX):
                 return await conversation.converse(request, self._finder)
             calls = self._finder.calls_for(request)
-            endpoints = self.image.endpoints
+            respond = partial(self.image.endpoints.respond, request, calls, warn=self._warn)
             if not self.workspace:
-                return await endpoints.respond(request, calls)
+                return await respond()
             task = next(iter(self._table.tasks.values()))
-            return await endpoints.respond(request, calls, task.last_prompt, task.refused_downloads)
+            return await respond(task.last_prompt, task.refused_downloads)
         except MalformedInput as malformed:
             return refusal(Fault(FaultCode.INVALID, malformed.why))
         except ActFailed as refused:
             return refusal(refused.fault)
+
+    def _warn(self, text: str) -> None:
+        self._log.write_text(text, "warning", self._log.task_id)
 
     def _finish(self, task: ProgramTask, outcome: GuestReturned) -> None:
         """Complete `task` with the outcome that the program reported."""

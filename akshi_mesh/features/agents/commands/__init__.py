@@ -5,6 +5,7 @@ For commands that add or change an agent, start with `changes.py`.
 """
 
 from contextlib import suppress
+from pathlib import Path
 from typing import Annotated
 
 from akshi_mesh.api.errors import NotFound
@@ -124,7 +125,16 @@ def note_changed(session: Session, *, thorough: bool = False, only: str = "") ->
                     "code, and will not start after a node restart until you approve the "
                     "new code"
                 )
+                _note_bytecode(session, agent.name)
                 output.hint(f"akshi-node agents reload {agent.name} --approve")
+
+
+def _note_bytecode(session: Session, name: str) -> None:
+    from sandbox.runtimes.native.bytecode import bytecode_note
+
+    for spec in session.last_config().agents:
+        if spec.name == name and spec.command and (note := bytecode_note(Path(spec.source))):
+            output.note(note)
 
 
 def _list_of_peer(session: Session, peer: str) -> None:

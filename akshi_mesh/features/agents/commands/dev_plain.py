@@ -36,7 +36,7 @@ from componentize_py_types import Err
 
 
 def answer(task):
-    if task.sender != OWNER:
+    if task.sender != OWNER or task.principal != OWNER:
         raise PermissionError("this agent is being developed, and answers only its owner")
     function, arguments = json.loads(task.text)
     interface, _, name = function.replace("-", "_").partition(".")
@@ -99,7 +99,7 @@ def caller_of(owner: str) -> str:
     """Return the source code of a proxy agent for `agents dev --plain`.
 
     The agent under development runs outside the node, so the proxy calls the node's host functions
-    on its behalf. The proxy only accepts tasks from the DID `owner`.
+    on its behalf. The proxy only accepts tasks from the DID `owner`, and not from its API clients.
     """
     return f"{_CALLER}\n\nOWNER = {owner!r}\n"
 

@@ -3,6 +3,7 @@
 import json
 import os
 import pty
+import py_compile
 import signal
 import subprocess
 import venv
@@ -11,7 +12,12 @@ from pathlib import Path
 
 import pytest
 
+from akshi_mesh import client
 from akshi_mesh.authoring.editable import why_not_importable
+from akshi_mesh.cli.session import Session
+from akshi_mesh.features.agents import commands, operations
+from akshi_mesh.features.agents.commands.dev_plain import caller_of
+from sandbox.runtimes.native.bytecode import bytecode_note
 from testnet.processes import COMMAND
 from tests.promises import world
 
@@ -186,3 +192,37 @@ def test_editable_library_outside_the_project_is_named(project, record, is_named
     remedy = why_not_importable(project, "No module named 'rates'")
     assert remedy.endswith("--no-editable-package rates") is is_named
     assert why_not_importable(project, "ZeroDivisionError") == ""
+
+
+def test_bytecode_stops_a_project_and_is_named(node, project, capsys):
+    (project / "main.py").write_text("print(input())")
+    os.utime(project / "main.py", (1, 1))
+    node.must("agents", "add", str(project), "--tier", "2", "--inherit", "--no-trial")
+    assert node.ask("self/shop", "before")["text"] == "before"
+    bytecode = Path(py_compile.compile(project / "main.py", project / "__pycache__/main.pyc"))
+    (project / ".coverage").touch()
+    session = Session(node.process.home, config_path=None, as_json=False)
+    commands.note_changed(session, thorough=True)  # as `akshi-node restart` does
+    for said in (node.ask("self/shop", "after")["why"], capsys.readouterr().err):
+        assert "'__pycache__/main.pyc'" in said
+        assert "PYTHONDONTWRITEBYTECODE=1" in said
+    node.type("agents", "restart", "shop")
+    world.wait_until(lambda: "main.pyc" in node.must("agents", "list", "--json").out, "it is held")
+    node.must("agents", "remove", "shop", "--purge", "--yes")
+
+    os.utime(bytecode, (0, 0))
+    assert bytecode_note(project) == "", "the source is newer"
+
+
+def test_proxy_of_plain_refuses_an_api_client(node, tmp_path):
+    """An API client's task has the owner's node as its sender."""
+    caller = tmp_path / "caller.py"
+    caller.write_text(caller_of(node.did))
+    node.process.client.call(operations.develop, "caller", str(caller))
+    (made,) = node.must("client", "add", "app", "--allow", "a2a:caller", "--json").objects
+    order = '["task.is-cancelled", []]'
+    assert node.ask("self/caller", order)["text"] == '["ok", "false"]'
+    with client.connect(made["mcp_url"].removesuffix("/mcp"), token=made["token"]) as app:
+        with pytest.raises(client.NotCompleted):
+            app.ask("self/caller", order)
+    node.process.client.call(operations.forget, "caller")
