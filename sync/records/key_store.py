@@ -122,13 +122,13 @@ class KeyStore:
         return True
 
     def _renew_outdated(self, stored: dict[FieldIndex, StoredIndex]) -> bool:
-        """Write the keys of some records that a trigger has marked. Return whether there were."""
+        """Write the keys of a record that a trigger has marked. Return whether there was one."""
         for index, row in stored.items():
             if rows := self._db.rows(
                 f"SELECT {COLUMNS} FROM journal_record_keys k"  # noqa: S608 - a constant
                 " CROSS JOIN journal_records r ON r.number = k.record"
-                " WHERE idx = ? AND key = ? LIMIT ?",
-                (row.number, OUTDATED, STEP_RECORDS // 16),
+                " WHERE idx = ? AND key = ? LIMIT 1",
+                (row.number, OUTDATED),
             ):
                 self._write([row.number], self._keys_of(rows, {index: row}))
                 return True

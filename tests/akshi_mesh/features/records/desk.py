@@ -42,6 +42,12 @@ class Desk:
         entries = [NewEntry(record_id, text, PATCH_MARK) for text in texts]
         return list(map(str, self.journals.writes.commit(OWNER, "notes", entries).places))
 
+    def sign_in_new_log(self, record_id, text):
+        """Write a patch as after a restart, so that it can conflict with the earlier ones."""
+        run = (int.from_bytes(self.engine._run) + 1).to_bytes(16)
+        self.engine._run = self.engine.store.arrivals.run = run
+        return self.sign(record_id, text)
+
     def erase_places(self, places):
         with self.journals.mesh.transaction():
             self.engine.erase("notes", list(map(EntryPlace.parse, places)), self.journals.clock())
