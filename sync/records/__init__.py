@@ -4,5 +4,6 @@
 selects an update's fields. These do no I/O, so the mock host shares them. `index.py`
 stores the merged records of a node, for `queries.py` and `writing.py`.
 Counters and sets start in `accumulator.py`.
-Spec: docs/spec/records.md.
+For `find`, `count` and `sum`, read `conditions.py`, `key_store.py` and `planner.py`.
+Specs: docs/spec/records.md and docs/spec/queries.md.
 """
