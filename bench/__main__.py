@@ -38,6 +38,7 @@ from bench import (
     previous_release,
     real_work,
     recall,
+    record_queries,
     records,
     reminders,
     remote_model,
@@ -132,6 +133,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 *beside_hypercore,
                 *beside_jetstream,
                 *records.promises(options.long or 1.0, options.rounds),
+                *record_queries.promises(options.long or 1.0, options.rounds),
                 *files.promises(options.long or 1.0, options.rounds),
             )
         elif options.long:

@@ -35,7 +35,7 @@ level = error
 _ERLANG: Final = "+SDio 16 +Bd -noinput +sbwt none +sbwtdcpu none +sbwtdio none -setcookie bench"
 
 
-def _start(program: Path, folder: Path, port: int) -> tuple[int, JsonServer]:
+def start_server(program: Path, folder: Path, port: int) -> tuple[int, JsonServer]:
     folder.mkdir()
     (folder / "local.ini").write_text(_SETTINGS.format(folder=folder, port=port))
     (folder / "vm.args").write_text(f"-name couchdb{port}@127.0.0.1 {_ERLANG}")
@@ -65,7 +65,7 @@ def _update_ms(server: JsonServer, documents: list[dict[str, Any]]) -> float:
 def main(program: Path, folder: Path) -> None:
     orders = json.loads((folder / "orders.json").read_text())
     documents = [{"_id": order_id, **fields} for order_id, fields in orders.items()]
-    servers = dict(_start(program, folder / str(port), port) for port in PORTS)
+    servers = dict(start_server(program, folder / str(port), port) for port in PORTS)
     office, laptop = servers.values()
     for start in range(0, len(documents), LOADED_AT_ONCE):
         part = documents[start : start + LOADED_AT_ONCE]

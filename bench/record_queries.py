@@ -1,0 +1,178 @@
+"""Measure queries beside CouchDB with matching Mango indexes, and the cost of indexes and counters.
+
+Both systems get the same items, of ten fields. A page has 50 of the items that expire in one month
+of two years. They are sorted by that date, which is CouchDB's best case, or else by their price.
+Our side uses the Python client, and CouchDB's a bare HTTP connection.
+
+A write does not touch an index; the next query does. So the cost of updates includes that query.
+"""
+
+import json
+import random
+import statistics
+import time
+from functools import cache, partial
+from typing import Any, Final, NamedTuple
+
+from akshi_mesh.features.records import operations
+from bench.figure import NO_GOAL, Promise, median_of
+from bench.local_node import temporary_directory, tree_cpu_s
+from bench.node_commands import pid_of
+from bench.peers.programs import conda_program, idle_cpu_s, run_isolated
+from bench.peers.with_mango import MONTHS, PAGE, PAGES
+from bench.records import COUCHDB, JOURNAL, running_node
+from testnet.processes import NodeProcess
+
+IMPORTED: Final = 20_000
+COMPARED: Final = 100_000
+LARGEST: Final = 200_000
+ADDITIONS: Final = 100_000
+TIMED_ADDITIONS: Final = 101
+Items = dict[str, dict[str, Any]]
+
+
+class _PageCosts(NamedTuple):
+    first_page_s: float
+    by_expiry_ms: float
+    by_price_ms: float
+
+
+class _UpdateCosts(NamedTuple):
+    cpu_s: float
+
+
+class _CounterCosts(NamedTuple):
+    add_and_get_ms: float
+
+
+def promises(scale: float, rounds: int) -> list[Promise]:
+    """Return the benchmarks, each of which reports the median of `rounds` runs."""
+    imported, compared, largest, additions = (
+        round(count * scale) for count in (IMPORTED, COMPARED, LARGEST, ADDITIONS)
+    )
+    small = cache(lambda: [_ours(imported, 1)[0] for _ in range(rounds)])
+    first = cache(lambda: [(ours, _couchdb(imported, 1)[0]) for ours in small()])
+    pages = cache(lambda: [*zip(_ours(compared, rounds), _couchdb(compared, rounds), strict=True)])
+    sizes = cache(lambda: [*zip(_ours(largest, rounds), small(), strict=True)])
+    updates = cache(lambda: [_updates(imported) for _ in range(rounds)])
+    counters = cache(lambda: _counters(additions, rounds))
+    return [
+        Promise(key, unit, must, goal, partial(median_of, runs, cost))
+        for key, unit, must, goal, runs, cost in (
+            ("find_vs_couchdb", "ms", 1.0, 0.3, pages, "by_expiry_ms"),
+            ("find_two_fields_vs_couchdb", "ms", 1.0, 0.3, pages, "by_price_ms"),
+            ("first_find_vs_couchdb", "s", 1.5, 0.7, first, "first_page_s"),
+            ("find_growth", "ms", 1.5, 1.0, sizes, "by_expiry_ms"),
+            ("find_two_fields_growth", "ms", NO_GOAL, NO_GOAL, sizes, "by_price_ms"),
+            ("indexed_update_cost", "s", 1.5, 1.2, updates, "cpu_s"),
+            ("counter_growth", "ms", 1.3, 1.0, counters, "add_and_get_ms"),
+        )
+    ]
+
+
+def _items(count: int, seed: int = 1) -> Items:
+    draw = random.Random(seed)
+    return {
+        f"item-{number * 7_919 % count:06}": {
+            "name": f"{draw.choice(['Generator', 'Tent', 'Filter'])} {draw.randbytes(4).hex()}",
+            "expiry": f"{draw.choice(MONTHS)}-{draw.randint(1, 28):02}",
+            "price": draw.randint(100, 99_999) / 100,
+            "qty": draw.randrange(500),
+            "depot": draw.choice("abcdefgh"),
+            "tags": draw.sample(["cold", "fragile", "medical", "heavy", "new"], 2),
+            "supplier": f"Supplier {draw.randrange(300)}",
+            "shelf": draw.randrange(2_000),
+            "is_lent": draw.random() < 0.1,
+            "notes": draw.randbytes(60).hex(),
+        }
+        for number in range(count)
+    }
+
+
+def _page(node: NodeProcess, items: Items, month: str, order_by: str) -> float:
+    """Return the seconds that a page takes."""
+    conditions = [("expiry", ">=", f"{month}-01"), ("expiry", "<=", f"{month}-28")]
+    began_s = time.perf_counter()
+    page = node.client.call(operations.find, JOURNAL, conditions, order_by=order_by, limit=PAGE)
+    taken_s = time.perf_counter() - began_s
+    assert page["records"], "the page is empty"
+    assert all(record["value"] == items[record["id"]] for record in page["records"])
+    return taken_s
+
+
+def _ours(count: int, rounds: int) -> list[_PageCosts]:
+    """Import `count` items once, and measure the pages `rounds` times."""
+    items = _items(count)
+    with temporary_directory() as path, running_node(path, "office") as node:
+        node.client.records(JOURNAL).update_many(items, atomic=False)
+        first_page_s = _page(node, items, MONTHS[0], "expiry")
+        _page(node, items, MONTHS[0], "price")
+        idle_cpu_s([pid_of(node)])
+
+        def median_ms(order_by: str) -> float:
+            return 1_000 * statistics.median(_page(node, items, month, order_by) for month in PAGES)
+
+        return [
+            _PageCosts(first_page_s, median_ms("expiry"), median_ms("price")) for _ in range(rounds)
+        ]
+
+
+def _couchdb(count: int, rounds: int) -> list[_PageCosts]:
+    with temporary_directory() as path:
+        (path / "items.json").write_text(json.dumps(_items(count)))
+        costs = run_isolated("bench.peers.with_mango", conda_program(COUCHDB), path, rounds)
+        return [_PageCosts(*figures) for figures in costs]
+
+
+def _updates(count: int) -> tuple[_UpdateCosts, _UpdateCosts]:
+    """Return the node's CPU time to change four fields of each item, with indexes and without."""
+    fields = ("name", "expiry", "price", "qty")
+    conditions = [("name", "prefix", "t"), ("expiry", ">", "2030-01-01"), ("qty", "<", 400)]
+    changes = {
+        item_id: {name: item[name] for name in fields} for item_id, item in _items(count, 2).items()
+    }
+    costs = []
+    for is_indexed in True, False:
+        with temporary_directory() as path, running_node(path, "office") as node:
+            records = node.client.records(JOURNAL)
+            read = partial(node.client.call, operations.list_, JOURNAL, limit=1)
+            if is_indexed:
+                read = partial(
+                    node.client.call, operations.find, JOURNAL, conditions, order_by="price"
+                )
+            records.update_many(_items(count), atomic=False)
+            read()
+            before_s = idle_cpu_s([pid_of(node)])
+            records.update_many(changes, atomic=False)
+            read()
+            costs.append(_UpdateCosts(tree_cpu_s(pid_of(node)) - before_s))
+    return costs[0], costs[1]
+
+
+def _counters(count: int, rounds: int) -> list[tuple[_CounterCosts, _CounterCosts]]:
+    """Compare a record that has `count` additions with one that has a hundredth, alternately."""
+    with temporary_directory() as path, running_node(path, "office") as node:
+        records = node.client.records(JOURNAL)
+
+        def add(record_id: str) -> None:
+            node.client.call(operations.update, JOURNAL, record_id, {}, apply={"qty": {"add": 1}})
+
+        def add_and_get_ms(record_id: str) -> float:
+            began_s = time.perf_counter()
+            add(record_id)
+            records.get(record_id)
+            return 1_000 * (time.perf_counter() - began_s)
+
+        for _ in range(count):
+            add("old")
+        results = []
+        for young in map(str, range(rounds)):
+            for _ in range(count // 100):
+                add(young)
+            times = [(add_and_get_ms("old"), add_and_get_ms(young)) for _ in range(TIMED_ADDITIONS)]
+            old_ms, young_ms = map(statistics.median, zip(*times, strict=True))
+            results.append((_CounterCosts(old_ms), _CounterCosts(young_ms)))
+        total = records.get("old")
+        assert total, "the counter is missing"
+        assert total.value["qty"] == count + rounds * TIMED_ADDITIONS, "additions are missing"
+        return results
