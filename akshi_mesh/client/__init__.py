@@ -64,7 +64,7 @@ from akshi_mesh.client.handles import AsyncTaskHandle, TaskHandle
 from akshi_mesh.client.journals import EntryStream, OnRemoved
 from akshi_mesh.client.parts import parts_of
 from akshi_mesh.client.streams import EventStream
-from akshi_mesh.client.tasks import MessageOptions, OnQuestion, RequestOptions
+from akshi_mesh.client.tasks import MessageOptions, OnQuestion, RequestOptions, TaskProgress
 from akshi_mesh.errors import CommandFailed, Error, OperatorError, Refused, Unreachable, UsageError
 from sync.tasks.states import TaskState
 
@@ -206,6 +206,7 @@ __all__ = (
     "ResultPage",
     "TaskHandle",
     "TaskInfo",
+    "TaskProgress",
     "TaskQuestion",
     "TaskState",
     "TaskTimeout",

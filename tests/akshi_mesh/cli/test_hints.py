@@ -401,6 +401,7 @@ ELSEWHERE = {  # other tests run these as printed
     "agents allow X --budget X": "tests/akshi_mesh/features/proxy/test_commands.py",
     "mcp add NAME --agent X -- COMMAND": "tests/akshi_mesh/features/mcp/test_adding.py",
     "agents dev FILE": "tests/akshi_mesh/features/agents/test_dev.py",
+    "agents dev --tier 2 --plain SOURCE": "tests/akshi_mesh/features/agents/test_dev_projects.py",
     "agents build X": "tests/akshi_mesh/authoring/test_project_templates.py",
     "agents inspect FILE.wasm -c runtime.toml --agent NAME": "tests/cli/agents_new.txt",
     "agents inspect X -c runtime.toml": "tests/cli/agents_new.txt",

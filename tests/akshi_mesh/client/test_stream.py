@@ -5,7 +5,6 @@ import json
 import pytest
 
 from akshi_mesh import client
-from akshi_mesh.client.tasks import TaskProgress
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("processes")
@@ -53,7 +52,7 @@ async def test_stream_yields_progress_if_asked(node):
     options = {"on_question": str.upper, "progress": True}
     async with client.connect(home=node.home) as owner:
         items = [item async for item in owner.stream("self/counter", {"reports": True}, **options)]
-    reports = [item.text for item in items if isinstance(item, TaskProgress)]
+    reports = [item.text for item in items if isinstance(item, client.TaskProgress)]
     assert reports.count("counting") == 1
     assert "more?" not in reports
     assert "".join(item for item in items if isinstance(item, str)) == "one two"

@@ -206,8 +206,9 @@ def test_bytecode_stops_a_project_and_is_named(node, project, capsys):
     for said in (node.ask("self/shop", "after")["why"], capsys.readouterr().err):
         assert "'__pycache__/main.pyc'" in said
         assert "PYTHONDONTWRITEBYTECODE=1" in said
-    node.type("agents", "restart", "shop")
-    world.wait_until(lambda: "main.pyc" in node.must("agents", "list", "--json").out, "it is held")
+    node.process.stop()
+    node.start()
+    assert "main.pyc" in node.must("agents", "list", "--json").out
     node.must("agents", "remove", "shop", "--purge", "--yes")
 
     os.utime(bytecode, (0, 0))
