@@ -20,8 +20,8 @@ from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from typing import Any, Final, NamedTuple, Self
 
-from sync.records.amounts import Form, Total
-from sync.records.operations import Kind, Operation, fitting_kinds
+from sync.records.amounts import NumberForm, Total
+from sync.records.operations import OperationKind, PatchOperation, fitting_kinds
 from sync.records.patch import NULL, RANK_MAX, RESET, FieldValue, Patch
 from sync.records.register import LOG_BYTES, FieldWrite, MergedField, size_of
 
@@ -32,7 +32,7 @@ EXCLUDED_KEPT: Final = 32  # members in a stored state; a patch older than these
 COPIED_LOGS_MAX: Final = 256
 
 
-class Membership(NamedTuple):
+class MemberDecision(NamedTuple):
     """The greatest operation on one member."""
 
     rank: int
@@ -42,7 +42,7 @@ class Membership(NamedTuple):
 
 
 @dataclass(slots=True)
-class Effects:
+class AppliedOperations:
     """What the operations above the cut amount to.
 
     Attributes:
@@ -53,32 +53,32 @@ class Effects:
     """
 
     total: Total = field(default_factory=Total)
-    members: dict[str, Membership] = field(default_factory=dict)
-    latest: dict[Kind, FieldWrite] = field(default_factory=dict)
+    members: dict[str, MemberDecision] = field(default_factory=dict)
+    latest: dict[OperationKind, FieldWrite] = field(default_factory=dict)
     least_informed: tuple[int, FieldWrite] | None = None
     included_bytes: int = 0
     excluded_bytes: int = 0
 
     def apply(self, write: FieldWrite, had_rank: int) -> None:
-        kind, operand = Operation.parse(write.value)
+        kind, operand = PatchOperation.parse(write.value)
         self.latest[kind] = max(self.latest.get(kind, write), write)
         self.least_informed = min(self.least_informed or (RANK_MAX, write), (had_rank, write))
-        if kind is Kind.ADD:
+        if kind is OperationKind.ADD:
             self.total.add(operand)
-        elif kind is Kind.MEMBERS:
+        elif kind is OperationKind.MEMBERS:
             for member, is_included in operand.items():
-                self.decide(member, Membership(write.rank, write.log, write.seq, is_included))
+                self.decide(member, MemberDecision(write.rank, write.log, write.seq, is_included))
 
-    def decide(self, member: str, membership: Membership) -> None:
+    def decide(self, member: str, decision: MemberDecision) -> None:
         if old := self.members.get(member):
-            if old > membership:
+            if old > decision:
                 return
             self._count(member, old, -1)
-        self.members[member] = membership
-        self._count(member, membership, +1)
+        self.members[member] = decision
+        self._count(member, decision, +1)
 
-    def _count(self, member: str, membership: Membership, sign: int) -> None:
-        if membership.is_included:
+    def _count(self, member: str, decision: MemberDecision, sign: int) -> None:
+        if decision.is_included:
             self.included_bytes += sign * member_size(member)
         else:
             self.excluded_bytes += sign * member_size(member)
@@ -98,7 +98,7 @@ class Accumulator:
 
     cut: FieldWrite | None = None
     below: MergedField = field(default_factory=MergedField)
-    above: Effects = field(default_factory=Effects)
+    above: AppliedOperations = field(default_factory=AppliedOperations)
     absorbed: FieldWrite | None = None
     reset: FieldWrite | None = None
     operations: int = 0
@@ -141,7 +141,7 @@ class Accumulator:
         if not self.above.latest:
             return True
         greatest = max(self.above.latest.values())
-        self.above = Effects()
+        self.above = AppliedOperations()
         if greatest > cut or len(every.replaced) > COPIED_LOGS_MAX:
             return False
         self.absorbed = greatest
@@ -151,7 +151,7 @@ class Accumulator:
     def _base(self) -> Any:
         return json.loads(self.cut.value.text) if self.cut else None
 
-    def _applied_kind(self) -> Kind | None:
+    def _applied_kind(self) -> OperationKind | None:
         return next(filter(self.above.latest.__contains__, fitting_kinds(self._base())), None)
 
     @property
@@ -159,7 +159,7 @@ class Accumulator:
         """Whether operations have contributed to the value."""
         return self._applied_kind() is not None
 
-    def accepts(self, kind: Kind) -> bool:
+    def accepts(self, kind: OperationKind) -> bool:
         """Return whether an operation of this kind fits the value that is shown."""
         return kind in fitting_kinds(self._base()) and self._applied_kind() in {None, kind}
 
@@ -169,7 +169,7 @@ class Accumulator:
         if kind is None:
             unfit = self.above.latest.values()
             return self.cut or max(unfit)._replace(value=NULL, is_operation=False)
-        value = self._total() if kind is Kind.ADD else self._members()
+        value = self._total() if kind is OperationKind.ADD else self._members()
         return self.above.latest[kind]._replace(value=FieldValue.of(value), is_operation=False)
 
     def _total(self) -> object:
@@ -179,8 +179,8 @@ class Accumulator:
 
     def _members(self) -> list[str]:
         included = dict.fromkeys(self._base() or (), True)
-        for member, membership in self.above.members.items():
-            included[member] = membership.is_included
+        for member, decision in self.above.members.items():
+            included[member] = decision.is_included
         return sorted(member for member, is_included in included.items() if is_included)
 
     def rivals(self) -> list[FieldWrite]:
@@ -202,9 +202,9 @@ class Accumulator:
         """Yield the places of the writes whose values are shown. Single amounts are not."""
         for write in (*self.below.current, *self.above.latest.values(), *self.rivals()):
             yield write.place
-        for membership in self.above.members.values():
-            if membership.is_included:
-                yield f"{membership.log}:{membership.seq}"
+        for decision in self.above.members.values():
+            if decision.is_included:
+                yield f"{decision.log}:{decision.seq}"
 
     @property
     def size_bytes(self) -> int:
@@ -220,13 +220,13 @@ class Accumulator:
         below, omitted = self.below.to_json(older_max)
         above = self.above
         base = self._base()
-        in_base = set(base) if fitting_kinds(base) == (Kind.MEMBERS,) else set()
+        in_base = set(base) if fitting_kinds(base) == (OperationKind.MEMBERS,) else set()
         members = dict(above.members)
         # Such an exclusion matters only to an older inclusion that has not arrived yet.
         excluded = [
-            (membership.rank, member)
-            for member, membership in members.items()
-            if not membership.is_included and member not in in_base
+            (decision.rank, member)
+            for member, decision in members.items()
+            if not decision.is_included and member not in in_base
         ]
         for rank, member in heapq.nsmallest(len(excluded) - EXCLUDED_KEPT, excluded):
             omitted = max(omitted, rank)
@@ -239,13 +239,15 @@ class Accumulator:
     @classmethod
     def from_json(cls, state: Sequence[Any]) -> Self:
         writes, below, ((exact, form), members, latest, least_informed), operations = state
-        above = Effects(Total(Decimal(exact), Form(form)))
-        above.latest = {Kind(kind): FieldWrite.from_json(write) for kind, write in latest.items()}
+        above = AppliedOperations(Total(Decimal(exact), NumberForm(form)))
+        above.latest = {
+            OperationKind(kind): FieldWrite.from_json(write) for kind, write in latest.items()
+        }
         if least_informed:
             had_rank, write = least_informed
             above.least_informed = (had_rank, FieldWrite.from_json(write))
-        for member, membership in members.items():
-            above.decide(member, Membership(*membership))
+        for member, decision in members.items():
+            above.decide(member, MemberDecision(*decision))
         cut, absorbed, reset = (write and FieldWrite.from_json(write) for write in writes)
         accumulator = cls(cut, above=above, absorbed=absorbed, reset=reset, operations=operations)
         accumulator._set_below(MergedField.from_json(below))

@@ -20,7 +20,7 @@ _EXACT: Final = Context(prec=MAX_PREC)  # the default context rounds to 28 digit
 Amount = int | float | str
 
 
-class Form(IntEnum):
+class NumberForm(IntEnum):
     """How a number is written in JSON. A total has the greatest form among its terms."""
 
     INTEGER = 0
@@ -28,7 +28,11 @@ class Form(IntEnum):
     TEXT = 2
 
 
-_FORMS: Final[dict[type, Form]] = {int: Form.INTEGER, float: Form.FLOAT, str: Form.TEXT}
+_FORMS: Final[dict[type, NumberForm]] = {
+    int: NumberForm.INTEGER,
+    float: NumberForm.FLOAT,
+    str: NumberForm.TEXT,
+}
 
 
 def decimal_of(value: object) -> Decimal | None:
@@ -55,7 +59,7 @@ class Total:
     """An exact running sum."""
 
     exact: Decimal = Decimal(0)
-    form: Form = Form.INTEGER
+    form: NumberForm = NumberForm.INTEGER
 
     def add(self, value: object, parse: Callable[[object], Decimal | None] = decimal_of) -> bool:
         """Add `value` if it is a number or decimal text, and return whether it is."""
@@ -69,8 +73,8 @@ class Total:
     @property
     def value(self) -> Amount:
         """The sum as JSON. It is text if a float cannot hold it, which no counter can reach."""
-        if self.form is Form.INTEGER:
+        if self.form is NumberForm.INTEGER:
             return int(self.exact)
-        if self.form is Form.FLOAT and math.isfinite(self.exact):
+        if self.form is NumberForm.FLOAT and math.isfinite(self.exact):
             return float(self.exact)
         return format(self.exact, "f")

@@ -11,7 +11,7 @@ from sync.errors import JournalError, RecordRefused, TotalRefused
 from sync.journal.entry import TAG_CHARS_MAX
 from sync.journal.redaction import MARK, NO_REDACTION, Redaction
 from sync.records.merge import RECORD_BYTES_MAX, MergedRecord
-from sync.records.operations import Kind, Operation
+from sync.records.operations import OperationKind, PatchOperation
 from sync.records.patch import (
     APPLY,
     DELETE,
@@ -65,8 +65,8 @@ def checked_operations(given: Mapping[str, object]) -> dict[str, FieldValue]:
     encoded = {}
     for name, value in given.items():
         checked_values({name: None})
-        operation = Operation.of(value)
-        if operation.kind is Kind.UNKNOWN:
+        operation = PatchOperation.of(value)
+        if operation.kind is OperationKind.UNKNOWN:
             raise JournalError(
                 f"invalid operation for the field {name!r}",
                 hint='use {"add": AMOUNT} with a number or decimal text of up to 20 digits before '

@@ -11,31 +11,31 @@ from sync.records.patch import FieldValue
 NEEDS: Final = "0.11"  # release 0.10 shows an operation's object, so the object explains itself
 
 
-class Kind(StrEnum):
+class OperationKind(StrEnum):
     ADD = "add"
     MEMBERS = "members"
     UNKNOWN = "unknown"  # malformed, or from a later release; it fits no value
 
 
-class Operation(NamedTuple):
+class PatchOperation(NamedTuple):
     """An operation. `operand` is an amount, or maps each member to whether it is included."""
 
-    kind: Kind
+    kind: OperationKind
     operand: Any = None
 
     @classmethod
     def of(cls, given: object) -> Self:
         """Interpret JSON data that has no key `needs`."""
         if isinstance(given, Mapping) and len(given) == 1:
-            if is_amount(given.get(Kind.ADD)):
-                return cls(Kind.ADD, given[Kind.ADD])
-            members = given.get(Kind.MEMBERS)
+            if is_amount(given.get(OperationKind.ADD)):
+                return cls(OperationKind.ADD, given[OperationKind.ADD])
+            members = given.get(OperationKind.MEMBERS)
             if isinstance(members, Mapping) and all(
                 type(member) is str and type(is_included) is bool
                 for member, is_included in members.items()
             ):
-                return cls(Kind.MEMBERS, dict(members))
-        return cls(Kind.UNKNOWN)
+                return cls(OperationKind.MEMBERS, dict(members))
+        return cls(OperationKind.UNKNOWN)
 
     @classmethod
     def parse(cls, value: FieldValue) -> Self:
@@ -49,10 +49,10 @@ class Operation(NamedTuple):
         return FieldValue.of({self.kind.value: self.operand, "needs": NEEDS})
 
 
-def fitting_kinds(value: object) -> tuple[Kind, ...]:
+def fitting_kinds(value: object) -> tuple[OperationKind, ...]:
     """Return the kinds of operation that fit a plain JSON value, in order of precedence."""
     if value is None:
-        return (Kind.ADD, Kind.MEMBERS)
+        return (OperationKind.ADD, OperationKind.MEMBERS)
     if isinstance(value, list):
-        return (Kind.MEMBERS,) if all(type(item) is str for item in value) else ()
-    return (Kind.ADD,) if is_amount(value) else ()
+        return (OperationKind.MEMBERS,) if all(type(item) is str for item in value) else ()
+    return (OperationKind.ADD,) if is_amount(value) else ()

@@ -8,7 +8,7 @@ from sync.journal.redaction import Redaction
 from sync.records.accumulator import member_size
 from sync.records.amounts import decimal_of
 from sync.records.merge import MergedRecord
-from sync.records.operations import Kind, Operation, fitting_kinds
+from sync.records.operations import OperationKind, PatchOperation, fitting_kinds
 from sync.records.patch import FieldValue
 
 
@@ -21,14 +21,16 @@ def plan_operation(
     that is one more than a secret is not redacted. And a set is sorted by its stored members, so
     by including guesses, the caller could find a secret member by bisection.
     """
-    kind, operand = Operation.parse(given)
+    kind, operand = PatchOperation.parse(given)
     value = json.loads(record.winner(name).text)
     failure = f"could not update record {record_id!r}: the field {name!r}"
     accumulator = record.accumulators.get(name)
     if not (accumulator.accepts(kind) if accumulator else kind in fitting_kinds(value)):
-        expected = "a number of up to 20 digits" if kind is Kind.ADD else "a list of strings"
+        expected = (
+            "a number of up to 20 digits" if kind is OperationKind.ADD else "a list of strings"
+        )
         raise JournalError(f"{failure} is not {expected}", hint="set the field to one first")
-    if kind is Kind.ADD:
+    if kind is OperationKind.ADD:
         if redaction.finds(value):
             raise JournalError(f"{failure} contains a secret", hint="set the field instead")
         return given
@@ -38,15 +40,15 @@ def plan_operation(
     if not hidden or any(operand.get(shown, True) for shown in hidden.values()):
         hint = "exclude the members that show [redacted], or set the whole field with force"
         raise JournalError(f"{failure} contains a secret", hint=hint)
-    return Operation(kind, operand | dict.fromkeys(hidden, False)).encode()
+    return PatchOperation(kind, operand | dict.fromkeys(hidden, False)).encode()
 
 
 def members_growth(record: MergedRecord, operations: Mapping[str, FieldValue]) -> int:
     """Return by how many bytes `operations` change the size of the record's sets."""
     growth = 0
     for name, value in operations.items():
-        kind, operand = Operation.parse(value)
-        if kind is not Kind.MEMBERS:
+        kind, operand = PatchOperation.parse(value)
+        if kind is not OperationKind.MEMBERS:
             continue
         known = record.accumulators[name].above.members if name in record.accumulators else {}
         for member, is_included in operand.items():
@@ -62,6 +64,6 @@ def is_same_total(record: MergedRecord, name: str, given: FieldValue) -> bool:
     total = json.loads(record.winner(name).text)
     value = json.loads(given.text)
     if isinstance(total, list):
-        return fitting_kinds(value) == (Kind.MEMBERS,) and set(value) == set(total)
+        return fitting_kinds(value) == (OperationKind.MEMBERS,) and set(value) == set(total)
     number = decimal_of(value)
     return number is not None and number == decimal_of(total)
