@@ -64,6 +64,7 @@ nav:
           - Typed agents: docs/howto/typed-agents.md
           - Shared journals: docs/howto/journals.md
           - Offline records: docs/howto/records.md
+          - Queries and counters: docs/howto/record-queries.md
           - Read-only journals: docs/howto/read-only.md
           - Batches: docs/howto/batches.md
           - Erase an entry: docs/howto/erase-entries.md
