@@ -27,6 +27,7 @@ from akshi_mesh.authoring.requirements import (
     required_python,
     script_requirements,
 )
+from akshi_mesh.errors import UsageError
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,15 +50,19 @@ class LockInputs:
 
     @classmethod
     def read(cls, source: Path) -> Self:
-        """Raises UsageError, InvalidAgent, OSError, and ValueError for an unsupported marker."""
+        """Raises UsageError, InvalidAgent, OSError, and ValueError for an invalid value."""
         main = main_file(source)
         needs = read_requirements(main.parent, main, allows_foreign=True)
         python = SpecifierSet(script_requirements(main).python) or required_python(main.parent)
         wheels = OwnWheels.read(source)
-        listed = [
-            sorted((requirement_line(library, needs), sorted(library.hashes)) for library in part)
-            for part in (needs.wanted, limits_of(needs))
-        ]
+        try:
+            listed = [
+                sorted((requirement_line(lib, needs), sorted(lib.hashes)) for lib in part)
+                for part in (needs.wanted, limits_of(needs))
+            ]
+        except ValueError as failure:
+            why = f"could not lock the libraries in {needs.file}: {failure}"
+            raise UsageError(why) from failure
         text = f"{listed} {python} {needs.allows_pre}"
         hashes = _hash(text + needs.sources_text + wheels.text), _hash(text + wheels.text)
         project = UvProject.read(main, needs)
