@@ -25,7 +25,7 @@ def items(site, path="/items", **parameters):
 
 def has_the_stock(site):
     with suppress(httpx.ConnectError):
-        return len(items(site)) == 6
+        return site.get("/items").json().get("matches", 0) >= 6  # its node may still be starting
     return False
 
 
@@ -77,6 +77,7 @@ def test_offline_loans_add_up_until_a_stock_take(mesh):
     south.delete("/items/gen5/tags/power").raise_for_status()
     assert [item["qty"] for item in generators([north, south])] == [9, 9]
     bench.do(Step("akshi-node run --detach --home hq", ("…",)))
+    world.wait_until(lambda: has_the_stock(hq), "the restarted node")
     wait_for(qty=8, tags=["on-loan", "serviced"])
 
     write(hq, "PUT", "/items/gen5/qty", 41, "count").raise_for_status()
