@@ -3,7 +3,12 @@
 import json
 
 # A command prints a refusal's message, but not its reason.
-REASONS = {"it was deleted": "deleted", "it was erased": "erased", "a conflict in": "conflict"}
+REASONS = {
+    "it was deleted": "deleted",
+    "it was erased": "erased",
+    "a conflict in": "conflict",
+    "would overwrite the operations": "conflict",
+}
 
 
 def run_step(node, journal, step):

@@ -200,6 +200,8 @@ def test_repeated_withdrawal_of_the_last_item_is_not_refused(node, records):
                 raise ValueError("qty is negative")
 
     items = node.process.client.records(records.journal, Item)
+    with pytest.raises(InvalidRecord, match="negative"):
+        items.update("a", {"qty": Add(-1)}, idempotency_key="last")
     items.update("a", {"qty": 1})
     writes = [items.update("a", {"qty": Add(-1)}, idempotency_key="last") for _ in range(2)]
     assert [write.is_repeat for write in writes] == [False, True]
@@ -257,6 +259,7 @@ def test_erasure_cancels_the_tasks_whose_queries_used_the_record(tier, journal):
     start = f"items = akshi.records({journal!r}); out = "
     tasks = [waiting(tier, start + f"items.{read}") for read in ("find()", "count()", "sum('n')")]
     other = waiting(tier, start + "len(items.find(('n', '>', 1)))")
+    tier.client.records("closed").update("elsewhere", {"n": 1})
     tier.client.records("closed").erase("elsewhere")
     assert not any(task.info()["final"] for task in tasks)
     owned.erase("erased")

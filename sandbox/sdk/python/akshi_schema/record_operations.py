@@ -119,7 +119,7 @@ def as_decimal(value: object) -> Decimal | None:
     if isinstance(value, float):
         return Decimal(str(value)) if math.isfinite(value) else None
     if isinstance(value, str):
-        return Decimal(value) if re.fullmatch(DECIMAL, value.removeprefix("+")) else None
+        return Decimal(value) if re.fullmatch(DECIMAL, value) else None
     return Decimal(value) if isinstance(value, int) and not isinstance(value, bool) else None
 
 
