@@ -52,7 +52,7 @@ class ForeignLibrary:
         A URL loses its credentials, because it is printed. The user name of SSH is not one.
         """
         text = text.removeprefix("-e ").strip()
-        if not text.isprintable():
+        if not unquote(text).isprintable():
             raise ValueError(f"the location {text[:200]!r} has a control character")
         if text.startswith("file:"):
             text = unquote(urlsplit(text).path)

@@ -46,10 +46,19 @@ _MISSING: Final = re.compile(
     r" ([\w.-]{1,200}) was not found|no versions of ([\w.-]{1,200})[ ,\[{]"
 )
 _DEPENDS: Final = re.compile(r" ([\w.-]{1,200})(?:[<=>\[]\S{1,200})? depends? on ([\w-]{1,200})")
-_UNBUILT: Final = re.compile(r"Wheels are required for `([\w.-]{1,200})`")
+UNBUILT: Final = re.compile(r"Wheels are required for `([\w.-]{1,200})`")
 _INDEX_FAILURES: Final = ("Failed to fetch", "error sending request", "Unauthorized", "Forbidden")
 _NO_EXTRA: Final = re.compile(r"`([^`]{1,300})` does not have an extra named `([^`]{1,200})`")
 _NO_DATES: Final = "is missing an upload date"
+
+
+class SourceOnly(NoWheel):
+    """The index has `requirement` only as a source release, according to uv's `errors`."""
+
+    def __init__(self, requirement: str, errors: str) -> None:
+        super().__init__(f"{requirement} has no wheel for Python {PYTHON_VERSION}")
+        self.requirement = requirement
+        self.errors = errors
 
 
 class Compiler:
@@ -307,15 +316,10 @@ def _explain(errors: str, needs: Requirements) -> UsageError:
             f"could not find {missing[1] or missing[2]} in the package index", hint=hint
         )
     # If uv could read a library's dependencies, then some of its releases do have a wheel.
-    for name in _UNBUILT.findall(errors):
+    for name in UNBUILT.findall(errors):
         if name not in dict(dependencies):
             wanted = next((str(lib) for lib in needs.wanted if lib.name == name), name)
-            return NoWheel(
-                f"{wanted} has no wheel for Python {PYTHON_VERSION}, and a build would run its "
-                "code outside the jail",
-                hint="require another version or, if you trust it, run "
-                f"`pip wheel --wheel-dir ~/wheels '{wanted}'` and set PIP_FIND_LINKS=~/wheels",
-            )
+            return SourceOnly(wanted, errors)
     # uv's own advice is about options that our commands do not have.
     why = errors.partition(" hint: ")[0].partition(" URL dependencies must")[0]
     why = why.split(" cause: Because ")[-1].removeprefix("error: ").replace(" cause:", ":")

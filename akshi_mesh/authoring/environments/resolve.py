@@ -15,10 +15,12 @@ from packaging.version import Version
 
 from akshi_mesh.authoring.environments.compile import (
     Compiler,
+    SourceOnly,
     limits_of,
     requirement_line,
     unrelated_package,
 )
+from akshi_mesh.authoring.environments.downgrades import build_hint, refuse_downgrades
 from akshi_mesh.authoring.environments.inputs import LockInputs, named_pylocks, with_lock
 from akshi_mesh.authoring.environments.lock import (
     PYTHON_VERSION,
@@ -249,7 +251,10 @@ def _from_export(
 
 def _resolve(known: Sequence[Pin], inputs: LockInputs, compiler: Compiler, on_note: OnNote) -> Lock:
     """Resolve for all machines. A version that is among the `known` pins keeps their hashes."""
-    pins, python = compiler.for_all_machines(inputs.python)
+    try:
+        pins, python = compiler.for_all_machines(inputs.python)
+    except SourceOnly as failure:
+        raise NoWheel(str(failure), hint=build_hint(failure, compiler, inputs.wheels)) from failure
     for note in compiler.notes:
         on_note(note)
     digests = {
@@ -272,7 +277,9 @@ def _resolve(known: Sequence[Pin], inputs: LockInputs, compiler: Compiler, on_no
     environment = index_environment() if inputs.wheels.libraries else compiler.environment
     for note in index_notes(_names(libraries) - tied.keys(), environment):
         on_note(note)
-    return Lock(tuple(libraries), str(python))
+    lock = Lock(tuple(libraries), str(python))
+    refuse_downgrades(lock, compiler, inputs.wheels, on_note)
+    return lock
 
 
 def _repaired(

@@ -368,7 +368,8 @@ def _runner_files(spec: "AgentSpec", name: PurePosixPath) -> list[tuple[str, Pat
     if path.is_dir():
         files = source_files(spec) | {lock.name: lock}
     else:
-        files = {name.name: path, lock.name.replace(path.stem, name.stem, 1): lock}
+        beside = source_files(spec) | {path.name: path, lock.name: lock}  # all start with its stem
+        files = {old.replace(path.stem, name.stem, 1): file for old, file in beside.items()}
         name = name.parent
     files |= {file: lock.with_name(file) for file in ("requirements.txt", "pyproject.toml")}
     return [

@@ -168,6 +168,7 @@ class NativeImage:
 
         return program._replace(
             argv=(*program.argv, *ARGUMENTS, code.main, str(channel)),
+            env=(*program.env, *code.model_variables().items()),
             run=(*program.run, str(code.environment)),
             files=(*program.files, *runner_files(_OURS, self.defaults).items()),
             channels=(channel,),

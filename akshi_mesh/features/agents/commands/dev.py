@@ -256,6 +256,7 @@ class DevLoop:
         *,
         inherit: bool = False,
     ) -> None:
+        from akshi_mesh.authoring.environments.companions import models_path, wheels_path
         from akshi_mesh.authoring.runner import requirement_files
 
         config = session.last_config()
@@ -271,7 +272,9 @@ class DevLoop:
         allow = agent.allow
         settings = config_file(config, session.home)
         self._tier = agent.tier
-        listed = requirement_files(source) if agent.tier == 2 else []
+        listed = []
+        if agent.tier == 2:
+            listed = [*requirement_files(source), wheels_path(source), models_path(source)]
         self._watch = FileWatch([source, settings, *listed], every_file=agent.project is not None)
         self._line = 0  # number of the last log line printed
         if self._is_configured and allow:

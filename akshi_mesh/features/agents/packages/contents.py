@@ -126,12 +126,20 @@ def _python(source: Path, include: Sequence[str]) -> Contents:
 
 def _tier_2(spec: AgentSpec, include: Sequence[str]) -> Contents:
     """Collect the lock, and the modules and matches of `include` that the agent's jail sees."""
+    from akshi_mesh.authoring.environments.companions import wheel_files, wheels_path
     from akshi_mesh.authoring.environments.lock import lock_path, read_lock
     from akshi_mesh.authoring.environments.resolve import is_lock_stale
     from akshi_mesh.authoring.environments.source import source_files
     from akshi_mesh.authoring.runner import requirement_files
 
     source = Path(spec.source)
+    if wheel_files(wheels := wheels_path(source)):
+        raise BadRequest(
+            f"{spec.name} has its own wheels in {wheels.name}, but a package cannot hold wheels: "
+            "each node installs the libraries from its own index",
+            hint="publish them on an index that all nodes use, require them by name, delete that "
+            f"folder, and run: akshi-node agents reload {spec.name} --approve",
+        )
     if is_lock_stale(source):
         why = f"the requirements of {spec.name} have changed since they were locked"
         raise BadRequest(why, hint=f"akshi-node agents reload {spec.name} --approve")

@@ -124,6 +124,10 @@ def test_restored_tier_2_agent_keeps_its_cid(tmp_path: Path, run: Run, name: str
     (granted / "private.csv").write_text("private")
     (tmp_path / "project/agent.py").write_text(AGENT)
     lock_path(tmp_path / name).write_text(str(Lock(python=">=3.10")))
+    for file in ("agent.tier2.wheels/a-1-py3-none-any.whl", "agent.tier2.hf/blobs/weights"):
+        (tmp_path / "project" / file).parent.mkdir(parents=True)
+        (tmp_path / "project" / file).write_text(file)
+    (tmp_path / "project/agent.tier2.hf/model").symlink_to("blobs/weights")
     (tmp_path / "old/runtime.toml").write_text(
         f'[[agents]]\nname = "a"\nsource = "{tmp_path / name}"\ntier = 2\n'
         f'capabilities.filesystem = true\nfilesystem.allowed = ["{granted}"]\n'

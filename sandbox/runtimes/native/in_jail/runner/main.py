@@ -28,6 +28,7 @@ from sandbox.hostcall import Answer, FrameKind, GuestReturned, Run
 from sandbox.runtimes.native.in_jail.runner import calls
 from sandbox.runtimes.native.in_jail.runner.calls import RunnerTask, link
 from sandbox.runtimes.native.in_jail.runner.frames import NO_TASK, AddressedParser
+from sandbox.runtimes.native.in_jail.runner.library_hints import library_hint
 from sandbox.runtimes.native.write_hints import write_hint
 
 _WHY_CHARS_MAX = 1_900  # of a traceback for the sender; the log has all of it
@@ -35,6 +36,7 @@ _RESULT_CHARS_MAX = 256 << 10  # fits into a frame, and is far more than the nod
 _CANCEL_GRACE_S = 0.1  # for a coroutine to handle the faults of its calls, before the node kills it
 _OURS = str(Path(akshi_agent.__file__).parent)
 _SOURCE = str(Path.cwd())
+_MAIN = sys.argv[-2] if len(sys.argv) > 2 else ""  # the arguments end with it and the socket
 
 
 def main() -> NoReturn:
@@ -184,7 +186,7 @@ def _explained(bug: BaseException) -> str:
     while trace.stack and trace.stack[0].filename.startswith((_OURS, "<frozen")):
         del trace.stack[0]
     text = _cleaned("".join(trace.format()))
-    hint = write_hint(text)  # the cause may be left out below
+    hint = library_hint(bug, _MAIN) or write_hint(text)  # the cause may be left out below
     with suppress(calls.Err):
         for line in text.splitlines():
             calls.call("task.log", "error", line[:_WHY_CHARS_MAX])

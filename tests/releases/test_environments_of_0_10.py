@@ -1,0 +1,43 @@
+"""A tier 2 agent that release 0.10 has installed needs neither an index nor a new approval."""
+
+import json
+import shutil
+
+import pytest
+
+from tests.environments import agent_needing, publish, use_wheels
+from tests.promises import world
+from tests.releases.nodes import Node, python_of
+
+pytestmark = pytest.mark.slow
+
+ENTRY = {"words-1.0.dist-info/entry_points.txt": "[console_scripts]\nwords = words:main\n"}
+
+
+def cid_of(node):
+    return json.loads(node.command("agents", "list", "--json"))["cid"]
+
+
+def test_agent_starts_offline_with_the_same_cid(monkeypatch):
+    with world.directory() as folder:
+        index = use_wheels(monkeypatch, folder / "index")
+        publish(index, "words", files=ENTRY)
+        publish(index, "words", "2.0", needs=["unbuilt"])  # a new lock would be refused
+        (index / "unbuilt-1.0.tar.gz").touch()
+        agent = agent_needing(folder / "speaker", "words")
+        agent.write_text("import words\ndef answer(task): return words.VERSION")
+        agent.with_name("script").write_text("#!/bin/sh")
+        old = Node(folder / "home", python_of("57baee13"))
+        old.command("init")
+        old.command("agents", "add", agent.parent, "--tier", "2")
+        with old.running("--listen", "off"):
+            assert old.ask("self/speaker", "hi") == "1.0"
+            cid = cid_of(old)
+        shutil.rmtree(index)
+
+        new = Node(folder / "home")
+        with new.running("--listen", "off"):
+            assert new.ask("self/speaker", "hi") == "1.0"
+            new.command("agents", "reload", "speaker", "--approve")
+            assert cid_of(new) == cid
+        assert len(list(folder.glob(".home-environments/libraries/*"))) == 1
