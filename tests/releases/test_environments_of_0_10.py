@@ -1,6 +1,6 @@
 """A tier 2 agent that release 0.10 has installed needs neither an index nor a new approval."""
 
-import json
+import re
 import shutil
 
 import pytest
@@ -15,7 +15,7 @@ ENTRY = {"words-1.0.dist-info/entry_points.txt": "[console_scripts]\nwords = wor
 
 
 def cid_of(node):
-    return json.loads(node.command("agents", "list", "--json"))["cid"]
+    return re.search(r"bafk\w+", node.command("agents", "list", "--json"))[0]
 
 
 def test_agent_starts_offline_with_the_same_cid(monkeypatch):

@@ -70,6 +70,7 @@ class Compiler:
         environment: The result of `index_environment`.
         folder: An empty temporary directory.
         preferred: Names and versions to keep wherever the requirements allow it.
+        own_wheels: The URL of a wheel for each library in the agent's own folder of wheels.
     """
 
     def __init__(
@@ -79,8 +80,10 @@ class Compiler:
         environment: Mapping[str, str],
         folder: Path,
         preferred: Sequence[tuple[str, str]] = (),
+        own_wheels: Mapping[str, str] | None = None,
     ) -> None:
         self.needs = needs
+        self._own_wheels = own_wheels or {}
         self.environment = environment
         self.preferred = preferred
         self.notes: list[str] = []  # about the latest run
@@ -179,6 +182,9 @@ class Compiler:
         tied = lines(library for library in wanted if library.name in self._named)
         untied = lines(library for library in wanted if library.name not in self._named)
         limits = lines([*limits_of(self.needs), *self._settings.constraints])
+        # Until a library is a direct requirement, only a URL keeps uv from asking the index for it.
+        indirect = self._own_wheels.keys() - {library.name for library in wanted}
+        limits += (f"{name} @ {self._own_wheels[name]}" for name in sorted(indirect))
         # `environments` works only in a pyproject.toml, which --no-config would disable. The
         # workspace table hides any parent project.
         project = [

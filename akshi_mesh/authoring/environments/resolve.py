@@ -200,7 +200,9 @@ def _new_lock(inputs: LockInputs, exported: UvExport | None, old: Lock, on_note:
     preferred += [(lib.name, lib.version) for lib in old.libraries if lib.name not in _names(pins)]
     needs, environment = inputs.wheels.apply(needs, index_environment())
     with tempfile.TemporaryDirectory() as folder:
-        compiler = Compiler(needs, inputs.project.settings, environment, Path(folder), preferred)
+        compiler = Compiler(
+            needs, inputs.project.settings, environment, Path(folder), preferred, inputs.wheels.urls
+        )
         if exported and _is_complete(exported, needs):
             return _from_export(exported, inputs, compiler, on_note)
         return _resolve(pins, inputs, compiler, on_note)

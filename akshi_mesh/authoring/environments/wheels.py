@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, Self
 
+from packaging.tags import sys_tags
 from packaging.utils import parse_wheel_filename
 from packaging.version import Version
 
@@ -82,6 +83,17 @@ class OwnWheels:
     def text(self) -> str:
         """What a lock's hash of its inputs includes for these wheels. Without any, it is empty."""
         return "".join(sorted(digest for own in self.libraries.values() for digest in own.hashes))
+
+    @property
+    def urls(self) -> dict[str, str]:
+        """The URL of one wheel of each library, for this machine if there is such a wheel."""
+
+        def is_usable(path: Path) -> bool:
+            return not parse_wheel_filename(path.name)[3].isdisjoint(sys_tags())
+
+        return {
+            name: max(own.files, key=is_usable).as_uri() for name, own in self.libraries.items()
+        }
 
     def remedy(self, *targets: str, replaces: OwnLibrary | None = None) -> str:
         """Return the hint to build `targets`, which are requirements, absolute paths or URLs."""
