@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Any, Final, Self
 from urllib.parse import unquote, urlsplit
 
-from packaging.markers import Marker
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
@@ -41,7 +40,6 @@ class ForeignLibrary:
 
     name: str
     location: str
-    marker: Marker | None = None
     version: Version | None = None
     refusal: str = field(default="", compare=False)
 

@@ -61,7 +61,7 @@ class SourceOnly(NoWheel):
         self.errors = errors
 
 
-class Compiler:
+class UvCompiler:
     """Resolves requirements with an agent's sources and settings. All runs share uv's cache.
 
     The methods raise ValueError for text that must not reach uv, and CommandFailed on a timeout.
@@ -80,6 +80,7 @@ class Compiler:
         environment: Mapping[str, str],
         folder: Path,
         preferred: Sequence[tuple[str, str]] = (),
+        *,
         own_wheels: Mapping[str, str] | None = None,
     ) -> None:
         self.needs = needs

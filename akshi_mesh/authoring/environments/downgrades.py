@@ -26,8 +26,8 @@ from packaging.version import InvalidVersion, Version
 from akshi_mesh.authoring.confined_pip import pip_command
 from akshi_mesh.authoring.environments.compile import (
     UNBUILT,
-    Compiler,
     SourceOnly,
+    UvCompiler,
     requirement_line,
 )
 from akshi_mesh.authoring.environments.install import libraries_here
@@ -44,7 +44,7 @@ Versions = dict[str, Version]
 
 
 def refuse_downgrades(
-    lock: Lock, compiler: Compiler, wheels: OwnWheels, on_note: Callable[[str], object]
+    lock: Lock, compiler: UvCompiler, wheels: OwnWheels, on_note: Callable[[str], object]
 ) -> None:
     """Raise NoWheel if a dependency without a wheel has forced back a library of a new `lock`.
 
@@ -76,13 +76,13 @@ def refuse_downgrades(
             )
 
 
-def build_hint(failure: SourceOnly, compiler: Compiler, wheels: OwnWheels) -> str:
+def build_hint(failure: SourceOnly, compiler: UvCompiler, wheels: OwnWheels) -> str:
     """Return the remedy for a project that cannot be resolved at all without a build."""
     pins = [f"{name}=={new}" for name, new in _unbuilt_versions(compiler, failure.errors).items()]
     return f"require another version or, {wheels.remedy(*pins or [failure.requirement])}"
 
 
-def _unbuilt_versions(compiler: Compiler, errors: str) -> Versions:
+def _unbuilt_versions(compiler: UvCompiler, errors: str) -> Versions:
     """Return the source releases that uv could not use, according to its `errors`."""
     found = {}
     for name in UNBUILT.findall(errors):
@@ -98,7 +98,7 @@ def _unbuilt_versions(compiler: Compiler, errors: str) -> Versions:
 
 
 def _refuse_forced(
-    compiler: Compiler, wheels: OwnWheels, locked: Versions, causes: Mapping[str, Versions]
+    compiler: UvCompiler, wheels: OwnWheels, locked: Versions, causes: Mapping[str, Versions]
 ) -> None:
     excludes = sorted({name for unbuilt in causes.values() for name in unbuilt})
     if not excludes:
@@ -126,7 +126,7 @@ def _refuse_forced(
     )
 
 
-def _unbuilt_dependencies(compiler: Compiler, name: str, version: Version) -> Versions:
+def _unbuilt_dependencies(compiler: UvCompiler, name: str, version: Version) -> Versions:
     """Return what this version of a library needs, if only missing wheels prevent its use."""
     lines = [f"{name}=={version}", *_declared(compiler, name)]
     found: Versions = {}
@@ -141,27 +141,27 @@ def _unbuilt_dependencies(compiler: Compiler, name: str, version: Version) -> Ve
     return found
 
 
-def _unbuilt_release(compiler: Compiler, name: str, newest_wheel: Version) -> Version | None:
+def _unbuilt_release(compiler: UvCompiler, name: str, newest_wheel: Version) -> Version | None:
     lines = [f"{name}>{newest_wheel.public}", *_declared(compiler, name)]
     result = _versions(compiler, lines, "--no-deps")
     release = _unbuilt_versions(compiler, result).get(name) if isinstance(result, str) else None
     return release if release and release > newest_wheel else None
 
 
-def _declared(compiler: Compiler, name: str) -> list[str]:
+def _declared(compiler: UvCompiler, name: str) -> list[str]:
     """Return the project's requirements of one library, with their extras and bounds."""
     needs = compiler.needs
     return [requirement_line(library, needs) for library in needs.wanted if library.name == name]
 
 
-def _versions(compiler: Compiler, lines: list[str], *flags: str) -> Versions | str:
+def _versions(compiler: UvCompiler, lines: list[str], *flags: str) -> Versions | str:
     result = compiler.for_this_machine(lines, *flags)
     if isinstance(result, str):
         return without_urls(result)
     return {pin.name: pin.version for pin in result if pin.version}
 
 
-def _source_releases(compiler: Compiler, name: str) -> list[Version]:
+def _source_releases(compiler: UvCompiler, name: str) -> list[Version]:
     """Return the versions of a library that have a source release for this Python."""
     found = []
 

@@ -14,8 +14,8 @@ from pathlib import Path
 from packaging.version import Version
 
 from akshi_mesh.authoring.environments.compile import (
-    Compiler,
     SourceOnly,
+    UvCompiler,
     limits_of,
     requirement_line,
     unrelated_package,
@@ -200,8 +200,13 @@ def _new_lock(inputs: LockInputs, exported: UvExport | None, old: Lock, on_note:
     preferred += [(lib.name, lib.version) for lib in old.libraries if lib.name not in _names(pins)]
     needs, environment = inputs.wheels.apply(needs, index_environment())
     with tempfile.TemporaryDirectory() as folder:
-        compiler = Compiler(
-            needs, inputs.project.settings, environment, Path(folder), preferred, inputs.wheels.urls
+        compiler = UvCompiler(
+            needs,
+            inputs.project.settings,
+            environment,
+            Path(folder),
+            preferred,
+            own_wheels=inputs.wheels.urls,
         )
         if exported and _is_complete(exported, needs):
             return _from_export(exported, inputs, compiler, on_note)
@@ -233,7 +238,7 @@ def _is_complete(exported: UvExport, needs: Requirements) -> bool:
 
 
 def _from_export(
-    exported: UvExport, inputs: LockInputs, compiler: Compiler, on_note: OnNote
+    exported: UvExport, inputs: LockInputs, compiler: UvCompiler, on_note: OnNote
 ) -> Lock:
     wheels = inputs.wheels
     if UNRELATED_PACKAGE in _names(exported.pins):
@@ -251,7 +256,9 @@ def _from_export(
     return Lock(tuple(libraries), str(exported.python & inputs.python & ">=3.11"))
 
 
-def _resolve(known: Sequence[Pin], inputs: LockInputs, compiler: Compiler, on_note: OnNote) -> Lock:
+def _resolve(
+    known: Sequence[Pin], inputs: LockInputs, compiler: UvCompiler, on_note: OnNote
+) -> Lock:
     """Resolve for all machines. A version that is among the `known` pins keeps their hashes."""
     try:
         pins, python = compiler.for_all_machines(inputs.python)
@@ -285,7 +292,7 @@ def _resolve(known: Sequence[Pin], inputs: LockInputs, compiler: Compiler, on_no
 
 
 def _repaired(
-    libraries: list[LockedLibrary], pins: Sequence[Pin], compiler: Compiler, on_note: OnNote
+    libraries: list[LockedLibrary], pins: Sequence[Pin], compiler: UvCompiler, on_note: OnNote
 ) -> list[LockedLibrary]:
     """Return `libraries`, with other wheels for this machine if some of `pins` have none."""
     unusable = without_wheel_here(pins)
@@ -319,7 +326,9 @@ def _repaired(
     return merge(libraries, local)
 
 
-def _check_sources(libraries: Sequence[LockedLibrary], compiler: Compiler, on_note: OnNote) -> None:
+def _check_sources(
+    libraries: Sequence[LockedLibrary], compiler: UvCompiler, on_note: OnNote
+) -> None:
     needs = compiler.needs
     names = _names(libraries)
     for note in refuse_unknown_sources(needs.sources, names, needs.file, compiler.environment):
