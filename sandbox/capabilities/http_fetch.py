@@ -713,7 +713,7 @@ def _warn_of_cookie(context: CallContext) -> None:
             context.task.agent,
             context.task.id,
             "the node drops the header Set-Cookie from responses, so a login does not last; store "
-            "the server's API key or session cookie with `akshi-node secrets set`",
+            "an API key or the session cookie: akshi-node secrets set NAME --endpoint URL",
         )
 
 

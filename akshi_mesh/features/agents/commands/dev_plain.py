@@ -84,6 +84,7 @@ def run_outside(
         "variables and network, and gets only this command's task"
     )
     while True:
+        modules = FileWatch([source])
         began_s = time.perf_counter()
         outcome = agent.run(parts, calls.owner, calls.call_or_log)
         if outcome.failure is None:
@@ -92,6 +93,8 @@ def run_outside(
             _print_failure(outcome.failure)
         if watch is None:
             return None if outcome.failure is None else CommandFailed("the task failed")
+        if project and not modules.has_changed():
+            watch.has_changed()  # skip what the program wrote itself, or it would run forever
         watch.wait_changed()
 
 

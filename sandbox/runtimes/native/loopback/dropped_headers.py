@@ -20,10 +20,8 @@ _TRACING: Final = frozenset(
 )
 _BOTO_CLIENTS: Final = ("Boto3/", "Botocore/")
 _BOTO_FEATURES: Final = "m/"  # starts a word of the User-Agent, as in m/Z,D,b
-_REMEDIES: Final = {
-    "Authorization": "akshi-node secrets set NAME --endpoint URL --agent {agent}",
-    "Cookie": "akshi-node secrets set NAME --endpoint URL --agent {agent} --header Cookie",
-}
+# The further options of `secrets set` for each credential header.
+_OPTIONS: Final = {"Authorization": "", "Cookie": " --header Cookie --format '{}'"}
 
 
 def without_tracing(request: WebRequest) -> WebRequest:
@@ -57,14 +55,15 @@ class DroppedCredentials:
 
     def __init__(self, agent: str) -> None:
         self._agent = agent
-        self._unreported = dict(_REMEDIES)
+        self._unreported = dict(_OPTIONS)
 
     def report(self, request: WebRequest, warn: Callable[[str], None]) -> None:
         """Call `warn` for the credential headers of `request`. Their values are never logged."""
         names = {name for name, _ in request.headers}
         for header in [header for header in self._unreported if header.lower() in names]:
-            remedy = self._unreported.pop(header).format(agent=self._agent)
+            options = f"--agent {self._agent}{self._unreported.pop(header)}"
             warn(
                 f"the node drops the header {header} from the agent's requests, and sends a "
-                f"stored secret instead, if there is one; to store it: {remedy}"
+                "stored secret instead, if there is one; to store it, run "
+                f"`akshi-node secrets set NAME --endpoint URL` with {options}"
             )
