@@ -6,10 +6,11 @@ import pytest
 
 from sync.errors import RecordRefused
 from sync.journal.content import PATCH_MARK, EntryFile, content_of
-from sync.journal.redaction import MARK, Redaction
+from sync.journal.redaction import MARK
 from sync.records.changes import checked_values, make_patches, plan_update
 from sync.records.merge import MergedRecord, PlacedPatch
 from sync.records.patch import Patch
+from tests.sync.records.patching import hiding
 from tests.sync.records.versions import shown_by
 
 PHOTO = EntryFile("roof.jpg", "image/jpeg", 3, "ab" * 32)
@@ -58,14 +59,6 @@ def test_description_is_a_file_only_in_the_field_that_has_that_file():
         for _, _, patch in written
     }
     assert files == {("other",): (), ("photo",): (PHOTO,)}
-
-
-def hiding(secret, searched):
-    def text(text):
-        searched.append(text)
-        return text.replace(secret, MARK)
-
-    return Redaction(text, "fingerprint")
 
 
 def test_forced_update_keeps_a_secret_whose_mark_a_class_has_normalized():

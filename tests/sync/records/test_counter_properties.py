@@ -11,7 +11,7 @@ from sync.records.merge import MergedRecord, PlacedPatch
 from sync.records.patch import DELETE, RESET, Patch
 from testnet.world.counter_oracle import CounterOracle
 from tests.sync.records import planted
-from tests.sync.records.test_properties import mutated
+from tests.sync.records.patching import mutated
 
 SEEDS = range(24)
 STEP_MS = 60_000

@@ -19,8 +19,7 @@ from sync.records.patch import APPLY, Patch
 from sync.records.staged import STAGED, TaskIndex
 from sync.records.writing import ChangeRequest, plan_writes
 from tests.sync.journal.erasing import ErasingMesh
-from tests.sync.records.test_changes import hiding
-from tests.sync.records.test_index import index_of, sign
+from tests.sync.records.patching import hiding, index_of, sign
 
 
 class Shelf:

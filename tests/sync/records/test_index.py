@@ -5,37 +5,17 @@ from random import Random
 
 import pytest
 
-from sync.journal.content import PATCH_MARK
 from sync.journal.entry import EntryPlace
 from sync.records import index as indexing
 from sync.records import merge
 from sync.records.changes import checked_values
-from sync.records.index import RecordIndex, finish
+from sync.records.index import finish
 from sync.records.merge import MergedRecord, PlacedPatch
 from sync.records.patch import Patch
 from sync.records.queries import changes_after
-from sync.records.schema import RECORDS_SCHEMA
 from sync.records.writing import ChangeRequest, plan_writes
 from tests.sync.journal.erasing import ErasingMesh, remove_all
-
-
-def index_of(node):
-    node.database.create(RECORDS_SCHEMA)
-    return RecordIndex(node.database, "notes")
-
-
-def sign(mesh, node, record_id, patches, author=None):
-    texts = list(map(str, patches))
-    with node.database.transaction():
-        node.engine.append_batch(
-            "notes",
-            author or node.id,
-            tag=record_id,
-            texts=texts,
-            originator=PATCH_MARK,
-            now=mesh.now,
-        )
-        mesh.perform(node, node.engine.flush(mesh.now))
+from tests.sync.records.patching import index_of, sign
 
 
 def update(mesh, node, record_id, fields, author=None):

@@ -11,6 +11,7 @@ from sync.journal.entry import Entry
 from sync.records import changes
 from sync.records.merge import MergedRecord, PlacedPatch
 from sync.records.patch import DELETE, DELETED, NULL, FieldValue, Patch
+from tests.sync.records.patching import mutated
 from tests.sync.records.versions import shown_by
 
 KINDS = ["write"] * 5 + ["sync"] * 3 + ["some", "lose", "restart", "backup", "restore"]
@@ -154,16 +155,6 @@ def test_forged_patches_merge_as_specified_and_can_be_overwritten():
         assert {write.seq for write in history.merge(range(8)).current("x")} == current
         history.write(range(8), {"x": NULL}, "a", 0)
         assert [write.seq for write in history.merge(range(9)).current("x")] == [8]
-
-
-def mutated(random, value):
-    if random.random() < 0.08:
-        return random.choice(
-            [None, True, -1, 2**53, 1.5, float("nan"), "", "\ud800", [], [1], {}, {"_": 1}]
-        )
-    if isinstance(value, dict):
-        return {key: mutated(random, item) for key, item in value.items() if random.random() < 0.97}
-    return [mutated(random, item) for item in value] if isinstance(value, list) else value
 
 
 def test_parsers_accept_any_text():
