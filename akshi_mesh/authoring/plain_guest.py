@@ -93,6 +93,8 @@ def _import_agent(main: Path) -> Any:
     name = main.stem
     is_taken = "." in name or name in sys.modules or importlib.util.find_spec(name) is not None
     sys.path.insert(len(sys.path) if is_taken else 1, str(main.parent))
+    if (packages := main.with_name("src")).is_dir():
+        sys.path.append(str(packages))
     spec: Any = importlib.util.spec_from_file_location("_akshi_main" if is_taken else name, main)
     module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)

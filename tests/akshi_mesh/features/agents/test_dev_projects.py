@@ -133,6 +133,14 @@ def test_write_grants_writing_to_the_named_journal(node, project, active, mode):
     assert node.must("journal", "read", "orders").out.count(text) == 1
 
 
+@pytest.mark.parametrize("mode", [("--tier", "2"), PLAIN], ids=["jailed", "plain"])
+def test_agent_imports_the_package_in_src(node, project, active, mode):
+    (project / "src/prices").mkdir(parents=True)
+    (project / "src/prices/__init__.py").write_text("TEA = 'cheap'\n")
+    (project / "agent.py").write_text("import prices\ndef answer(task):\n    return prices.TEA\n")
+    assert "| cheap" in dev(node, project, *mode, "--check", "--inherit").stdout
+
+
 @pytest.mark.parametrize(
     ("options", "why"),
     [

@@ -104,6 +104,8 @@ def _import_answer(name: str) -> Any:
     """Import the agent, which must not hide a library if it is named `email.py` or `polars.py`."""
     is_taken = "." in name or name in sys.modules or importlib.util.find_spec(name) is not None
     sys.path.insert(len(sys.path) if is_taken else sys.path.index(_OURS) + 1, _SOURCE)
+    if (packages := Path(_SOURCE, "src")).is_dir():  # `uv run` installs these as editable
+        sys.path.append(str(packages))
     path = Path(_SOURCE, f"{name}.py")
     spec: Any = importlib.util.spec_from_file_location("_akshi_main" if is_taken else name, path)
     module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
