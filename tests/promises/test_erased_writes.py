@@ -14,6 +14,7 @@ from tests.promises import world
 
 pytestmark = pytest.mark.slow("processes")
 JOURNALS = ("plain", "erasing", "kept")
+GUEST_SHARES = ["journal:kept", "journal:unheard"]
 SHARED = [f"journal:{name}" for name in JOURNALS]
 
 
@@ -25,8 +26,8 @@ def nodes():
         with world.running(office, laptop, guest):
             office.trust(laptop, *SHARED)
             laptop.trust(office, *SHARED, "eraser:erasing", "eraser:kept")
-            laptop.trust(guest, "journal:kept")
-            guest.trust(laptop, "journal:kept")
+            laptop.trust(guest, *GUEST_SHARES)
+            guest.trust(laptop, *GUEST_SHARES)
             laptop.wait_linked(office)
             yield office, laptop, guest
 
@@ -102,13 +103,14 @@ def test_wait_for_a_peer_that_has_removed_its_trust_logs_why(nodes, monkeypatch)
     _, laptop, guest = nodes
     laptop.must("trust", "remove", "guest")
     with connect(home=guest.home) as node:
-        entry = node.append("kept", "unheard")
+        entry = node.append("unheard", "text")
 
         def is_logged():
             assert not node.wait_synced(entry, "laptop", wait_s=0.5)
             return any("may not trust this node" in line.getMessage() for line in handler.buffer)
 
         world.wait_until(is_logged, "the reason")
+    laptop.trust(guest, *GUEST_SHARES)  # for the other tests, which run in any order
 
 
 @needs_broker
