@@ -179,6 +179,7 @@ nav:
           - docs/spec/erasures.md
           - docs/spec/tallies.md
           - docs/spec/records.md
+          - docs/spec/queries.md
           - docs/spec/files.md
           - docs/spec/agent-abi.md
           - docs/spec/runner.md

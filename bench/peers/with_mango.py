@@ -43,6 +43,19 @@ def _page(server: JsonServer, month: str, order_by: str) -> float:
     return taken_s
 
 
+def _first_page(server: JsonServer, order_by: str) -> float:
+    """Return the seconds until an index answers. A request times out if building it takes 60 s."""
+    began_s = time.perf_counter()
+    while True:
+        try:
+            _page(server, MONTHS[0], order_by)
+        except ConnectionError as error:
+            if '"error":"timeout"' not in str(error):
+                raise
+        else:
+            return time.perf_counter() - began_s
+
+
 def main(program: Path, folder: Path, rounds: int) -> None:
     items = json.loads((folder / "items.json").read_text())
     documents = [{"_id": item_id, **fields} for item_id, fields in items.items()]
@@ -51,9 +64,9 @@ def main(program: Path, folder: Path, rounds: int) -> None:
     for start in range(0, len(documents), LOADED_AT_ONCE):
         part = documents[start : start + LOADED_AT_ONCE]
         server.call("POST", "/orders/_bulk_docs", {"docs": part})
-    first_page_s = _page(server, MONTHS[0], "expiry")
+    first_page_s = _first_page(server, "expiry")
     _declare(server, "price")
-    _page(server, MONTHS[0], "price")
+    _first_page(server, "price")
     idle_cpu_s([pid])
 
     def median_ms(order_by: str) -> float:

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from sync.errors import JournalError
 from sync.records.amounts import Amount, Total
-from sync.records.conditions import Cursor, Place, Query, check_field
+from sync.records.conditions import FindCursor, Query, SortPlace, check_field
 from sync.records.order import number_of
 
 FOUND_MAX: Final = 1_000  # records on a page
@@ -43,7 +43,7 @@ class ShownRecord(NamedTuple):
 class Match(NamedTuple):
     """A record that matches: where it sorts, and its stored ID."""
 
-    place: Place
+    place: SortPlace
     id: str
 
 
@@ -54,7 +54,7 @@ def checked_limit(limit: int) -> int:
 
 
 def matches_after(
-    query: Query, records: Iterable[ShownRecord], after: Place | None
+    query: Query, records: Iterable[ShownRecord], after: SortPlace | None
 ) -> Iterator[Match]:
     for record in records:
         if query.matches(record.fields):
@@ -155,7 +155,7 @@ def find_in(
     has_more = len(matches) > limit
     return {
         "records": [by_id[match.id] for match in matches[:limit]],
-        "after": query.cursor_text(Cursor("", matches[limit - 1].place)) if has_more else None,
+        "after": query.cursor_text(FindCursor("", matches[limit - 1].place)) if has_more else None,
         "position": "",
         "notes": unknown.notes(),
     }

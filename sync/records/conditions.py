@@ -24,7 +24,7 @@ RANGES: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": op
 OPERATORS: Final = ("==", *RANGES, "in", "prefix", "has")
 
 
-class Condition(NamedTuple):
+class FieldCondition(NamedTuple):
     """A checked condition. `holds` takes the field's value, which is None if it is missing."""
 
     field: str
@@ -33,18 +33,18 @@ class Condition(NamedTuple):
     holds: Callable[[Any], bool]
 
 
-class Place(NamedTuple):
+class SortPlace(NamedTuple):
     """Where a record sorts. `id` is its ID as it is shown, made unique if that is redacted."""
 
     key: bytes
     id: str
 
 
-class Cursor(NamedTuple):
+class FindCursor(NamedTuple):
     """The position at which the first page was read, and the last place that has been passed."""
 
     position: str
-    place: Place
+    place: SortPlace
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ class Query:
     """
 
     journal: str
-    conditions: tuple[Condition, ...]
+    conditions: tuple[FieldCondition, ...]
     order_by: str
     is_descending: bool
     defaults: Mapping[str, Any]
@@ -103,7 +103,7 @@ class Query:
                 f"could not run a query of {len(text):,} characters",
                 hint=f"keep its values below {QUERY_CHARS_MAX:,} characters in all",
             )
-        tests = tuple(Condition(*triple, _test_of(*triple[1:])) for triple in triples)
+        tests = tuple(FieldCondition(*triple, _test_of(*triple[1:])) for triple in triples)
         digest = hashlib.sha256(text.encode()).hexdigest()[:16]
         return cls(journal, tests, field, is_descending, checked, keeps_null, digest)
 
@@ -124,18 +124,18 @@ class Query:
                 return False
         return True
 
-    def place_of(self, fields: Mapping[str, Any], key_id: str) -> Place:
+    def place_of(self, fields: Mapping[str, Any], key_id: str) -> SortPlace:
         key = order_key(self.value_of(fields, self.order_by)) if self.order_by else NULL
-        return Place(key, key_id)
+        return SortPlace(key, key_id)
 
-    def follows(self, place: Place, other: Place) -> bool:
+    def follows(self, place: SortPlace, other: SortPlace) -> bool:
         return place < other if self.is_descending else place > other
 
-    def cursor_text(self, cursor: Cursor) -> str:
+    def cursor_text(self, cursor: FindCursor) -> str:
         items = [self.digest, cursor.position, cursor.place.key.hex(), cursor.place.id]
         return base64.urlsafe_b64encode(json.dumps(items).encode()).decode()
 
-    def parse_cursor(self, text: str) -> Cursor:
+    def parse_cursor(self, text: str) -> FindCursor:
         """Parse the `after` of an earlier page of this query. Raises JournalError."""
         why = "it is not the `after` of a page that `find` returned"
         with suppress(ValueError, RecursionError):
@@ -143,7 +143,7 @@ class Query:
                 case [str(digest), str(position), str(key), str(key_id)]:
                     (position + key_id).encode()  # raises ValueError for a lone surrogate
                     if digest == self.digest:
-                        return Cursor(position, Place(bytes.fromhex(key), key_id))
+                        return FindCursor(position, SortPlace(bytes.fromhex(key), key_id))
                     why = "it belongs to a query with other conditions, defaults or another order"
         raise JournalError(
             f"could not continue after this cursor: {why}",

@@ -4,15 +4,16 @@ An index holds one *view* of one field. A selection may include records that do 
 keys lose information, but it never omits a match.
 """
 
+import dataclasses
 import hashlib
 import unicodedata
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 from sync.journal.content import canonical_json
-from sync.records.conditions import Condition, Query
+from sync.records.conditions import FieldCondition, Query
 from sync.records.order import NULL, order_key, text_key
 
 ITEMS_MAX: Final = 100  # keys of one list; this bounds a record's rows, and the time to write them
@@ -22,24 +23,24 @@ MANY_ITEMS: Final = b"\xfe"  # stands for all items of a longer list
 PRESENT: Final = b"\xff"  # the record has the field, and no other key shows that
 
 
-class View(StrEnum):
+class FieldView(StrEnum):
     VALUE = "value"  # exactly one key for each record, so that it also serves as an order
     TEXT = "text"  # for `prefix`
     ITEMS = "items"  # for `has`
 
 
-class Span(NamedTuple):
+class KeySpan(NamedTuple):
     """The keys from `low`, up to but excluding `high`."""
 
     low: bytes
     high: bytes
 
     @classmethod
-    def only(cls, key: bytes) -> "Span":
+    def only(cls, key: bytes) -> "KeySpan":
         return cls(key, key + b"\0")
 
 
-ALL_VALUES: Final = Span(NULL, MANY_ITEMS)
+ALL_VALUES: Final = KeySpan(NULL, MANY_ITEMS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,12 +51,12 @@ class FieldIndex:
     """
 
     field: str
-    view: View
+    view: FieldView
     digest: bytes
-    query: Query = field(compare=False)
+    query: Query = dataclasses.field(compare=False)
 
     @classmethod
-    def of(cls, query: Query, name: str, view: View) -> "FieldIndex":
+    def of(cls, query: Query, name: str, view: FieldView) -> "FieldIndex":
         default = query.defaults.get(name)
         keeps_null = default is not None and name in query.nullable
         # A newer Python may fold a character that this one does not know.
@@ -65,11 +66,11 @@ class FieldIndex:
     def keys_of(self, fields: Mapping[str, Any]) -> set[bytes]:
         value = self.query.value_of(fields, self.field)
         keys = set()
-        if self.view is View.VALUE:
+        if self.view is FieldView.VALUE:
             keys = {order_key(value)}
-        elif self.view is View.TEXT and isinstance(value, str):
+        elif self.view is FieldView.TEXT and isinstance(value, str):
             keys = {text_key(value)}
-        elif self.view is View.ITEMS and isinstance(value, list):
+        elif self.view is FieldView.ITEMS and isinstance(value, list):
             keys = set(map(order_key, value)) if len(value) <= ITEMS_MAX else {MANY_ITEMS}
         if self.field in fields and keys <= {NULL}:
             keys.add(PRESENT)
@@ -77,24 +78,24 @@ class FieldIndex:
 
 
 class Selection(NamedTuple):
-    """The records with a key in one of `spans`: either one range, or single keys in order."""
+    """The records with a key of `source` in `spans`: either one range, or single keys in order."""
 
-    index: FieldIndex
-    spans: list[Span]
+    source: FieldIndex
+    spans: list[KeySpan]
 
 
 def order_index(query: Query) -> FieldIndex:
-    return FieldIndex.of(query, query.order_by, View.VALUE)
+    return FieldIndex.of(query, query.order_by, FieldView.VALUE)
 
 
 def selections_of(query: Query) -> list[Selection]:
     """Return selections that all contain every match. Two bounds of a field make one range."""
-    by_index: dict[FieldIndex, list[Span]] = {}
+    by_index: dict[FieldIndex, list[KeySpan]] = {}
     of_items = []
     for condition in query.conditions:
         view, spans = _spans_of(condition)
         index = FieldIndex.of(query, condition.field, view)
-        if view is View.ITEMS:  # different items may meet two conditions
+        if view is FieldView.ITEMS:  # different items may meet two conditions
             of_items.append(Selection(index, spans))
         else:
             by_index[index] = _intersection(by_index.get(index, [ALL_VALUES]), spans)
@@ -102,34 +103,34 @@ def selections_of(query: Query) -> list[Selection]:
 
 
 def indexes_of(query: Query, *, is_ordered: bool) -> list[FieldIndex]:
-    indexes = [selection.index for selection in selections_of(query)]
+    indexes = [selection.source for selection in selections_of(query)]
     return list(dict.fromkeys([*indexes, order_index(query)] if is_ordered else indexes))
 
 
-def _spans_of(condition: Condition) -> tuple[View, list[Span]]:
+def _spans_of(condition: FieldCondition) -> tuple[FieldView, list[KeySpan]]:
     operand = condition.operand
     if condition.operator == "prefix":
         start = text_key(operand)
-        return View.TEXT, [Span(start, start + b"\xff")]  # UTF-8 never has this byte
+        return FieldView.TEXT, [KeySpan(start, start + b"\xff")]  # UTF-8 never has this byte
     if condition.operator == "in":
-        return View.VALUE, [Span.only(key) for key in sorted(set(map(order_key, operand)))]
-    key, beyond = only = Span.only(order_key(operand))
+        return FieldView.VALUE, [KeySpan.only(key) for key in sorted(set(map(order_key, operand)))]
+    key, beyond = only = KeySpan.only(order_key(operand))
     if condition.operator == "has":
-        return View.ITEMS, [only, Span.only(MANY_ITEMS)]
+        return FieldView.ITEMS, [only, KeySpan.only(MANY_ITEMS)]
     class_start = key[:1]
     class_end = bytes([key[0] + 1])
     spans = {
         "==": only,
-        "<": Span(class_start, key),
-        "<=": Span(class_start, beyond),
-        ">": Span(beyond, class_end),
-        ">=": Span(key, class_end),
+        "<": KeySpan(class_start, key),
+        "<=": KeySpan(class_start, beyond),
+        ">": KeySpan(beyond, class_end),
+        ">=": KeySpan(key, class_end),
     }
-    return View.VALUE, [spans[condition.operator]]
+    return FieldView.VALUE, [spans[condition.operator]]
 
 
-def _intersection(first: list[Span], second: list[Span]) -> list[Span]:
+def _intersection(first: list[KeySpan], second: list[KeySpan]) -> list[KeySpan]:
     if len(first) > 1 and len(second) > 1:  # both have single keys
         return sorted(set(first) & set(second))
-    overlaps = (Span(max(a.low, b.low), min(a.high, b.high)) for a in first for b in second)
+    overlaps = (KeySpan(max(a.low, b.low), min(a.high, b.high)) for a in first for b in second)
     return [span for span in overlaps if span.low < span.high]

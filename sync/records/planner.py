@@ -24,15 +24,15 @@ from sync.records.answers import (
     first_matches,
     matches_after,
 )
-from sync.records.conditions import Place, Query
+from sync.records.conditions import Query, SortPlace
 from sync.records.index import RecordIndex
 from sync.records.key_store import KeyStore
 from sync.records.keys import (
     ALL_VALUES,
     OUTDATED,
     FieldIndex,
+    KeySpan,
     Selection,
-    Span,
     indexes_of,
     order_index,
     selections_of,
@@ -48,7 +48,7 @@ _Rows = Iterable[tuple[Any, ...]]  # with the `COLUMNS`
 _Sql = tuple[str, list[object]]  # with its parameters
 
 
-class Planner:
+class QueryPlanner:
     """Runs one query. It may read every record, so use it in a thread, and in a transaction."""
 
     def __init__(
@@ -71,7 +71,7 @@ class Planner:
         self.records = RecordIndex(database, query.journal)
         self.unknown = UnknownFields(query)
 
-    def first(self, after: Place | None, count: int) -> list[Match]:
+    def first(self, after: SortPlace | None, count: int) -> list[Match]:
         """Return the first `count` matches that follow `after`."""
         query = self._query
         indexed: list[Match] = []
@@ -130,14 +130,14 @@ class Planner:
         stored = self._shown(rows, with_conflicts=with_conflicts)
         return self.unknown.watch(chain(stored, self._staged()))
 
-    def _in_order(self, after: Place | None) -> _Rows:
+    def _in_order(self, after: SortPlace | None) -> _Rows:
         """Yield the candidates that follow `after`."""
         order = order_index(self._query)
         selections = selections_of(self._query)
-        others = [selection for selection in selections if selection.index != order]
-        own = [selection for selection in selections if selection.index == order]
+        others = [selection for selection in selections if selection.source != order]
+        own = [selection for selection in selections if selection.source == order]
         start = self._narrowest(selections, FEW_KEYS) if others else None
-        if start is None or start.index == order:
+        if start is None or start.source == order:
             spans = own[0].spans if own else [ALL_VALUES]
             for span in reversed(spans) if self._query.is_descending else spans:
                 source = ("journal_record_keys o", [])
@@ -152,14 +152,14 @@ class Planner:
         self,
         source: _Sql,
         order: FieldIndex,
-        walked: Span | None,
-        after: Place | None,
+        walked: KeySpan | None,
+        after: SortPlace | None,
         filters: Sequence[Selection],
     ) -> _Rows:
         """Yield the candidates among the keys `o` of `source`, in order."""
         span = walked or ALL_VALUES
-        low = Place(span.low, "")  # no ID is empty, so both bounds can be exclusive
-        high = Place(span.high, "")
+        low = SortPlace(span.low, "")  # no ID is empty, so both bounds can be exclusive
+        high = SortPlace(span.high, "")
         direction = "DESC" if self._query.is_descending else "ASC"
         if after is not None and self._query.is_descending:
             high = min(high, after)
@@ -209,7 +209,7 @@ class Planner:
         """Return SQL for the numbers of the selected records. None has two keys in a selection."""
         test, parameters = _key_test("key", selection.spans)
         sql = f"SELECT record FROM journal_record_keys WHERE idx = ? AND {test}"  # noqa: S608
-        return sql, [self._numbers[selection.index], *parameters]
+        return sql, [self._numbers[selection.source], *parameters]
 
     def _tests(self, table: str, selections: Iterable[Selection]) -> _Sql:
         """Return SQL conditions that the `record` of `table` is in all `selections`."""
@@ -222,7 +222,7 @@ class Planner:
                 " AND EXISTS (SELECT 1 FROM journal_record_keys k"  # noqa: S608 - only constants
                 f" WHERE k.record = {table}.record AND k.idx = ? AND {test})"
             )
-            parameters += [self._numbers[selection.index], *keys]
+            parameters += [self._numbers[selection.source], *keys]
         return sql, parameters
 
     def _shown(self, rows: _Rows, *, with_conflicts: bool = False) -> Iterator[ShownRecord]:
@@ -242,7 +242,7 @@ class Planner:
                 yield ShownRecord(record_id, key_id, self._redaction.data(info["value"]), conflicts)
 
 
-def _key_test(column: str, spans: Sequence[Span]) -> _Sql:
+def _key_test(column: str, spans: Sequence[KeySpan]) -> _Sql:
     if len(spans) == 1:
         return f"{column} >= ? AND {column} < ?", [*spans[0]]
     return f"{column} IN ({', '.join('?' * len(spans))})", [span.low for span in spans]

@@ -18,12 +18,12 @@ from akshi_mesh.features.records.reading import PAGE_BYTES_MAX
 from sync.errors import StorageUnavailable
 from sync.journal.redaction import Redaction
 from sync.records.answers import Match, Totals, checked_limit
-from sync.records.conditions import Cursor, Place, Query, check_field
+from sync.records.conditions import FindCursor, Query, SortPlace, check_field
 from sync.records.index import RecordIndex
 from sync.records.key_store import KeyStore
 from sync.records.keys import FieldIndex, indexes_of
 from sync.records.merge import MergedRecord
-from sync.records.planner import Overlay, Planner
+from sync.records.planner import Overlay, QueryPlanner
 from sync.storage.database import Database
 
 if TYPE_CHECKING:
@@ -79,7 +79,7 @@ class RecordQueries:
         )
         position = cursor.position if cursor else position
         infos = redaction.data([self._info(query.journal, record, overlay) for record in loaded])
-        end = Cursor(position, loaded[-1].match.place) if has_more else None
+        end = FindCursor(position, loaded[-1].match.place) if has_more else None
         page = FoundPage(
             records=infos, after=end and query.cursor_text(end), position=position, notes=notes
         )
@@ -103,7 +103,7 @@ class RecordQueries:
     async def _totals(
         self, query: Query, summed: str | None, redaction: Redaction, overlay: Overlay | None
     ) -> tuple[Totals, list[Note]]:
-        read = partial(Planner.totals, summed=summed)
+        read = partial(QueryPlanner.totals, summed=summed)
         totals, _, notes = await self._answer(
             query, redaction, overlay or {}, read, is_ordered=False
         )
@@ -114,7 +114,7 @@ class RecordQueries:
         query: Query,
         redaction: Redaction,
         overlay: Overlay,
-        read: Callable[[Planner], AnswerT],
+        read: Callable[[QueryPlanner], AnswerT],
         *,
         is_ordered: bool,
     ) -> tuple[AnswerT, str, list[Note]]:
@@ -125,7 +125,7 @@ class RecordQueries:
         indexes = indexes_of(query, is_ordered=is_ordered)
 
         def ask(database: Database) -> tuple[AnswerT, list[Note]]:
-            planner = Planner(database, query, redaction, overlay, may_use_indexes=is_running)
+            planner = QueryPlanner(database, query, redaction, overlay, may_use_indexes=is_running)
             return read(planner), cast("list[Note]", planner.unknown.notes())
 
         removals = None
@@ -171,7 +171,9 @@ class RecordQueries:
         )
 
 
-def _read_page(planner: Planner, after: Place | None, limit: int) -> tuple[list[_Loaded], bool]:
+def _read_page(
+    planner: QueryPlanner, after: SortPlace | None, limit: int
+) -> tuple[list[_Loaded], bool]:
     """Return the next matches that fit on a page, and whether more follow."""
     matches = planner.first(after, limit + 1)
     index = planner.records
