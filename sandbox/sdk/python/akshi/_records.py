@@ -9,7 +9,7 @@ from uuid import UUID
 import akshi_schema.files
 from akshi_schema.files import is_file
 from akshi_schema.plain import Mismatch
-from akshi_schema.record_queries import Condition, TypedQuery
+from akshi_schema.record_queries import FieldCondition, TypedQuery
 from akshi_schema.record_updates import RecordEdit
 from akshi_schema.records import (
     Record,
@@ -120,7 +120,11 @@ class Records(Generic[T]):
         return [record for _, record in ordered[:limit]]
 
     def find(
-        self, *conditions: Condition, order_by: str = "", limit: int = 50, after: str | None = None
+        self,
+        *conditions: FieldCondition,
+        order_by: str = "",
+        limit: int = 50,
+        after: str | None = None,
     ) -> ResultPage[T]:
         """Return a page of the records that meet all conditions, such as ``("qty", "<", 5)``.
 
@@ -146,12 +150,12 @@ class Records(Generic[T]):
             if after is None or len(found) >= limit:
                 return found
 
-    def count(self, *conditions: Condition) -> int:
+    def count(self, *conditions: FieldCondition) -> int:
         """Count the records that meet all conditions, even if they do not fit the class."""
         query = TypedQuery(self._codec, conditions)
         return int(self._ask("count", conditions=query.conditions, **query.options())["count"])
 
-    def sum(self, field: str, *conditions: Condition) -> Any:
+    def sum(self, field: str, *conditions: FieldCondition) -> Any:
         """Return the exact sum of a field over the records that meet all conditions.
 
         The result has the field's type. Without a class, decimal text gives a `Decimal`.

@@ -25,7 +25,7 @@ from .record_operations import as_decimal
 from .record_types import FieldTypes, types_of
 from .records import RecordCodec
 
-Condition = tuple[str, str, Any]
+FieldCondition = tuple[str, str, Any]
 
 _RANGES: Final = ("<", "<=", ">", ">=")
 _OPERATORS: Final = ("==", *_RANGES, "in", "prefix", "has")
@@ -35,7 +35,7 @@ _INSTANT: Final = f"{TEXT_PATTERNS[date]}|{TEXT_PATTERNS[datetime]}"
 class TypedQuery:
     """The `conditions` of a query, with stored names and JSON operands. Raises `Mismatch`."""
 
-    def __init__(self, codec: RecordCodec, conditions: Iterable[Condition]) -> None:
+    def __init__(self, codec: RecordCodec, conditions: Iterable[FieldCondition]) -> None:
         self._codec = codec
         self._used: dict[str, RecordField] = {}
         self.conditions = [wire for given in conditions for wire in self._encoded(given)]
