@@ -5,7 +5,6 @@ interpreter's links to decide what a jail may see, so they are written after pip
 """
 
 import os
-import re
 import shutil
 import sys
 import sysconfig
@@ -19,6 +18,7 @@ from akshi_mesh.authoring.environments.lock import PYTHON_VERSION
 VENV_SCHEME: Final = 'import sysconfig\nsysconfig.get_preferred_scheme = lambda _: "venv"\n'
 _INTERPRETERS: Final = ("bin/python", "bin/python3")
 _SHEBANG: Final = b"#!/usr/bin/env python\n"  # the environment is first on the jail's PATH
+_THROUGH_SH: Final = b"#!/bin/sh\n'''exec' %b \"$0\" \"$@\"\n' '''\n"
 _HEAD_BYTES: Final = 8_192  # enough for a shebang with the longest path
 
 
@@ -55,9 +55,11 @@ def finish_environment(folder: Path, reserved: Iterable[str]) -> None:
 
 def _correct_shebang(command: Path) -> None:
     """Replace the node's interpreter, which pip names directly or, for a long path, through sh."""
-    ours = re.escape(os.fsencode(sys.executable))
-    shebang = rb"""#!"?%b"?\n|#!/bin/sh\n'''exec' "?%b"? "\$0" "\$@"\n' '''\n?""" % (ours, ours)
+    ours = os.fsencode(sys.executable)
     with command.open("rb") as file:
-        found = re.match(shebang, file.read(_HEAD_BYTES))
-    if found:
-        command.write_bytes(_SHEBANG + command.read_bytes()[found.end() :])
+        head = file.read(_HEAD_BYTES)
+    for python in (ours, b'"%b"' % ours):
+        for shebang in (b"#!%b\n" % python, _THROUGH_SH % python):
+            if head.startswith(shebang):
+                command.write_bytes(_SHEBANG + command.read_bytes().removeprefix(shebang))
+                return

@@ -111,10 +111,13 @@ class OwnWheels:
         """Raise UsageError unless each of these dependencies has a current wheel."""
         listed = list(foreign)
         if absent := {lib.name: lib.location for lib in listed if lib.name not in self.libraries}:
+            hint = self.remedy(*absent.values())
+            if self.libraries:  # for a bare path or URL, the name can only be guessed
+                hint += "; if its wheel is there under another name, require that name instead"
             raise NoWheel(
                 f"{', '.join(absent)} must be built, because the node installs from a path, git "
                 f"or a URL only through a wheel in {self.folder.name}",
-                hint=self.remedy(*absent.values()),
+                hint=hint,
             )
         for library in listed:
             self._require_version(library.name, library.version, library.location)

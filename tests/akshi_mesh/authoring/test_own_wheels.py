@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.authoring.environments.lock import lock_path, read_lock
+from akshi_mesh.authoring.environments.lock import lock_path
 from akshi_mesh.authoring.environments.resolve import is_lock_stale, update_lock
 from akshi_mesh.authoring.environments.store import CodeStore
 from akshi_mesh.authoring.package_index import NoWheel
@@ -185,7 +185,9 @@ def test_path_dependency_is_built_by_the_user_and_never_stale(folder, tmp_path):
     assert is_lock_stale(agent)
     assert update_lock(agent) != first
     library.rename(tmp_path / "elsewhere")  # as after a restore
-    assert update_lock(agent) == read_lock(agent)
+    assert "under another name" in refusal_of(agent).hint
+    agent_needing(folder, f"shared @ {library.as_uri()}")
+    assert update_lock(agent).versions == ["shared 1.0"]
     assert "edited" in installed(agent, tmp_path, "shared")
 
 
