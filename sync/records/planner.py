@@ -140,7 +140,7 @@ class QueryPlanner:
         if start is None or start.source == order:
             spans = own[0].spans if own else [ALL_VALUES]
             for span in reversed(spans) if self._query.is_descending else spans:
-                source = ("journal_record_keys o", [])
+                source: _Sql = ("journal_record_keys o", [])
                 yield from self._sorted(source, order, span, after, others)
         else:
             selected, parameters = self._records_in(start)
