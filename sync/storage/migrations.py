@@ -21,7 +21,7 @@ from identity import cbor
 from identity.errors import Malformed
 from sync.erasure_tables import REPORTS_SCHEMA, RETIRED_SCHEMA
 from sync.errors import DatabaseDamaged
-from sync.records.schema import discard_index
+from sync.record_tables import discard_index
 
 if TYPE_CHECKING:
     from sync.storage.database import Database

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from akshi_mesh.errors import Refused
-from sync.records.schema import discard_index
+from sync.record_tables import discard_index
 from sync.search import forget_index
 from sync.storage.database import Database
 

@@ -23,7 +23,7 @@ from akshi_mesh.context.home_hooks import home_hooks
 from identity.files import flush_path
 from sync.errors import DatabaseDamaged
 from sync.journal.check import UNREADABLE, JournalCheck, LogCheck, check_journals, salvage_journals
-from sync.records.schema import discard_index
+from sync.record_tables import discard_index
 from sync.storage.database import Database
 
 GARBLED: Final = (*UNREADABLE, apsw.Error)  # disk failures are other `StoreError`s

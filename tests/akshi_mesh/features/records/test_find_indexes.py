@@ -8,9 +8,9 @@ import pytest
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.features.records import operations, querying
 from sync.errors import StoreFull
+from sync.record_tables import discard_index
 from sync.records import key_store, planner
 from sync.records.conditions import Query
-from sync.records.schema import discard_index
 from sync.storage import migrations
 from sync.storage.database import Database
 from tests.akshi_mesh.features.journal.redacting import OTHER_SECRET, PASSWORD, SECRET, set_secrets

@@ -16,9 +16,9 @@ from sync.clock import Moment
 from sync.errors import JournalError, RecordRefused, UnknownPosition
 from sync.journal.content import PATCH_MARK
 from sync.keep import Keep
+from sync.record_tables import discard_index
 from sync.records.patch import RANK_MAX
 from sync.records.queries import RecordQuery
-from sync.records.schema import discard_index
 from tests.akshi_mesh.features.records.desk import Desk
 
 
