@@ -26,7 +26,7 @@ from sandbox.runtimes.python.source import SOURCE_BYTES_MAX
 
 KINDS: Final = frozenset({"git", "path", "url", "file", "workspace"})  # the keys of a source table
 _URL: Final = re.compile(r"([a-zA-Z][\w+.-]{0,30}://)(?:[^/?#]*@)?")
-_LINE: Final = re.compile(r"([^\[;]*)(\[[^\]]*\]|)\s*(;.*|)")
+_LINE: Final = re.compile(r"([^\[;]*)(\[[^\]]*\]\s*|)(;.*|)")
 _INVALID: Final = (InvalidAgent, OSError, ValueError, LookupError, TypeError, AttributeError)
 
 

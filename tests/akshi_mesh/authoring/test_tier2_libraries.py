@@ -226,7 +226,7 @@ def test_wheel_cannot_write_outside_the_environment(wheels, tmp_path, folder):
 def test_concurrent_installs_after_a_kill_unpack_once(wheels, folder):
     lock = lock_of(publish(wheels, "plain"))
     script = (
-        f"from {installing.__name__} import *\n"
+        f"import sys\nfrom {installing.__name__} import *\n"
         "install(Lock.parse(sys.argv[1]), Path(sys.argv[2]), lambda _: os.killpg(os.getpid(), 9))"
     )
     argv = [sys.executable, "-c", script, str(lock), folder]
