@@ -211,7 +211,7 @@ class AsyncRecords(Generic[T]):
             operations.count, self.journal, query.conditions, **query.options()
         )
         self._report_read(found)
-        return found["count"]
+        return int(found["count"])
 
     async def sum(self, field: str, *conditions: FieldCondition) -> Any:
         """Return the exact sum of a field over the records that meet all conditions.

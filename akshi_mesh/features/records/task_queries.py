@@ -42,7 +42,7 @@ class TaskQuery:
             total = await queries.count(query, redaction, overlay=overlay)
         self.reads.note_journal(self.context.task.id, call.journal)
         self.reads.warn(self.context, notes_to_show(total))
-        return {key: total[key] for key in ("count", "sum") if key in total}
+        return {key: value for key, value in total.items() if key in ("count", "sum")}
 
     async def _find(self, query: Query, overlay: Json, options: Json) -> Json:
         page, ids = await self.records.queries.find(
