@@ -112,7 +112,7 @@ def plan_update(
     if base.fields and not force:
         changes = _edits(base, changes, unchanged, cleared, has_version=shown is not None)
     if replace:
-        changes |= _cleared_others(record, {*values, *apply}, redaction, force=force)
+        changes |= _cleared_others(record_id, record, {*values, *apply}, redaction, force=force)
     if base.fields and not (force or changes or apply):
         return None
     if stale := [name for name in changes if _is_newer(record, base, name)]:
@@ -168,16 +168,30 @@ def _edits(
 
 
 def _cleared_others(
-    record: MergedRecord, given: Collection[str], redaction: Redaction, *, force: bool
+    record_id: str,
+    record: MergedRecord,
+    given: Collection[str],
+    redaction: Redaction,
+    *,
+    force: bool,
 ) -> dict[str, FieldValue]:
-    """Return a null for each field that has a value, and that the caller has not named."""
+    """Return a null for each field that has a value, and that the caller has not named.
+
+    Patches and refusals sort their fields, so a redacted name among guesses would be bisected.
+    """
     contested = record.conflicts() if force else {}
-    return {
+    others = {
         name: NULL
         for name, write in record.winners().items()
         if write.value != NULL or name in contested
         if name not in given and redaction.data(name) not in given
     }
+    if any(map(redaction.finds, others)):
+        raise JournalError(
+            f"could not replace record {record_id!r}: the name of a field contains a secret",
+            hint="give that field as it is shown, or update the record without replace",
+        )
+    return others
 
 
 def _is_newer(record: MergedRecord, base: MergedRecord, name: str) -> bool:

@@ -19,7 +19,8 @@ def plan_operation(
 
     An operation must not compute with a secret that `redaction` hides from the caller. A total
     that is one more than a secret is not redacted. And a set is sorted by its stored members, so
-    by including guesses, the caller could find a secret member by bisection.
+    by including guesses, the caller could find a secret member by bisection. A patch's text is
+    sorted too, so the operation that excludes such a member may name no other.
     """
     kind, operand = PatchOperation.parse(given)
     value = json.loads(record.winner(name).text)
@@ -37,8 +38,8 @@ def plan_operation(
     if not redaction.finds(value):
         return given
     hidden = {member: redaction.data(member) for member in value if redaction.finds(member)}
-    if not hidden or any(operand.get(shown, True) for shown in hidden.values()):
-        hint = "exclude the members that show [redacted], or set the whole field with force"
+    if not hidden or operand != dict.fromkeys(hidden.values(), False):
+        hint = "exclude only the members that show [redacted], or set the whole field with force"
         raise JournalError(f"{failure} contains a secret", hint=hint)
     return PatchOperation(kind, operand | dict.fromkeys(hidden, False)).encode()
 

@@ -301,8 +301,15 @@ def test_operations_do_not_compute_with_a_hidden_secret(shelf):
         with pytest.raises(JournalError, match="secret"):
             shelf.tag(guess, redaction=redaction)
     assert shelf.update({"tags": ["a", f"pin {MARK}"]}, redaction=redaction) == []
-    shelf.tag({f"pin {MARK}": False, "b": True}, redaction=redaction)
-    assert shelf.value["tags"] == ["a", "b"]
+    shelf.tag({f"pin {MARK}": False}, redaction=redaction)
+    assert shelf.value["tags"] == ["a"]
+
+
+@pytest.mark.parametrize("is_included", [False, True])
+def test_patch_does_not_sort_a_hidden_member_among_guesses(shelf, is_included):
+    shelf.tag({"pin 12345678": True})
+    with pytest.raises(JournalError, match="secret"):
+        shelf.tag({f"pin {MARK}": False, "pin 5": is_included}, redaction=hiding("12345678", []))
 
 
 def test_edited_set_keeps_its_untouched_secret(shelf):
@@ -332,6 +339,14 @@ def test_replace_keeps_a_field_whose_name_was_redacted(shelf):
     shelf.update({"k-hunter2": 1})
     shelf.update({f"k-{MARK}": 1}, replace=True, redaction=hiding("hunter2", []))
     assert shelf.value == {"k-hunter2": 1, "name": None, "qty": None}
+
+
+@pytest.mark.parametrize("version", [None, ""])
+def test_replace_does_not_sort_a_hidden_name_among_guesses(shelf, version):
+    shelf.update({"k-hunter2": 1, "k-a": 1, "k-z": 1})
+    with pytest.raises(JournalError, match="contains a secret") as refused:
+        shelf.plan({"k-m": 1}, version=version, replace=True, redaction=hiding("hunter2", []))
+    assert "hunter2" not in str(refused.value)
 
 
 def test_replace_restores_a_deleted_record(shelf):
