@@ -20,6 +20,7 @@ from sync.records.patch import FieldValue, is_field_name
 CONDITIONS_MAX: Final = 32  # each is tested on every candidate
 OPERANDS_MAX: Final = 1_000  # values in all `in` conditions of a query; each is an index lookup
 QUERY_CHARS_MAX: Final = 256 << 10  # of a query's JSON, which is folded on the event loop
+DEFAULT_BYTES_MAX: Final = 512  # of JSON; it is folded and indexed for each record that lacks it
 RANGES: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 OPERATORS: Final = ("==", *RANGES, "in", "prefix", "has")
 
@@ -92,7 +93,7 @@ class Query:
         is_descending = order_by.startswith("-")
         used = {name for name, _, _ in triples} | {field and check_field(field)}
         checked = {
-            check_field(name): _checked_value(name, value)
+            check_field(name): _checked_default(name, value)
             for name, value in (defaults or {}).items()
         }
         keeps_null = frozenset(map(check_field, nullable))
@@ -163,6 +164,16 @@ def _checked_value(field: str, value: object) -> Any:
         return json.loads(FieldValue.of(value).text)
     except (ValueError, TypeError, RecursionError) as failure:
         raise JournalError(f"invalid value for the field {field!r}: {failure}") from failure
+
+
+def _checked_default(field: str, value: object) -> Any:
+    default = _checked_value(field, value)
+    if len(canonical_json(default).encode()) > DEFAULT_BYTES_MAX:
+        raise JournalError(
+            f"could not run a query: the default of {field!r} exceeds {DEFAULT_BYTES_MAX} bytes",
+            hint="shorten it, or query without a class or `defaults`",
+        )
+    return default
 
 
 def _checked_triple(condition: object) -> tuple[str, str, Any]:

@@ -71,7 +71,9 @@ class FieldIndex:
         elif self.view is FieldView.TEXT and isinstance(value, str):
             keys = {text_key(value)}
         elif self.view is FieldView.ITEMS and isinstance(value, list):
-            keys = set(map(order_key, value)) if len(value) <= ITEMS_MAX else {MANY_ITEMS}
+            # A reader chooses the default, whose items would be stored for every record.
+            items_max = 1 if fields.get(self.field) is None else ITEMS_MAX
+            keys = set(map(order_key, value)) if len(value) <= items_max else {MANY_ITEMS}
         if self.field in fields and keys <= {NULL}:
             keys.add(PRESENT)
         return keys

@@ -271,10 +271,11 @@ def test_sum_is_exact(terms, total):
         {"conditions": [["n", "==", "x" * 300_000]]},
         {"order_by": "_id"},
         {"defaults": {"": 1}},
+        {"order_by": "m", "defaults": {"m": "\ufdfa" * 200}},
         {"limit": 0},
         {"after": "nonsense"},
     ],
-    ids=range(17),
+    ids=range(18),
 )
 async def test_invalid_query_is_refused_before_it_creates_an_index(desk, options):
     await desk.update("r", {"n": 1})

@@ -104,6 +104,14 @@ async def test_indexes_stop_growing_at_the_size_of_the_free_space(desk, monkeypa
     assert desk.database.value("SELECT count(*) FROM journal_record_keys") == key_store.STEP_RECORDS
 
 
+async def test_list_as_a_default_takes_one_key_for_each_record(desk):
+    await fill(desk, 3)
+    defaults = {"sizes": list(range(100))}
+    for size, count in (7, 3), (100, 0):
+        assert (await desk.count([["sizes", "has", size]], defaults=defaults))["count"] == count
+    assert desk.database.value("SELECT count(*) FROM journal_record_keys") == 3
+
+
 def test_room_excludes_the_disks_reserve(tmp_path, monkeypatch):
     database = Database.open(str(tmp_path / "node.db"), schemas=())
     usage = shutil.disk_usage(tmp_path)._replace(total=100 << 30, free=300 << 20)
