@@ -184,7 +184,7 @@ def test_addition_counts_once_although_its_response_is_lost(records, monkeypatch
     monkeypatch.setattr(RequestSender, "_call_once", call_once)
     for _ in range(2):  # two calls are two loans
         if is_batch:
-            records.update_many({"a": {"qty": Add(-1)}})
+            records.update_many({"a": {"qty": Add(-1)}, "loan": {"to": "Ann"}})
         else:
             records.update("a", {"qty": Add(-1)})
     assert (records.get("a").value, losses) == ({"qty": 8}, [])

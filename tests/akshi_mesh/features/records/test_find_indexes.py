@@ -2,11 +2,13 @@
 
 import shutil
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.features.records import operations, querying
+from akshi_mesh.features.records.task_queries import TaskQuery
 from sync.errors import StoreFull
 from sync.record_tables import discard_index
 from sync.records import key_store, planner
@@ -167,6 +169,25 @@ async def test_page_is_read_again_if_an_erasure_overtakes_it(desk, monkeypatch):
     assert (await desk.find())["records"] == []
 
 
+@pytest.mark.parametrize("is_edited", [False, True])
+async def test_erasure_can_reach_a_task_whose_page_an_edit_overtook(desk, monkeypatch, is_edited):
+    await desk.update("r", {"n": 1})
+    in_snapshot = desk.records.upkeep.in_snapshot
+
+    async def overtaken(ask):
+        answer = await in_snapshot(ask)
+        await desk.update("r", {"n": 2 if is_edited else 1})
+        await desk.get("r")
+        return answer
+
+    monkeypatch.setattr(desk.records.upkeep, "in_snapshot", overtaken)
+    reads = Mock()
+    call = TaskQuery(desk.records, reads, Mock(), desk.records.index("notes"))
+    page = await call._find(Query.of("notes"), {}, {"limit": 1, "after": None})
+    assert page["records"][0]["value"] == {"n": 1}
+    assert reads.note_journal.called == is_edited
+
+
 @pytest.mark.parametrize("discard", [discard_index, migrations.STEPS[34]])
 async def test_discarding_merges_again_and_drops_the_indexes(desk, discard):
     await fill(desk, 3)
@@ -238,6 +259,14 @@ async def test_no_answer_to_a_token_depends_on_the_secret(secret, other, is_adde
     answers = await all_that_a_token_learns(secret, guesses, is_added_later=is_added_later)
     assert "[redacted]" in repr(answers)
     assert answers == await all_that_a_token_learns(other, guesses, is_added_later=is_added_later)
+
+
+async def test_secret_that_is_only_an_id_is_in_no_key_or_cursor(desk):
+    await desk.update_many([{"id": name, "fields": {"n": 1}} for name in (SECRET, "z")])
+    set_secrets(desk.journals, SECRET)
+    page = await as_token(desk, "find", limit=1)
+    assert Query.of("notes").parse_cursor(page["after"]).place.id.startswith("[redacted]")
+    assert SECRET.lower() not in index_bytes(desk)
 
 
 async def test_owner_and_token_do_not_share_an_index(desk):
