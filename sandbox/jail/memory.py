@@ -38,6 +38,7 @@ _PINNED_BYTES_MIN: Final = 256 << 20  # smaller changes may be caused by other p
 # Consecutive polls to skip while the program is idle. This is bounded, because other processes can
 # change its share of shared pages.
 _SKIPPED_POLLS_MAX: Final = 9
+_SCRATCH: Final = (b"/tmp", b"/dev/shm")
 # The /proc/meminfo fields that account for memory.
 _EXPLAINED: Final = b"MemFree Active Inactive Unevictable Slab PageTables VmallocUsed Hugetlb"
 
@@ -118,8 +119,22 @@ class TreeMemory:
             number_after(b"\nVmRSS:", status) - number_after(b"\nRssShmem:", status)
             for _, status in self._tree(root)
         )
-        files_bytes = sum(_used_bytes(f"/proc/{root}/root/{name}") for name in ("tmp", "dev/shm"))
+        files_bytes = sum(_used_bytes(f"/proc/{root}/root{path}") for path in self._scratch(root))
         return (processes_kb << 10) + files_bytes
+
+    def _scratch(self, root: int) -> set[str]:
+        """Return those of /tmp and /dev/shm that are a private tmpfs of process `root`.
+
+        A WebAssembly worker sees the host's directories, as does a launcher while it starts, and a
+        coding agent's /tmp is on disk. `statvfs` would report those file systems' whole usage.
+        """
+        of_host = {line.split()[2] for line in self._read("self/mountinfo").splitlines()}
+        found = set()
+        for line in self._read(f"{root}/mountinfo").splitlines():
+            _, _, device, _, path, *_ = line.split()
+            if path in _SCRATCH and b" - tmpfs " in line and device not in of_host:
+                found.add(path.decode())
+        return found
 
     def may_have_grown(self) -> bool:
         """Return whether the process tree's memory should be measured again.

@@ -1,7 +1,9 @@
 """When a program's memory is measured, and which system memory is attributed to it."""
 
 import math
+import os
 import subprocess
+import tempfile
 from contextlib import closing
 
 import pytest
@@ -49,3 +51,15 @@ def test_memory_is_measured_after_process_activity_and_rarely_when_idle(monkeypa
         assert shell.stdout.read(1) == b"b"
         monkeypatch.setattr("sandbox.jail.memory._SKIPPED_POLLS_MAX", math.inf)
         wait_until(memory.may_have_grown, 30, "a look")
+
+
+def test_hosts_tmp_is_not_the_memory_of_a_process_that_shares_it():
+    with (
+        subprocess.Popen(["cat"], stdin=-1, stdout=-1, bufsize=0) as cat,
+        tempfile.TemporaryFile(dir="/dev/shm") as other,
+        closing(TreeMemory()) as memory,
+    ):
+        os.posix_fallocate(other.fileno(), 0, 16 << 20)
+        cat.stdin.write(b"a")
+        assert cat.stdout.read(1) == b"a"
+        assert 0 < memory.resident(cat.pid) < 16 << 20
