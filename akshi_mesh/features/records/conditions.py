@@ -17,6 +17,8 @@ from sandbox.formats import guest_json
 OPERATORS: Final = ("==", "<", "<=", ">", ">=", "in", "prefix", "has")
 # This also finds operators that do not exist, such as != and =, so that the error can name them.
 _OPERATOR: Final = re.compile(r"[!<=>~]{1,3}|(?<=\s)(?:in|prefix|has)(?=\s)")
+# Python or SQL that is not JSON: single quotes, a constant, or a second condition.
+_FOREIGN: Final = re.compile(r"^(?:'.*'|True|False|None)$|\s(?i:and|or)\s+\w+\s*[<=>]")
 _SYNTAX: Final = (
     "write FIELD OPERATOR VALUE in quotes, as in 'qty < 5'; "
     f"the operators are {' '.join(OPERATORS)}"
@@ -58,6 +60,11 @@ class TypedCondition:
     @property
     def triple(self) -> list[Any]:
         return [self.field, self.operator, self.value]
+
+    @property
+    def has_foreign_syntax(self) -> bool:
+        """Whether the value is text that was probably meant as Python or SQL."""
+        return isinstance(self.value, str) and bool(_FOREIGN.search(self.value))
 
     def other_reading(self) -> "TypedCondition | None":
         """Return the condition with its value as text, unless that is the same."""

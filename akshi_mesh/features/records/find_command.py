@@ -1,5 +1,6 @@
 """`records find`: print, count or add up the records that match conditions."""
 
+import json
 import shlex
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Any
@@ -43,9 +44,12 @@ def find(
         if order_by or limit:
             raise UsageError("--order-by and --limit do not apply to --count and --sum")
         has_matches = _print_totals(session, journal, triples, summed, is_counted=count)
+        if not has_matches and _is_empty(session, journal):
+            output.note(f"journal {journal!r} has no records here")
     else:
         has_matches = _print_records(session, journal, triples, order_by, limit)
     if not has_matches:
+        _note_foreign_syntax(parsed)
         _note_other_reading(session, journal, parsed)
 
 
@@ -104,6 +108,20 @@ def _print_totals(
 
 def _has_match(session: Session, journal: str, triples: list[list[Any]]) -> bool:
     return bool(session.call(operations.count, journal, triples)["count"])
+
+
+def _is_empty(session: Session, journal: str) -> bool:
+    page = session.call(operations.find, journal, [], limit=1)
+    return not page["records"] and page["after"] is None
+
+
+def _note_foreign_syntax(parsed: Sequence[TypedCondition]) -> None:
+    for condition in parsed:
+        if condition.has_foreign_syntax:
+            text = json.dumps(condition.value, ensure_ascii=False)
+            output.note(f"the value for {condition.field!r} was read as the text {text}")
+            output.hint('write each condition as one argument, with JSON: "text", true or null')
+            return
 
 
 def _note_other_reading(session: Session, journal: str, parsed: Sequence[TypedCondition]) -> None:

@@ -177,6 +177,21 @@ def test_find_notes_a_value_that_matches_only_as_text(office, options):
         assert "as text" not in office.must(*find, *conditions).err
 
 
+@pytest.mark.parametrize("options", [("--count",), ("--sum", "qty")])
+def test_total_of_a_mistyped_journal_has_a_note(office, options):
+    mistyped = office.must("records", "find", "shpos", *options)
+    assert mistyped.out.strip() == "0"
+    assert "journal 'shpos' has no records here" in mistyped.err
+    assert not office.must("records", "find", "shops", "qty > 99", *options).err
+
+
+def test_find_notes_syntax_that_it_read_as_text(office):
+    find = ("records", "find", "shops", "--count")
+    for condition in ("zip == '10115'", "qty == None", "qty > 0 and qty < 5"):
+        assert "was read as the text" in office.must(*find, condition).err
+    assert not office.must(*find, "zip == Smith and Sons").err
+
+
 def test_find_pages_and_its_hint_lists_the_rest(office, monkeypatch):
     monkeypatch.setattr("akshi_mesh.features.records.find_command.PAGE_MAX", 1)
     find = ("records", "find", "shops", "qty >= 0", 'zip prefix ""', "--order-by", "-zip")
