@@ -71,6 +71,7 @@ class UvCompiler:
         folder: An empty temporary directory.
         preferred: Names and versions to keep wherever the requirements allow it.
         own_wheels: The URL of a wheel for each library in the agent's own folder of wheels.
+        own_metadata: Tables for uv's pyproject.toml that replace the dependencies of such wheels.
     """
 
     def __init__(
@@ -82,9 +83,11 @@ class UvCompiler:
         preferred: Sequence[tuple[str, str]] = (),
         *,
         own_wheels: Mapping[str, str] | None = None,
+        own_metadata: str = "",
     ) -> None:
         self.needs = needs
         self._own_wheels = own_wheels or {}
+        self._own_metadata = own_metadata
         self.environment = environment
         self.preferred = preferred
         self.notes: list[str] = []  # about the latest run
@@ -121,6 +124,8 @@ class UvCompiler:
                 hint="remove the setting, or run `uv lock` with an index that lists them",
             )
         failure = _explain(without_urls(errors), self.needs)
+        if self._own_wheels and "was included as a URL dependency" in errors:
+            failure.hint = f"also list that dependency in {self.needs.file}, as `NAME @ URL`"
         if overridden := mentioned & self._tied_overrides():
             failure.hint = (
                 f"overriding {min(overridden)}, which has a source, needs uv's lock; run `uv lock` "
@@ -194,6 +199,7 @@ class UvCompiler:
             f"[tool.uv]\nenvironments = [{json.dumps(marker)}]" if marker else "",
             "[tool.uv.workspace]",
             _source_tables(self.needs, self._indexes),
+            self._own_metadata,
         ]
         files = {
             "wanted.txt": "\n".join(untied),

@@ -240,9 +240,12 @@ def _unpack(
     environment = index_environment()
     indexes = pip_indexes(environment)
     named = named_indexes(sources, indexes)
+    # In the agent's folder, pip would also read HTML files, and fetch what they link to.
+    (links := work / "wheels").mkdir()
     for wheel in wheels:
+        (links / wheel.name).symlink_to(wheel.absolute())
         own = canonicalize_name(wheel.name.partition("-")[0])
-        named[own] = PipIndex(wheel.parent.as_uri(), is_flat=True)
+        named[own] = PipIndex(links.as_uri(), is_flat=True)
     chosen = dict(named)
     untried: dict[str, list[PipIndex]] = {}
     listings: dict[str, list[IndexListing]] = {}

@@ -207,6 +207,7 @@ def _new_lock(inputs: LockInputs, exported: UvExport | None, old: Lock, on_note:
             Path(folder),
             preferred,
             own_wheels=inputs.wheels.urls,
+            own_metadata=inputs.wheels.metadata_tables(),
         )
         if exported and _is_complete(exported, needs):
             return _from_export(exported, inputs, compiler, on_note)

@@ -6,15 +6,22 @@ tools, so the node builds nothing. It prints the command, which leaves the wheel
 """
 
 import hashlib
+import json
 import os
+import re
 import shlex
+import zlib
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, Self
+from zipfile import BadZipFile, ZipFile
 
+from packaging.metadata import parse_email
+from packaging.requirements import Requirement
 from packaging.tags import sys_tags
-from packaging.utils import parse_wheel_filename
+from packaging.utils import canonicalize_name, parse_wheel_filename
 from packaging.version import Version
 
 from akshi_mesh.authoring.environments.companions import wheel_files, wheels_path
@@ -25,6 +32,9 @@ from akshi_mesh.authoring.requirements import Requirements, WantedLibrary
 from akshi_mesh.authoring.sources import LibrarySource
 from akshi_mesh.errors import UsageError
 
+_METADATA: Final = re.compile(r"[^/]{1,500}\.dist-info/METADATA")
+_METADATA_BYTES_MAX: Final = 1 << 20  # the dependencies precede the description
+_EXTRA: Final = re.compile(r'extra == "([\w.-]{1,200})"')
 # Tools write to these without changing the library.
 _BUILD_FOLDERS: Final = ("build", "dist", "target")  # only at the top of a project
 _OUTPUT_ENDINGS: Final = (
@@ -48,6 +58,15 @@ class OwnLibrary:
     files: tuple[Path, ...]
     hashes: tuple[str, ...]
 
+    @property
+    def best_file(self) -> Path:
+        """The wheel for this machine, or else any."""
+
+        def is_usable(path: Path) -> bool:
+            return not parse_wheel_filename(path.name)[3].isdisjoint(sys_tags())
+
+        return max(self.files, key=is_usable)
+
 
 @dataclass(frozen=True, slots=True)
 class OwnWheels:
@@ -61,6 +80,9 @@ class OwnWheels:
     def read(cls, source: Path) -> Self:
         """Read the agent's folder, which need not exist. Raises UsageError, OSError."""
         folder = wheels_path(source)
+        for link in filter(Path.is_symlink, (folder, *folder.glob("[!.]*.whl"))):
+            why = f"{link} is a symlink, which cannot be part of an agent's source"
+            raise UsageError(why, hint="replace it with a copy")
         libraries: dict[str, OwnLibrary] = {}
         for path in sorted(wheel_files(folder), key=lambda path: path.stat().st_mtime_ns):
             try:
@@ -86,14 +108,27 @@ class OwnWheels:
 
     @property
     def urls(self) -> dict[str, str]:
-        """The URL of one wheel of each library, for this machine if there is such a wheel."""
+        return {name: own.best_file.as_uri() for name, own in self.libraries.items()}
 
-        def is_usable(path: Path) -> bool:
-            return not parse_wheel_filename(path.name)[3].isdisjoint(sys_tags())
+    def metadata_tables(self) -> str:
+        """Return uv's settings that make one of these wheels require another by name, not by URL.
 
-        return {
-            name: max(own.files, key=is_usable).as_uri() for name, own in self.libraries.items()
-        }
+        Otherwise, uv would find that the URL conflicts with this folder.
+        """
+        tables = []
+        for name, own in self.libraries.items():
+            needs = _requirements(own.best_file)
+            linked = [n for n in needs if n.url and canonicalize_name(n.name) in self.libraries]
+            for need in linked:
+                need.url = None
+            if linked:
+                listed = json.dumps(list(map(str, needs)), ensure_ascii=False)
+                tables.append(
+                    f"[[tool.uv.dependency-metadata]]\nname = {json.dumps(name)}\n"
+                    f'version = "{own.version}"\nrequires-dist = {listed}\n'
+                    f"provides-extras = {json.dumps(_EXTRA.findall(' '.join(map(str, needs))))}"
+                )
+        return "\n".join(tables)
 
     def remedy(self, *targets: str, replaces: OwnLibrary | None = None) -> str:
         """Return the hint to build `targets`, which are requirements, absolute paths or URLs."""
@@ -186,6 +221,19 @@ class OwnWheels:
             inputs = [path for path in paths if path not in skipped and not _is_output(path)]
             folders[:] = [path.name for path in inputs if path.name in folders]
             yield from filter(os.path.isfile, inputs)
+
+
+def _requirements(wheel: Path) -> list[Requirement]:
+    """Return a wheel's dependencies. If the wheel is malformed, uv reports that."""
+    with (
+        suppress(ValueError, RuntimeError, EOFError, BadZipFile, zlib.error),
+        ZipFile(wheel) as files,
+    ):
+        (name,) = filter(_METADATA.fullmatch, files.namelist())
+        with files.open(name) as file:
+            fields, _ = parse_email(file.read(_METADATA_BYTES_MAX))
+        return list(map(Requirement, fields.get("requires_dist", [])))
+    return []
 
 
 def _is_output(path: Path) -> bool:

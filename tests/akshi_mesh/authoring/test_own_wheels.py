@@ -229,3 +229,39 @@ def test_own_wheel_must_have_the_version_of_the_projects_lock(folder):
     old.unlink()
     (locked,) = update_lock(agent).libraries
     assert "a" * 64 not in locked.hashes
+
+
+def test_pip_follows_no_link_in_the_wheels_folder(folder, tmp_path):
+    wheel = own_wheel(agent_needing(folder, "words"), "words")
+    with serving_index(tmp_path / "other") as other:
+        preferred = "words-1.0-1-py3-none-any.whl"  # it has a build number
+        (other.folder / preferred).write_bytes(wheel.read_bytes())
+        (wheel.parent / "index.html").write_text(f'<a href="http://{other.host}/{preferred}">a</a>')
+        update_lock(folder)
+        store = CodeStore(Home(tmp_path / "home"))
+        store.install(store.copy(AgentSpec(name="a", wasm_path="", source=str(folder), tier=2)))
+        assert not other.requests
+
+
+def test_symlink_to_a_wheel_or_to_the_wheels_folder_is_refused(folder, index):
+    agent = agent_needing(folder, "words")
+    outside = publish(index, "words", "2.0")
+    wheels = agent.with_suffix(".tier2.wheels")
+    wheels.symlink_to(index)
+    assert f"{wheels} is a symlink" in str(refusal_of(agent))
+    wheels.unlink()
+    own_wheel(agent, "words")
+    (wheels / outside.name).symlink_to(outside)
+    assert f"{outside.name} is a symlink" in str(refusal_of(agent))
+
+
+def test_own_wheel_can_require_another_by_url(folder, index, tmp_path):
+    publish(index, "plain")
+    with serving_index(tmp_path / "other") as other:
+        inner = f"inner[more] @ http://{other.host}/inner.zip"
+        agent = agent_needing(folder, "outer")
+        own_wheel(agent, "outer", needs=[inner, "absent; sys_platform == 'none' and extra == 'a'"])
+        assert "NAME @ URL" in refusal_of(agent).hint
+        own_wheel(agent, "inner", needs=["plain; extra == 'more'"])
+        assert update_lock(agent).versions == ["inner 1.0", "outer 1.0", "plain 1.0"]
+        assert not other.requests
