@@ -111,6 +111,16 @@ async def test_shared_memory_requires_a_cgroup(work: Workplace) -> None:
     assert (ended.errors, ended.out.split()) == ("", ["4096", "0"])
 
 
+async def test_shared_memory_counts_against_memory_limit(work: Workplace) -> None:
+    script = (
+        "import mmap, time; kept = mmap.mmap(-1, 96 << 20)\n"
+        "for _ in range(96): kept.write(b'x' * (1 << 20))\ntime.sleep(20)"
+    )
+    work.pretend_group()
+    ended = await work.run(work.policy(SYSTEM_PYTHON, "-c", script, memory_bytes=64 << 20))
+    assert ended.code == EXIT_MEMORY
+
+
 async def test_touched_pages_of_huge_mapping_count_against_memory_limit(work: Workplace) -> None:
     script = (
         "import mmap, signal; kept = mmap.mmap(-1, 16 << 40, flags=mmap.MAP_PRIVATE | 0x4000)\n"
