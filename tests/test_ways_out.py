@@ -103,6 +103,7 @@ WAYS = {
         "~advisories/fetch.py akshi_mesh/authoring/confined_pip.py ~agents/packages/download.py"
         " ~advisories/engine_build.py ~inference/encoder_setup.py akshi_mesh/process/installer.py"
         " akshi_mesh/authoring/environments/install.py akshi_mesh/authoring/environments/compile.py"
+        " akshi_mesh/authoring/environments/downgrades.py"
         " akshi_mesh/authoring/environments/survey.py"
         " akshi_mesh/authoring/environments/uv_export.py"
     ),

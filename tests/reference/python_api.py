@@ -23,6 +23,9 @@ RETURNED |= {"AsyncFileDownload", "AsyncRecords", "FileDownload", "ChangeStream"
 OPAQUE = {"Home", "Operation", "Place"}
 # Signatures show these defaults by value, because the pages do not define their names.
 DEFAULTS = {"FETCH_WAIT_S": FETCH_WAIT_S, "PATIENCE_S": PATIENCE_S}
+RECORD_MODULES = [
+    f"sandbox/sdk/python/akshi_schema/{name}.py" for name in ("records", "record_operations")
+]
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
@@ -182,7 +185,7 @@ def sdk_blocks() -> Iterator[str]:
     assistant = [f"akshi_assistant/{name}" for name in ("__init__", "run", "tools/base")]
     package = sorted(f"akshi/{path.stem}" for path in ROOT.glob("sandbox/sdk/python/akshi/*.py"))
     paths = [f"sandbox/sdk/python/{name}.py" for name in (*package, "akshi_values", *assistant)]
-    paths.append("sandbox/sdk/python/akshi_schema/records.py")
+    paths += RECORD_MODULES
     yield from module_blocks("akshi.", paths)
     yield "## akshi_testing"
     names = ("ask", "request", "host", "Failed", "Host", "Refusal")
@@ -195,7 +198,7 @@ def client_blocks() -> Iterator[str]:
     names += ["api/connection", "api/errors", "errors", "api/operation", "process/home"]
     names += [f"features/{name}/operations" for name in ("task", "journal", "records")]
     paths = [f"akshi_mesh/{name}.py" for name in names]
-    paths.append("sandbox/sdk/python/akshi_schema/records.py")
+    paths += RECORD_MODULES
     paths.append("sandbox/sdk/python/akshi_schema/files.py")
     exported = ast.literal_eval(definitions(parse(paths[0]))["__all__"].value)
     return module_blocks("", [*paths, "sync/tasks/states.py"], (*exported, "Home"))
