@@ -141,6 +141,15 @@ def test_agent_imports_the_package_in_src(node, project, active, mode):
     assert "| cheap" in dev(node, project, *mode, "--check", "--inherit").stdout
 
 
+def test_jailed_agent_reads_the_version_of_its_project(node, project):
+    settings = "[build-system]\n[project]\nname = 'prices'\nversion = '1.2'"
+    (project / "pyproject.toml").write_text(settings)
+    (project / "agent.py").write_text(
+        "from importlib.metadata import version\ndef answer(task):\n    return version('prices')\n"
+    )
+    assert "| 1.2" in dev(node, project, "--tier", "2", "--check", "--inherit").stdout
+
+
 @pytest.mark.parametrize(
     ("options", "why"),
     [

@@ -27,6 +27,11 @@ def library_hint(bug: BaseException, main: str) -> str:
                 f"\nhint: to give the agent this model, run `HF_HUB_DISABLE_SYMLINKS=1 {command}` "
                 f"in the folder of {main}.py, and add or reload the agent"
             )
+    if type(bug).__name__ == "PackageNotFoundError":
+        return (
+            "\nhint: if that is the agent's own project, pass its directory as the agent, and give "
+            "its pyproject.toml a [build-system] and a static `version`"
+        )
     return ""
 
 

@@ -29,6 +29,7 @@ from sandbox.runtimes.native.in_jail.runner import calls
 from sandbox.runtimes.native.in_jail.runner.calls import RunnerTask, link
 from sandbox.runtimes.native.in_jail.runner.frames import NO_TASK, AddressedParser
 from sandbox.runtimes.native.in_jail.runner.library_hints import library_hint
+from sandbox.runtimes.native.in_jail.runner.own_project import OwnProject
 from sandbox.runtimes.native.write_hints import write_hint
 
 _WHY_CHARS_MAX = 1_900  # of a traceback for the sender; the log has all of it
@@ -106,6 +107,7 @@ def _import_answer(name: str) -> Any:
     sys.path.insert(len(sys.path) if is_taken else sys.path.index(_OURS) + 1, _SOURCE)
     if (packages := Path(_SOURCE, "src")).is_dir():  # `uv run` installs these as editable
         sys.path.append(str(packages))
+    sys.meta_path.append(OwnProject(Path(_SOURCE)))
     path = Path(_SOURCE, f"{name}.py")
     spec: Any = importlib.util.spec_from_file_location("_akshi_main" if is_taken else name, path)
     module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
