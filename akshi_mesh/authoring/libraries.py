@@ -139,7 +139,7 @@ def install_libraries(source: Path) -> None:
     imports = _imports(source)
     if not imports:
         return
-    wanted = requirements_of(source)
+    wanted = _tier_1_requirements(source)
     for note in wanted.notes:
         output.note(note)
     lock = folder / LOCK
@@ -189,6 +189,15 @@ def install_libraries(source: Path) -> None:
     with tempfile.TemporaryDirectory(dir=folder, prefix=".libraries") as work:
         Path(work, LOCK).write_text(locked)
         Path(work, LOCK).replace(lock)
+
+
+def _tier_1_requirements(source: Path) -> Requirements:
+    try:
+        return requirements_of(source)
+    except UsageError as failure:
+        requirements_of(source, allows_foreign=True)  # raises if tier 2 would refuse them too
+        hint = "or add --tier 2, which takes a wheel that you build, and prints the command for it"
+        raise UsageError(str(failure), hint=hint) from failure
 
 
 def _lock_header(requirements: str) -> str:

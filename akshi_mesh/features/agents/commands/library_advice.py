@@ -15,6 +15,7 @@ from click.core import ParameterSource
 
 from akshi_mesh.authoring.libraries import ImportFailed, imported_modules, requirements_of
 from akshi_mesh.authoring.project import is_sdk_agent
+from akshi_mesh.authoring.requirements import PYPROJECT
 from akshi_mesh.authoring.runner import require_jail
 from akshi_mesh.authoring.start_check import NO_MODULE
 from akshi_mesh.cli import output
@@ -68,6 +69,8 @@ class LibraryAdvice:
 
     def _advice(self, failure: str, *, needs_tier_2: bool = False) -> tuple[str, str]:
         """Return the cause of `failure` and a hint, or empty strings if it is not a library."""
+        if found := self._package_advice(failure):
+            return found
         imported = imported_modules(self._source)
         missing = next((name for name in imported if f"{NO_MODULE} '{name}'" in failure), "")
         sibling = self._source.parent / missing
@@ -102,6 +105,24 @@ class LibraryAdvice:
         elif click.get_current_context().command.name == "add" and not is_sdk_agent(self._source):
             steps.append("add `import akshi` to the agent, so that it is not run as a script")
         return f"{why}: {COST}", ", then: ".join([*steps, command])
+
+    def _package_advice(self, failure: str) -> tuple[str, str] | None:
+        """Return the advice for a file that cannot import the package that it is part of."""
+        file = self._source.absolute()
+        named = (folder for folder in file.parents if f"{NO_MODULE} '{folder.name}'" in failure)
+        package = next(named, None)
+        if package is None or not file.is_file():
+            return None
+        project = package.parent.parent if package.parent.name == "src" else package.parent
+        if not (project / PYPROJECT).exists():
+            return None  # the folder may only be named after a library
+        module = ".".join(file.relative_to(package.parent).with_suffix("").parts)
+        tier = " with --tier 2" if self._tier == 2 or project != package.parent else ""
+        return (
+            f"the agent gets only {file.name}, and not the package {package.name} around it",
+            f"write `import akshi` and `from {module} import answer` in {project / 'agent.py'}, "
+            f"and pass {project}{tier}",
+        )
 
 
 def move_command(agent: str, tier: int) -> str:
