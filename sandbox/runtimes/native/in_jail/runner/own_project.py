@@ -32,12 +32,12 @@ class OwnProject:
         if not is_asked or "build-system" not in settings:
             return []
 
-        class Project(PathDistribution):
+        class _Declared(PathDistribution):
             def read_text(self, filename: object) -> str | None:
                 text = f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n"
                 return text if filename == "METADATA" else None
 
-        return [Project(self._folder / f"{name}.dist-info")]
+        return [_Declared(self._folder / f"{name}.dist-info")]
 
 
 def _canonical(name: str) -> str:
