@@ -410,6 +410,8 @@ class DevLoop:
         from akshi_mesh.authoring.editable import why_not_importable
         from akshi_mesh.features.agents.commands.library_advice import LibraryAdvice
 
+        if "[agents.journals] writable" in failure and not self._is_configured:
+            output.hint("add --write to this command, to let it write to each --cap journal:NAME")
         if self._agent.project:
             if remedy := why_not_importable(self._source, failure):
                 output.hint(remedy)

@@ -128,7 +128,9 @@ def test_write_grants_writing_to_the_named_journal(node, project, active, mode):
     (project / "agent.py").write_text(WRITER)
     text = f"order{len(mode)}"
     words = (project, text, *mode, "--check", "--inherit", "--cap", "journal:orders")
-    assert dev(node, *words).returncode == 5
+    refused = dev(node, *words)
+    assert refused.returncode == 5
+    assert mode or "add --write" in refused.stderr
     assert "written" in dev(node, *words, "--write").stdout
     assert node.must("journal", "read", "orders").out.count(text) == 1
 
