@@ -52,6 +52,8 @@ def run_tests(folder: Path, arguments: Sequence[str], jail: "JailedAgents | None
         hint = f"{shlex.quote(sys.executable)} -I -m pip install pytest"
         raise UsageError("pytest is not installed", hint=hint) from missing
     mock_host().install()
+    if (packages := folder.absolute() / "src").is_dir():  # `uv run` installs these as editable
+        sys.path.append(str(packages))
     with jail or nullcontext():
         exit_code = int(pytest.main([str(folder), "-p", "no:cacheprovider", *arguments]))
     if exit_code:

@@ -19,10 +19,11 @@ def answer(task):
     return num2words(float(task.text), lang="fr", to="currency")
 """
 TOKENIZES = """\
+import json
 from tokenizers import Tokenizer
 tokenizer = Tokenizer.from_pretrained("sentence-transformers/all-MiniLM-L6-v2")
 def answer(task):
-    return " ".join(tokenizer.encode(task.text).tokens[:4])
+    return str(json.loads(tokenizer.to_str())["model"]["vocab"][task.text])
 """
 COMPARES = """\
 import json, torch, transformers
@@ -74,8 +75,8 @@ def test_num2words_is_current_after_following_the_error(user):
 @pytest.mark.usefixtures("hf_command")
 def test_tokenizer_is_loaded_by_name_after_following_the_error(user):
     with added_by_hint(user, "split", TOKENIZES, "tokenizers"):
-        printed = user.run("akshi-node task send self/split 'Small dogs' --home node", "split")
-    assert printed.strip() == "[CLS] small dogs [SEP]"
+        printed = user.run("akshi-node task send self/split dogs --home node", "split")
+    assert printed.strip() == "6077"  # its line in the model's vocab.txt, counted from 0
 
 
 @pytest.mark.usefixtures("hf_command")

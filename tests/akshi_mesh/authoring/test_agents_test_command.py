@@ -67,3 +67,12 @@ def test_agents_test_escapes_control_characters_in_agent_output(tmp_path: Path) 
     done = run(tmp_path)
     assert "\x1b" not in done.stdout
     assert "\\x1b]0;printed" in done.stdout
+
+
+def test_tests_can_import_the_projects_src_package(tmp_path: Path) -> None:
+    (tmp_path / "src/shop").mkdir(parents=True)
+    (tmp_path / "src/shop/__init__.py").write_text("PRICE = 3\n")
+    test = "import akshi_testing, shop\ndef test_price():\n    assert shop.PRICE == 3\n"
+    (tmp_path / "test_shop.py").write_text(test)
+    done = run(tmp_path, "--plain")
+    assert done.returncode == 0, done.stdout + done.stderr
