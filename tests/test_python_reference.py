@@ -80,6 +80,7 @@ def test_client_exports_and_defines_every_type_that_its_reference_names():
     named = set(re.findall(r"\b[A-Z][a-z]\w+", " ".join(mentions)))
     variables = {"ResultT", "EventT", "IdT"}
     standard = {*dir(builtins), *dir(typing), *variables, "Path", "PathLike", "Subclass"}
+    standard.add("Decimal")
     ours = named - standard - {"Severity"}  # only the dashboard reads a state's severity
     assert {name for name in ours if f"\n## {name}\n" not in page} == set()
     assert all(hasattr(client, name) for name in ours)

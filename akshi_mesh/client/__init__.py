@@ -84,7 +84,7 @@ from akshi_mesh.client.tasks import WAIT_S as WAIT_S
 from akshi_mesh.client.tasks import Task as Task
 
 if TYPE_CHECKING:
-    from akshi_schema.record_operations import Add, Exclude, Include
+    from akshi_schema.record_operations import Add, Exclude, FieldOperation, Include, MemberChange
     from akshi_schema.records import (
         ConflictValue,
         Record,
@@ -163,6 +163,7 @@ __all__ = (
     "EventStream",
     "Exclude",
     "FeedEntry",
+    "FieldOperation",
     "File",
     "FileDownload",
     "FileInfo",
@@ -177,6 +178,7 @@ __all__ = (
     "MapOptions",
     "MapProgress",
     "MapResult",
+    "MemberChange",
     "MessageOptions",
     "NoNode",
     "NodeBug",

@@ -42,7 +42,7 @@ from akshi_mesh.features.records.operations import (
 
 if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     from akshi_schema.plain import Mismatch
-    from akshi_schema.record_queries import FieldCondition, TypedQuery
+    from akshi_schema.record_queries import TypedQuery
     from akshi_schema.record_updates import RecordEdit
     from akshi_schema.records import (
         Record,
@@ -56,7 +56,7 @@ if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     )
 else:
     from sandbox.sdk.python.akshi_schema.plain import Mismatch
-    from sandbox.sdk.python.akshi_schema.record_queries import FieldCondition, TypedQuery
+    from sandbox.sdk.python.akshi_schema.record_queries import TypedQuery
     from sandbox.sdk.python.akshi_schema.record_updates import RecordEdit
     from sandbox.sdk.python.akshi_schema.records import (
         Record,
@@ -166,7 +166,7 @@ class AsyncRecords(Generic[T]):
 
     async def find(
         self,
-        *conditions: FieldCondition,
+        *conditions: tuple[str, str, Any],
         order_by: str = "",
         limit: int = 50,
         after: str | None = None,
@@ -203,7 +203,7 @@ class AsyncRecords(Generic[T]):
             if after is None or len(found) >= limit:
                 return found
 
-    async def count(self, *conditions: FieldCondition) -> int:
+    async def count(self, *conditions: tuple[str, str, Any]) -> int:
         """Count the records that meet all conditions, even if they do not fit the class."""
         with _converting(f"could not query {self.journal!r}"):
             query = TypedQuery(self._codec, conditions)
@@ -213,7 +213,7 @@ class AsyncRecords(Generic[T]):
         self._report_read(found)
         return int(found["count"])
 
-    async def sum(self, field: str, *conditions: FieldCondition) -> Any:
+    async def sum(self, field: str, *conditions: tuple[str, str, Any]) -> Any:
         """Return the exact sum of a field over the records that meet all conditions.
 
         The result has the field's type. Without a class, decimal text gives a `Decimal`. Values
@@ -513,7 +513,7 @@ class Records(Generic[T]):
 
     def find(
         self,
-        *conditions: FieldCondition,
+        *conditions: tuple[str, str, Any],
         order_by: str = "",
         limit: int = 50,
         after: str | None = None,
@@ -522,11 +522,11 @@ class Records(Generic[T]):
         finding = self._records.find(*conditions, order_by=order_by, limit=limit, after=after)
         return run_blocking(finding)
 
-    def count(self, *conditions: FieldCondition) -> int:
+    def count(self, *conditions: tuple[str, str, Any]) -> int:
         """Count the records that meet all conditions. See `AsyncRecords.count`."""
         return run_blocking(self._records.count(*conditions))
 
-    def sum(self, field: str, *conditions: FieldCondition) -> Any:
+    def sum(self, field: str, *conditions: tuple[str, str, Any]) -> Any:
         """Return the exact sum of a field over the matching records. See `AsyncRecords.sum`."""
         return run_blocking(self._records.sum(field, *conditions))
 

@@ -21,6 +21,7 @@ RETURNED = {"AsyncTaskHandle", "Connecting", "EntryStream", "EventStream", "Task
 RETURNED |= {"AsyncFileDownload", "AsyncRecords", "FileDownload", "ChangeStream", "Records"}
 # Programs only pass these on, so their members are left out.
 OPAQUE = {"Home", "Operation", "Place"}
+INTERNAL_METHODS = {"to_wire"}
 # Signatures show these defaults by value, because the pages do not define their names.
 DEFAULTS = {"FETCH_WAIT_S": FETCH_WAIT_S, "PATIENCE_S": PATIENCE_S}
 RECORD_MODULES = [
@@ -157,7 +158,7 @@ def class_blocks(node: ast.ClassDef, known: dict[str, ast.stmt]) -> Iterator[str
     if variants:
         yield "Async variants: " + ", ".join(f"`{name}`" for name in variants) + "."
     for name, member in public.items():
-        if isinstance(member, Function) and name not in blocking + variants:
+        if isinstance(member, Function) and name not in {*blocking, *variants, *INTERNAL_METHODS}:
             yield f"### {node.name}.{name}"
             yield code(signature(name, member))
             yield docstring(member)

@@ -13,8 +13,9 @@ _EXACT = Context(prec=100)  # amounts have at most 38 digits, and the default co
 
 
 class FieldOperation:
-    """The base class. It is not a dataclass, which would be stored as JSON where it is nested."""
+    """The base class of `Add`, `Include` and `Exclude`. Histories and conflicts contain these."""
 
+    # It is not a dataclass, which would be stored as JSON where it is nested.
     # The client and the SDK import this module under different names, so `isinstance` can fail.
     __akshi_operation__ = True
 
@@ -55,7 +56,7 @@ class Add(FieldOperation):
 
 
 class MemberChange(FieldOperation):
-    """Says for some members of a set whether they are in it."""
+    """Includes and excludes members of a set. `members` says for each whether it is included."""
 
     def __init__(self, members: Mapping[Any, bool]) -> None:
         self.members = {_member_text(member): is_in for member, is_in in members.items()}
