@@ -191,3 +191,14 @@ async def test_request_with_a_revoked_secret_is_refused_without_approval():
 def test_setting_only_enters_the_policy_hash_when_it_is_set():
     assert b"drop_unneeded_headers" not in fingerprint(spec())
     assert fingerprint(spec(drop_unneeded_headers=True)) != fingerprint(spec())
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_logged"), [({}, False), ({"tier": 2, "command": ("run",)}, True)]
+)
+async def test_dropped_cookie_is_logged_only_for_a_native_agent(settings, is_logged):
+    gate = Gate(**settings)
+    await gate.fetch({"url": URL})
+    (request,) = gate.web.requests
+    request.on_cookie()
+    assert any("Set-Cookie" in line for line in gate.node.said) == is_logged
