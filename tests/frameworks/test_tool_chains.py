@@ -123,6 +123,10 @@ async def shell(nursery, work: Workplace, folder: Path, index, monkeypatch):
         assert isinstance(done, AttemptCompleted), done
         return json.loads(done.parts_json)[0]["text"]
 
+    # A workspace jail has its own /proc, so it gets no synthetic files.
+    monkeypatch.setattr(
+        "sandbox.runtimes.native.ordinary_machine.furnish", lambda policy, _: policy
+    )
     monkeypatch.setattr(NativeImage, "policy", policy)
     return run
 

@@ -57,6 +57,10 @@ async def test_pip_uv_and_npm_install_over_https(nursery, folder, tmp_path, monk
     for name in ("project", "home"):
         (tmp_path / name).mkdir()
     narrow, tools = NativeImage.policy, [str(PIP), str(UV), str(NODE)]
+    # A workspace jail has its own /proc, so it gets no synthetic files.
+    monkeypatch.setattr(
+        "sandbox.runtimes.native.ordinary_machine.furnish", lambda policy, _: policy
+    )
     monkeypatch.setattr(
         NativeImage,
         "policy",

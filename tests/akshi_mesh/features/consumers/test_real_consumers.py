@@ -266,7 +266,9 @@ def test_add_refuses_a_missing_grant_and_a_second_consumer(base):
     assert stored(base, "picky") == []
     base.must("agents", "remove", "picky", "--yes")
     base.must("schedule", "remove", "picky:picky-in")
-    assert "picky" not in str(base.must("status", "--json").objects[0]["warnings"])
+    warnings = base.must("status", "--json").objects[0]["warnings"]
+    # Once another test has shared a journal of `base`, a new unshared one looks mistyped.
+    assert [text for text in warnings if "picky" in text and "is not shared" not in text] == []
 
 
 def test_progress_survives_a_salvage_and_waits_after_a_restore(monkeypatch):
