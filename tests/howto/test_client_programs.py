@@ -52,7 +52,11 @@ async def check(node: Client, other: AsyncClient, start: StartTestnet) -> None:
 def test_client_programs_pass_strict_type_checks(tmp_path):
     programs = {"exact_types": EXACT_TYPES}
     for page in PAGES:
-        for block in re.findall(r"(?ms)^```python\n(.*?)```", page.read_text()):
+        text = page.read_text()
+        for name, module in re.findall(r"(?s)`(\w+)\.py`:\n\n```python\n(.*?)```", text):
+            if f"\nfrom {name} import" in text:
+                programs[name] = module
+        for block in re.findall(r"(?ms)^```python\n(.*?)```", text):
             if re.search(r"(?m)^(from|import) (akshi_mesh.client|testnet)", block):
                 programs[f"{page.stem.replace('-', '_')}_{len(programs)}"] = block
     assert len(programs) > 10
