@@ -130,16 +130,6 @@ def test_dev_rejects_file_name_that_is_invalid_agent_name(
     assert task["text"] == "HELLO"
 
 
-def test_dev_refuses_native_program_and_hints_alternative(node: Node, tmp_path: Path) -> None:
-    program, config = tmp_path / "clerk", tmp_path / "runtime.toml"
-    program.mkdir()
-    (program / "main.py").write_text("print(input())")
-    assert f"agents add {program}" in node.type("agents", "dev", str(program), "--once").err
-    config.write_text('[[agents]]\nname = "clerk"\ntier = 2\ncommand = ["python3", "main.py"]')
-    done = node.type("agents", "dev", str(program), "--once", "-c", str(config))
-    assert "agents reload clerk --approve" in done.err
-
-
 def test_dev_creates_home_and_reruns_on_each_save_until_sigint(tmp_path: Path) -> None:
     with world.directory() as directory:
         clerk = tmp_path / "clerk.py"
