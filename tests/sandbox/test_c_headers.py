@@ -54,7 +54,7 @@ FURTHER_CONSTANTS = {
 # Values of our own choice, and unions of constants that are checked.
 NOT_IN_HEADERS = re.compile(
     r"\w+_(MAX|MIN|S|NS|ID|ABI|PORT)|ALL|BACKLOG|BEHIND|HUGE_BYTES|NEWEST"
-    r"|OF_FILES|READ|RUN|CONTROL|CHANGE|LIST|WORK"
+    r"|OF_FILES|READ|RUN|CONTROL|CHANGE|LIST|WORK|SCRATCH_BYTES_PER_FILE"
 )
 # The macro prefix for names that match each pattern. The first match wins.
 PREFIXES = {
