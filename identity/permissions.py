@@ -15,6 +15,7 @@ capabilities, each optionally restricted to a target:
     mcp:files/read*             a server's tools
     journal                     only the agent's own journal
     journal:readings            journals by name, which a bare `journal` does not include
+    postgres:stock              one PostgreSQL database; there is no bare form or wildcard
     database  spend             cannot be restricted
 
 A scope never adds permissions: a call on behalf of another node must be allowed by both the agent's
@@ -46,6 +47,12 @@ CAPS_MAX: Final = 64  # per scope; every host call for a peer's task scans them
 # About nine billion currency units, and the largest integer that all JSON parsers preserve.
 MICRO_MAX: Final = (1 << 53) - 1
 SELF: Final = "self"
+# Not a member of `Capability`. A device that lacks any member counts as restricted, so a new member
+# would restrict every stored device, and commands that give "everything" would give this too.
+POSTGRES: Final = "postgres"
+# A database's name is also a label of the host name that its agent connects to.
+POSTGRES_NAME: Final = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")
+_ONE_DATABASE: Final = "the name of one database (up to 32 of a-z, 0-9, _ and -)"
 _MICRO_DIGITS: Final = 6
 # Letters, digits, "._-", and "*" for any run of characters. There are no other wildcards.
 _GLOB: Final = re.compile(r"[A-Za-z0-9._*-]{1,255}")
@@ -200,11 +207,13 @@ class CapRight:
     scope: str | None = None  # None: everything that the agent itself may use
 
     def __post_init__(self) -> None:
-        if self.capability not in list(Capability):
-            raise Malformed(
-                "capability", f"expected one of {', '.join(sorted(Capability))}", text=str(self)
-            )
+        if self.capability not in (*Capability, POSTGRES):
+            why = f"expected one of {', '.join(sorted(Capability))}, or {POSTGRES}:NAME"
+            raise Malformed("capability", why, text=str(self))
         if self.scope is None:
+            if self.names_database:
+                why = f"expected a colon and {_ONE_DATABASE}"
+                raise Malformed("capability", why, text=str(self))
             return
         if len(self.scope) > SCOPE_CHARS_MAX:
             raise Malformed(
@@ -256,6 +265,10 @@ class CapRight:
     @property
     def names_journal(self) -> bool:
         return self.capability == Capability.JOURNAL and self.scope is not None
+
+    @property
+    def names_database(self) -> bool:
+        return self.capability == POSTGRES
 
     @property
     def names_pool(self) -> bool:
@@ -343,6 +356,7 @@ _SCOPES: Final[Mapping[str, _ScopeForm]] = {
     "inference": _ScopeForm(partial(_why_no_match, _MODEL, "the name of a model"), matches),
     "journal": _ScopeForm(partial(_why_no_match, _GLOB, "the name of a journal"), matches),
     "mcp": _ScopeForm(_why_no_tools, _covers_pair),
+    POSTGRES: _ScopeForm(partial(_why_no_match, POSTGRES_NAME, _ONE_DATABASE), str.__eq__),
 }
 
 

@@ -83,6 +83,7 @@ class Feature(Enum):
     COPY_LABELS = ("copy-labels", "keep the last complete copy of another device")
     GENERATIONS = ("generations", "stop an old machine after its device was restored")
     NAMED_JOURNALS = ("named-journals", "read the capability journal:NAME")
+    POSTGRES = ("postgres", "read the capability postgres:NAME")
     QUIET_LINKS = ("quiet-links", "keep a metered link quiet")
     STREAMS = ("streams", "share its models, or forward a port")
 

@@ -598,7 +598,8 @@ class TaskSender:
         """Return the permission limits to send with a task, or None if it has none.
 
         Capabilities that refer to a pool are omitted if the peer is too old to parse them. Named
-        journals are omitted unless it is known to parse them, which a pool never is.
+        journals and PostgreSQL databases are omitted unless it is known to parse them, which a pool
+        never is.
         """
         if order.scope is None:
             return None
@@ -609,6 +610,9 @@ class TaskSender:
         journals = {cap for cap in caps if cap.names_journal}
         if journals and not self._support.supports(order.peer, Feature.NAMED_JOURNALS):
             caps -= journals
+        databases = {cap for cap in caps if cap.names_database}
+        if databases and not self._support.supports(order.peer, Feature.POSTGRES):
+            caps -= databases
         return Scope(caps, order.scope.spend)
 
     def _expiry(self, order: NewTask, now: Moment) -> int:
