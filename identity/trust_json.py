@@ -15,7 +15,7 @@ from identity.permissions import CapRight, DailySpend, Right, Scope
 from identity.trust_entries import Fleet, TagLine, Trusted, check_tags
 
 JSON_LENGTH_MAX: Final = 16 << 20  # about 50,000 peers; a larger file is rejected
-VERSION_MAX: Final = 8
+VERSION_MAX: Final = 9
 # The format version that introduced each field. Unlisted fields need the newest version.
 _FIRST_VERSIONS: Final = {
     **dict.fromkeys(("did", "petname", "address", "rights", "until_ms", "given_ms"), 1),
@@ -27,7 +27,7 @@ _FIRST_VERSIONS: Final = {
 }
 _RIGHT_VERSIONS: Final = {"inference": 4, "reader": 6, "writers": 7, "eraser": 8}  # others need 1
 _DEVICE_JOURNALS_VERSION: Final = 6
-_NAMED_JOURNALS_VERSION: Final = 7
+_SCOPED_CAP_VERSIONS: Final = {"journal": 7, "postgres": 9}  # with a name after the colon
 _JOURNAL_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,63}")  # docs/spec/journal.md §2
 
 
@@ -43,8 +43,8 @@ def version_for(
         needed += [_FIRST_VERSIONS.get(field, VERSION_MAX) for field in entry]
         acts = (right.partition(":")[0] for right in entry.get("rights", ()))
         needed += [_RIGHT_VERSIONS.get(act, 1) for act in acts]
-        if any(cap.startswith("journal:") for cap in entry.get("caps", ())):
-            needed.append(_NAMED_JOURNALS_VERSION)
+        scoped = (cap.partition(":")[0] for cap in entry.get("caps", ()) if ":" in cap)
+        needed += [_SCOPED_CAP_VERSIONS.get(capability, 1) for capability in scoped]
     return max(needed)
 
 

@@ -42,3 +42,21 @@ def test_only_the_same_name_covers_the_permission():
 def test_only_permissions_for_postgres_name_a_database():
     assert CapRight.parse("postgres:stock").names_database
     assert not any(CapRight.parse(capability).names_database for capability in Capability)
+
+
+def version_of(store):
+    assert TrustStore.from_json(store.to_json()) == store
+    return json.loads(store.to_json())["version"]
+
+
+def test_trust_file_has_version_9_only_while_an_entry_names_a_database():
+    store = TrustStore().with_entry(Trusted(ANN, scope=scope("journal:notes", "postgres:stock")))
+
+    assert version_of(store) == 9
+    assert version_of(store.without_cap(ANN, CapRight.parse("postgres:stock"))) == 7
+
+
+def test_trust_file_has_version_9_if_a_fleet_tag_names_a_database():
+    line = TagLine("office", frozenset(), scope("postgres:stock"))
+
+    assert version_of(TrustStore().with_fleet(Fleet(ANN, "acme", (line,)))) == 9
