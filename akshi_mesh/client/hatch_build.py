@@ -75,10 +75,14 @@ def imports_of(file: Path) -> Iterator[str]:
                 yield from (f"{module}.{alias.name}" for alias in node.names)
             case ast.If(test=ast.Name(id="TYPE_CHECKING")):
                 pending += node.orelse
-            case ast.FunctionDef() | ast.AsyncFunctionDef() if file.name == "operations.py":
+            case ast.FunctionDef() | ast.AsyncFunctionDef() if _declares_operations(file):
                 continue  # the body of an operation runs in the node
             case _:
                 pending += ast.iter_child_nodes(node)
+
+
+def _declares_operations(file: Path) -> bool:
+    return file.name == "operations.py" or file.match("features/*/api/*.py")
 
 
 def _exists_as_spelled(file: Path) -> bool:

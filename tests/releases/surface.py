@@ -225,6 +225,8 @@ def python_names():
 
 
 def _defined(module):
+    if module.__name__.endswith(".operations"):  # It may export names that are defined in `api/`.
+        yield from getattr(module, "__all__", ())
     for node in ast.parse(inspect.getsource(module)).body:
         targets = getattr(node, "targets", [getattr(node, "target", node)])
         for name in (

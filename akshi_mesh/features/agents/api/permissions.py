@@ -1,0 +1,117 @@
+"""Operations that grant and revoke an agent's capabilities and budget."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from akshi_mesh.api.operation import Operations
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.agents.api.timeouts import INSTALL_S
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.agents.service import StoppedAgents
+
+
+@dataclass(frozen=True, slots=True)
+class AskableAgent:
+    """An agent that an assistant may ask, or could be allowed to.
+
+    The `description` of an allowed agent is the pinned one, which the assistant's model sees.
+    """
+
+    address: str
+    description: str
+    is_allowed: bool
+
+
+@dataclass(frozen=True, slots=True)
+class GrantWarning:
+    """A problem with a grant that was made anyway. `right` is set if that one has no effect."""
+
+    why: str
+    hint: str
+    right: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class RightsGiven:
+    """The permissions that were added to the configuration file `file`.
+
+    `pinned` has the agents whose descriptions were copied there. `documents` has the owner's
+    documents agents among them, which may now be asked without approval.
+    """
+
+    agent: str
+    allow: tuple[str, ...]
+    daily: str | None
+    file: str
+    pinned: tuple[AskableAgent, ...] = ()
+    warnings: tuple[GrantWarning, ...] = ()
+    documents: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class RightsTaken:
+    """The permissions that were removed from the configuration file `file`."""
+
+    agent: str
+    deny: tuple[str, ...]
+    budget: bool
+    file: str
+
+
+operations = Operations("agents")
+
+
+@operations.changes(offline=True, timeout_s=INSTALL_S)
+async def allow(
+    agents: "StoppedAgents",
+    agent: str,
+    rights: Sequence[str] = (),
+    *,
+    budget: str | None = None,
+    write: bool = False,
+    mount: bool = False,
+) -> RightsGiven:
+    """Grant an agent more capabilities or a budget.
+
+    The change is saved in runtime.toml and applied to the running node.
+
+    Examples of `rights` are ``journal``, ``http_fetch:HOST`` and ``filesystem:/DIRECTORY``. With
+    `write`, the owner's tasks may also write notes in those directories, and labels are turned on.
+    For ``journal:NAME``, `write` lets the agent append, and leaves labels as they are. With
+    `mount`, the libraries of a tier 2 agent can open the directories, and labels are turned on.
+    """
+    from akshi_mesh.features.agents.changes.rights import allow
+
+    return await agents.local.run(allow, agent, rights, budget, write=write, mount=mount)
+
+
+@operations.changes(offline=True, timeout_s=INSTALL_S, urgent=True)
+async def deny(
+    agents: "StoppedAgents",
+    agent: str,
+    rights: Sequence[str] = (),
+    *,
+    budget: bool = False,
+    cwd: str = "",
+    write: bool = False,
+    mount: bool = False,
+) -> RightsTaken:
+    """Revoke an agent's capabilities or budget immediately.
+
+    The change also applies to running tasks.
+
+    A relative directory is resolved against both `cwd` and the directory of runtime.toml. With
+    `write`, the directories or journals in `rights` only become read-only. With `mount`, the
+    directories are only unmounted.
+    """
+    from akshi_mesh.features.agents.changes.rights import deny, deny_writing, unmount
+
+    if mount and (write or budget):
+        raise UsageError("--mount applies only to filesystem:DIR; deny the rest separately")
+    if mount:
+        return await agents.local.run(unmount, agent, rights, cwd=cwd)
+    if write:
+        return await agents.local.run(deny_writing, agent, rights, budget=budget, cwd=cwd)
+    return await agents.local.run(deny, agent, rights, budget=budget, cwd=cwd)

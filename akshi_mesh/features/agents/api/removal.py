@@ -1,0 +1,72 @@
+"""Operations that remove an agent and delete its data."""
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from akshi_mesh.api.operation import Operations
+from akshi_mesh.features.agents.api.timeouts import INSTALL_S
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.agents.service import StoppedAgents
+
+
+@dataclass(frozen=True, slots=True)
+class AgentReference:
+    """A setting, permission or secret that refers to an agent by name.
+
+    `what` describes the reference. `command` is a CLI command that removes it, or is empty.
+    """
+
+    what: str
+    command: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class RemovedAgent:
+    """The result of removing an agent.
+
+    Attributes:
+        references: the settings, permissions and secrets that referred to the agent.
+        purged: the kinds of data that were deleted, such as `database`.
+        note: why some data could not be deleted, or empty.
+    """
+
+    name: str
+    references: tuple[AgentReference, ...]
+    purged: tuple[str, ...]
+    note: str
+
+
+operations = Operations("agents")
+
+
+@operations.reads(offline=True, timeout_s=INSTALL_S)
+async def references(
+    agents: "StoppedAgents", agent: str, *, purge: bool = False
+) -> list[AgentReference]:
+    """List the permissions, schedules, secrets and agents that refer to an agent."""
+    from akshi_mesh.features.agents.changes import remove
+
+    return await agents.local.run(remove.references, agent, purges=purge)
+
+
+@operations.changes(offline=True, timeout_s=INSTALL_S, urgent=True)
+async def remove(
+    agents: "StoppedAgents", agent: str, *, purge: bool = False, deployer: str = ""
+) -> RemovedAgent:
+    """Remove an agent from runtime.toml and the running node. `purge` also deletes its data.
+
+    With `deployer`, the agent is only removed if that node deployed it.
+    """
+    from akshi_mesh.features.agents.changes import remove
+
+    return await agents.local.run(remove.remove, agent, purges=purge, deployer=deployer)
+
+
+@operations.changes(offline=True, timeout_s=INSTALL_S, urgent=True, erases=True)
+async def purge(agents: "StoppedAgents", agent: str) -> list[str]:
+    """Delete a removed agent's database and packages, and return which of them existed.
+
+    This also erases the agent's history of its conversations.
+    """
+    return await agents.purge(agent)
