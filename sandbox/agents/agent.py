@@ -1,4 +1,4 @@
-"""The lifecycle of one agent: its tasks, its workers, and its owner's commands.
+"""The lifecycle of one agent: its code, its workers, and its owner's commands.
 
     starting ─ prepared, admitted, a worker is ready ─▶ ready ◀─ delay over ─┐
         │                                       ├─ worker failed ─▶ backing off
@@ -13,187 +13,54 @@ Repeated worker failures stop the agent, and a jail violation stops it immediate
 
 While an agent is held (paused), its tasks wait. If it stopped because of an error, they fail with
 that error. A task that has already started keeps its version of the code, so it continues even
-while the agent's files are unapproved or unusable.
+while the agent's files are unapproved or unusable. `pauses.py` names these states, and
+`agent_tasks.py` runs the tasks.
 """
 
 import contextlib
-import math
 from collections.abc import Callable, Iterator
-from contextlib import closing
-from dataclasses import dataclass, replace
-from enum import StrEnum
-from functools import partial
+from dataclasses import replace
 from pathlib import Path
-from typing import cast
 
 import trio
 
 from sandbox.agent_spec import AgentSpec
+from sandbox.agents.agent_audit import AgentAudit
 from sandbox.agents.agent_context import AgentContext, Usage
-from sandbox.agents.attempt import Attempt
-from sandbox.agents.pool import Lease, WorkerPool
+from sandbox.agents.agent_status import AgentStatus, Condition, resident_bytes
+from sandbox.agents.agent_tasks import ATTEMPTS_MAX, CANCEL_GRACE_S, AgentTasks
+from sandbox.agents.pauses import Hold, PausedTasks, Pauses, StopCause
+from sandbox.agents.pool import WorkerPool
 from sandbox.agents.replay import Replayed, rerun
 from sandbox.agents.trace import Trace
-from sandbox.agents.worker_lease import Slots, WorkerLease, rights_of, slots_of
-from sandbox.agents.worker_session import KillReason, WorkerBroken, WorkerSession
-from sandbox.agents.workspace import ConversationTurns, outcome_in_workspace
-from sandbox.audit import AuditEvent
+from sandbox.agents.worker_session import KillReason
 from sandbox.errors import (
-    INVALID_INPUT,
-    MEMORY_REMEDY,
-    AgentBusy,
     AgentUnavailable,
     AuditUnavailable,
-    FaultCode,
     InvalidAgent,
-    JailMissing,
     ModuleRefused,
-    PortRefused,
     first_of,
 )
-from sandbox.jail.memory import TreeMemory
 from sandbox.pacing import drain
 from sandbox.pacing.backoff import Backoff
-from sandbox.pacing.signal import Signal
 from sandbox.ports import (
-    AttemptCancelled,
-    AttemptCompleted,
-    AttemptFailed,
-    AttemptInterrupted,
-    AttemptParked,
     ModuleProblem,
     Outcome,
     TaskRun,
 )
-from sandbox.rules.permissions import client_in
 from sandbox.runtimes.base import (
     CodePort,
     Image,
-    ProcessRequest,
-    ReservingWorker,
     Runtime,
     StartFailed,
 )
 
-# How long a guest may run after `is-cancelled` turns true, before it is killed. Work for a node
-# that is no longer trusted must stop within one second, so this has to be shorter.
-CANCEL_GRACE_S = 0.5
-ATTEMPTS_MAX = 3  # per task, when its workers crash
-_KILLED_OFTEN = (
-    f"the worker was lost {ATTEMPTS_MAX} times, so the machine may be out of memory; "
-    f"{MEMORY_REMEDY}"
-)
+__all__ = ["ATTEMPTS_MAX", "CANCEL_GRACE_S", "Agent", "AgentStatus", "Condition", "Usage"]
+
 # The delay before retrying a start that could not be written to the audit log. It doubles each
 # time, because a start may involve compilation.
 RETRY_S = 5.0
 RETRY_S_MAX = 120.0
-
-# While tasks are short, a few are prefetched for each worker, so that it can start the next one
-# before the previous result is stored.
-AHEAD_MAX = 8  # tasks per worker, including the running one
-AHEAD_S = 0.05  # their total expected run time, which other tasks may have to wait
-# The weight of each task in the moving average of run times. A task that only waited for a shared
-# commit barely moves the average, but one that takes 125 ms turns prefetching off.
-_WEIGHT = 0.2
-
-OVERLAPPING_MAX = 2_048  # tasks per agent that wait in memory; excludes parked tasks
-# A result waits for the next multiple of the longest interval that is at most a tenth of its task's
-# duration. Each interval divides the longer ones, so tasks of different durations share batches.
-BATCH_INTERVALS_S = (0.2, 0.1, 0.05, 0.025)
-BATCH_TASKS_MIN = 32
-
-
-def resident_bytes(pids: list[int]) -> int:
-    """Return the resident memory of `pids` and their descendants, or 0 without /proc."""
-    try:
-        memory = TreeMemory()
-    except OSError:
-        return 0
-    with closing(memory):
-        return sum(map(memory.resident, pids))
-
-
-class Condition(StrEnum):
-    """An agent's lifecycle state."""
-
-    STARTING = "starting"
-    READY = "ready"
-    BACKING_OFF = "backing-off"
-    STOPPED = "stopped"
-
-
-@dataclass(frozen=True, slots=True)
-class AgentStatus:
-    """A snapshot of an agent's state. `why` describes any problem, and `hint` suggests a fix."""
-
-    name: str
-    condition: Condition
-    why: str
-    workers: int
-    running: int
-    waiting: int
-    restarts: int
-    cid: str  # empty until the agent's code is prepared
-    memory_bytes: int  # of all workers, counting shared pages once per worker
-    usage: Usage  # since the node started
-    hint: str = ""
-    # These are only set for an agent that uses the runner; see `WarmProcesses`.
-    queue_reason: str = ""
-    import_failure: str = ""
-    schema_problem: str = ""
-
-
-class AgentAudit:
-    """Writes an agent's lifecycle events to the log and the audit log.
-
-    Calls `stop` to stop the agent after a sandbox violation.
-    """
-
-    def __init__(self, agent_context: AgentContext, stop: Callable[[str], None]) -> None:
-        self._agent_context = agent_context
-        self._name = agent_context.spec.name
-        self._ports = agent_context.host_context.ports
-        self._stop = stop
-
-    def worker_lost(self, why: str) -> None:
-        self._ports.log.note("agent.worker_lost", agent=self._name, why=why)
-
-    def admitted(self, contents: str) -> None:
-        """Record in the audit log that the agent's code may run, and with which capabilities.
-
-        `contents` describes the code, including its hashes. Raises AuditUnavailable.
-        """
-        granted = " ".join(sorted(self._agent_context.spec.capabilities)) or "nothing"
-        detail = f"{contents} may use {granted}"  # stored, and parsed by the dashboard
-        self._agent_context.note(AuditEvent.ADMITTED, code="", detail=detail, task=None)
-
-    def violated(self, detail: str, why: str, task: TaskRun | None = None) -> None:
-        """Record that a worker process violated the rules of its sandbox, and stop the agent."""
-        try:
-            self._agent_context.note(
-                AuditEvent.VIOLATION, code="violation", detail=detail, task=task
-            )
-        except AuditUnavailable as unavailable:
-            self._stop(str(unavailable))
-        name = task.id.hex() if task else ""
-        self._ports.log.note("agent.violation", agent=self._name, task=name, why=why)
-        self._stop(f"violation: a worker broke the rules of its jail ({why})")
-
-    def killed(self, ending: KillReason, task: TaskRun) -> None:
-        # The worker is already dead, so a failure to record that changes nothing.
-        with contextlib.suppress(AuditUnavailable):
-            detail = f"the node killed the worker: {ending}"
-            self._agent_context.note(AuditEvent.KILLED, code=ending.value, detail=detail, task=task)
-
-    def withdraw(self, task: TaskRun) -> None:
-        """Withdraw the open approval request of a task; decided requests stay unchanged."""
-        approvals = self._ports.approvals
-        assert approvals is not None, "the task requested an approval"
-        try:
-            approvals.withdraw(task.id, "the task has ended")
-        except (PortRefused, AuditUnavailable) as error:
-            # The request will expire, and approving it before then has no effect.
-            self._ports.log.note("approval.not_withdrawn", why=str(error))
 
 
 class Agent:
@@ -211,37 +78,27 @@ class Agent:
     ) -> None:
         self.spec = spec
         self._codes = codes
-        self._lacks_code = False  # paused only because its files are unapproved or unusable
-        self.sessions: dict[bytes, WorkerSession[Attempt]] = {}
         self._agent_context = agent_context
         self._ports = agent_context.host_context.ports
         self._runtime = runtime
         self.usage: Usage = agent_context.usage
-        self._records = records = AgentAudit(agent_context, self.stop)
+        self._audit = audit = AgentAudit(agent_context, self.stop)
         self._pool = WorkerPool(
-            spec, runtime, stop=self.stop, violated=records.violated, lost=records.worker_lost
+            spec, runtime, stop=self.stop, violated=audit.violated, lost=audit.worker_lost
         )
         self.on_room: Callable[[], None] = lambda: None  # called when `task_slots` grows
-        self._slots = Slots(slots_of(spec))
-        self._turn = Slots(1)  # exclusive access to the database and journal
-        self._conversations = ConversationTurns()
-        self._worker_leases: dict[bytes, WorkerLease] = {}
-        self._overlapping: set[bytes] = set()  # accepted tasks that released their slot
-        self._unstored: set[bytes] = set()  # tasks inside a `storing` block
-        self._admitted: dict[bytes, bool] = {}  # accepted task -> whether it was cancelled
-        self._waits: dict[bytes, trio.CancelScope] = {}  # tasks waiting for a slot or workspace
-        self._reserving: dict[bytes, trio.CancelScope] = {}  # tasks waiting for a runner process
-        self._delayed: dict[bytes, trio.CancelScope] = {}  # finished tasks that await their batch
-        self._expected_s = AHEAD_S  # moving average of task run times
-        self._changed = Signal()  # a waiting task should check again
-        self._stopped_why = ""
-        self._held_why = ""
-        self._held_hint = ""
+        self._pauses = Pauses()
+        self.tasks = AgentTasks(
+            spec,
+            agent_context,
+            self._pool,
+            pauses=self._pauses,
+            audit=audit,
+            codes=codes,
+            on_room=lambda: self.on_room(),  # noqa: PLW0108 - the supervisor replaces it
+        )
+        self.sessions = self.tasks.sessions
         self.module_problem: ModuleProblem | None = None  # the reason why its component may not run
-        self._node_stops = False
-        self._barred_why = ""
-        # Finite while waiting to retry a start that could not be audited.
-        self._retry_at_s = math.inf
         self._failed_starts = 0
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -252,11 +109,11 @@ class Agent:
         try:
             await self._check_files()
             task_status.started()
-            while not self._node_stops:
-                if self._is_paused:  # until `start` or `change`
-                    with trio.move_on_at(self._retry_at_s):
-                        await self._changed.watch().wait()
-                    if self._retry_at_s <= trio.current_time():
+            while not self._pauses.is_node_stopping:
+                if self._pauses.is_paused:  # until `start` or `change`
+                    with trio.move_on_at(self._pauses.retry_at_s):
+                        await self._pauses.changed.watch().wait()
+                    if self._pauses.retry_at_s <= trio.current_time():
                         self.try_again()
                 else:
                     await self._serve()
@@ -266,7 +123,7 @@ class Agent:
 
     async def _check_files(self) -> None:
         """Pause the agent if its files differ from the version that the owner approved."""
-        if self._is_paused:
+        if self._pauses.is_paused:
             return
         try:
             cid = await self._runtime.cid(self.spec)
@@ -297,52 +154,9 @@ class Agent:
             self._pool.close()
 
     async def _end_of_service(self, scope: trio.CancelScope, spec: AgentSpec) -> None:
-        while not self._is_paused and self.spec is spec:
-            await self._changed.watch().wait()
+        while not self._pauses.is_paused and self.spec is spec:
+            await self._pauses.changed.watch().wait()
         scope.cancel()
-
-    @property
-    def _is_paused(self) -> bool:
-        return bool(self._stopped_why or self._held_why)
-
-    async def run_task(self, task: TaskRun, *, is_begun: bool = False) -> Outcome:
-        """Run a task when a worker is free, and return its outcome.
-
-        If `is_begun`, the caller has stored the task as running already.
-
-        Raises:
-            AgentBusy: the queue of the agent is full.
-        """
-        if len(self._admitted) - len(self._overlapping) >= self.spec.queue + self._slots.total:
-            raise AgentBusy(self.spec.name, queue=self.spec.queue)
-        assert task.id not in self._admitted, "a task has only one attempt at a time"
-        self._admitted[task.id] = False
-        began_s = trio.current_time()
-        try:
-            outcome = await self._attempts(task, is_begun=is_begun)
-            if isinstance(outcome, AttemptCompleted):
-                await self._join_result_batch(task.id, began_s)
-        except AgentUnavailable:
-            outcome = self._not_run(self._stopped_why)
-        finally:
-            del self._admitted[task.id]
-            self._overlapping.discard(task.id)
-            self._slots.give_back(task.id)
-            self._conversations.leave(task.id)
-            if task.id not in self._unstored:
-                self._turn.give_back(task.id)
-        if isinstance(outcome, AttemptFailed):
-            self.usage.failed += 1
-            is_current = began_s >= self.usage.changed_s
-            is_refused = outcome.code == FaultCode.NOT_ALLOWED and self.spec.uses_runner
-            if is_current and not (is_refused or outcome.code in ("agent-stopped", INVALID_INPUT)):
-                self.usage.failed_in_row += 1
-                self.usage.failed_s = trio.current_time()
-        elif not isinstance(outcome, AttemptParked):
-            self.usage.completed += 1
-            if not isinstance(outcome, AttemptCancelled):
-                self.usage.failed_in_row = 0
-        return outcome
 
     @property
     def module_cid(self) -> str:
@@ -353,107 +167,66 @@ class Agent:
         rates = self._agent_context.rates.items()
         return {capability.value: bucket.left(trio.current_time()) for capability, bucket in rates}
 
-    @contextlib.contextmanager
-    def storing(self, task_id: bytes) -> Iterator[None]:
-        """Do not release the task's lock on the agent's database and journal until the block exits.
+    # The agent's tasks. `AgentTasks` documents these.
 
-        Wrap this around both `run_task` and the commit of the task's outcome, so that the next task
-        only gets the lock after that commit.
-        """
-        self._unstored.add(task_id)
-        try:
-            yield
-        finally:
-            self._unstored.remove(task_id)
-            self._turn.give_back(task_id)
+    async def run_task(self, task: TaskRun, *, is_begun: bool = False) -> Outcome:
+        return await self.tasks.run(task, is_begun=is_begun)
+
+    def cancel(self, task_id: bytes) -> bool:
+        return self.tasks.cancel(task_id)
+
+    def storing(self, task_id: bytes) -> contextlib.AbstractContextManager[None]:
+        return self.tasks.storing(task_id)
 
     def ahead_of(self, task_id: bytes) -> list[bytes]:
-        """Return the running tasks that may be blocking `task_id`."""
-        if earlier := self._conversations.ahead_of(task_id):
-            return [earlier]
-        if task_id in self._worker_leases and not self._turn.is_awaited_by(task_id):
-            return []
-        return [
-            other
-            for other, worker_lease in self._worker_leases.items()
-            if worker_lease.blocks_others
-        ]
+        return self.tasks.ahead_of(task_id)
 
     def holds_turn(self, task_id: bytes) -> bool:
-        return self._turn.holds(task_id)
+        return self.tasks.holds_turn(task_id)
 
     def blocks_others(self, task_id: bytes) -> bool:
-        """Return whether the agent's other tasks may have to wait for `task_id` to finish."""
-        worker_lease = self._worker_leases.get(task_id)
-        return worker_lease is not None and worker_lease.blocks_others
+        return self.tasks.blocks_others(task_id)
 
     @property
     def capacity(self) -> int:
-        """The number of tasks that can be in progress at a time, whether running or waiting."""
-        return self._slots.total + min(len(self._overlapping), OVERLAPPING_MAX)
+        return self.tasks.capacity
 
     @property
     def task_slots(self) -> int:
-        """How many tasks the caller should pass to `run_task` concurrently.
-
-        This counts the tasks that can run at once, the tasks that are paused in a wait, and a few
-        extra ones that queue so that workers do not sit idle.
-        """
-        workers = self._slots.total
-        overlapping = min(len(self._overlapping), OVERLAPPING_MAX)
-        if self._ports.memory.has_crash_suspects:
-            # No prefetching, so that a node crash can be attributed to one task.
-            return overlapping + workers
-        ahead = max(1, min(AHEAD_MAX, int(AHEAD_S / max(self._expected_s, AHEAD_S / AHEAD_MAX))))
-        return overlapping + workers + min(self.spec.queue, workers * (ahead - 1))
+        return self.tasks.task_slots
 
     @property
     def waiting(self) -> list[bytes]:
-        """The accepted tasks that are not yet running in a worker."""
-        started = self.sessions.keys() | self._delayed.keys()
-        return [task_id for task_id in self._admitted if task_id not in started]
+        return self.tasks.waiting
 
-    def cancel(self, task_id: bytes) -> bool:
-        """Cancel a task. Return False if it is neither queued nor running in this agent."""
-        if task_id not in self._admitted:
-            return False
-        self._admitted[task_id] = True
-        if session := self.sessions.get(task_id):
-            session.attempt.cancel(grace_s=CANCEL_GRACE_S)
-            self._worker_leases[task_id].cancel()
-        elif wait := self._waits.get(task_id) or self._reserving.get(task_id):
-            wait.cancel()
-        self._changed.notify()
-        return True
+    @property
+    def is_busy(self) -> bool:
+        return self.tasks.is_busy
 
     # Commands from the owner and the supervisor.
 
     def stop(self, why: str, *, node_stops: bool = False) -> None:
         """Stop the agent and kill its workers, without waiting."""
-        if not (node_stops or self._stopped_why):
-            self._ports.log.note("agent.stopped", agent=self.spec.name, why=why)
-        self._stopped_why = self._stopped_why or why
-        self._lacks_code = False
-        self._retry_at_s = math.inf
-        self._node_stops = self._node_stops or node_stops
-        for delay in self._delayed.values():  # the node may exit before the next batch
-            delay.cancel()
-        self._end_sessions(KillReason.NODE_STOPS if node_stops else KillReason.AGENT_STOPPED)
+        self._stop(why, StopCause.NODE_STOPS if node_stops else StopCause.FAILED)
 
     def bar(self, why: str) -> None:
         """Like `stop`, but also refuse to start or compile the agent until the node restarts."""
-        self._barred_why = why
-        self.stop(why)
+        self._stop(why, StopCause.BARRED)
+
+    def _stop(self, why: str, cause: StopCause) -> None:
+        node_stops = cause is StopCause.NODE_STOPS
+        if not (node_stops or self._pauses.stop):
+            self._ports.log.note("agent.stopped", agent=self.spec.name, why=why)
+        self._pauses.add_stop(why, cause)
+        self.tasks.batches.release()  # the node may exit before the next batch
+        self._end_sessions(KillReason.NODE_STOPS if node_stops else KillReason.AGENT_STOPPED)
 
     def hold(self, why: str, *, hint: str = "") -> None:
         """Pause the agent until `start` is called.
 
         Its running and queued tasks wait, whereas `stop` fails them.
         """
-        self._held_why = why
-        self._held_hint = hint
-        self._lacks_code = False
-        self._retry_at_s = math.inf
+        self._pauses.set_hold(Hold(why, hint))
         self._end_sessions(KillReason.RESTARTED)
 
     def _refuse(self, problem: ModuleProblem) -> None:
@@ -469,11 +242,11 @@ class Agent:
         Started tasks are paused as well if the agent was already paused, or if the code change
         cannot be stored.
         """
-        may_continue = not self._is_paused
+        paused_tasks = PausedTasks.ALL if self._pauses.is_paused else PausedTasks.NEW
         yield
         with contextlib.suppress(AuditUnavailable):  # on failure, they pause with the rest
             self._change_code(None)
-            self._lacks_code = may_continue
+            self._pauses.paused_tasks = paused_tasks
 
     def _change_code(self, image: Image | None) -> None:
         if self._codes is not None:
@@ -484,22 +257,19 @@ class Agent:
 
         An agent that was disabled with `bar` stays stopped.
         """
-        self._held_why = self._held_hint = ""
+        self._pauses.hold = None
         self.try_again()
 
     def try_again(self) -> None:
         """Start the agent if an error stopped it, but not if its owner paused it."""
-        if self._node_stops or self._barred_why:
+        if self._pauses.is_final:
             return
         if self.module_problem is not None:
             self.module_problem = None
-            self._held_why = ""
-            self._held_hint = ""
-        self._stopped_why = ""
-        self._retry_at_s = math.inf
-        self._lacks_code = False
+            self._pauses.hold = None
+        self._pauses.lift_stop()
         self._pool.forget_failures()
-        self._changed.notify()
+        self._pauses.changed.notify()
 
     def change(self, spec: AgentSpec) -> None:
         """Apply a new configuration.
@@ -510,7 +280,7 @@ class Agent:
         self._agent_context.change(spec)
         self._pool.close()  # the next tasks wait for workers with the new code and limits
         self._pool.change(spec)
-        self._slots.resize(slots_of(spec))
+        self.tasks.change(spec)
         self.usage.reset_failures(trio.current_time())
         self.try_again()
 
@@ -528,13 +298,13 @@ class Agent:
         The restart is skipped if the agent is stopped in the meantime.
         """
         acts = self._ports.acts
-        was_paused = self._is_paused
+        was_paused = self._pauses.is_paused
         with acts.draining(self.spec.name):
             if what := acts.describe(self.spec.name):
                 self._ports.log.note("agent.draining", agent=self.spec.name, waits_for=what)
             with trio.move_on_after(drain.DRAIN_S):
                 await acts.wait_arrived(self.spec.name)
-            if was_paused or not self._is_paused:
+            if was_paused or not self._pauses.is_paused:
                 on_restart()
                 self.restart()
                 self.start()
@@ -547,11 +317,11 @@ class Agent:
         Raises:
             ModuleRefused: The file is not approved.
             InvalidAgent, StartFailed, OSError: The file is not a valid agent.
-            AgentUnavailable: The agent was disabled with `bar`.
+            AgentUnavailable: The agent was disabled with `bar`, or the node is stopping.
         """
         spec = self.spec
-        if self._barred_why:
-            raise AgentUnavailable(spec.name, why=self._barred_why)
+        if self._pauses.is_final:
+            raise AgentUnavailable(spec.name, why=self._pauses.why)
         self._check_approved(await self._runtime.cid(spec), approved)
         image = await self._runtime.prepare(spec)
         cid = image.cid
@@ -566,7 +336,7 @@ class Agent:
             image.close()
             raise
         self.usage.reset_failures(trio.current_time())
-        if self._is_paused:
+        if self._pauses.is_paused:
             image.close()
             self.start()
         else:
@@ -597,8 +367,8 @@ class Agent:
         Raises:
             AgentUnavailable: The agent is not running.
         """
-        if self._is_paused:
-            raise AgentUnavailable(self.spec.name, why=self._stopped_why or self._held_why)
+        if self._pauses.is_paused:
+            raise AgentUnavailable(self.spec.name, why=self._pauses.why)
         lease = await self._pool.lease(f"a replay of {trace.task_id.hex()}")
         try:
             return await rerun(lease.worker, self._agent_context, trace, self._pool.limits)
@@ -606,24 +376,16 @@ class Agent:
             self._pool.give_back(lease, is_reusable=False)
 
     def _end_sessions(self, ending: KillReason) -> None:
-        for session in list(self.sessions.values()):
-            session.end(ending)
-        for wait in self._reserving.values():
-            wait.cancel()
+        self.tasks.interrupt(ending)
         if self._pool.processes is not None:
             self._pool.processes.retire()
         self._pool.kill_idle_workers()
         self._pool.end_pause()
-        self._changed.notify()
-
-    @property
-    def is_busy(self) -> bool:
-        """True while a task is running or waiting."""
-        return bool(self._admitted)
+        self._pauses.changed.notify()
 
     @property
     def condition(self) -> Condition:
-        if self._is_paused:
+        if self._pauses.is_paused:
             return Condition.STOPPED
         if self._pool.is_pausing:
             return Condition.BACKING_OFF
@@ -640,16 +402,15 @@ class Agent:
         status = AgentStatus(
             name=self.spec.name,
             condition=condition,
-            why=self._stopped_why or self._held_why or error,
-            workers=self._pool.idle
-            + sum(worker_lease.has_process for worker_lease in self._worker_leases.values()),
+            why=self._pauses.why or error,
+            workers=self._pool.idle + self.tasks.processes,
             running=len(self.sessions),
             waiting=len(self.waiting),
             restarts=self._pool.restarts,
             cid=image.cid if image else "",
             memory_bytes=resident_bytes(self._pool.pids()),
             usage=self.usage,
-            hint="" if self._stopped_why else self._held_hint,
+            hint=self._pauses.hint,
         )
         if (processes := self._pool.processes) is None:
             return status
@@ -661,270 +422,6 @@ class Agent:
             import_failure=processes.import_failure,
             schema_problem=processes.schema_problem,
         )
-
-    # Running a task.
-
-    async def _attempts(self, task: TaskRun, *, is_begun: bool) -> Outcome:
-        directory = await self._take_workspace(task)
-        left = ATTEMPTS_MAX
-        whose = directory or _worker_owner(task)
-        while left:
-            if not (await self._take_slot(task.id) and await self._may_run(task)):
-                return AttemptCancelled()
-            if failure := self._mount_refusal(task):
-                return failure
-            try:
-                lease = await self._lease(task, whose)
-            # The task's pinned code failed to start.
-            except (StartFailed, InvalidAgent, JailMissing):
-                left -= 1
-                continue
-            if lease is None:
-                continue
-            worker_lease = self._worker_lease(task, lease)
-            session = worker_lease.session
-            began_s = trio.current_time()
-            try:
-                if not is_begun:
-                    self._ports.memory.began(task.id)
-                    is_begun = True
-                self.sessions[task.id] = session
-                self._worker_leases[task.id] = worker_lease
-                with self._agent_context.host_context.deadlines.watch(session):
-                    await session.attempt.prepare()
-                    outcome = await self._outcome(session, lease, directory)
-            except PortRefused as refused:  # a write failed; the caller retries
-                return AttemptFailed(refused.fault.code.value, refused.fault.why)
-            finally:
-                self.sessions.pop(task.id, None)
-                self._worker_leases.pop(task.id, None)
-                worker_lease.leave()
-                self._expected_s += _WEIGHT * (worker_lease.computed_s - self._expected_s)
-                self.usage.run_s += trio.current_time() - began_s
-                self.usage.add_fuel(session.fuel_used)
-            if isinstance(outcome, WorkerBroken | AttemptInterrupted):
-                session.attempt.drop_staged_sql()
-                if session.kill_reason is KillReason.RESTARTED:
-                    # The owner requested the restart, so it does not use up an attempt.
-                    continue
-            if not isinstance(outcome, WorkerBroken):
-                self._close(session, outcome, task)
-                return _traced(outcome, session.attempt)
-            left -= 1
-            if outcome.was_killed and left:
-                await self._pause_after_kill(task.id, outcome.why)
-            elif self._broken(outcome, task):
-                return AttemptFailed("violation", outcome.why)
-            elif outcome.was_killed:
-                return AttemptFailed("worker-fault", f"{outcome.why}; {_KILLED_OFTEN}")
-            elif not outcome.may_retry:
-                return AttemptFailed("worker-fault", outcome.why)
-        return AttemptFailed("worker-fault", "the worker process crashed too many times")
-
-    def _mount_refusal(self, task: TaskRun) -> AttemptFailed | None:
-        """Refuse a task without permission for a mount, before it starts or reserves a process."""
-        if not (mounts := self.spec.filesystem_mounted):
-            return None
-        from sandbox.agents.mount_guard import MountGuard
-
-        return MountGuard(self._agent_context, task, mounts, self._is_pinned(task)).refusal()
-
-    async def _outcome(
-        self, session: WorkerSession[Attempt], lease: Lease, directory: str
-    ) -> Outcome | WorkerBroken:
-        # The process may be older than the configuration, so its own mounts count.
-        if processes := getattr(lease.image, "processes", None):
-            from sandbox.agents.mount_guard import MountGuard
-
-            guard = MountGuard(self._agent_context, session.attempt.task, processes.mounts)
-            return await guard.outcome(session, self._pool.limits)
-        if self.spec.workspace:
-            return await outcome_in_workspace(session, self._pool.limits, directory)
-        return await session.outcome(self._pool.limits)
-
-    async def _take_workspace(self, task: TaskRun) -> str:
-        """Lock the git workspace of the task's conversation, waiting for earlier tasks to finish.
-
-        Return the workspace directory, or "" if there is none. If the task is cancelled while it
-        waits, return the directory without holding the lock.
-        """
-        port = self._ports.workspaces
-        if not self.spec.workspace or port is None:
-            return ""
-        try:
-            directory, number = port.find(task)
-        except PortRefused:
-            return ""
-        with trio.CancelScope() as self._waits[task.id]:
-            try:
-                await self._conversations.take(
-                    task.id, directory, number, on_wait=partial(self._overlap, task.id)
-                )
-            finally:
-                del self._waits[task.id]
-        return str(directory)
-
-    async def _pause_after_kill(self, task_id: bytes, why: str) -> None:
-        """Give the machine time to free memory after a worker process was killed.
-
-        The kill does not count as an agent failure, because one memory shortage can kill all of the
-        agent's workers.
-        """
-        self._records.worker_lost(why)
-        self._pool.restarts += 1
-        self._pool.kill_idle_workers()  # the idle workers may have been killed as well
-        with trio.move_on_after(self.spec.restart_backoff_s):
-            while not (self._admitted[task_id] or self._is_paused):
-                await self._changed.watch().wait()
-
-    def _worker_lease(self, task: TaskRun, lease: Lease) -> WorkerLease:
-        return WorkerLease(
-            Attempt(self._agent_context, task, lease.image.cid),
-            lease,
-            self._pool,
-            slots=self._slots,
-            turn=self._turn,
-            lease_again=partial(self._lease_again, task),
-            on_overlap=partial(self._overlap, task.id),
-        )
-
-    async def _join_result_batch(self, task_id: bytes, began_s: float) -> None:
-        """Briefly delay a long task's result if many other tasks are in progress.
-
-        Results that are stored together share a commit, an fsync and a signed receipt, on both
-        nodes. Short tasks, and tasks that hold the agent's database, are never delayed. Nor are
-        tasks in a workspace, whose result cannot be replayed after a crash.
-        """
-        if self._stopped_why or self.spec.workspace:
-            return
-        now_s = trio.current_time()
-        is_crowded = task_id in self._overlapping and len(self._overlapping) >= BATCH_TASKS_MIN
-        delay_s_max = (now_s - began_s) / 10
-        interval_s = next((each_s for each_s in BATCH_INTERVALS_S if each_s <= delay_s_max), None)
-        if is_crowded and interval_s is not None and not self._turn.holds(task_id):
-            self._slots.give_back(task_id)
-            with trio.CancelScope() as self._delayed[task_id]:
-                try:
-                    await trio.sleep(interval_s - now_s % interval_s)
-                finally:
-                    del self._delayed[task_id]
-
-    def _overlap(self, task_id: bytes) -> None:
-        if task_id not in self._overlapping:
-            self._overlapping.add(task_id)
-            self.on_room()
-
-    async def _lease_again(self, task: TaskRun) -> Lease | None:
-        """Return a new worker for a suspended task, or None if none can be started."""
-        with contextlib.suppress(AgentUnavailable, StartFailed, InvalidAgent, JailMissing):
-            while await self._may_run(task):
-                if lease := await self._lease(task, _worker_owner(task)):
-                    return lease
-        return None
-
-    async def _lease(self, task: TaskRun, whose: str) -> Lease | None:
-        """Borrow a worker process that runs the task's version of the agent's code.
-
-        `whose` identifies the task's requester; only tasks from the same requester reuse the
-        worker. Return None if the task was cancelled, the agent stopped, or the task's code version
-        changed in the meantime. The caller must then call `_may_run` again.
-        """
-        if self._codes is not None and self._codes.is_pinned(task.id):
-            image = await self._codes.image(self.spec, task.id)
-            if image is None:
-                return None
-            lease = await self._pool.lease_of(image, whose)
-            was_pinned = True
-        else:
-            try:
-                lease = await self._pool.lease(whose)
-                was_pinned = False
-            except AgentUnavailable:
-                return None
-        if hasattr(lease.worker, "reserve") and not await self._reserve(task, lease):
-            return None
-        # The task or the agent may have changed state while the worker was starting.
-        is_stopped = self._is_paused and not (was_pinned and self._lacks_code)
-        if self._admitted[task.id] or is_stopped or was_pinned != self._is_pinned(task):
-            self._pool.give_back(lease, is_reusable=False)
-            return None
-        return lease
-
-    async def _reserve(self, task: TaskRun, lease: Lease) -> bool:
-        """Wait for one of the runner's processes. If that is interrupted, give back `lease`."""
-
-        def free_slot() -> None:
-            self._slots.give_back(task.id)
-            self._overlap(task.id)
-
-        whose = "" if self.spec.share_originators else lease.whose
-        depth = math.inf if self._turn.holds(task.id) else len(task.chain)
-        request = ProcessRequest(whose, rights_of(task), depth, free_slot)
-        is_reserved = False
-        try:
-            with trio.CancelScope() as self._reserving[task.id]:
-                if not self._admitted[task.id]:
-                    is_reserved = await cast(ReservingWorker, lease.worker).reserve(request)
-        finally:
-            is_reserved &= not self._reserving.pop(task.id).cancel_called
-            if not is_reserved:
-                self._pool.give_back(lease, is_reusable=False)
-        return is_reserved
-
-    def _is_pinned(self, task: TaskRun) -> bool:
-        return self._codes is not None and self._codes.is_pinned(task.id)
-
-    async def _may_run(self, task: TaskRun) -> bool:
-        """Wait until the agent is ready. Return False if the task is cancelled first.
-
-        Raises:
-            AgentUnavailable: The agent has stopped.
-        """
-        while True:
-            if self._admitted[task.id]:
-                return False
-            if self._lacks_code and self._is_pinned(task):
-                return True
-            if self._stopped_why:
-                raise AgentUnavailable(self.spec.name, why=self._stopped_why)
-            if self._pool.image is not None:
-                return True
-            await self._changed.watch().wait()
-
-    def _close(self, session: WorkerSession[Attempt], outcome: Outcome, task: TaskRun) -> None:
-        # An interrupted or parked task gets another attempt, which still needs its approval
-        # request.
-        if session.attempt.has_asked and not isinstance(
-            outcome, AttemptInterrupted | AttemptParked
-        ):
-            self._records.withdraw(task)
-        if session.kill_reason in (KillReason.TIMEOUT, KillReason.CANCELLED):
-            self._records.killed(session.kill_reason, task)
-
-    def _not_run(self, why: str) -> Outcome:
-        return AttemptInterrupted(why) if self._node_stops else AttemptFailed("agent-stopped", why)
-
-    def _broken(self, broken: WorkerBroken, task: TaskRun) -> bool:
-        """Handle a failed worker process, and return whether it violated its sandbox."""
-        if broken.is_violation:
-            self._records.violated(broken.why, broken.why, task)
-            return True
-        if not broken.may_retry:
-            self._pool.count_failure(broken.why)
-        return False
-
-    async def _take_slot(self, task_id: bytes) -> bool:
-        """Wait for a concurrency slot. Return False if the task is cancelled first."""
-        given = self._slots.ask(task_id, is_urgent=task_id in self._overlapping)
-        if given.is_set() or self._admitted[task_id]:
-            return not self._admitted[task_id]
-        with trio.CancelScope() as scope:
-            self._waits[task_id] = scope
-            try:
-                await given.wait()
-            finally:
-                del self._waits[task_id]
-        return not scope.cancelled_caught
 
     # Loading the agent's code.
 
@@ -941,13 +438,13 @@ class Agent:
             problem = self._ports.modules.problem(self.spec, image.cid)
             if problem is None:
                 is_approved = True
-                self._records.admitted(image.contents)
+                self._audit.admitted(image.contents)
                 self._change_code(image)
                 self._failed_starts = 0
             else:
                 self._refuse(problem)
         except AuditUnavailable as unavailable:
-            if not self._is_paused:
+            if not self._pauses.is_paused:
                 self._failed_starts += 1
                 retry_s = Backoff(RETRY_S, RETRY_S_MAX, jitter=0).pause_s(self._failed_starts)
                 why = f"{unavailable}; retrying in {retry_s:g} s"
@@ -955,19 +452,19 @@ class Agent:
                     self.stop(why)
                 else:
                     self._refuse(ModuleProblem(why))
-                self._retry_at_s = trio.current_time() + retry_s
-        if self._is_paused:
+                self._pauses.retry_at_s = trio.current_time() + retry_s
+        if self._pauses.is_paused:
             image.close()
-            raise AgentUnavailable(self.spec.name, why=self._stopped_why or self._held_why)
+            raise AgentUnavailable(self.spec.name, why=self._pauses.why)
         self._agent_context.module_cid = image.cid
         self._pool.take_image(image)
-        self._changed.notify()
+        self._pauses.changed.notify()
 
     async def _prepare(self) -> Image:
         while True:
             await self._pool.pause()
-            if self._is_paused:
-                raise AgentUnavailable(self.spec.name, why=self._stopped_why)
+            if self._pauses.is_paused:
+                raise AgentUnavailable(self.spec.name, why=self._pauses.why)
             spec = self.spec
             error = ""
             try:
@@ -984,24 +481,3 @@ class Agent:
             if error and self.spec is spec:
                 with self._losing_code():
                     self.stop(error)
-
-
-def _traced(outcome: Outcome, attempt: Attempt) -> Outcome:
-    match outcome:
-        case AttemptCompleted(parts):
-            return AttemptCompleted(parts, attempt.trace(("ok", parts)))
-        case AttemptFailed(code, why):
-            return AttemptFailed(code, why, attempt.trace((code, why)))
-        case _:
-            return outcome
-
-
-def _worker_owner(task: TaskRun) -> str:
-    """Return a key that identifies who requested `task`, for deciding which workers it may reuse.
-
-    The key lists the nodes that delegated the task, its originator and its API client. The direct
-    sender comes first, because the other nodes are only its unverified claims.
-    """
-    nodes = dict.fromkeys(hop.partition("/")[0] for hop in (task.sender, *task.chain))
-    client = client_in(task.chain)
-    return " ".join((*nodes, task.originator, client, task.principal if client else ""))

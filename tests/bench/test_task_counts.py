@@ -67,7 +67,7 @@ async def test_task_uses_exact_number_of_statements_and_commits(
         with monkeypatch.context() as patch:
             for name in ("perf_counter", "thread_time"):  # no event loop turn is cut short
                 patch.setattr(time, name, partial(float, getattr(time, name)()))
-            b.supervisor.agent("echo")._expected_s = 0.0
+            b.supervisor.agent("echo").tasks.run_times.expected_s = 0.0
             alone = min([await cost_of(1, a, b, mock_clock) for _ in range(ROUNDS)])
             for node in (a, b):  # as between earlier and later tasks
                 patch.setattr(node.router.window, "_is_busy", lambda: True)

@@ -241,9 +241,11 @@ async def test_task_slots_increase_when_tasks_are_short(start: ...) -> None:
     task_slots, agent = world.supervisor.task_slots, world.supervisor.agent("echo")
     assert task_slots("echo") == 2, "nobody knows yet how long they take"
     for expected_s, most in ((0.0, 16), (0.004, 16), (0.02, 4), (0.03, 2), (60.0, 2)):
-        agent._expected_s = expected_s
+        agent.tasks.run_times.expected_s = expected_s
         assert task_slots("echo") == most
-    agent._expected_s = world.supervisor.agent("hostile")._expected_s = 0.0
+    agent.tasks.run_times.expected_s = world.supervisor.agent(
+        "hostile"
+    ).tasks.run_times.expected_s = 0.0
     assert task_slots("hostile") == 5, "the others would find its queue full"
     world.node.has_crash_suspects = True
     assert task_slots("echo") == 2, "it must be clear under which task the node crashes"
@@ -334,4 +336,4 @@ async def test_agent_retries_start_until_audit_log_is_writable(
     agent.change(echo())
     await world.wait_until(lambda: "retrying in" in agent.status.why)
     agent.stop("violation")
-    assert agent._retry_at_s == float("inf"), "another reason to stop does not end by itself"
+    assert agent._pauses.retry_at_s == float("inf"), "another reason to stop does not end by itself"

@@ -198,7 +198,7 @@ async def test_workers_run_in_parallel_but_take_turns_with_the_journal(world):
     await world.block(1, "read, wait")
     other = await world.ask(2)
     world.send(3, "read")
-    await until(lambda: world.agent._turn.is_wanted or 3 in world.outcomes)
+    await until(lambda: world.agent.tasks._turn.is_wanted or 3 in world.outcomes)
     assert 3 not in world.outcomes
     assert await world.finish(1) != await world.finish(3) == other
 

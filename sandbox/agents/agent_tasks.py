@@ -1,0 +1,534 @@
+"""Queue an agent's tasks, and give each one attempts until it has an outcome.
+
+    accepted ─▶ workspace ─▶ slot ─▶ code is ready ─▶ worker ─▶ attempt ─▶ result batch ─▶ outcome
+                              ▲                                    │
+                              └── worker lost, or agent restarted ─┘
+
+A task can wait at each arrow. Meanwhile it may be cancelled, and its agent may be paused or get new
+code. So every wait is followed by a new check, and a task that loses such a race goes back to the
+slot instead of running on a worker that is out of date.
+
+A *slot* is the right to compute. A task that waits for something slow gives its slot away and is
+then *overlapping*: it is still in progress, but no longer counts toward the agent's queue.
+`worker_lease.py` decides when that happens. The *turn* is the lock on the agent's database and
+journal. A task keeps it until its outcome is committed, so that the next task sees its writes.
+"""
+
+import contextlib
+import math
+from collections.abc import Callable, Iterator
+from enum import Enum, auto
+from functools import partial
+from typing import cast
+
+import trio
+
+from sandbox.agent_spec import AgentSpec
+from sandbox.agents.agent_audit import AgentAudit
+from sandbox.agents.agent_context import AgentContext
+from sandbox.agents.attempt import Attempt
+from sandbox.agents.pauses import Pauses
+from sandbox.agents.pool import Lease, WorkerPool
+from sandbox.agents.short_tasks import BATCH_TASKS_MIN, ResultBatches, RunTimes
+from sandbox.agents.worker_lease import Slots, WorkerLease, rights_of, slots_of
+from sandbox.agents.worker_session import KillReason, WorkerBroken, WorkerSession
+from sandbox.agents.workspace import ConversationTurns, outcome_in_workspace
+from sandbox.errors import (
+    INVALID_INPUT,
+    MEMORY_REMEDY,
+    AgentBusy,
+    AgentUnavailable,
+    FaultCode,
+    InvalidAgent,
+    JailMissing,
+    PortRefused,
+)
+from sandbox.ports import (
+    AttemptCancelled,
+    AttemptCompleted,
+    AttemptFailed,
+    AttemptInterrupted,
+    AttemptParked,
+    Outcome,
+    TaskRun,
+)
+from sandbox.rules.permissions import client_in
+from sandbox.runtimes.base import (
+    CodePort,
+    ProcessRequest,
+    ReservingWorker,
+    StartFailed,
+)
+
+# How long a guest may run after `is-cancelled` turns true, before it is killed. Work for a node
+# that is no longer trusted must stop within one second, so this has to be shorter.
+CANCEL_GRACE_S = 0.5
+ATTEMPTS_MAX = 3  # per task, when its workers crash
+_KILLED_OFTEN = (
+    f"the worker was lost {ATTEMPTS_MAX} times, so the machine may be out of memory; "
+    f"{MEMORY_REMEDY}"
+)
+OVERLAPPING_MAX = 2_048  # tasks per agent that wait in memory; excludes parked tasks
+
+
+class _Intent(Enum):
+    """What should become of an accepted task."""
+
+    RUN = auto()
+    CANCEL = auto()
+
+
+class AgentTasks:
+    """Queues the tasks of one agent, and runs their attempts in the workers of `pool`."""
+
+    def __init__(
+        self,
+        spec: AgentSpec,
+        agent_context: AgentContext,
+        pool: WorkerPool,
+        *,
+        pauses: Pauses,
+        audit: AgentAudit,
+        codes: CodePort | None,
+        on_room: Callable[[], None],
+    ) -> None:
+        self.spec = spec
+        self.sessions: dict[bytes, WorkerSession[Attempt]] = {}
+        self.run_times = RunTimes()
+        self.batches = ResultBatches()
+        self._agent_context = agent_context
+        self._ports = agent_context.host_context.ports
+        self._usage = agent_context.usage
+        self._pool = pool
+        self._pauses = pauses
+        self._audit = audit
+        self._codes = codes
+        self._on_room = on_room
+        self._slots = Slots(slots_of(spec))
+        self._turn = Slots(1)  # exclusive access to the database and journal
+        self._conversations = ConversationTurns()
+        self._worker_leases: dict[bytes, WorkerLease] = {}
+        self._admitted: dict[bytes, _Intent] = {}
+        self._overlapping: set[bytes] = set()  # accepted tasks that released their slot
+        self._unstored: set[bytes] = set()  # tasks inside a `storing` block
+        self._waits: dict[bytes, trio.CancelScope] = {}  # tasks waiting for a slot or workspace
+        self._reserving: dict[bytes, trio.CancelScope] = {}  # tasks waiting for a runner process
+
+    def change(self, spec: AgentSpec) -> None:
+        self.spec = spec
+        self._slots.resize(slots_of(spec))
+
+    async def run(self, task: TaskRun, *, is_begun: bool = False) -> Outcome:
+        """Run a task when a worker is free, and return its outcome.
+
+        If `is_begun`, the caller has stored the task as running already.
+
+        Raises:
+            AgentBusy: the queue of the agent is full.
+        """
+        if len(self._admitted) - len(self._overlapping) >= self.spec.queue + self._slots.total:
+            raise AgentBusy(self.spec.name, queue=self.spec.queue)
+        assert task.id not in self._admitted, "a task has only one attempt at a time"
+        self._admitted[task.id] = _Intent.RUN
+        began_s = trio.current_time()
+        try:
+            outcome = await self._attempts(task, is_begun=is_begun)
+            if isinstance(outcome, AttemptCompleted):
+                await self._delay_result(task.id, began_s)
+        except AgentUnavailable:
+            outcome = self._not_run()
+        finally:
+            del self._admitted[task.id]
+            self._overlapping.discard(task.id)
+            self._slots.give_back(task.id)
+            self._conversations.leave(task.id)
+            if task.id not in self._unstored:
+                self._turn.give_back(task.id)
+        self._count(outcome, began_s)
+        return outcome
+
+    def _count(self, outcome: Outcome, began_s: float) -> None:
+        """Update the agent's usage. Only faults of its current code count as failures in a row."""
+        if isinstance(outcome, AttemptFailed):
+            self._usage.failed += 1
+            is_current = began_s >= self._usage.changed_s
+            is_refused = outcome.code == FaultCode.NOT_ALLOWED and self.spec.uses_runner
+            if is_current and not (is_refused or outcome.code in ("agent-stopped", INVALID_INPUT)):
+                self._usage.failed_in_row += 1
+                self._usage.failed_s = trio.current_time()
+        elif not isinstance(outcome, AttemptParked):
+            self._usage.completed += 1
+            if not isinstance(outcome, AttemptCancelled):
+                self._usage.failed_in_row = 0
+
+    async def _delay_result(self, task_id: bytes, began_s: float) -> None:
+        """Let a completed task wait for others, so that their results are stored together.
+
+        A task that holds the agent's database is never delayed, because the next task waits for its
+        commit. Nor is a task in a workspace, whose result cannot be replayed after a crash.
+        """
+        if self._pauses.stop or self.spec.workspace or self._turn.holds(task_id):
+            return
+        if task_id in self._overlapping and len(self._overlapping) >= BATCH_TASKS_MIN:
+            self._slots.give_back(task_id)
+            await self.batches.join_long(task_id, began_s)
+
+    @contextlib.contextmanager
+    def storing(self, task_id: bytes) -> Iterator[None]:
+        """Do not release the task's lock on the agent's database and journal until the block exits.
+
+        Wrap this around both `run` and the commit of the task's outcome, so that the next task
+        only gets the lock after that commit.
+        """
+        self._unstored.add(task_id)
+        try:
+            yield
+        finally:
+            self._unstored.remove(task_id)
+            self._turn.give_back(task_id)
+
+    def ahead_of(self, task_id: bytes) -> list[bytes]:
+        """Return the running tasks that may be blocking `task_id`."""
+        if earlier := self._conversations.ahead_of(task_id):
+            return [earlier]
+        if task_id in self._worker_leases and not self._turn.is_awaited_by(task_id):
+            return []
+        return [
+            other
+            for other, worker_lease in self._worker_leases.items()
+            if worker_lease.blocks_others
+        ]
+
+    def holds_turn(self, task_id: bytes) -> bool:
+        return self._turn.holds(task_id)
+
+    def blocks_others(self, task_id: bytes) -> bool:
+        """Return whether the agent's other tasks may have to wait for `task_id` to finish."""
+        worker_lease = self._worker_leases.get(task_id)
+        return worker_lease is not None and worker_lease.blocks_others
+
+    @property
+    def capacity(self) -> int:
+        """The number of tasks that can be in progress at a time, whether running or waiting."""
+        return self._slots.total + min(len(self._overlapping), OVERLAPPING_MAX)
+
+    @property
+    def task_slots(self) -> int:
+        """How many tasks the caller should pass to `run` concurrently.
+
+        This counts the tasks that can run at once, the tasks that are paused in a wait, and a few
+        extra ones that queue so that workers do not sit idle.
+        """
+        workers = self._slots.total
+        overlapping = min(len(self._overlapping), OVERLAPPING_MAX)
+        if self._ports.memory.has_crash_suspects:
+            # No prefetching, so that a node crash can be attributed to one task.
+            return overlapping + workers
+        ahead = self.run_times.tasks_per_worker
+        return overlapping + workers + min(self.spec.queue, workers * (ahead - 1))
+
+    @property
+    def waiting(self) -> list[bytes]:
+        """The accepted tasks that are not yet running in a worker."""
+        started = self.sessions.keys() | self.batches.delayed
+        return [task_id for task_id in self._admitted if task_id not in started]
+
+    def cancel(self, task_id: bytes) -> bool:
+        """Cancel a task. Return False if it is neither queued nor running in this agent."""
+        if task_id not in self._admitted:
+            return False
+        self._admitted[task_id] = _Intent.CANCEL
+        if session := self.sessions.get(task_id):
+            session.attempt.cancel(grace_s=CANCEL_GRACE_S)
+            self._worker_leases[task_id].cancel()
+        elif wait := self._waits.get(task_id) or self._reserving.get(task_id):
+            wait.cancel()
+        self._pauses.changed.notify()
+        return True
+
+    @property
+    def is_busy(self) -> bool:
+        """True while a task is running or waiting."""
+        return bool(self._admitted)
+
+    @property
+    def processes(self) -> int:
+        """The number of worker processes that tasks hold."""
+        return sum(worker_lease.has_process for worker_lease in self._worker_leases.values())
+
+    def interrupt(self, ending: KillReason) -> None:
+        """End the running attempts, and the waits for a runner process."""
+        for session in list(self.sessions.values()):
+            session.end(ending)
+        for wait in self._reserving.values():
+            wait.cancel()
+
+    def _is_cancelled(self, task_id: bytes) -> bool:
+        return self._admitted[task_id] is _Intent.CANCEL
+
+    # Running a task.
+
+    async def _attempts(self, task: TaskRun, *, is_begun: bool) -> Outcome:
+        directory = await self._take_workspace(task)
+        left = ATTEMPTS_MAX
+        whose = directory or _worker_owner(task)
+        while left:
+            if not (await self._take_slot(task.id) and await self._may_run(task)):
+                return AttemptCancelled()
+            if failure := self._mount_refusal(task):
+                return failure
+            try:
+                lease = await self._lease(task, whose)
+            # The task's pinned code failed to start.
+            except (StartFailed, InvalidAgent, JailMissing):
+                left -= 1
+                continue
+            if lease is None:
+                continue
+            worker_lease = self._worker_lease(task, lease)
+            session = worker_lease.session
+            began_s = trio.current_time()
+            try:
+                if not is_begun:
+                    self._ports.memory.began(task.id)
+                    is_begun = True
+                self.sessions[task.id] = session
+                self._worker_leases[task.id] = worker_lease
+                with self._agent_context.host_context.deadlines.watch(session):
+                    await session.attempt.prepare()
+                    outcome = await self._outcome(session, lease, directory)
+            except PortRefused as refused:  # a write failed; the caller retries
+                return AttemptFailed(refused.fault.code.value, refused.fault.why)
+            finally:
+                self.sessions.pop(task.id, None)
+                self._worker_leases.pop(task.id, None)
+                worker_lease.leave()
+                self.run_times.add(worker_lease.computed_s)
+                self._usage.run_s += trio.current_time() - began_s
+                self._usage.add_fuel(session.fuel_used)
+            if isinstance(outcome, WorkerBroken | AttemptInterrupted):
+                session.attempt.drop_staged_sql()
+                if session.kill_reason is KillReason.RESTARTED:
+                    # The owner requested the restart, so it does not use up an attempt.
+                    continue
+            if not isinstance(outcome, WorkerBroken):
+                self._close(session, outcome, task)
+                return _traced(outcome, session.attempt)
+            left -= 1
+            if outcome.was_killed and left:
+                await self._pause_after_kill(task.id, outcome.why)
+            elif self._broken(outcome, task):
+                return AttemptFailed("violation", outcome.why)
+            elif outcome.was_killed:
+                return AttemptFailed("worker-fault", f"{outcome.why}; {_KILLED_OFTEN}")
+            elif not outcome.may_retry:
+                return AttemptFailed("worker-fault", outcome.why)
+        return AttemptFailed("worker-fault", "the worker process crashed too many times")
+
+    def _mount_refusal(self, task: TaskRun) -> AttemptFailed | None:
+        """Refuse a task without permission for a mount, before it starts or reserves a process."""
+        if not (mounts := self.spec.filesystem_mounted):
+            return None
+        from sandbox.agents.mount_guard import MountGuard
+
+        return MountGuard(self._agent_context, task, mounts, self._is_pinned(task)).refusal()
+
+    async def _outcome(
+        self, session: WorkerSession[Attempt], lease: Lease, directory: str
+    ) -> Outcome | WorkerBroken:
+        # The process may be older than the configuration, so its own mounts count.
+        if processes := getattr(lease.image, "processes", None):
+            from sandbox.agents.mount_guard import MountGuard
+
+            guard = MountGuard(self._agent_context, session.attempt.task, processes.mounts)
+            return await guard.outcome(session, self._pool.limits)
+        if self.spec.workspace:
+            return await outcome_in_workspace(session, self._pool.limits, directory)
+        return await session.outcome(self._pool.limits)
+
+    async def _take_workspace(self, task: TaskRun) -> str:
+        """Lock the git workspace of the task's conversation, waiting for earlier tasks to finish.
+
+        Return the workspace directory, or "" if there is none. If the task is cancelled while it
+        waits, return the directory without holding the lock.
+        """
+        port = self._ports.workspaces
+        if not self.spec.workspace or port is None:
+            return ""
+        try:
+            directory, number = port.find(task)
+        except PortRefused:
+            return ""
+        with trio.CancelScope() as self._waits[task.id]:
+            try:
+                await self._conversations.take(
+                    task.id, directory, number, on_wait=partial(self._overlap, task.id)
+                )
+            finally:
+                del self._waits[task.id]
+        return str(directory)
+
+    async def _pause_after_kill(self, task_id: bytes, why: str) -> None:
+        """Give the machine time to free memory after a worker process was killed.
+
+        The kill does not count as an agent failure, because one memory shortage can kill all of the
+        agent's workers.
+        """
+        self._audit.worker_lost(why)
+        self._pool.restarts += 1
+        self._pool.kill_idle_workers()  # the idle workers may have been killed as well
+        with trio.move_on_after(self.spec.restart_backoff_s):
+            while not (self._is_cancelled(task_id) or self._pauses.is_paused):
+                await self._pauses.changed.watch().wait()
+
+    def _worker_lease(self, task: TaskRun, lease: Lease) -> WorkerLease:
+        return WorkerLease(
+            Attempt(self._agent_context, task, lease.image.cid),
+            lease,
+            self._pool,
+            slots=self._slots,
+            turn=self._turn,
+            lease_again=partial(self._lease_again, task),
+            on_overlap=partial(self._overlap, task.id),
+        )
+
+    def _overlap(self, task_id: bytes) -> None:
+        if task_id not in self._overlapping:
+            self._overlapping.add(task_id)
+            self._on_room()
+
+    async def _lease_again(self, task: TaskRun) -> Lease | None:
+        """Return a new worker for a suspended task, or None if none can be started."""
+        with contextlib.suppress(AgentUnavailable, StartFailed, InvalidAgent, JailMissing):
+            while await self._may_run(task):
+                if lease := await self._lease(task, _worker_owner(task)):
+                    return lease
+        return None
+
+    async def _lease(self, task: TaskRun, whose: str) -> Lease | None:
+        """Borrow a worker process that runs the task's version of the agent's code.
+
+        `whose` identifies the task's requester; only tasks from the same requester reuse the
+        worker. Return None if the task was cancelled, the agent stopped, or the task's code version
+        changed in the meantime. The caller must then call `_may_run` again.
+        """
+        if self._codes is not None and self._codes.is_pinned(task.id):
+            image = await self._codes.image(self.spec, task.id)
+            if image is None:
+                return None
+            lease = await self._pool.lease_of(image, whose)
+            was_pinned = True
+        else:
+            try:
+                lease = await self._pool.lease(whose)
+                was_pinned = False
+            except AgentUnavailable:
+                return None
+        if hasattr(lease.worker, "reserve") and not await self._reserve(task, lease):
+            return None
+        # The task or the agent may have changed state while the worker was starting.
+        is_stopped = self._pauses.is_paused and not (was_pinned and self._pauses.spares_started)
+        if self._is_cancelled(task.id) or is_stopped or was_pinned != self._is_pinned(task):
+            self._pool.give_back(lease, is_reusable=False)
+            return None
+        return lease
+
+    async def _reserve(self, task: TaskRun, lease: Lease) -> bool:
+        """Wait for one of the runner's processes. If that is interrupted, give back `lease`."""
+
+        def free_slot() -> None:
+            self._slots.give_back(task.id)
+            self._overlap(task.id)
+
+        whose = "" if self.spec.share_originators else lease.whose
+        depth = math.inf if self._turn.holds(task.id) else len(task.chain)
+        request = ProcessRequest(whose, rights_of(task), depth, free_slot)
+        is_reserved = False
+        try:
+            with trio.CancelScope() as self._reserving[task.id]:
+                if not self._is_cancelled(task.id):
+                    is_reserved = await cast(ReservingWorker, lease.worker).reserve(request)
+        finally:
+            is_reserved &= not self._reserving.pop(task.id).cancel_called
+            if not is_reserved:
+                self._pool.give_back(lease, is_reusable=False)
+        return is_reserved
+
+    def _is_pinned(self, task: TaskRun) -> bool:
+        return self._codes is not None and self._codes.is_pinned(task.id)
+
+    async def _may_run(self, task: TaskRun) -> bool:
+        """Wait until the agent is ready. Return False if the task is cancelled first.
+
+        Raises:
+            AgentUnavailable: The agent has stopped.
+        """
+        while True:
+            if self._is_cancelled(task.id):
+                return False
+            if self._pauses.spares_started and self._is_pinned(task):
+                return True
+            if self._pauses.stop:
+                raise AgentUnavailable(self.spec.name, why=self._pauses.why)
+            if self._pool.image is not None:
+                return True
+            await self._pauses.changed.watch().wait()
+
+    def _close(self, session: WorkerSession[Attempt], outcome: Outcome, task: TaskRun) -> None:
+        # An interrupted or parked task gets another attempt, which still needs its approval
+        # request.
+        if session.attempt.has_asked and not isinstance(
+            outcome, AttemptInterrupted | AttemptParked
+        ):
+            self._audit.withdraw(task)
+        if session.kill_reason in (KillReason.TIMEOUT, KillReason.CANCELLED):
+            self._audit.killed(session.kill_reason, task)
+
+    def _not_run(self) -> Outcome:
+        why = self._pauses.why
+        if self._pauses.is_node_stopping:
+            return AttemptInterrupted(why)
+        return AttemptFailed("agent-stopped", why)
+
+    def _broken(self, broken: WorkerBroken, task: TaskRun) -> bool:
+        """Handle a failed worker process, and return whether it violated its sandbox."""
+        if broken.is_violation:
+            self._audit.violated(broken.why, broken.why, task)
+            return True
+        if not broken.may_retry:
+            self._pool.count_failure(broken.why)
+        return False
+
+    async def _take_slot(self, task_id: bytes) -> bool:
+        """Wait for a concurrency slot. Return False if the task is cancelled first."""
+        given = self._slots.ask(task_id, is_urgent=task_id in self._overlapping)
+        if given.is_set() or self._is_cancelled(task_id):
+            return not self._is_cancelled(task_id)
+        with trio.CancelScope() as scope:
+            self._waits[task_id] = scope
+            try:
+                await given.wait()
+            finally:
+                del self._waits[task_id]
+        return not scope.cancelled_caught
+
+
+def _traced(outcome: Outcome, attempt: Attempt) -> Outcome:
+    match outcome:
+        case AttemptCompleted(parts):
+            return AttemptCompleted(parts, attempt.trace(("ok", parts)))
+        case AttemptFailed(code, why):
+            return AttemptFailed(code, why, attempt.trace((code, why)))
+        case _:
+            return outcome
+
+
+def _worker_owner(task: TaskRun) -> str:
+    """Return a key that identifies who requested `task`, for deciding which workers it may reuse.
+
+    The key lists the nodes that delegated the task, its originator and its API client. The direct
+    sender comes first, because the other nodes are only its unverified claims.
+    """
+    nodes = dict.fromkeys(hop.partition("/")[0] for hop in (task.sender, *task.chain))
+    client = client_in(task.chain)
+    return " ".join((*nodes, task.originator, client, task.principal if client else ""))

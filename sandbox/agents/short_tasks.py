@@ -1,0 +1,70 @@
+"""Let tasks share the fixed costs of storing their results.
+
+Each stored result needs a commit, an fsync and a signed receipt, on both nodes. Results that are
+ready in the same event loop step share them. Tasks rarely end together by chance, so a completed
+task may wait briefly for others. That is safe because nobody learns of a result before it is
+stored: after a crash, a delayed task is replayed like any other that had not ended.
+"""
+
+from collections.abc import KeysView
+
+import trio
+
+# While tasks are short, a few are prefetched for each worker, so that it can start the next one
+# before the previous result is stored.
+AHEAD_MAX = 8  # tasks per worker, including the running one
+AHEAD_S = 0.05  # their total expected run time, which other tasks may have to wait
+# The weight of each task in the moving average of run times. A task that only waited for a shared
+# commit barely moves the average, but one that takes 125 ms turns prefetching off.
+_WEIGHT = 0.2
+
+# A result waits for the next multiple of the longest interval that is at most a tenth of its task's
+# duration. Each interval divides the longer ones, so tasks of different durations share batches.
+BATCH_INTERVALS_S = (0.2, 0.1, 0.05, 0.025)
+BATCH_TASKS_MIN = 32  # with fewer tasks in progress, few would share an interval
+
+
+class RunTimes:
+    """A moving average of how long an agent's tasks compute. It starts out as "not short"."""
+
+    def __init__(self) -> None:
+        self.expected_s = AHEAD_S
+
+    def add(self, computed_s: float) -> None:
+        self.expected_s += _WEIGHT * (computed_s - self.expected_s)
+
+    @property
+    def tasks_per_worker(self) -> int:
+        """How many tasks one worker should have at a time, including the running one."""
+        return max(1, min(AHEAD_MAX, int(AHEAD_S / max(self.expected_s, AHEAD_S / AHEAD_MAX))))
+
+
+class ResultBatches:
+    """Delays the completed tasks of one agent until their batch ends."""
+
+    def __init__(self) -> None:
+        self._delays: dict[bytes, trio.CancelScope] = {}
+
+    @property
+    def delayed(self) -> KeysView[bytes]:
+        return self._delays.keys()
+
+    async def join_long(self, task_id: bytes, began_s: float) -> None:
+        """Wait for at most a tenth of the task's duration. See `BATCH_INTERVALS_S`."""
+        now_s = trio.current_time()
+        delay_s_max = (now_s - began_s) / 10
+        interval_s = next((each_s for each_s in BATCH_INTERVALS_S if each_s <= delay_s_max), None)
+        if interval_s is not None:
+            await self._delay(task_id, interval_s - now_s % interval_s)
+
+    def release(self) -> None:
+        """End every delay now."""
+        for delay in self._delays.values():
+            delay.cancel()
+
+    async def _delay(self, task_id: bytes, delay_s: float) -> None:
+        with trio.move_on_after(delay_s) as self._delays[task_id]:
+            try:
+                await trio.sleep_forever()
+            finally:
+                del self._delays[task_id]
