@@ -49,8 +49,13 @@ def find(
     else:
         has_matches = _print_records(session, journal, triples, order_by, limit)
     if not has_matches:
-        _note_foreign_syntax(parsed)
-        _note_other_reading(session, journal, parsed)
+        explain_no_match(session, journal, parsed)
+
+
+def explain_no_match(session: Session, journal: str, parsed: Sequence[TypedCondition]) -> None:
+    """Print a note if a condition was probably meant differently."""
+    _note_foreign_syntax(parsed)
+    _note_other_reading(session, journal, parsed)
 
 
 def _print_records(

@@ -1,0 +1,228 @@
+"""Write records as CSV or JSON Lines, in a form that `records update-many` reads back.
+
+A header must name the fields of all records, and a cell's form depends on the other values in its
+column. So the records are first *spooled* to a temporary file, while only the columns are kept in
+memory. The output is written once all reading has succeeded.
+
+Records are read in the order of their IDs. In any other order, an edit during the export could
+move a record, which would then be missing or appear twice.
+
+Peers choose the text, and a spreadsheet runs a cell that looks like a formula. Such text gets a
+leading apostrophe. So does text that already starts with one, which makes the rule reversible.
+"""
+
+import json
+import re
+import shlex
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import date
+from enum import Enum, StrEnum
+from typing import IO, Any, Final
+
+from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.cli.output import PROGRAM, plural
+from akshi_mesh.features.records import operations
+from akshi_mesh.features.records.operations import PAGE_MAX, RecordInfo
+from sync.journal.redaction import MARK
+
+# Excel's limits. The first also bounds the memory and the file if each record has its own fields.
+COLUMNS_MAX: Final = 16_384
+ROWS_MAX: Final = 1_048_576
+CELL_CHARS_MAX: Final = 32_767
+STEP_ROWS: Final = 1_000  # between two reports of progress
+# A spreadsheet may skip leading whitespace, and may read the fullwidth signs as the ASCII ones.
+_NEEDS_APOSTROPHE: Final = re.compile(r"[\s'=+@\ufeff\uff1d\uff0b\uff0d\uff20-]")
+_NEGATIVE_DECIMAL: Final = re.compile(r"-[0-9]+(?:\.[0-9]+)?")  # a `Decimal`, and never a formula
+_DATE: Final = re.compile(r"[1-9][0-9]{3}-[0-9]{2}-[0-9]{2}")
+_LIKE_THOUSANDS: Final = re.compile(r"-?[1-9][0-9]{0,2},[0-9]{3}")
+_LISTED_KEYS: Final = frozenset({"journal", "version", "conflicts", "value"})
+_encode: Final = json.JSONEncoder(ensure_ascii=False).encode
+
+
+class ExportFormat(Enum):
+    CSV = "csv"
+    SEMICOLONS = "semicolons"  # CSV for the regions that write a decimal comma
+    JSON_LINES = "jsonl"
+
+    @property
+    def extension(self) -> str:
+        return "jsonl" if self is ExportFormat.JSON_LINES else "csv"
+
+
+class CellType(StrEnum):
+    """How a CSV column is written. Except for TEXT, these are the values of `--type`."""
+
+    TEXT = "text"
+    DATE = "date"
+    INTEGER = "integer"
+    NUMBER = "number"
+    BOOLEAN = "boolean"
+    JSON = "json"
+
+
+def page_call(
+    call: Callable[..., Any], journal: str, conditions: Sequence[Any], after: str | None
+) -> Any:
+    """Request the next page of an export with `call`. A whole journal needs no query index."""
+    if conditions:
+        return call(operations.find, journal, conditions, after=after, limit=PAGE_MAX)
+    return call(operations.list_, journal, after=after, limit=PAGE_MAX)
+
+
+@dataclass(eq=False, repr=False)
+class RecordExport:
+    """One export. Call `add` for each page and then `write`. `spool` is an empty temporary file."""
+
+    spool: IO[bytes]
+    format: ExportFormat
+    count: int = field(default=0, init=False)
+    _columns: dict[str, set[CellType]] = field(default_factory=dict, init=False)
+    _id_column: str = field(default="id", init=False)
+    _losses: Counter[str] = field(default_factory=Counter, init=False)
+
+    def add(self, records: Iterable[RecordInfo]) -> None:
+        """Spool records. Raises BadRequest if they have too many fields for CSV."""
+        for record in records:
+            files = record["files"]
+            fields = {name: value for name, value in record["value"].items() if name not in files}
+            line = _encode([record["id"], fields])
+            self.spool.write(f"{line}\n".encode())
+            self.count += 1
+            self._losses["files"] += len(files)
+            self._losses["conflicts"] += bool(record["conflicts"])
+            self._losses["redacted"] += MARK in line
+            if "id" in map(str.lower, fields):
+                self._id_column = "_id"  # no field's name starts with an underscore
+            if self.format is not ExportFormat.JSON_LINES:
+                self._note_types(fields)
+
+    def _note_types(self, fields: dict[str, Any]) -> None:
+        for name, value in fields.items():
+            types = self._columns.setdefault(name, set())
+            if value is not None:
+                types.add(_type_of(value))
+        if len(self._columns) >= COLUMNS_MAX:
+            raise BadRequest(
+                f"could not export as CSV: the records need more than {COLUMNS_MAX:,} columns",
+                hint="export them as JSON Lines, or select fewer records",
+            )
+
+    def write(self, file: IO[bytes], on_progress: Callable[[int], object] = lambda _: None) -> None:
+        """Write the whole output. `on_progress` regularly gets the number of lines so far."""
+        self.spool.seek(0)
+        records = map(json.loads, self.spool)
+        is_json = self.format is ExportFormat.JSON_LINES
+        lines = self._json_lines(records) if is_json else self._csv_lines(records)
+        for number, line in enumerate(lines):
+            if number % STEP_ROWS == 0:
+                on_progress(number)
+            file.write(line.encode())
+
+    def _json_lines(self, records: Iterable[Any]) -> Iterator[str]:
+        for record_id, fields in records:
+            row = fields
+            if fields.keys() >= _LISTED_KEYS:  # an import takes it for a line of `list --json`
+                row = {"journal": "", "version": "", "conflicts": {}, "value": fields}
+            yield _encode({self._id_column: record_id, **row}) + "\n"
+
+    def _csv_lines(self, records: Iterable[Any]) -> Iterator[str]:
+        delimiter = ";" if self.format is ExportFormat.SEMICOLONS else ","
+        types = self._column_types()
+        header = map(self._text_cell, [self._id_column, *types])
+        yield f"\ufeff{delimiter.join(header)}\r\n"  # without the BOM, Excel assumes a code page
+        for record_id, fields in records:
+            cells = (self._cell(fields.get(name), kind) for name, kind in types.items())
+            yield delimiter.join([self._text_cell(record_id), *cells]) + "\r\n"
+
+    def _column_types(self) -> dict[str, CellType]:
+        return {name: self._common_type(types) for name, types in self._columns.items()}
+
+    def _common_type(self, types: set[CellType]) -> CellType:
+        if len(types) == 1:
+            return next(iter(types))
+        if types <= {CellType.TEXT, CellType.DATE}:
+            return CellType.TEXT
+        if self.format is ExportFormat.SEMICOLONS and types == {CellType.INTEGER, CellType.NUMBER}:
+            return CellType.NUMBER  # JSON would keep 2 apart from 2.0, but has no decimal comma
+        return CellType.JSON
+
+    def _cell(self, value: Any, kind: CellType) -> str:
+        if value is None:
+            return ""
+        if kind in {CellType.TEXT, CellType.DATE}:
+            return self._text_cell(value)
+        text = _encode(value)
+        if kind is CellType.NUMBER and self.format is ExportFormat.SEMICOLONS:
+            text = text.replace(".", ",")
+            return f"{text}0" if _LIKE_THOUSANDS.fullmatch(text) else text
+        return text if isinstance(value, int | float) else self._text_cell(text)
+
+    def _text_cell(self, text: str) -> str:
+        """Quote all text, because a spreadsheet may split at more than one delimiter."""
+        if _NEEDS_APOSTROPHE.match(text) and not _NEGATIVE_DECIMAL.fullmatch(text):
+            text = f"'{text}"
+        if "\0" in text:
+            self._losses["nul"] += 1
+            text = text.replace("\0", "\ufffd")
+        if len(text) > CELL_CHARS_MAX:
+            self._losses["long"] += 1
+        return '"' + text.replace('"', '""') + '"'
+
+    def notes(self) -> list[str]:
+        """Say what the written file lacks."""
+        losses = self._losses
+        conflicts = plural(losses["conflicts"], "record")
+        notes = [
+            f"the export leaves out files ({losses['files']:,}), history, and the losing side of "
+            f"conflicts (in {conflicts})"
+        ]
+        if count := losses["redacted"]:
+            notes.append(f"{MARK} stands for a secret in {plural(count, 'record')}")
+        if count := losses["nul"]:
+            notes.append(f"NUL became U+FFFD in {plural(count, 'cell')}; JSON Lines would keep it")
+        if count := losses["long"]:
+            cells = plural(count, "cell")
+            notes.append(f"Excel will shorten {cells} to {CELL_CHARS_MAX:,} characters")
+        if self.format is not ExportFormat.JSON_LINES and self.count >= ROWS_MAX:
+            notes.append(f"a spreadsheet opens only the first {ROWS_MAX:,} rows")
+        return notes
+
+    def import_options(self) -> list[str]:
+        """Return the options with which `records update-many` reads the same values back."""
+        options = [] if self._id_column == "id" else ["--id", self._id_column]
+        if self.format is not ExportFormat.JSON_LINES:
+            options.append("--unescape")
+        for name, kind in self._column_types().items():
+            if kind is not CellType.TEXT:
+                typed = f"{name}={kind}"
+                options += [f"--type={typed}"] if name.startswith("-") else ["--type", typed]
+        return options
+
+    def import_command(self, journal: str, path: str) -> str:
+        """Return the shell command that imports the file at `path` again."""
+        words = [PROGRAM, "records", "update-many", journal, path]
+        if not path.lower().endswith(f".{self.format.extension}"):
+            words += ["--format", self.format.extension]
+        return shlex.join([*words, *self.import_options()])
+
+
+def _type_of(value: object) -> CellType:
+    """Return the type that reads `value` back. Only JSON reads numbers of extreme sizes."""
+    if isinstance(value, str):
+        return CellType.DATE if _is_date(value) else CellType.TEXT
+    if isinstance(value, bool):
+        return CellType.BOOLEAN
+    if isinstance(value, int | float) and (value == 0 or 1e-99 < abs(value) < 1e99):
+        return CellType.INTEGER if isinstance(value, int) else CellType.NUMBER
+    return CellType.JSON
+
+
+def _is_date(text: str) -> bool:
+    if _DATE.fullmatch(text):
+        with suppress(ValueError):
+            date.fromisoformat(text)
+            return True
+    return False
