@@ -38,12 +38,13 @@ THE_WEB: Final = "the web"  # where a question to a web agent goes
 # without approval. For every other call, it is the owner's request.
 SPEECH: Final = "a voice note"
 _SOURCE: Final = re.compile(
-    r"files:/[^/]+|(?:mcp|peer|journal):[^/\s]+|client:[^/\s]+/[^/\s]+"
+    r"files:/[^/]+|(?:mcp|peer|journal|postgres):[^/\s]+|client:[^/\s]+/[^/\s]+"
     r"|attachment|history|location|memory"
 )
 _SCOPE: Final = re.compile(
     r"send [^/\s]+/[^/\s*]+(?: if documents)?|send self/[^/\s*]+ exactly sha256:[0-9a-f]{64}"
     r"|charge .+ by \S+|append(?: [A-Za-z0-9_.-]+)?"
+    r"|use postgres:[A-Za-z0-9_.-]+(?: to \*)?"
 )
 
 
@@ -161,7 +162,7 @@ def _expected_source(line: str) -> str:
     if line.lower().startswith(("http://", "https://")):
         return _expected_origin(line)
     forms = "files:/FOLDER, https://HOST, mcp:SERVER, peer:NAME, client:NODE/NAME, journal:NAME"
-    names = f"{MEMORY}, {LOCATION}, {ATTACHMENT} or {HISTORY}"
+    names = f"postgres:NAME, {MEMORY}, {LOCATION}, {ATTACHMENT} or {HISTORY}"
     return "" if _SOURCE.fullmatch(line) else f"{forms}, {names}"
 
 
@@ -177,7 +178,10 @@ def _expected_scope(line: str) -> str:
         except MalformedInput as malformed:
             return malformed.why
         return ""
-    forms = "METHOD https://HOST, call-tool SERVER/TOOL [to VALUE], send NODE/AGENT"
+    forms = (
+        "METHOD https://HOST, call-tool SERVER/TOOL [to VALUE], use postgres:NAME [to *], "
+        "send NODE/AGENT"
+    )
     return "" if _SCOPE.fullmatch(line) else f"{forms}, charge PAYEE by RAIL, or append [JOURNAL]"
 
 
