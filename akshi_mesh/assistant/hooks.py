@@ -1,4 +1,4 @@
-"""The assistant's part in the mesh's commands: `models add`, `restore` and `doctor`."""
+"""The assistant's part in the mesh's commands: `agents`, `models`, `restore` and `doctor`."""
 
 from __future__ import annotations
 
@@ -7,10 +7,54 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
+    from akshi_mesh.cli.agent_choices import Choices
+    from akshi_mesh.cli.groups import CommandGroup
     from akshi_mesh.cli.session import Session
     from akshi_mesh.context.home_hooks import CopiedNote
+    from akshi_mesh.features.agents.operations import InstalledAgent
     from akshi_mesh.process.home import Home
     from sync.storage.database import Database
+
+
+def register_agent_commands(app: CommandGroup) -> None:
+    from akshi_mesh.assistant.setup.web_command import web
+    from akshi_mesh.assistant.skills.command import skills
+    from akshi_mesh.cli.session import command
+
+    command(app, "web")(web)
+    command(app, "skills")(skills)
+
+
+def is_builtin(word: str, choices: Choices) -> bool:
+    from akshi_mesh.assistant.setup import builtin
+
+    return builtin.is_builtin(word, choices)
+
+
+def for_assistant(
+    word: str, choices: Choices, instructions: str | None, model: str | None, *, has_python: bool
+) -> Choices:
+    from akshi_mesh.assistant.setup import builtin
+
+    return builtin.for_assistant(word, choices, instructions, model, has_python)
+
+
+def write_builtin(session: Session, name: str, choices: Choices) -> InstalledAgent:
+    from akshi_mesh.assistant.setup import builtin
+
+    return builtin.write_builtin(session, name, choices)
+
+
+def hint_assistant(session: Session, name: str) -> None:
+    from akshi_mesh.assistant.setup import documents
+
+    documents.hint_assistant(session, name)
+
+
+def try_assistant(session: Session, model: str | None, *, yes: bool) -> None:
+    from akshi_mesh.assistant.everyday import command
+
+    command.try_assistant(session, model, yes=yes)
 
 
 def offer_budget(session: Session) -> None:

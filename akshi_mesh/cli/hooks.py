@@ -11,9 +11,14 @@ from functools import cache
 from importlib import import_module
 from typing import TYPE_CHECKING, Protocol
 
+from akshi_mesh.errors import UsageError
+
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
+    from akshi_mesh.cli.agent_choices import Choices
+    from akshi_mesh.cli.groups import CommandGroup
     from akshi_mesh.cli.session import Session
+    from akshi_mesh.features.agents.operations import InstalledAgent
     from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo
     from akshi_mesh.features.invite.operations import NewInvitation
     from akshi_mesh.process.home import Home
@@ -143,6 +148,32 @@ class AssistantCommandProvider(Protocol):
     def offer_budget(self, session: Session) -> None:
         """Ask for a budget for each assistant that has none, if its model is paid."""
 
+    def register_agent_commands(self, app: CommandGroup) -> None:
+        """Add `web` and `skills` to the `agents` group."""
+
+    def is_builtin(self, word: str, choices: Choices) -> bool:
+        """Return whether `word`, the argument of `agents add`, names a built-in agent."""
+
+    def for_assistant(
+        self,
+        word: str,
+        choices: Choices,
+        instructions: str | None,
+        model: str | None,
+        *,
+        has_python: bool,
+    ) -> Choices:
+        """Add the assistant's options to `choices`. Raises UsageError for any other agent."""
+
+    def write_builtin(self, session: Session, name: str, choices: Choices) -> InstalledAgent:
+        """Run `agents add` for the built-in agent `name`."""
+
+    def hint_assistant(self, session: Session, name: str) -> None:
+        """Print the command that lets the assistant ask `name`, if it is a documents agent."""
+
+    def try_assistant(self, session: Session, model: str | None, *, yes: bool) -> None:
+        """Run `models test --assistant`."""
+
 
 class CommandHooks:
     """The features that a command can use without importing them."""
@@ -169,3 +200,11 @@ def command_hooks() -> CommandHooks:
     hooks = CommandHooks()
     import_module("akshi_mesh.hook_providers").fill_commands(hooks)
     return hooks
+
+
+def require_assistant() -> AssistantCommandProvider:
+    """Return the assistant's provider, for an option that cannot work without it."""
+    assistant = command_hooks().assistant
+    if assistant is None:
+        raise UsageError("the built-in assistant is not installed on this node")
+    return assistant

@@ -1,5 +1,6 @@
 """The mesh works on nodes that cannot import the assistant's packages."""
 
+import subprocess
 import sys
 
 import pytest
@@ -49,6 +50,19 @@ def test_nodes_do_not_serve_the_assistants_operations(nodes):
     for node in nodes:
         assert node.type("status").code == 0
         assert node.type("channels", "list").code != 0
+
+
+def test_commands_for_agents_and_models_do_not_need_the_assistant(nodes):
+    _, server = nodes
+
+    def run(*words):
+        command = [sys.executable, "-c", PROGRAM, "--home", str(server.process.home.path), *words]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert "scribe" in run("agents", "list").stdout
+    assert "no such file" in run("agents", "add", "missing.py").stderr
+    assert "is not installed" in run("agents", "add", "assistant", "--python").stderr
+    assert "is not installed" in run("models", "test", "--assistant").stderr
 
 
 def test_task_from_peer_makes_a_host_call_and_completes(nodes):

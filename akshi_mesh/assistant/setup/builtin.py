@@ -14,12 +14,12 @@ from akshi_mesh.authoring.compiling import noting_compilation
 from akshi_mesh.authoring.project import needs_process
 from akshi_mesh.authoring.specs import spec_of
 from akshi_mesh.cli import output
+from akshi_mesh.cli.agent_choices import Choices
 from akshi_mesh.cli.arguments import given_text
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.commands.add import Choices
 from akshi_mesh.features.agents.commands.allow import (
     asked_budget,
     config_path,

@@ -7,7 +7,7 @@ from typing import Annotated
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.groups import CommandGroup
-from akshi_mesh.cli.hooks import command_hooks
+from akshi_mesh.cli.hooks import command_hooks, require_assistant
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import CommandFailed, OperatorError, UsageError
@@ -148,9 +148,7 @@ def check(
     Example: akshi-node models test anthropic
     """
     if assistant:
-        from akshi_mesh.assistant.everyday.command import try_assistant
-
-        try_assistant(session, name, yes=yes)
+        require_assistant().try_assistant(session, name, yes=yes)
     else:
         _show_tests(session, session.call(operations.check, name))
 

@@ -10,11 +10,10 @@ from typing import Annotated
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.api.readiness import lacks_of
-from akshi_mesh.assistant.setup.web_command import web as set_web
-from akshi_mesh.assistant.skills.command import skills as change_skills
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.groups import CommandGroup
+from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.in_flight import note_in_flight_calls
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
@@ -55,8 +54,8 @@ def register(app: CommandGroup) -> None:
     command(app, "add")(changes.add)
     command(app, "allow")(changes.allow_more)
     command(app, "labels")(show_labels)
-    command(app, "web")(set_web)
-    command(app, "skills")(change_skills)
+    if assistant := command_hooks().assistant:
+        assistant.register_agent_commands(app)
     command(app, "deny")(changes.deny)
     command(app, "pack")(changes.pack)
     command(app, "update")(changes.update)

@@ -8,7 +8,7 @@ import shutil
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, get_args, get_type_hints
 
@@ -29,6 +29,7 @@ from akshi_mesh.authoring.runner import install_code, require_jail, try_import
 from akshi_mesh.authoring.specs import COMPILED, Allowed
 from akshi_mesh.authoring.trial import USE_RUNNER, TriedProgram, try_agent, try_program
 from akshi_mesh.cli import output
+from akshi_mesh.cli.agent_choices import Choices
 from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.wasm_only import trial_minimum
 from akshi_mesh.config.edit import ConfigEdit
@@ -52,7 +53,7 @@ from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities import DECLARATIONS
 from sandbox.errors import InvalidAgent
-from sandbox.rules.defaults import Defaults, defaults_of
+from sandbox.rules.defaults import defaults_of
 from sandbox.runtimes.native.folder import ProgramFolder
 from sandbox.runtimes.native.program import files_outside
 from sandbox.runtimes.python.source import LIBRARIES, Source, read_source
@@ -80,32 +81,6 @@ _TARGETS: Final = {
     Capability.FILESYSTEM: "which directories",
     Capability.HTTP_FETCH: "which hosts",
 }
-
-
-@dataclass(frozen=True, slots=True)
-class Choices:
-    """The command-line options given to `agents add`."""
-
-    name: str
-    allow: Sequence[str] = ()
-    tier: int | None = None
-    a2a_port: int = 0
-    has_trial: bool = True
-    budget: str | None = None
-    inherits: bool = False
-    signer: str | None = None
-    takes_settings: bool = False
-    has_labels: bool = False
-    approval_s: int | None = None
-    instructions: str | None = None
-    model: str | None = None
-    has_python: bool = False
-    has_indexes: bool | None = None
-    resumes: bool = False
-    copy_files: Sequence[str] = ()
-    env_files: Sequence[str] = ()
-    accepts_recipe: bool = False
-    defaults: Defaults | None = None
 
 
 def write_agent(session: Session, source: Path, choices: Choices) -> InstalledAgent:

@@ -4,10 +4,12 @@ import sys
 import time
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 from akshi_mesh.api.options import budget_option
 from akshi_mesh.cli import output
+from akshi_mesh.cli.agent_choices import Choices
+from akshi_mesh.cli.hooks import command_hooks, require_assistant
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
@@ -20,9 +22,6 @@ from akshi_mesh.features.agents.commands.dev import (
 )
 from akshi_mesh.features.agents.commands.printing import ability_text, state_text
 from sandbox.rules.defaults import Defaults
-
-if TYPE_CHECKING:
-    from akshi_mesh.features.agents.commands.add import Choices
 
 DEPLOY_WAIT_S = 300
 TierOption = Annotated[
@@ -232,7 +231,6 @@ def add(
 
     Example: akshi-node agents add clerk.py --cap journal
     """
-    from akshi_mesh.features.agents.commands.add import Choices
     from akshi_mesh.features.agents.rights import read_budget
 
     session.require_home()
@@ -245,10 +243,10 @@ def add(
     is_coding = workspace is not None
     choices = replace(choices, defaults=defaults, has_labels=has_labels, approval_s=approval_s)
     if instructions is not None or python or (model is not None and not is_coding):
-        from akshi_mesh.assistant.setup.builtin import for_assistant
-
         is_other = signer is not None or command is not None or is_coding
-        choices = for_assistant("" if is_other else file, choices, instructions, model, python)
+        choices = require_assistant().for_assistant(
+            "" if is_other else file, choices, instructions, model, has_python=python
+        )
     choices = replace(choices, signer=signer, takes_settings=settings, has_indexes=indexes)
     choices = replace(choices, copy_files=copy_file or (), accepts_recipe=accept_recipe)
     choices = replace(choices, env_files=copy_env or ())
@@ -263,10 +261,9 @@ def add(
         done = _add_other(session, file, choices, command)
         missing = ""
     _print_added(session, done, notes_labels=interactive and labels is None, missing=missing)
-    if not session.as_json:
-        from akshi_mesh.assistant.setup.documents import hint_assistant
-
-        hint_assistant(session, done.name)
+    assistant = command_hooks().assistant
+    if assistant and not session.as_json:
+        assistant.hint_assistant(session, done.name)
 
 
 def _check_options(a2a_port: int | None, resume: bool | None, workspace: object) -> None:
@@ -278,7 +275,7 @@ def _check_options(a2a_port: int | None, resume: bool | None, workspace: object)
         )
 
 
-def _refuse_copy_env(choices: "Choices") -> None:
+def _refuse_copy_env(choices: Choices) -> None:
     if choices.env_files:
         raise UsageError(
             "--copy-env only applies to a native agent (--tier 2); a coding agent takes --copy-file"
@@ -286,7 +283,7 @@ def _refuse_copy_env(choices: "Choices") -> None:
 
 
 def _add_other(
-    session: Session, file: str, choices: "Choices", command: str | None
+    session: Session, file: str, choices: Choices, command: str | None
 ) -> operations.InstalledAgent:
     """Run `agents add` for anything but a coding agent: a package, built-in, file or project."""
     from akshi_mesh.features.agents.commands import packages
@@ -334,10 +331,9 @@ def _print_added(
 
 
 def _add_source(
-    session: Session, file: str, choices: "Choices", command: str | None
+    session: Session, file: str, choices: Choices, command: str | None
 ) -> operations.InstalledAgent:
     """Add a built-in agent, a file or a project."""
-    from akshi_mesh.assistant.setup.builtin import is_builtin, write_builtin
     from akshi_mesh.authoring.project import is_sdk_agent, needs_process, recognise
     from akshi_mesh.config.load import placed
     from akshi_mesh.features.agents import recipes
@@ -349,9 +345,10 @@ def _add_source(
     from akshi_mesh.features.agents.commands.library_advice import LibraryAdvice
     from akshi_mesh.features.agents.commands.reloading import refuse_other_tier
 
-    if command is None and is_builtin(file, choices):
+    assistant = command_hooks().assistant
+    if assistant and command is None and assistant.is_builtin(file, choices):
         _refuse_copy_env(choices)
-        return write_builtin(session, file, choices)
+        return assistant.write_builtin(session, file, choices)
     source = Path(placed(str(Path(file)), base=Path.cwd()))
     is_recipe_file = command is None and recipes.is_file_name(file)
     if is_recipe_file or (file in recipes.names() and not source.exists()):
@@ -442,7 +439,6 @@ def update(
     Example: akshi-node agents update clerk.akshi
     """
     from akshi_mesh.features.agents.commands import packages, versions
-    from akshi_mesh.features.agents.commands.add import Choices
 
     if not words:
         raise UsageError("specify a package file", hint="akshi-node agents update FILE")

@@ -15,13 +15,14 @@ import click
 
 from akshi_mesh.authoring.coding_trial import refuse_without_jail, try_coding_agent
 from akshi_mesh.cli import output
+from akshi_mesh.cli.agent_choices import Choices
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.builtin import is_followed_model
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.load import placed
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.agents import operations, recipes
-from akshi_mesh.features.agents.commands.add import Choices, warn_of_outside_files, write_allowed
+from akshi_mesh.features.agents.commands.add import warn_of_outside_files, write_allowed
 from akshi_mesh.features.agents.commands.allow import asked_budget, config_path
 from akshi_mesh.features.agents.operations import InstalledAgent, NativeStart
 from akshi_mesh.features.agents.recipes import CodingRecipe

@@ -17,11 +17,12 @@ from akshi_mesh.authoring.compiling import noting_compilation
 from akshi_mesh.authoring.environments.store import CodeStore
 from akshi_mesh.authoring.runner import require_jail
 from akshi_mesh.cli import output
+from akshi_mesh.cli.agent_choices import Choices
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.commands.add import Choices, asked_rights, note_unallowed
+from akshi_mesh.features.agents.commands.add import asked_rights, note_unallowed
 from akshi_mesh.features.agents.commands.allow import config_path, note_missing_model
 from akshi_mesh.features.agents.commands.library_advice import COST
 from akshi_mesh.features.agents.operations import AgentWishes, InstalledAgent, PackagePreview

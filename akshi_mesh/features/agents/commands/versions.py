@@ -7,9 +7,9 @@ import click
 
 from akshi_mesh.authoring.compiling import noting_compilation
 from akshi_mesh.cli import output
+from akshi_mesh.cli.agent_choices import Choices
 from akshi_mesh.cli.session import Session
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.commands.add import Choices
 from akshi_mesh.features.agents.commands.packages import accept_tier, describe, note_missing
 from akshi_mesh.features.agents.operations import PackagePreview
 from akshi_mesh.features.agents.rights import from_here

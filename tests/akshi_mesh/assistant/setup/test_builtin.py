@@ -9,9 +9,9 @@ from types import SimpleNamespace
 import pytest
 
 from akshi_mesh.assistant.setup.builtin import is_builtin
+from akshi_mesh.cli.agent_choices import Choices
 from akshi_mesh.config.load import load_config
 from akshi_mesh.features.agents.cid import file_cid
-from akshi_mesh.features.agents.commands.add import Choices
 from akshi_mesh.features.agents.service import module_problem
 from akshi_mesh.program.main import main
 from sandbox.runtimes.python.source import agent_source
