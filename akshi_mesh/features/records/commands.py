@@ -25,6 +25,7 @@ from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.display import field_cells, patch_row, record_row, shown_name
 from akshi_mesh.features.records.erase_command import erase
+from akshi_mesh.features.records.export_command import export
 from akshi_mesh.features.records.find_command import find
 from akshi_mesh.features.records.inputs import (
     parse_fields,
@@ -73,6 +74,7 @@ def register(app: CommandGroup) -> None:
     command(app, "watch")(watch)
     command(app, "update")(update)
     command(app, "update-many")(update_many)
+    command(app, "export")(export)
     command(app, "delete")(delete)
     command(app, "erase")(erase)
 
