@@ -45,7 +45,7 @@ def answer(task):
 @pytest.fixture(scope="module")
 def node():
     with world.directory() as folder:
-        node = world.node(folder, "node")
+        node = world.node(folder, "node", "[clients]\nport = 0\n")
         with world.running(node):
             yield node
 

@@ -167,7 +167,9 @@ async def test_missing_file_shows_its_progress_until_it_arrives(tmp_path, monkey
         assert "not on this node yet" in page.text
         await until(lambda: van.node.files.fetched_bytes(JOURNAL, place, 0) == 1 << 20)
         assert "1.05 MB of 3 MB" in (await browser.ask(url, x_akshi_live="1")).text
-        assert "1 file to fetch (1.95 MB left)" in (await browser.ask("/peers")).text
+        with trio.fail_after(60):  # a link counts the bytes only after they are written
+            while "1 file to fetch (1.95 MB left)" not in (await browser.ask("/peers")).text:
+                await trio.lowlevel.checkpoint()
         resume.set()
         await until(lambda: van.has(place))
         arrived = await browser.ask(url, x_akshi_live="1")
