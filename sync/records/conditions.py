@@ -10,17 +10,20 @@ import operator
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any, Final, NamedTuple, Self
 
 from sync.errors import JournalError
 from sync.journal.content import canonical_json
-from sync.records.order import NULL, fold, order_key
+from sync.records.order import KEY_CHARS, NULL, fold, order_key
 from sync.records.patch import FieldValue, is_field_name
 
 CONDITIONS_MAX: Final = 32  # each is tested on every candidate
 OPERANDS_MAX: Final = 1_000  # values in all `in` conditions of a query; each is an index lookup
 QUERY_CHARS_MAX: Final = 256 << 10  # of a query's JSON, which is folded on the event loop
 DEFAULT_BYTES_MAX: Final = 512  # of JSON; it is folded and indexed for each record that lacks it
+CACHED_KEYS: Final = 1_024  # at most 2 MB for each query
+_NUMBERS: Final = (int, float)
 RANGES: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 OPERATORS: Final = ("==", *RANGES, "in", "prefix", "has")
 
@@ -104,7 +107,8 @@ class Query:
                 f"could not run a query of {len(text):,} characters",
                 hint=f"keep its values below {QUERY_CHARS_MAX:,} characters in all",
             )
-        tests = tuple(FieldCondition(*triple, _test_of(*triple[1:])) for triple in triples)
+        key_of = _cached_order_key()
+        tests = tuple(FieldCondition(*triple, _test_of(*triple[1:], key_of)) for triple in triples)
         digest = hashlib.sha256(text.encode()).hexdigest()[:16]
         return cls(journal, tests, field, is_descending, checked, keeps_null, digest)
 
@@ -205,13 +209,27 @@ def _checked_triple(condition: object) -> tuple[str, str, Any]:
     return field, name, operand
 
 
-def _test_of(name: str, operand: Any) -> Callable[[Any], bool]:
+def _cached_order_key() -> Callable[[Any], bytes]:
+    """Return `order_key` with a cache for one query, so that it keeps no value for longer.
+
+    Both bounds of a range need the key of the same value, and dates and amounts often repeat.
+    """
+    cached = lru_cache(CACHED_KEYS, typed=True)(order_key)
+
+    def key_of(value: Any) -> bytes:
+        is_small = len(value) <= KEY_CHARS if isinstance(value, str) else type(value) in _NUMBERS
+        return cached(value) if is_small else order_key(value)
+
+    return key_of
+
+
+def _test_of(name: str, operand: Any, key_of: Callable[[Any], bytes]) -> Callable[[Any], bool]:
     if name in RANGES:
         compare = RANGES[name]
         bound = order_key(operand)
 
         def is_in_range(value: Any) -> bool:
-            key = order_key(value)
+            key = key_of(value)
             return key[0] == bound[0] and compare(key, bound)
 
         return is_in_range

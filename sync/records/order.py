@@ -10,7 +10,7 @@ decide ranges and the order, but not equality.
 
 import re
 import unicodedata
-from datetime import datetime
+from datetime import date
 from decimal import Decimal
 from typing import Final
 
@@ -28,10 +28,11 @@ CONTAINER: Final = b"\x06"
 # An exponent needs its sign, as Python's `Decimal` writes it, so that "12e45" stays an identifier.
 _DECIMAL: Final = re.compile(r"-?[0-9]+(?:\.[0-9]+)?(?:[eE][+-][0-9]{1,4})?")
 _INSTANT: Final = re.compile(
-    r"([0-9]{4})-([0-9]{2})-([0-9]{2})"
-    r"(?:[T ]([0-9]{2}):([0-9]{2})(?::([0-9]{2})(?:\.([0-9]{1,9}))?)?"
+    r"[0-9]{4}-[0-9]{2}-[0-9]{2}"
+    r"(?:[T ]([01][0-9]|2[0-3]):([0-5][0-9])(?::([0-5][0-9])(?:\.([0-9]{1,9}))?)?"
     r"(?:Z|([+-])([01][0-9]|2[0-3]):?([0-5][0-9]))?)?"
 )
+_DATE_CHARS: Final = len("2030-01-31")
 _EXPONENT_BIAS: Final = 1 << 15
 _INVERTED: Final = bytes(range(255, -1, -1))
 # Other combining marks are vowels or change a consonant, as in Hindi and Japanese, so they stay.
@@ -45,6 +46,8 @@ def order_key(value: object) -> bytes:
     >>> sorted(["Zed", 25, "Émile", "9.50", None, "2030-01-31"], key=order_key)
     [None, '9.50', 25, '2030-01-31', 'Émile', 'Zed']
     """
+    if isinstance(value, str) and (instant := _instant_key(value)):
+        return instant
     if value is None:
         return NULL
     if isinstance(value, bool):
@@ -52,7 +55,7 @@ def order_key(value: object) -> bytes:
     if (number := number_of(value)) is not None:
         return NUMBER + _number_bytes(number)
     if isinstance(value, str):
-        return _instant_key(value) or text_key(value)
+        return text_key(value)
     return CONTAINER + canonical_json(value)[:KEY_CHARS].encode()
 
 
@@ -91,16 +94,18 @@ def _number_bytes(number: Decimal) -> bytes:
 
 
 def _instant_key(text: str) -> bytes | None:
+    """Encode the seconds in UTC and the nanoseconds. A scan calls this for every record."""
     match = _INSTANT.fullmatch(text)
     if match is None:
         return None
-    *parts, fraction, sign, offset_hours, offset_minutes = match.groups("0")
-    year, month, day, hour, minute, second = map(int, parts)
     try:
-        days = datetime(year, month, day, hour, minute, second).toordinal()
+        utc_s = 86_400 * date.fromisoformat(text[:_DATE_CHARS]).toordinal()
     except ValueError:
         return None
+    if len(text) == _DATE_CHARS:
+        return INSTANT + (utc_s << 32).to_bytes(9)
+    hour, minute, second, fraction, sign, offset_hours, offset_minutes = match.groups("0")
+    utc_s += 3_600 * int(hour) + 60 * int(minute) + int(second)
     offset_s = 3_600 * int(offset_hours) + 60 * int(offset_minutes)
-    utc_s = 86_400 * days + 3_600 * hour + 60 * minute + second
     utc_s += offset_s if sign == "-" else -offset_s
     return INSTANT + utc_s.to_bytes(5) + int(fraction.ljust(9, "0")).to_bytes(4)

@@ -10,7 +10,7 @@ from itertools import pairwise
 
 from sync.errors import JournalError
 from sync.records.conditions import OPERATORS, Query
-from sync.records.order import order_key
+from sync.records.order import order_key, text_key
 from tests.vectors.load import vectors
 
 
@@ -61,3 +61,9 @@ def test_any_condition_or_cursor_is_accepted_or_refused():
         with suppress(JournalError):
             query.parse_cursor(cursor[: draw.choice([None, None, 9])] + draw.choice(["", "", "é"]))
     assert accepted
+
+
+def test_impossible_dates_and_times_sort_as_text():
+    times = (f"2030-01-01T{time}" for time in ("24:00", "23:60", "23:59:60"))
+    for text in ("2030-02-30", "0000-01-01", "2030-13-01T10:00", "2030-W01-1", *times):
+        assert order_key(text) == text_key(text)
