@@ -4,7 +4,8 @@ Both systems get the same items, of ten fields. A page has 50 of the items that 
 of two years. They are sorted by that date, which is CouchDB's best case, or else by their price.
 Our side uses the Python client, and CouchDB's a bare HTTP connection.
 
-A write does not touch an index; the next query does. So the cost of updates includes that query.
+A write does not touch an index; the next query does. So the cost of updates includes that query,
+and the work that it leaves to the background.
 """
 
 import json
@@ -16,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from akshi_mesh.features.records import operations
 from bench.figure import NO_GOAL, Promise, median_of
-from bench.local_node import temporary_directory, tree_cpu_s
+from bench.local_node import temporary_directory
 from bench.node_commands import pid_of
 from bench.peers.programs import conda_program, idle_cpu_s, run_isolated
 from bench.peers.with_mango import MONTHS, PAGE, PAGES
@@ -145,7 +146,7 @@ def _updates(count: int) -> tuple[_UpdateCosts, _UpdateCosts]:
             before_s = idle_cpu_s([pid_of(node)])
             records.update_many(changes, atomic=False)
             read()
-            costs.append(_UpdateCosts(tree_cpu_s(pid_of(node)) - before_s))
+            costs.append(_UpdateCosts(idle_cpu_s([pid_of(node)]) - before_s))
     return costs[0], costs[1]
 
 

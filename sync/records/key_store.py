@@ -68,27 +68,38 @@ class KeyStore:
         by_digest = {digest: StoredIndex(*columns) for digest, *columns in rows}
         return {index: by_digest[index.digest] for index in indexes if index.digest in by_digest}
 
-    def advance(
+    def prepare(
         self, indexes: Sequence[FieldIndex], now_ms: int, room_bytes: Callable[[], float]
-    ) -> Steps[None]:
-        """Create `indexes` if the journal may have them, and give them the present records.
+    ) -> int:
+        """Create `indexes` if the journal may have them, and return how many changes they lack.
 
         `room_bytes` returns the disk's free space beyond its reserve. All indexes of the node grow
         only while they are smaller than that, so they take at most half of the space.
         """
-        sql = "SELECT max(change) FROM journal_records WHERE journal = ?"
-        target = self._db.value(sql, (self._journal,))  # a busy writer must not delay the end
-        if not (target and indexes):
-            return
+        last_change = self._last_change()
+        if not (last_change and indexes):
+            return 0
         self._note_use(indexes, now_ms)
         if not self._has_room(room_bytes) or not self._create(indexes, now_ms):
-            return
-        while len(stored := self.stored(indexes)) == len(indexes):
+            return 0
+        return last_change - min(row.followed for row in self.stored(indexes).values())
+
+    def advance(
+        self, indexes: Sequence[FieldIndex], room_bytes: Callable[[], float]
+    ) -> Steps[None]:
+        """Give `indexes` the present records, for as long as they all exist and have room."""
+        target = self._last_change()  # a busy writer must not delay the end
+        while indexes and self._has_room(room_bytes):
+            stored = self.stored(indexes)
+            if len(stored) < len(indexes):
+                return
             if not (self._renew_outdated(stored) or self._follow(stored, target)):
                 return
             yield
-            if not self._has_room(room_bytes):
-                return
+
+    def _last_change(self) -> int:
+        sql = "SELECT max(change) FROM journal_records WHERE journal = ?"
+        return self._db.value(sql, (self._journal,)) or 0
 
     def _has_room(self, room_bytes: Callable[[], float]) -> bool:
         sql = "SELECT total(size_bytes) FROM journal_record_indexes"

@@ -1,12 +1,17 @@
-"""Delete the indexes that queries no longer need, and keep a connection open for the next query."""
+"""Do the work that queries leave behind, and keep a connection open for the next query.
 
-from collections.abc import Callable
-from contextlib import suppress
+That work is to build the indexes for which a query did not wait, and to delete unused ones.
+"""
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Hashable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn, TypeVar
 
 import trio
 
+from akshi_mesh.api.errors import Denied
 from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable
 from sync.storage.database import Database
@@ -16,6 +21,14 @@ if TYPE_CHECKING:
 
 AnswerT = TypeVar("AnswerT")
 SWEEP_S: Final = 3_600.0
+BUILD_DELAY_S: Final = 0.05  # lets the query's answer leave before the build competes for the loop
+
+
+class IndexBuild(NamedTuple):
+    """Running `advance` brings the indexes that `names` identify up to date."""
+
+    names: frozenset[Hashable]
+    advance: Callable[[], Awaitable[None]]
 
 
 @dataclass(eq=False, repr=False)
@@ -26,6 +39,31 @@ class QueryUpkeep:
     _wake: Signal = field(default_factory=Signal, init=False)
     _spare: Database | None = field(default=None, init=False)
     _is_running: bool = field(default=False, init=False)
+    # No index is in two builds, so the limit on indexes also limits this queue.
+    _builds: deque[IndexBuild] = field(default_factory=deque, init=False)
+    _postponed: set[Hashable] = field(default_factory=set, init=False)  # until their build ends
+
+    def may_postpone(self, build: IndexBuild) -> bool:
+        return self._is_running and self._postponed.isdisjoint(build.names)
+
+    @contextmanager
+    def postponing(self, build: IndexBuild) -> Iterator[None]:
+        """Run `build` in the background after the block, even if that fails or is cancelled."""
+        self._postponed |= build.names
+        try:
+            yield
+        finally:
+            self._builds.append(build)
+            self._wake.notify()
+
+    async def _run_next_build(self) -> None:
+        build = self._builds.popleft()
+        try:
+            await trio.sleep(BUILD_DELAY_S)
+            self.drop_obsolete()  # otherwise the build would store keys with a new secret
+            await build.advance()
+        finally:
+            self._postponed -= build.names
 
     def drop_obsolete(self) -> None:
         """Take the unused indexes out of use, and those that were built with other secrets."""
@@ -102,6 +140,11 @@ class QueryUpkeep:
                 wake = self._wake.watch()
                 with suppress(StorageUnavailable):  # the next sweep continues
                     await self.sweep()
+                if self._builds:
+                    # After a failure, the next query of these indexes continues.
+                    with suppress(StorageUnavailable, Denied):
+                        await self._run_next_build()
+                    continue
                 with trio.move_on_after(SWEEP_S):
                     await wake.wait()
                 self._close_spare()  # which frees its page cache

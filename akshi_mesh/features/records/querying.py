@@ -1,19 +1,35 @@
-"""Serve `find`, `count` and `sum`, as their reader is shown the records."""
+"""Serve `find`, `count` and `sum`, as their reader is shown the records.
+
+A query has three stages:
+
+1. On the event loop, in short turns, it merges the patches that have arrived.
+2. Likewise, it creates its indexes and brings them up to date (`sync/records/key_store.py`).
+3. In a thread, it reads its answer from a snapshot of the database (`sync/records/planner.py`).
+
+The planner scans the records that the indexes lack, so stage 2 affects only the speed. Scanning a
+record is several times faster than indexing it. So if the indexes are far behind, as after an
+import, the query scans, and they catch up in the background afterwards. A second query that needs
+them meanwhile waits for them, because repeated scans would cost more than the build.
+
+A snapshot still has the records that are erased while the thread reads it. The journal counts its
+removals, and a query starts again if that count has changed, so no answer has an erased value.
+"""
 
 import json
 import math
 import shutil
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 from akshi_mesh.api.notices import with_notices
 from akshi_mesh.features.files.folder import FREE_BYTES_MIN
 from akshi_mesh.features.journal.operations import Note
 from akshi_mesh.features.records.notes import read_notes
 from akshi_mesh.features.records.operations import FoundPage, RecordCount, RecordInfo, RecordSum
+from akshi_mesh.features.records.query_upkeep import IndexBuild
 from akshi_mesh.features.records.reading import PAGE_BYTES_MAX
 from sync.errors import StorageUnavailable
 from sync.journal.redaction import Redaction
@@ -30,6 +46,9 @@ if TYPE_CHECKING:
     from akshi_mesh.features.records.service import RecordService
 
 AnswerT = TypeVar("AnswerT")
+BACKLOG_MAX: Final = (
+    1_000  # changes that a query indexes before it answers, about 30 ms for a field
+)
 
 
 class FoundRecords(NamedTuple):
@@ -133,27 +152,35 @@ class RecordQueries:
             position = await self._reader.refresh(index)
             removals = index.removals()
             if is_running:
-                await self._advance(query, redaction, indexes)
-                answer, unknown = await self.records.upkeep.in_snapshot(ask)
+                with await self._update_indexes(query, redaction, indexes):
+                    answer, unknown = await self.records.upkeep.in_snapshot(ask)
             else:  # no other connection sees a stopped node's temporary tables
                 answer, unknown = ask(self._journals.database)
             await self._reader.flushed()
         return answer, str(position), notes + read_notes(self.records, query.journal) + unknown
 
-    async def _advance(
+    async def _update_indexes(
         self, query: Query, redaction: Redaction, indexes: Sequence[FieldIndex]
-    ) -> None:
-        """Create `indexes` and bring them up to date, as far as the limits and the disk allow."""
+    ) -> AbstractContextManager[None]:
+        """Create `indexes`, and advance them now or after the returned context has ended."""
         database = self._journals.database
         upkeep = self.records.upkeep
         store = KeyStore(database, query.journal, redaction)
         room_bytes = partial(_room_bytes, database)
+        build = IndexBuild(
+            frozenset((query.journal, redaction, index.digest) for index in indexes),
+            lambda: self.records.drive(query.journal, store.advance(indexes, room_bytes)),
+        )
         with suppress(StorageUnavailable):  # the planner scans what the indexes lack
             if len(store.stored(indexes)) < len(indexes):  # as it is after the secrets changed
                 upkeep.drop_obsolete()
-            steps = store.advance(indexes, self._journals.clock().wall_ms, room_bytes)
-            await self.records.drive(query.journal, steps)
-        upkeep.wake_if_dropped()
+            with database.transaction():
+                backlog = store.prepare(indexes, self._journals.clock().wall_ms, room_bytes)
+            upkeep.wake_if_dropped()
+            if backlog > BACKLOG_MAX and upkeep.may_postpone(build):
+                return upkeep.postponing(build)
+            await build.advance()
+        return nullcontext()
 
     def _info(self, journal: str, record: _Loaded, overlay: Overlay) -> RecordInfo:
         record_id = record.match.id

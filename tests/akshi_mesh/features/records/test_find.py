@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from akshi_mesh.api.operation import OWNER
-from akshi_mesh.features.records import operations, querying, service
+from akshi_mesh.features.records import operations, query_upkeep, querying, service
 from sync.errors import JournalError, RecordRefused
 from sync.journal.redaction import NO_REDACTION
 from sync.records import key_store, keys, planner
@@ -135,12 +135,17 @@ def use_indexes(monkeypatch, draw, how):
         monkeypatch.setattr(querying, "_room_bytes", lambda _: 0)
     elif how == "partial":  # the disk fills up at any step
         monkeypatch.setattr(querying, "_room_bytes", lambda _: draw.choice([0, 1e9]))
+    elif how == "postponed":  # the builds run between the steps of later writes and queries
+        monkeypatch.setattr(querying, "BACKLOG_MAX", 0)
+        monkeypatch.setattr(query_upkeep, "BUILD_DELAY_S", 0)
+        monkeypatch.setattr(service, "TURN_S", 0)
 
 
 @pytest.mark.parametrize(
-    ("seed", "how"), list(enumerate(["scanning", "starting", "walking", "partial"]))
+    ("seed", "how"), list(enumerate(["scanning", "starting", "walking", "partial", "postponed"]))
 )
-async def test_queries_agree_with_plain_python(desk, monkeypatch, seed, how):
+async def test_queries_agree_with_plain_python(desk, monkeypatch, nursery, seed, how):
+    await nursery.start(desk.records.upkeep.run)
     draw = random.Random(seed)
     use_indexes(monkeypatch, draw, how)
     set_secrets(desk.journals, SECRET)

@@ -5,9 +5,11 @@ from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
+import trio
+import trio.testing
 
-from akshi_mesh.api.errors import NotFound
-from akshi_mesh.features.records import operations, querying
+from akshi_mesh.api.errors import Denied, NotFound
+from akshi_mesh.features.records import operations, query_upkeep, querying
 from akshi_mesh.features.records.task_queries import TaskQuery
 from sync.errors import StoreFull
 from sync.record_tables import discard_index
@@ -60,6 +62,80 @@ async def test_queries_parse_only_their_matches(desk, monkeypatch, few_keys):
     assert len(parsed) == 3
     assert (await desk.sum_("n", [["odd", "==", 1], ["tags", "has", "t7"]]))["sum"] == 628
     assert len(parsed) == 3 + 4
+
+
+def count_keys(desk):
+    return desk.database.value("SELECT count(*) FROM journal_record_keys")
+
+
+@pytest.fixture
+async def backlog(desk, monkeypatch, nursery, mock_clock):
+    """Give the journal more records than a query waits for, and run the background work."""
+    monkeypatch.setattr(querying, "BACKLOG_MAX", 10)
+    await fill(desk, 11)
+    await nursery.start(desk.records.upkeep.run)
+
+    async def let_it_build():
+        for _ in range(3):
+            await trio.testing.wait_all_tasks_blocked()
+            mock_clock.jump(query_upkeep.BUILD_DELAY_S)
+        await trio.testing.wait_all_tasks_blocked()
+
+    return let_it_build
+
+
+async def test_first_query_scans_and_its_index_is_built_afterwards(desk, backlog, mock_clock):
+    page = await desk.find([["n", ">", 3]], order_by="-n", limit=2)
+    assert [record["id"] for record in page["records"]] == ["r10", "r9"]
+    assert count_keys(desk) == 0
+    await backlog()
+    assert count_keys(desk) == 11
+    await desk.update_many([{"id": f"s{n}", "fields": {"n": 9}} for n in range(11)])
+    assert (await desk.count([["n", "==", 9]]))["count"] == 12
+    assert count_keys(desk) == 11, "a later backlog is postponed too"
+    await backlog()
+    assert count_keys(desk) == 22
+
+
+async def test_second_query_builds_the_index_instead_of_scanning_again(desk, backlog, mock_clock):
+    for keys in 0, 11:
+        assert (await desk.count([["n", ">", 3]]))["count"] == 7
+        assert count_keys(desk) == keys
+
+
+async def test_query_waits_for_a_short_backlog(desk, backlog, mock_clock, monkeypatch):
+    monkeypatch.setattr(querying, "BACKLOG_MAX", 11)
+    await desk.count([["n", ">", 3]])
+    assert count_keys(desk) == 11
+
+
+async def test_index_is_built_although_its_query_failed(desk, backlog, mock_clock, monkeypatch):
+    monkeypatch.setattr(desk.records.upkeep, "in_snapshot", Mock(side_effect=TimeoutError))
+    with pytest.raises(TimeoutError):
+        await desk.count([["n", ">", 3]])
+    await backlog()
+    assert count_keys(desk) == 11
+
+
+async def test_postponed_build_stores_no_key_once_a_value_is_a_secret(desk, backlog, mock_clock):
+    await desk.update("r", {"n": SECRET})
+    await desk.count([["n", ">", 3]])
+    set_secrets(desk.journals, SECRET)
+    await backlog()
+    assert SECRET.lower() not in index_bytes(desk)
+    assert count_indexes(desk) == 0
+
+
+@pytest.mark.parametrize("error", [StoreFull("node.db", "the disk is full"), Denied("keep")])
+async def test_failed_build_does_not_stop_the_node(desk, backlog, mock_clock, monkeypatch, error):
+    await desk.count([["n", ">", 3]])
+    with monkeypatch.context() as patch:
+        patch.setattr(key_store.KeyStore, "_write", write := Mock(side_effect=error))
+        await backlog()
+    assert write.called
+    assert (await desk.count([["n", ">", 3]]))["count"] == 7
+    await backlog()
+    assert count_keys(desk) == 11
 
 
 async def test_repeated_query_writes_nothing(desk):
