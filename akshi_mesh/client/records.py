@@ -187,8 +187,8 @@ class AsyncRecords(Generic[T]):
             InvalidRecord: A condition is malformed, or does not fit the class. A stored record that
                 does not fit is skipped with a warning.
         """
-        if limit < 1:
-            raise UsageError(f"invalid limit {limit}: a page needs at least one record")
+        if not isinstance(limit, int) or limit < 1:
+            raise UsageError(f"invalid limit {limit!r}: expected the size of a page, at least 1")
         with _converting(f"could not query {self.journal!r}"):
             query = TypedQuery(self._codec, conditions)
             options = {"order_by": query.sorted_by(order_by), **query.options()}

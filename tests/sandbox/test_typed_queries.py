@@ -261,6 +261,15 @@ def test_malformed_condition_is_refused(akshi, conditions, problem):
         akshi.records("parts", Part).find(*conditions)
 
 
+@pytest.mark.parametrize(
+    ("options", "problem"),
+    [({"limit": None}, "invalid limit None"), ({"order_by": ["kg", "added"]}, "one field")],
+)
+def test_page_without_a_size_or_with_several_orders_is_refused(akshi, options, problem):
+    with pytest.raises(ValueError, match=problem):
+        akshi.records("parts", Part).find(**options)
+
+
 def test_operation_is_refused_anywhere_but_at_the_top_of_a_mapping(akshi):
     @dataclass
     class Item:

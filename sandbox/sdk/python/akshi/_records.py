@@ -137,8 +137,8 @@ class Records(Generic[T]):
             limit: The size of the page. Only the last page is shorter.
             after: The `after` of the previous page of the same query.
         """
-        if limit < 1:
-            raise ValueError(f"invalid limit {limit}: a page needs at least one record")
+        if not isinstance(limit, int) or limit < 1:
+            raise ValueError(f"invalid limit {limit!r}: expected the size of a page, at least 1")
         query = TypedQuery(self._codec, conditions)
         request = {"conditions": query.conditions, "order_by": query.sorted_by(order_by)}
         request |= query.options()

@@ -42,6 +42,8 @@ class TypedQuery:
 
     def sorted_by(self, order_by: str) -> str:
         """Return `order_by` with the stored name of its field."""
+        if not isinstance(order_by, str):
+            raise Mismatch(("order_by", 'expected the name of one field, such as "-price"'))
         stored = self._codec.stored_name(order_by)
         if stored:
             self._use(stored.removeprefix("-"))
