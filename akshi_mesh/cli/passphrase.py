@@ -106,6 +106,36 @@ def ask_value(name: str) -> str:
         raise UsageError("the value must be one line of printable ASCII") from None
 
 
+def ask_credential(prompt: str, *, is_hidden: bool = True) -> str:
+    """Return one line from the terminal or stdin, which the caller verifies by logging in.
+
+    Raises:
+        UsageError: there is no such line; the message does not repeat any part of the input.
+    """
+    if sys.stdin.isatty():
+        line, *others = read_paste(f"{prompt}: ", is_hidden=is_hidden)
+        if others:
+            raise UsageError(f"the pasted text has {len(others) + 1} lines; expected one")
+    else:
+        line = sys.stdin.buffer.readline(_BYTES_MAX + 3).decode("latin-1").rstrip("\r\n")
+    if not line:
+        raise UsageError(f"no {prompt} was given", hint="type it, or pipe it to standard input")
+    if not (line.isascii() and line.isprintable()):
+        raise UsageError(f"the {prompt} must be one line of printable ASCII")
+    return line
+
+
+def note_if_short(name: str, password: str) -> None:
+    """Warn if the database password that was stored as the secret `name` is too short to redact."""
+    from sandbox.rules.secrets import VALUE_BYTES_MIN, is_scanned_for
+
+    if not is_scanned_for(password):
+        output.note(
+            f"{name} has fewer than {VALUE_BYTES_MIN} characters, so the node will not redact it "
+            "from logs, files or responses; use a long, random password"
+        )
+
+
 def _typed_line(prompt: str) -> str:
     line, *others = read_paste(prompt, is_hidden=True)
     if others:  # A line break could have replaced a space or not, so the lines cannot be joined.

@@ -76,6 +76,8 @@ _HEADER = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")  # RFC 9110 §5.6.2
 _FORMAT = re.compile(r"[\x21-\x7e]([\x20-\x7e]*[\x21-\x7e])?")
 # The prefix for the node's own users of secrets. Agent names cannot contain a colon.
 OF_NODE: Final = "node:"
+# The passwords of databases are bound to endpoints below this URL, which no request can reach.
+DATABASE_PLACES: Final = "https://postgres.invalid/"
 # Environment variable names that indicate a credential. Length alone is not enough: treating a path
 # or URL as a secret would block every request that contains it.
 CREDENTIAL_NAME: Final = re.compile(
@@ -589,19 +591,30 @@ class Injection:
     value: str = field(repr=False)
 
 
-def check_value(name: str, value: str) -> None:
+def check_value(name: str, value: str, bindings: Sequence[SecretBinding] = ()) -> None:
     """Raise `MalformedInput` unless `value` is usable as the secret `name`.
 
     It must fit in an HTTP header, and be long enough that leak detection does not match it by
     chance. The error message never contains any part of the value.
+
+    A value may be shorter if all its `bindings` are for databases. The node then sends it only in a
+    login, whose responses no agent sees, so it is never scanned for.
     """
-    if not VALUE_BYTES_MIN <= len(value) <= VALUE_BYTES_MAX:
-        why = f"expected a value of {VALUE_BYTES_MIN} to {VALUE_BYTES_MAX} characters"
+    places = [binding.place for binding in bindings]
+    is_login = bool(places) and all(place.startswith(DATABASE_PLACES) for place in places)
+    shortest = 1 if is_login else VALUE_BYTES_MIN
+    if not shortest <= len(value) <= VALUE_BYTES_MAX:
+        why = f"expected a value of {shortest} to {VALUE_BYTES_MAX} characters"
         raise MalformedInput(f"{why}, not {len(value)}", what="secret", text=name)
     if not _VALUE.fullmatch(value):
         raise MalformedInput(
             "the value must be one line of printable ASCII", what="secret", text=name
         )
+
+
+def is_scanned_for(value: str) -> bool:
+    """Return whether a secret is long enough to redact: "shop" would also match in "Workshop"."""
+    return len(value) >= VALUE_BYTES_MIN
 
 
 def chosen(

@@ -6,7 +6,7 @@ import pytest
 
 from identity.errors import Malformed
 from identity.keys import Did
-from identity.trust import Capability, CapRight, Fleet, Scope, TagLine, Trusted, TrustStore
+from identity.trust import Capability, CapRight, Fleet, Scope, TagLine, TrustStore
 
 ANN = Did.parse("did:key:z6MkehRgf7yJbgaGfYsdoAsKdBPE3dj2CYhowQdcjqSJgvVd").public_key
 
@@ -50,7 +50,7 @@ def version_of(store):
 
 
 def test_trust_file_has_version_9_only_while_an_entry_names_a_database():
-    store = TrustStore().with_entry(Trusted(ANN, scope=scope("journal:notes", "postgres:stock")))
+    store = TrustStore().add(ANN, caps=scope("journal:notes", "postgres:stock").caps)
 
     assert version_of(store) == 9
     assert version_of(store.without_cap(ANN, CapRight.parse("postgres:stock"))) == 7

@@ -12,6 +12,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.parameters import Argument, Option
+from akshi_mesh.cli.passphrase import ask_value, note_if_short
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.secrets import operations
@@ -74,10 +75,11 @@ def set_secret(
 
     Example: akshi-node secrets set weather --endpoint https://api.example.com/v1
     """
+    value = _asked(session, name, typed)
     rows = session.call(
         operations.set_,
         name,
-        _asked(session, name, typed),
+        value,
         endpoints=tuple(endpoint or ()),
         methods=tuple(method or ()),
         header=header,
@@ -86,6 +88,7 @@ def set_secret(
         key=key,
     )
     _answer(session, rows, "stored")
+    note_if_short(name, value)
 
 
 def rotate(session: Session, name: Name, typed: Typed = None) -> None:
@@ -93,14 +96,13 @@ def rotate(session: Session, name: Name, typed: Typed = None) -> None:
 
     Example: akshi-node secrets rotate weather
     """
-    rows = session.call(operations.rotate, name, _asked(session, name, typed))
-    _answer(session, rows, "rotated")
+    value = _asked(session, name, typed)
+    _answer(session, session.call(operations.rotate, name, value), "rotated")
+    note_if_short(name, value)
 
 
 def _asked(session: Session, name: str, typed: list[str] | None) -> str:
     """Read a secret's value from a prompt or stdin. Raises UsageError if it was an argument."""
-    from akshi_mesh.cli.passphrase import ask_value
-
     if typed:
         raise UsageError(
             "a secret must be entered at the prompt or on stdin; it cannot be an argument",
@@ -130,6 +132,8 @@ def _print_secret(rows: Sequence[SecretInfo], *, what: str) -> None:
         if filled := _server_variable(row):
             server, variable = filled
             place = f"in the MCP server {server}, as ${variable}"
+        if database := _database(row):
+            place = f"to log in to {database}"
         output.print_lines(f"{what}: {row.name} for {who} {place}{state}")
         if row.state == "revoked" and what != "revoked":
             output.note(f"{row.name} is still revoked, so its requests are refused")
@@ -152,8 +156,18 @@ def _server_variable(row: SecretInfo) -> tuple[str, str] | None:
     return server, variable
 
 
+def _database(row: SecretInfo) -> str:
+    """Return the `postgres:NAME` whose password this is, or an empty string."""
+    from sandbox.rules.secrets import DATABASE_PLACES
+
+    if not row.endpoint.startswith(DATABASE_PLACES):
+        return ""
+    return f"postgres:{row.endpoint.removeprefix(DATABASE_PLACES).partition('/')[0]}"
+
+
 def _warn_of_weak(rows: Sequence[SecretInfo]) -> None:
-    for name in sorted({row.name for row in rows if row.is_weak}):
+    # No agent sees a response to a database's password, so none can test a guess.
+    for name in sorted({row.name for row in rows if row.is_weak and not _database(row)}):
         output.note(f"{name} can be guessed, so any agent could discover it; use a random value")
 
 
@@ -170,6 +184,8 @@ def _row(row: SecretInfo) -> Sequence[str]:
     if filled := _server_variable(row):
         server, variable = filled
         place = (f"mcp:{server}", f"${variable}")
+    if database := _database(row):
+        place = (database, "password")
     return (
         row.name,
         row.agent or "*",

@@ -44,6 +44,7 @@ from identity.errors import KeyFileError
 from identity.files import is_key_sealed
 from sandbox.audit import AuditCoalescer, AuditEvent, AuditRecord
 from sandbox.errors import AuditUnavailable, FaultCode, MalformedInput, PortRefused
+from sandbox.pacing import alarm
 from sandbox.pacing.rate import TokenBucket
 from sandbox.pacing.ticks import wait_tick
 from sandbox.ports import AuditPort
@@ -62,6 +63,7 @@ from sandbox.rules.secrets import (
     chosen,
     credential_in,
     guessed_texts,
+    is_scanned_for,
     texts_of,
 )
 from sync.storage.database import Database
@@ -229,6 +231,7 @@ class KnownSecrets:
         """Tell the features that hold a secret's value to look it up again."""
         for listener in self.listeners:
             listener()
+        alarm.ring()
 
     def change(self, sources: tuple[SecretSource, ...], passed: tuple[str, ...] = ()) -> None:
         """Switch to the secrets of a reloaded configuration.
@@ -254,7 +257,7 @@ class KnownSecrets:
         self._gone += [
             _Value(entry.name, value, entry.bindings, until_ms)
             for value in values
-            if value is not None
+            if value is not None and is_scanned_for(value)
         ]
         self.refresh()
 
@@ -336,7 +339,7 @@ class KnownSecrets:
     def _in_use(self) -> list[_Value]:
         values: dict[tuple[str, str], list[SecretBinding]] = {}
         for held in self.held.values():
-            if held.value is not None:
+            if held.value is not None and is_scanned_for(held.value):
                 values.setdefault((held.binding.name, held.value), []).append(held.binding)
         for name in self.passed:
             if credential := credential_in(name, self.environ.get(name, "")):

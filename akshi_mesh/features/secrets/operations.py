@@ -65,7 +65,10 @@ async def set_(
     key: str | None = None,
 ) -> list[SecretInfo]:
     """Store a secret, with the endpoints to which it may be sent."""
-    await secrets.prepare(name, value, key=key)
+    from sandbox.rules.secrets import SecretBinding
+
+    bindings = [SecretBinding.parse(name, endpoint) for endpoint in endpoints]
+    await secrets.prepare(name, value, key=key, bindings=bindings)
     return secrets.set(
         name,
         value,

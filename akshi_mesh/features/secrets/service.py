@@ -77,14 +77,23 @@ class SecretsService:
         """Return the reasons why secrets cannot be used, for the owner."""
         return sorted({held.why for held in self.broker.held if held.value is None})
 
-    async def prepare(self, name: str, value: str, *, key: str | None = None) -> None:
+    async def prepare(
+        self,
+        name: str,
+        value: str,
+        *,
+        key: str | None = None,
+        bindings: Sequence[SecretBinding] = (),
+    ) -> None:
         """Do the slow work for `set` or `rotate` in advance, without blocking a running node.
 
         This rates how guessable `value` is, and creates the vault's key if there is none. It raises
-        MalformedInput, BadRequest or SecretStoreLocked, as `set` does.
+        MalformedInput, BadRequest or SecretStoreLocked, as `set` does. `bindings` defaults to those
+        that the secret has.
         """
         kind = _kind(key)
-        check_value(name, value)
+        declared = [held.binding for held in self.broker.held if held.binding.name == name]
+        check_value(name, value, bindings or declared)
         if self._is_on_a_loop:  # a hung keyring must not block shutdown
             await trio.to_thread.run_sync(self._prepare, value, kind, abandon_on_cancel=True)
         else:  # this may prompt, so stay on the main thread where Ctrl-C works
@@ -132,7 +141,7 @@ class SecretsService:
         else:
             bindings = self._known(name)
         kind = _kind(key)
-        check_value(name, value)
+        check_value(name, value, bindings)
         self._refuse_conflicts(bindings)
         with self._recorded(name, "set", places=bindings):
             self.broker.known.vault.put(
@@ -170,7 +179,7 @@ class SecretsService:
         Raises NotFound, or the same errors as `set`.
         """
         bindings = self.broker.known.vault.entry(name).bindings
-        check_value(name, value)
+        check_value(name, value, bindings)
         with self._recorded(name, "rotated"):
             self.broker.known.vault.put(name, bindings, value, now_ms=self.broker.known.now_ms())
         self.broker.known.refresh()

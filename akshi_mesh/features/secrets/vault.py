@@ -6,12 +6,15 @@ re-encrypts all entries.
 
 The file has one encrypted entry per secret:
 
-    {1: 1, 2: {1: key kind, 2: salt | null}, 3: check, 4: [[name, [binding…], set ms, sealed]…]}
+    {1: format, 2: {1: key kind, 2: salt | null}, 3: check, 4: [[name, [binding…], ms, sealed]…]}
 
 `sealed` is a 24-byte nonce followed by XChaCha20-Poly1305 over [value, [[old value, until ms]…]],
 with [label, name, bindings, set ms] as associated data. Renaming an entry or changing its bindings
 therefore makes decryption fail. `check` authenticates only the key's description, which
 distinguishes a wrong key from a tampered entry. Names and bindings are readable without the key.
+
+The format is 1, or 2 while a database has a short password, which releases before 0.11 would
+report as damage.
 
 There is no protection against rollback to an older copy of the whole file.
 """
@@ -43,7 +46,7 @@ from identity.errors import FileExists, FileMissing, Malformed
 from identity.file_format import check_format, format_of
 from identity.files import read_private, write_private
 from sandbox.errors import MalformedInput
-from sandbox.rules.secrets import SecretBinding, StoredBinding, check_value
+from sandbox.rules.secrets import SecretBinding, StoredBinding, check_value, is_scanned_for
 from sync.clock import DAY_MS
 
 KEY_BYTES: Final = 32
@@ -53,7 +56,7 @@ NAMES_MAX: Final = 64  # every response is scanned for every value
 BINDINGS_MAX: Final = 16  # per secret
 RETIRED_MAX: Final = 8  # old values per secret; more rotations in one day drop the oldest
 BOX_BYTES_MAX: Final = 4 << 20  # 64 secrets with 9 values of 4 KiB each, plus headroom
-_VERSION: Final = 1
+_VERSION_MAX: Final = 2
 _LABEL: Final = "akshi secrets box 1"
 _CHECK: Final = "akshi secrets box 1 check"
 Draw = Callable[[int], bytes]
@@ -137,7 +140,7 @@ class _Box(Record):
     # A binding has 17 keys and values, and one more for each method.
     VALUES_MAX: ClassVar = NAMES_MAX * BINDINGS_MAX * 32
 
-    version: Annotated[int, 1, Between(_VERSION, _VERSION)]
+    version: Annotated[int, 1, Between(1, _VERSION_MAX)]
     lock: Annotated[VaultLock, 2]
     key_check: Annotated[bytes, 3]
     entries: Annotated[tuple[_SealedEntry, ...], 4, Length(0, NAMES_MAX)]
@@ -152,9 +155,11 @@ class SecretStoreLocked(Denied):
 
 def dump(entries: Iterable[SecretEntry], lock: VaultLock, key: bytes, *, draw: Draw) -> bytes:
     """Encrypt `entries` with `key`, and return the contents of the file."""
+    entries = list(entries)
     sealed = tuple(_seal_entry(entry, key, draw) for entry in entries)
+    version = 1 if all(is_scanned_for(entry.value or "") for entry in entries) else 2
     key_check = _seal(None, [_CHECK, lock.to_value()], key, draw)
-    return _Box(_VERSION, lock, key_check, sealed).encode()
+    return _Box(version, lock, key_check, sealed).encode()
 
 
 def read_lock(data: bytes) -> VaultLock:
@@ -210,7 +215,7 @@ def with_key_file(data: bytes, keys: "KeySource") -> tuple[bytes, bytes] | None:
 
 
 def _read_box(data: bytes) -> _Box:
-    check_format("security/secrets.box", format_of(data), newest=_VERSION)
+    check_format("security/secrets.box", format_of(data), newest=_VERSION_MAX)
     try:
         return _Box.decode(data)
     except Malformed as malformed:
@@ -232,7 +237,7 @@ def _open_entry(stored: _SealedEntry, key: bytes | None) -> SecretEntry:
         if key is None:
             return SecretEntry(name, bindings, stored.set_ms, None)
         values = _Values.from_value(_open(stored.sealed, stored.associated_data, key))
-        check_value(name, values.value)
+        check_value(name, values.value, bindings)
     except CryptoError as failure:
         raise Malformed(
             "secrets", f"the entry of {name!r} was changed or moved, so it cannot be decrypted"
@@ -595,7 +600,7 @@ class Vault:
             MalformedInput: the value is invalid.
             SecretStoreLocked, Denied, BadRequest, Unavailable, KeyFileError: nothing has changed.
         """
-        check_value(name, value)
+        check_value(name, value, bindings)
         self._require_key(kind)
         if not 0 < len(bindings) <= BINDINGS_MAX:
             raise Denied(f"expected 1 to {BINDINGS_MAX} endpoints for a secret", hint=LIST)
@@ -627,7 +632,7 @@ class Vault:
         if entry is None or entry.value is None:
             return ()
         retired = [old for old in entry.retired if old.until_ms > now_ms and old.value != value]
-        if entry.value != value:
+        if entry.value != value and is_scanned_for(entry.value):
             retired.append(Retired(entry.value, now_ms + RETIRED_MS))
         return tuple(retired[-RETIRED_MAX:])
 
