@@ -15,7 +15,7 @@ GUEST_PACKAGES := busybox cpio e2fsprogs mmdebstrap openssh-client qemu-system-a
 .PHONY: help setup install demo quick test format docs dev lint typecheck reference docs-serve lock clean
 .PHONY: test-all test-ci test-unit test-processes test-stories test-releases test-frameworks test-libraries
 .PHONY: test-recipes test-conformance test-microvm test-nat test-vms test-nightly simulate verify
-.PHONY: test-native-libraries test-month test-photos test-soak test-whisper coverage mutation bench bench-models microvm check-advisories test-engine record-release security-release
+.PHONY: test-native-libraries test-services test-month test-photos test-soak test-whisper coverage mutation bench bench-models microvm check-advisories test-engine record-release security-release
 
 # Included before the rules, because their prerequisites use its variables.
 include tests/tools.mk
@@ -127,6 +127,10 @@ test-conformance: $(DEV) $(CLIENTS) ## run the client scenarios of MCP's conform
 # Needs micromamba, and downloads about 1 GB. Under root, the node runs as an ordinary user.
 test-native-libraries: $(DEV) ## run twelve current libraries in tier 2, their examples, and the tutorial as a new user
 	$(BIN)/python -m pytest --slow libraries
+
+# Installs the drivers from the package index.
+test-services: $(DEV) postgres ## run unchanged database and S3 clients in tier 2, against real servers
+	$(BIN)/python -m pytest --slow services
 
 # Needs micromamba, downloads about 600 MB, and takes several minutes.
 test-whisper: $(DEV) whisper ## set a reminder by voice, with a speech synthesizer and a real Whisper server

@@ -52,6 +52,7 @@ WAYS = {
     "the network of a native agent": (
         "sandbox/jail/listeners.py sandbox/microvm/guest.py sandbox/microvm/relay.py"
     ),
+    "databases of native agents": "sandbox/postgres/connection.py",
     "package indexes": "akshi_mesh/process/indexes.py akshi_mesh/process/installer_settings.py",
     "tools of MCP servers": "~mcp/endpoint.py ~mcp/http.py ~mcp/service.py",
     "payments": "~spend/service.py ~spend/webhook.py",

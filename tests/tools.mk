@@ -32,7 +32,7 @@ APT_UPDATE := { find build/.apt-updated -mmin -60 2>/dev/null | grep -q . || \
 
 # These run one at a time, because apt holds a lock.
 tools: ## install the compilers, browser, servers and model that the tests use
-	$(MAKE) --no-print-directory -j1 agents browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy dovecot nftables tesseract ripgrep searx web-servers java model
+	$(MAKE) --no-print-directory -j1 agents browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy dovecot nftables tesseract ripgrep searx web-servers postgres java model
 
 agents: $(AGENTS) rust ## rebuild the example agents, and check that they are unchanged
 	.venv-agents/bin/python -m examples.build --check
@@ -156,6 +156,11 @@ nftables:
 # For the OCR tests.
 tesseract:
 	@command -v tesseract >/dev/null || $(call from_debian,tesseract-ocr,OCR tests)
+
+# For the tests of agents that use a database. The package also creates a cluster, which is unused.
+.PHONY: postgres
+postgres:
+	@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || $(call from_debian,postgresql,database tests)
 
 # For the web research tests. The package starts no server.
 searx:

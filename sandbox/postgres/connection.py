@@ -1,0 +1,232 @@
+"""Connections to a PostgreSQL server: dialing, TLS, the login and cancel requests."""
+
+import functools
+import socket
+import ssl
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from typing import Final
+
+import trio
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes
+
+from sandbox.postgres.address import DatabaseAddress, DatabaseTls, is_loopback
+from sandbox.postgres.authentication import ServerChannel
+from sandbox.postgres.errors import (
+    DatabaseFailure,
+    DatabaseLoginFailed,
+    DatabaseUnreachable,
+    protocol_violation,
+)
+from sandbox.postgres.login import (
+    FinishedLogin,
+    query,
+    read_opening,
+    receive_exactly,
+    start_session,
+)
+from sandbox.postgres.messages import message
+from sandbox.postgres.roles import RIGHTS_QUERY, RoleRights
+from sandbox.postgres.startup import TLS_REQUEST, DriverStartup
+
+__all__ = ["DatabaseSession", "inspect_role", "log_in", "read_opening"]
+
+LOGIN_TIMEOUT_S: Final = 30.0  # a hosted server may have to wake up first
+CANCEL_TIMEOUT_S: Final = 5.0
+# Notice a server that vanished within two minutes, and keep NAT mappings of idle connections alive.
+_KEEPALIVE: Final = {"TCP_KEEPIDLE": 60, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 6}
+_NO_SETTINGS: Final = DriverStartup()
+
+
+class DatabaseSession:
+    """A connection that is ready for its first query.
+
+    Attributes:
+        stream: The stream to the server.
+        greeting: The bytes to send to the driver before relaying.
+        key: The cancel key that the driver gets. The server does not accept it.
+    """
+
+    def __init__(
+        self,
+        address: DatabaseAddress,
+        tls: ssl.SSLContext | None,
+        tcp: trio.SocketStream,
+        stream: trio.abc.Stream,
+        login: FinishedLogin,
+    ) -> None:
+        self._address = address
+        self._tls = tls
+        self._socket = tcp.socket
+        # A host name may stand for several servers, and only this one knows the key.
+        self._ip: str = tcp.socket.getpeername()[0]
+        self._server_key = login.server_key
+        self.stream = stream
+        self.greeting = login.greeting
+        self.key = login.key
+        self.checks_password = login.checks_password
+
+    def close(self) -> None:
+        """Close the connection at once. A running statement continues, unless it is cancelled."""
+        self._socket.close()
+
+    async def cancel(self) -> bool:
+        """Ask the server to stop the running statement, and return whether it took the request.
+
+        This works after `close`. It waits until the server hangs up, as libpq does, because a
+        request that arrived later could stop the next statement.
+        """
+        if self._server_key is None:
+            return False
+        with suppress(DatabaseFailure), _talking_to(self._address, CANCEL_TIMEOUT_S):
+            tcp = await trio.open_tcp_stream(self._ip, self._address.port)
+            with closing(tcp.socket):
+                stream = await _start_tls(tcp, self._address, self._tls) if self._tls else tcp
+                await stream.send_all(self._server_key.request())
+                with suppress(trio.BrokenResourceError):
+                    await stream.receive_some(1)
+                return True
+        return False
+
+
+async def log_in(
+    address: DatabaseAddress, password: str, startup: DriverStartup = _NO_SETTINGS
+) -> DatabaseSession:
+    """Connect, log in and check the role. The caller must close the session.
+
+    Raises:
+        DatabaseFailure: With a cause for the driver, and a hint for the owner.
+    """
+    with ExitStack() as on_failure, _talking_to(address, LOGIN_TIMEOUT_S):
+        tls = None
+        if address.tls is not DatabaseTls.OFF:
+            tls = await trio.to_thread.run_sync(_tls_context, address, abandon_on_cancel=True)
+        tcp = await trio.open_tcp_stream(address.host, address.port)
+        on_failure.callback(tcp.socket.close)
+        _keep_alive(tcp)
+        # A resolver could send "localhost" elsewhere, and could send any other name here.
+        is_local = address.is_loopback and is_loopback(tcp.socket.getpeername()[0])
+        stream: trio.abc.Stream = tcp
+        binding = b""
+        if tls:
+            stream = encrypted = await _start_tls(tcp, address, tls)
+            binding = certificate_hash(encrypted.getpeercert(binary_form=True) or b"")
+        channel = ServerChannel(is_local or address.tls is DatabaseTls.VERIFY_FULL, binding)
+        login = await start_session(stream, channel, address, password, startup)
+        session = DatabaseSession(address, tls, tcp, stream, login)
+        on_failure.pop_all()
+        return session
+
+
+async def inspect_role(address: DatabaseAddress, password: str) -> RoleRights:
+    """Try the login, and return the role's rights. Raises as `log_in` does."""
+    session = await log_in(address, password)
+    with closing(session), _talking_to(address, LOGIN_TIMEOUT_S):
+        rows = await query(session.stream, RIGHTS_QUERY)
+        await session.stream.send_all(message(b"X", b""))
+    return RoleRights.parse(address.user, rows, checks_password=session.checks_password)
+
+
+@contextmanager
+def _talking_to(address: DatabaseAddress, timeout_s: float) -> Iterator[None]:
+    """Limit the time, and turn the network's errors into `DatabaseUnreachable`."""
+    hint = f"check that PostgreSQL runs at {address.host_and_port}, and that this node may reach it"
+    try:
+        with trio.fail_after(timeout_s):
+            yield
+    except trio.TooSlowError:
+        why = f"the database server did not answer within {timeout_s:g} s"
+        raise DatabaseUnreachable(why, hint=hint) from None
+    except trio.BrokenResourceError:
+        raise DatabaseUnreachable("the database server closed the connection", hint=hint) from None
+    except socket.gaierror:
+        raise DatabaseUnreachable("could not find the database server's host", hint=hint) from None
+    except OSError:
+        raise DatabaseUnreachable("could not connect to the database server", hint=hint) from None
+
+
+def _keep_alive(tcp: trio.SocketStream) -> None:
+    tcp.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in _KEEPALIVE.items():
+        if hasattr(socket, name):
+            tcp.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def _tls_context(address: DatabaseAddress) -> ssl.SSLContext:
+    """Return the TLS settings. A CA file is read each time, so that it can be replaced."""
+    if not address.ca_file:
+        return _system_context()
+    try:
+        context = _new_context(address.ca_file)
+    except OSError:
+        raise DatabaseLoginFailed(
+            "could not read the database's CA file",
+            hint=f"check that the node can read {address.ca_file}, and that it is in PEM format",
+        ) from None
+    context.check_hostname = address.tls is DatabaseTls.VERIFY_FULL
+    return context
+
+
+@functools.cache
+def _system_context() -> ssl.SSLContext:
+    paths = ssl.get_default_verify_paths()
+    if paths.cafile or paths.capath:
+        return _new_context(None)
+    import certifi  # a minimal container has no CAs
+
+    return _new_context(certifi.where())
+
+
+def _new_context(ca_file: str | None) -> ssl.SSLContext:
+    context = ssl.create_default_context(cafile=ca_file)
+    # Python 3.13 sets both flags. STRICT rejects private CAs that libpq accepts.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    return context
+
+
+async def _start_tls(
+    tcp: trio.SocketStream, address: DatabaseAddress, context: ssl.SSLContext
+) -> trio.SSLStream[trio.SocketStream]:
+    await tcp.send_all(message(b"", TLS_REQUEST))
+    answer = await receive_exactly(tcp, 1)
+    if answer == b"N":
+        raise DatabaseLoginFailed(
+            "the database server does not offer TLS",
+            hint="turn on ssl on the server; on a network that you trust, use sslmode=disable",
+        )
+    if answer != b"S":
+        raise protocol_violation("an invalid answer to the request for TLS")
+    # Messages have lengths, so a driver notices a truncated one without TLS's closing handshake.
+    stream = trio.SSLStream(tcp, context, server_hostname=address.host, https_compatible=True)
+    try:
+        await stream.do_handshake()
+    except trio.BrokenResourceError as broken:
+        if isinstance(broken.__cause__, ssl.SSLCertVerificationError):
+            reason = broken.__cause__.verify_message.rstrip(".")
+            raise DatabaseLoginFailed(
+                "could not verify the database server's certificate",
+                hint=f"{reason}: use the host name in the certificate, and for a private CA, "
+                "add sslrootcert=FILE to the URL",
+            ) from None
+        raise DatabaseLoginFailed(
+            "the TLS handshake with the database server failed",
+            hint="check that the server supports TLS 1.2 or later; see its log",
+        ) from None
+    return stream
+
+
+def certificate_hash(der: bytes) -> bytes:
+    """Return the channel binding `tls-server-end-point` (RFC 5929), or nothing if it has none."""
+    try:
+        certificate = x509.load_der_x509_certificate(der)
+        algorithm = certificate.signature_hash_algorithm
+    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
+        return b""
+    if algorithm is None:  # Ed25519 signs without a separate hash
+        return b""
+    is_weak = isinstance(algorithm, hashes.MD5 | hashes.SHA1)
+    return certificate.fingerprint(hashes.SHA256() if is_weak else algorithm)

@@ -1,0 +1,161 @@
+"""The check that a role cannot reach beyond its database, and a summary of its rights.
+
+The node does not parse SQL, so the role is the only limit on a driver. The check runs on each new
+connection before the driver gets it, because a role can be changed at any time.
+
+That session already has the driver's settings, and the role may own a schema with its own
+`pg_roles` or `=`. So the check qualifies every table, function, operator and type with
+`pg_catalog`. It starts from `SESSION_USER`, because a role can give itself another default `role`.
+It asks for `MEMBER`, which also covers roles whose rights are not inherited but can be taken with
+`SET ROLE`. A last row marks a complete answer, so an empty one never counts as a pass.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Final, Self
+
+from sandbox.postgres.address import DatabaseAddress
+from sandbox.postgres.errors import RoleTooPowerful, protocol_violation
+
+_FILES: Final = "can reach the server's files"
+_ADMINISTERS: Final = "administers the server"
+_ATTRIBUTES: Final = {
+    "rolsuper": "is a superuser",
+    "rolcreaterole": "can create roles",
+    "rolreplication": "can replicate",
+}
+_ROLES: Final = {
+    "pg_execute_server_program": "can run programs on the server",
+    "pg_read_server_files": _FILES,
+    "pg_write_server_files": _FILES,
+    # Hosted servers have these in place of the attributes.
+    "azure_pg_admin": _ADMINISTERS,
+    "cloudsqlsuperuser": _ADMINISTERS,
+    "rds_superuser": _ADMINISTERS,
+    "rds_replication": "can replicate",
+}
+# Only superusers may call these, unless someone has granted them.
+_FUNCTIONS: Final = {
+    "dblink_connect_u": "can connect as the server's own user",
+    "lo_export": _FILES,
+    "lo_import": _FILES,
+    "pg_file_rename": _FILES,
+    "pg_file_unlink": _FILES,
+    "pg_file_write": _FILES,
+    "pg_ls_dir": _FILES,
+    "pg_read_binary_file": _FILES,
+    "pg_read_file": _FILES,
+}
+_POWERS: Final = _ATTRIBUTES | _ROLES | _FUNCTIONS  # the worst first
+_END: Final = ("end", "")
+
+
+def _one_of(names: Iterable[str]) -> str:
+    return f"OPERATOR(pg_catalog.=) ANY ('{{{','.join(names)}}}'::pg_catalog.name[])"
+
+
+_REACHABLE: Final = """WITH reachable AS (
+    SELECT oid, rolname, rolsuper, rolcreaterole, rolreplication FROM pg_catalog.pg_roles
+    WHERE pg_catalog.pg_has_role(SESSION_USER, oid, 'MEMBER'))"""
+# Each row is a key of `_POWERS`, and a role that has this power. The SET lasts only for this query.
+# adminpack lets everyone call a two-argument `pg_file_rename`, which only wraps the guarded one.
+ROLE_CHECK: Final = f"""SET LOCAL statement_timeout = 0;
+{_REACHABLE}
+SELECT rolname, rolname FROM reachable WHERE rolname {_one_of(_ROLES)}
+UNION ALL (SELECT 'rolsuper', rolname FROM reachable WHERE rolsuper LIMIT 10)
+UNION ALL (SELECT 'rolcreaterole', rolname FROM reachable WHERE rolcreaterole LIMIT 10)
+UNION ALL (SELECT 'rolreplication', rolname FROM reachable WHERE rolreplication LIMIT 10)
+UNION ALL (SELECT proname, rolname FROM reachable, pg_catalog.pg_proc
+    WHERE proname {_one_of(_FUNCTIONS)} AND prolang OPERATOR(pg_catalog.<>) 14::pg_catalog.oid
+    AND pg_catalog.has_function_privilege(reachable.oid, pg_proc.oid, 'EXECUTE') LIMIT 10)
+UNION ALL SELECT 'end', ''"""  # noqa: S608 - only constants are inserted
+
+RIGHTS_QUERY: Final = f"""SET LOCAL search_path = pg_catalog, pg_temp;
+{_REACHABLE},
+schemas AS (SELECT oid FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema$)'),
+tables AS (SELECT
+    bool_or(has_any_column_privilege(reachable.oid, pg_class.oid, 'SELECT')) AS is_readable,
+    bool_or(has_any_column_privilege(reachable.oid, pg_class.oid, 'INSERT, UPDATE')
+        OR has_table_privilege(reachable.oid, pg_class.oid, 'DELETE, TRUNCATE')) AS is_writable
+    FROM pg_class JOIN schemas ON schemas.oid = relnamespace, reachable
+    WHERE relkind IN ('r', 'p', 'v', 'm', 'f')
+    AND has_schema_privilege(reachable.oid, relnamespace, 'USAGE') GROUP BY pg_class.oid)
+SELECT count(*) FILTER (WHERE is_readable), count(*) FILTER (WHERE is_writable),
+    EXISTS (SELECT FROM reachable, schemas
+        WHERE has_schema_privilege(reachable.oid, schemas.oid, 'CREATE'))
+    OR EXISTS (SELECT FROM reachable
+        WHERE has_database_privilege(reachable.oid, current_database(), 'CREATE'))
+FROM tables"""  # noqa: S608 - only constants are inserted
+
+
+def check_role(address: DatabaseAddress, rows: Sequence[tuple[str, ...]]) -> None:
+    """Raise `RoleTooPowerful` unless the rows of `ROLE_CHECK` show a narrow role."""
+    for key, power in _POWERS.items():
+        holders = [row[-1] for row in rows if row[:1] == (key,)]
+        if holders:
+            # Only the hint names the other role, because that name is text from the server.
+            is_own = address.user in holders
+            relation = "" if is_own else "is a member of a role that "
+            revoke = "" if is_own else f"revoke its membership in {holders[0][:63]!r}, or "
+            raise RoleTooPowerful(
+                f"the database role {address.user!r} {relation}{power}, which is not allowed",
+                hint=f"{revoke}use a narrow role, such as:\n{narrow_role_sql(address)}",
+            )
+    if list(rows) != [_END]:
+        raise protocol_violation("an invalid answer to the role check")
+
+
+def narrow_role_sql(address: DatabaseAddress) -> str:
+    """Return statements that create a role which can only read this database's tables."""
+    role = _identifier(f"{address.database}_agent")
+    return (
+        f"CREATE ROLE {role} LOGIN PASSWORD '...';\n"
+        f"GRANT CONNECT ON DATABASE {_identifier(address.database)} TO {role};\n"
+        f"GRANT USAGE ON SCHEMA public TO {role};\n"
+        f"GRANT SELECT ON ALL TABLES IN SCHEMA public TO {role};"
+    )
+
+
+def _identifier(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
+
+
+@dataclass(frozen=True, slots=True)
+class RoleRights:
+    """What a role may do, including as any role that it can switch to.
+
+    This informs the owner, and promises nothing: a function can write with its owner's rights.
+
+    Attributes:
+        readable: The number of tables and views that it can read.
+        writable: The number of those that it can change.
+        can_create: Whether it can create tables or schemas, other than temporary ones.
+        checks_password: False if the server let the role in without asking for the password.
+    """
+
+    role: str
+    readable: int
+    writable: int
+    can_create: bool
+    checks_password: bool
+
+    @classmethod
+    def parse(cls, role: str, rows: Sequence[tuple[str, ...]], *, checks_password: bool) -> Self:
+        """Read the rows of `RIGHTS_QUERY`."""
+        try:
+            [(readable, writable, can_create)] = rows
+            return cls(role, int(readable), int(writable), can_create == "t", checks_password)
+        except ValueError:
+            raise protocol_violation("an invalid list of the role's rights") from None
+
+    @property
+    def is_read_only(self) -> bool:
+        return not self.writable and not self.can_create
+
+    def __str__(self) -> str:
+        tables = "1 table" if self.readable == 1 else f"{self.readable:,} tables"
+        changes = f"{self.writable:,}" if self.writable else "none"
+        creates = "can" if self.can_create else "cannot"
+        return (
+            f"role {self.role} can read {tables} and change {changes}, and {creates} create tables"
+        )
