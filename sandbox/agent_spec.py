@@ -34,7 +34,7 @@ from sandbox.mcp_server_spec import (
     variable_error,
 )
 from sandbox.pacing.rate import Rate
-from sandbox.rules import skill_pins
+from sandbox.rules import postgres_grants, skill_pins
 from sandbox.rules.approvals import ApprovalRule
 from sandbox.rules.assistant_profile import SWITCHES, AssistantProfile, Edition, profile_of
 from sandbox.rules.budget import SpendPolicy
@@ -42,6 +42,7 @@ from sandbox.rules.defaults import HASHED_IF_SET, Defaults, ReleaseDefaults, def
 from sandbox.rules.endpoint import WEB, EndpointRule, Url
 from sandbox.rules.labels import LabelRules
 from sandbox.rules.names import NAME_PATTERN
+from sandbox.rules.postgres_grants import PostgresGrant
 from sandbox.rules.search_service import SearchService
 from sandbox.rules.skill_pins import SkillPin
 from sandbox.rules.sql import DATABASE_MB_DEFAULT, DATABASE_MB_MAX
@@ -202,6 +203,9 @@ class AgentSpec:
     # The journals that the agent may read by name, and those of them that it may append to.
     journals_allowed: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
     journals_writable: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
+    postgres: tuple[PostgresGrant, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
+    # Environment variables that hold a placeholder URL until one of `postgres` fills them.
+    url_env: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
     # A web agent holds nothing private, and a message to it is public; see docs/spec/labels.md.
     world: Literal["web"] | None = field(default=None, metadata=HASHED_IF_SET, kw_only=True)
     search: str = field(default="", metadata=HASHED_IF_SET, kw_only=True)  # a `SearchService`
@@ -268,6 +272,7 @@ class AgentSpec:
             raise self._malformed("version", 'expected one word, such as "1.2.0"')
         self._check_filesystem()
         self._check_journals()
+        self._check_postgres()
         self._check_peers()
         self._check_skills()
         self._check_builtin()
@@ -322,6 +327,11 @@ class AgentSpec:
         """The agent's named journals, as `--cap` values."""
         return tuple(f"{Capability.JOURNAL}:{name}" for name in self.journals_allowed)
 
+    @property
+    def postgres_caps(self) -> tuple[str, ...]:
+        """The agent's PostgreSQL databases, as `--cap` values."""
+        return tuple(grant.cap for grant in self.postgres)
+
     def owns_journal(self, name: str) -> bool:
         """Return whether the bare `journal` capability gives this agent the journal `name`."""
         return name == self.name and Capability.JOURNAL in self.capabilities
@@ -331,9 +341,9 @@ class AgentSpec:
 
     @property
     def reaches_private_data(self) -> bool:
-        """Whether the agent can read its owner's files, facts, journals, tools or other agents."""
+        """Whether the agent can read its owner's files, facts, stores, tools or other agents."""
         readers = {Capability.FILESYSTEM, Capability.MCP, Capability.A2A}
-        has_stores = self.workspace or self.memory or self.journals_allowed
+        has_stores = self.workspace or self.memory or self.journals_allowed or self.postgres
         return bool(has_stores or readers & set(self.capabilities))
 
     @property
@@ -523,6 +533,14 @@ class AgentSpec:
         for name in self.journals_writable:
             if name not in self.journals_allowed:
                 raise self._malformed("journals.writable", f"{name[:80]!r} is not in 'allowed'")
+
+    def _check_postgres(self) -> None:
+        if not (self.postgres or self.url_env):
+            return
+        for why in filter(None, map(postgres_grants.url_variable_error, self.url_env)):
+            raise self._malformed("url_env", why)
+        if why := postgres_grants.why_unsupported(self) or postgres_grants.why_conflicting(self):
+            raise self._malformed("postgres" if self.postgres else "url_env", why)
 
     def _check_skills(self) -> None:
         if len(self.skills) > SKILLS_MAX:

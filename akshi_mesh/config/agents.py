@@ -11,6 +11,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import Annotated, Any, ClassVar, Final
 
 from akshi_mesh.config.labels import check_sources, read_labels
+from akshi_mesh.config.postgres import password_binding, read_postgres
 from akshi_mesh.config.section import ConfigFiles, Fits, Parsed, Section, WrongValue
 from identity.cbor import Between, Length
 from identity.trust import Capability
@@ -242,12 +243,15 @@ def _read_agent(
             "approval": _read_approval(section, granted | named, voters=voters),
             "spend": _read_spend(section, granted),
             "mcp_servers": _read_mcp_servers(section),
+            "postgres": read_postgres(section, name),
             "labels": read_labels(section),
         },
     )
     if server is None:
         _note_missing_sections(section, granted)
-    secrets += [] if spec is None else _secrets_of_servers(spec)
+    if spec is not None:
+        secrets += _secrets_of_servers(spec)
+        secrets += [SecretSource(password_binding(name, grant)) for grant in spec.postgres]
     chosen = section.table("default_limits").read(DefaultLimits) or DefaultLimits()
     return None if spec is None else _with_defaults(spec, section.table("limits"), chosen), secrets
 

@@ -10,6 +10,7 @@ from akshi_mesh.features.agents.api import (
     assistant,
     code,
     control,
+    databases,
     installing,
     labeling,
     permissions,
@@ -61,6 +62,7 @@ from akshi_mesh.features.agents.api.control import (
     start,
     stop,
 )
+from akshi_mesh.features.agents.api.databases import DatabaseGiven, allow_database
 from akshi_mesh.features.agents.api.installing import (
     PERSON_APPROVAL_S,
     AgentWishes,
@@ -130,6 +132,7 @@ __all__ = [
     "ApprovedAgent",
     "AskableAgent",
     "AssistantSettings",
+    "DatabaseGiven",
     "DoesNotStart",
     "FoundSkill",
     "FoundSkills",
@@ -156,6 +159,7 @@ __all__ = [
     "add_file",
     "add_skills",
     "allow",
+    "allow_database",
     "approve",
     "approved",
     "askable",
@@ -206,6 +210,7 @@ operations.include(code.operations)
 operations.include(assistant.operations)
 operations.include(installing.operations)
 operations.include(permissions.operations)
+operations.include(databases.operations)
 operations.include(labeling.operations)
 operations.include(removal.operations)
 

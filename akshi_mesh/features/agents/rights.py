@@ -17,6 +17,7 @@ from akshi_mesh.features.journal import operations as journal_operations
 from akshi_mesh.features.secrets import operations as secrets_operations
 from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.home import Home
+from identity.permissions import POSTGRES
 from identity.trust import Capability
 from sandbox.agent_spec import PYTHON_MEMORY_MB, AgentSpec
 from sandbox.capabilities import DECLARATIONS
@@ -56,6 +57,12 @@ def read_allowed(texts: Iterable[str]) -> Allowed:
     journals = []
     for text in texts:
         name, _, target = text.partition(":")
+        if name == POSTGRES:
+            raise BadRequest(
+                "a database needs an address and a password, so add the agent first; for "
+                "`agents dev`, give it a test database in the same way",
+                hint="akshi-node agents allow AGENT postgres:NAME --url URL",
+            )
         if name not in list(Capability):
             raise BadRequest(f"capability {name[:40]!r}: expected one of {', '.join(Capability)}")
         capability = Capability(name)

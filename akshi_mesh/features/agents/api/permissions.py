@@ -104,10 +104,17 @@ async def deny(
 
     A relative directory is resolved against both `cwd` and the directory of runtime.toml. With
     `write`, the directories or journals in `rights` only become read-only. With `mount`, the
-    directories are only unmounted.
+    directories are only unmounted. A ``postgres:NAME`` is removed with its password, and cannot be
+    mixed with other changes.
     """
     from akshi_mesh.features.agents.changes.rights import deny, deny_writing, unmount
 
+    if named := [right for right in rights if right.startswith("postgres:")]:
+        from akshi_mesh.features.agents.changes import databases
+
+        if len(named) < len(rights) or budget or write or mount:
+            raise UsageError("postgres:NAME takes no options; deny the rest separately")
+        return await agents.local.run(databases.deny, agent, named)
     if mount and (write or budget):
         raise UsageError("--mount applies only to filesystem:DIR; deny the rest separately")
     if mount:

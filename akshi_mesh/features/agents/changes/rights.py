@@ -1,6 +1,6 @@
 """Grant and revoke an agent's capabilities and budget in runtime.toml."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -31,6 +31,7 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities import DECLARATIONS
 from sandbox.rules import own_documents
 from sandbox.rules.endpoint import EndpointRule
+from sandbox.rules.postgres_labels import use_rule
 
 DAILY_KEYS: Final = ("daily", "daily_budget_usd", "budget_cap")  # aliases of one setting
 
@@ -232,14 +233,25 @@ def add_labels(edit: ConfigEdit, name: str) -> None:
         edit.set(key_path, {})
         pins = edit.get((*edit.agent(name), "peers", "pinned"), [])
         _allow_documents(edit, name, [pin["agent"] for pin in pins if pin.get("documents")])
+        tables = edit.get((*edit.agent(name), "postgres"), [])
+        allow_databases(edit, name, [table["name"] for table in tables if "name" in table])
+
+
+def allow_databases(edit: ConfigEdit, name: str, databases: Sequence[str]) -> None:
+    """Add the rules without which an agent that has labels could not use these databases."""
+    _add_label_rules(edit, name, map(use_rule, databases))
 
 
 def _allow_documents(edit: ConfigEdit, name: str, addresses: Sequence[str]) -> None:
-    """Add the rules for these documents agents to an agent's [agents.labels], if it has that."""
+    _add_label_rules(edit, name, map(own_documents.rule_for, addresses))
+
+
+def _add_label_rules(edit: ConfigEdit, name: str, rules: Iterable[str]) -> None:
+    """Add `rules` to an agent's [agents.labels], if it has that."""
     section = (*edit.agent(name), "labels")
     if edit.get(section) is None:
         return
-    for rule in map(own_documents.rule_for, addresses):
+    for rule in rules:
         if rule not in edit.get((*section, "allow"), ()):
             edit.append((*section, "allow"), rule)
 

@@ -537,6 +537,25 @@ def remove(
             remove_agent(session, agent, purges=purge, is_asked=not yes)
 
 
+ServiceUrlOption = Annotated[
+    str | None,
+    Option(metavar="URL", help="The server, such as postgresql://ROLE@HOST/DATABASE."),
+]
+UrlEnvOption = Annotated[
+    str | None,
+    Option(metavar="VARIABLE", help="The variable in which the agent gets the database's URL."),
+]
+RetryOption = Annotated[
+    bool,
+    Option(help="Run an interrupted task again, with its SQL. Suits a read-only role."),
+]
+CaFileOption = Annotated[
+    str | None,
+    Option(metavar="FILE", help="Verify the database's certificate with these CA certificates."),
+]
+RegionOption = Annotated[str | None, Option(metavar="REGION", help="The bucket's region.")]
+
+
 def allow_more(
     session: Session,
     agent: Annotated[str, Argument("AGENT")],
@@ -557,16 +576,30 @@ def allow_more(
         bool,
         Option(help="Let tier 2 libraries open each filesystem:DIR, which turns labels on."),
     ] = False,
+    url: ServiceUrlOption = None,
+    url_env: UrlEnvOption = None,
+    retry: RetryOption = False,
+    ca_file: CaFileOption = None,
+    region: RegionOption = None,
 ) -> None:
     """Grant an agent more capabilities or a budget.
 
     The change is saved in runtime.toml and applied to the running node.
 
+    For postgres:NAME and s3://BUCKET/PREFIX/, the credential is read from a prompt or from
+    standard input, and stored in the vault. The node logs in, so the agent never sees it.
+
     Example: akshi-node agents allow clerk inference --budget 2.00USD
     """
-    from akshi_mesh.features.agents.commands import allow
+    from akshi_mesh.features.agents.commands import allow, services
 
-    allow.allow_more(session, agent, capabilities or (), budget, write=write, mount=mount)
+    texts = capabilities or ()
+    options = services.ServiceOptions(url, url_env, retry, ca_file, region, write)
+    if services.names_service(texts, has_other_changes=mount or budget is not None):
+        services.allow_service(session, agent, texts[0], options)
+        return
+    services.refuse_service_options(options)
+    allow.allow_more(session, agent, texts, budget, write=write, mount=mount)
 
 
 def deny(
@@ -590,6 +623,9 @@ def deny(
 
     Example: akshi-node agents deny clerk http_fetch:example.org
     """
-    from akshi_mesh.features.agents.commands import allow
+    from akshi_mesh.features.agents.commands import allow, services
 
+    if capabilities and services.names_service(capabilities, has_other_changes=mount or budget):
+        services.deny_service(session, agent, capabilities[0], write=write)
+        return
     allow.deny(session, agent, capabilities or (), budget=budget, write=write, mount=mount)

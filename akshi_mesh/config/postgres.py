@@ -1,0 +1,22 @@
+"""Parse an agent's [[agents.postgres]] tables in runtime.toml."""
+
+from akshi_mesh.config.section import Section
+from sandbox.rules.postgres_grants import DATABASES_MAX, PostgresGrant, secret_name
+from sandbox.rules.secrets import PLAIN, SecretBinding
+
+
+def read_postgres(agent: Section, name: str) -> tuple[PostgresGrant, ...]:
+    """Return the databases of the agent `name`, and report each invalid table."""
+    grants = []
+    for table in agent.tables("postgres", limit=DATABASES_MAX):
+        table.gone("password", "store the password with `akshi-node agents allow`")
+        default = secret_name(name, table.get("name", str, ""))
+        given = {"secret": table.get("secret", str, default)}
+        if grant := table.read(PostgresGrant, keys={"address": ("url",)}, given=given):
+            grants.append(grant)
+    return tuple(grants)
+
+
+def password_binding(agent: str, grant: PostgresGrant) -> SecretBinding:
+    """Return the binding under which the vault holds the password of one of `agent`'s databases."""
+    return SecretBinding.parse(grant.secret, grant.secret_place, agent=agent, format=PLAIN)
