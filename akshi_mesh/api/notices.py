@@ -11,6 +11,7 @@ from typing import Any, Final, TypeVar, cast
 
 ResultT = TypeVar("ResultT", bound=Mapping[str, Any])
 NOTICES: Final = "notices"
+OF_QUERY: Final = "query:"  # starts a subject that applies to one query, and not to every read
 
 
 def with_notices(result: ResultT, notices: Sequence[Mapping[str, Any]]) -> ResultT:

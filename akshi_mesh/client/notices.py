@@ -3,10 +3,13 @@
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, Literal
 
+from akshi_mesh.api.notices import OF_QUERY
+
 if TYPE_CHECKING:
     from akshi_mesh.features.journal.operations import Note
 
 LOGGER: Final = "akshi_mesh.client.notices"
+QUERIES_MAX: Final = 1_000  # remembered notices about single queries
 
 
 class NoticeLog:
@@ -14,6 +17,7 @@ class NoticeLog:
 
     def __init__(self) -> None:
         self._current: dict[tuple[str, str], set[str]] = {}  # subjects, by access and journal
+        self._of_queries: set[tuple[str, str]] = set()  # another read does not end these
 
     def update(
         self, access: Literal["read", "write"], journal: str, notices: "Sequence[Note]"
@@ -27,6 +31,9 @@ class NoticeLog:
         known = self._current.get((access, journal), set())
         self._current[access, journal] = {notice["subject"] for notice in notices}
         for notice in notices:
-            if notice["subject"] not in known:
+            key = (journal, notice["subject"])
+            if notice["subject"] not in known and key not in self._of_queries:
+                if notice["subject"].startswith(OF_QUERY) and len(self._of_queries) < QUERIES_MAX:
+                    self._of_queries.add(key)
                 text = "; ".join(filter(None, (notice["text"], notice["hint"])))
                 logging.getLogger(LOGGER).warning("%s", text, extra={"notice": notice})

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from akshi_mesh.api.errors import BadRequest, Unavailable
 from akshi_mesh.api.notices import with_notices
 from akshi_mesh.features.journal.operations import Note
+from akshi_mesh.features.records.list_notices import list_notices, unknown_fields, unseen_fields
 from akshi_mesh.features.records.notes import read_notes
 from akshi_mesh.features.records.operations import PAGE_MAX, RecordInfo, RecordPage
 from sync.journal.content import canonical_json
@@ -147,16 +148,25 @@ class RecordLists:
                 text = f"this list omits deletes ({count:,}) that have not reached that peer"
                 notes.append({"text": text, "hint": ""})
         removals = None
+        misread: list[Note] = []
         while removals != index.removals():
             present = await self._reader.refresh(index)
             cursor = cursor or _Cursor(str(present), None)
             removals = index.removals()
             read = self._ordinary_page if cursor.numbers is None else self._catch_up_page
             page = await read(index, query, cursor, limit)
+            if not after:
+                misread = await self._misread(query, page)
             await self._reader.flushed()
         page.notes = notes + read_notes(self.records, query.journal)
-        page.notices = self._journals.read_notices(query.journal)
+        page.notices = self._journals.read_notices(query.journal) + misread
         return page
+
+    async def _misread(self, query: RecordQuery, first: ListedPage) -> list[Note]:
+        """Return the notices about `query`. Only a field that the page lacks costs a scan."""
+        names = unseen_fields(query, [listed.info for listed in first.records])
+        unknown = await self._ask(partial(unknown_fields, query, names)) if names else []
+        return list(list_notices(query, unknown, is_empty=not first.records))
 
     async def _ordinary_page(
         self, index: RecordIndex, query: RecordQuery, cursor: _Cursor, limit: int
