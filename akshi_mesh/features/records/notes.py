@@ -21,15 +21,17 @@ if TYPE_CHECKING:
     from akshi_mesh.features.records.service import RecordService
 
 
-def read_notes(records: "RecordService", journal: str, record_id: str | None = None) -> list[Note]:
-    """Return the notes for a read of one record, or of all."""
+def read_notes(
+    records: "RecordService", journal: str, record_id: str | None = None, *, what: str = "records"
+) -> list[Note]:
+    """Return the notes for a read of one record, or of all. `what` may be incomplete."""
     journals = records.journals
     database = journals.database
     notes = fork_notes(database, journal, journals.name_of)
     notes += journals.shared_notes(journal, is_empty=False)
     absent = journals.gaps.absent_from if journals.gaps else JournalView(database).absent
     if lacking := absent(journal)[1]:
-        text = f"records may be incomplete: {lacking:,} of the journal's entries are missing"
+        text = f"{what} may be incomplete: {lacking:,} of the journal's entries are missing"
         hint = f"if no peer has them: akshi-node journal acknowledge {journal}"
         if journals.mesh and journals.mesh.journals.rejections.signers_of_withheld(journal):
             hint = STATUS  # a writer has erased them, and `status` says how to accept that

@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NotRequired, TypedDict
 
+from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import Caller, Operations
 from akshi_mesh.features.journal.operations import PATIENT_S, FileSource, Note
 from sandbox.formats.record_updates import UpdateFields
@@ -106,6 +107,21 @@ class RecordSum(TypedDict):
     sum: int | float | str
     notes: list[Note]
     notices: NotRequired[list[Note]]
+
+
+class RecordTally(TypedDict):
+    """The number of a journal's records, and of those that have a conflict."""
+
+    records: int
+    conflicts: int
+
+
+class JournalSummary(TypedDict):
+    """What a journal holds. `tally` is null during indexing. `gaps` say what it may lack."""
+
+    has_records: bool
+    tally: RecordTally | None
+    gaps: list[Note]
 
 
 class WriteInfo(TypedDict):
@@ -310,6 +326,14 @@ async def sum_(
     query = Query.of(journal, conditions, defaults=defaults, nullable=nullable)
     async with records.journals.turn_of(caller.client):
         return await records.queries.sum(query, field, records.journals.redaction_for(caller))
+
+
+@operations.reads(timeout_s=PATIENT_S)
+async def summary(records: "RecordService", journal: str, *, wait_s: float = 1.0) -> JournalSummary:
+    """Count a journal's records and conflicts, after indexing for at most `wait_s`."""
+    if not wait_s >= 0:
+        raise BadRequest("wait_s: expected 0 or more seconds")
+    return await records.summaries.summary(journal, wait_s)
 
 
 @operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)

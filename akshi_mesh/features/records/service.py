@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.records.operations import RecordInfo
     from akshi_mesh.features.records.querying import RecordQueries
     from akshi_mesh.features.records.reading import RecordReads
+    from akshi_mesh.features.records.summaries import RecordSummaries
     from akshi_mesh.features.records.writing import RecordWrites
     from sync.records.changes import FieldValues
     from sync.records.index import RecordIndex, ResultT, Steps
@@ -79,6 +80,12 @@ class RecordService:
         return RecordQueries(self)
 
     @cached_property
+    def summaries(self) -> RecordSummaries:
+        from akshi_mesh.features.records.summaries import RecordSummaries
+
+        return RecordSummaries(self)
+
+    @cached_property
     def upkeep(self) -> QueryUpkeep:
         return QueryUpkeep(self.journals)
 
@@ -101,8 +108,11 @@ class RecordService:
             )
         return RecordIndex(database, check_name(journal))
 
-    async def drive(self, journal: str, steps: Steps[ResultT]) -> ResultT:
-        """Run the steps of a journal's index. No checkpoint follows the last one."""
+    async def drive(self, journal: str, steps: Steps[ResultT], *, is_use: bool = True) -> ResultT:
+        """Run the steps of a journal's index. No checkpoint follows the last one.
+
+        Once the records of a journal have been used, a later `keep` is ignored.
+        """
         turn_s = TURN_S
         refusal = None
         while True:
@@ -114,7 +124,8 @@ class RecordService:
                     while time.monotonic() < until_s:
                         next(steps)
                 except StopIteration as end:
-                    is_new = self.journals.mesh and not has_used_records(index.database, journal)
+                    may_note = is_use and self.journals.mesh
+                    is_new = may_note and not has_used_records(index.database, journal)
                     if is_new and index.has_patches() and holds_records(index.database, journal):
                         note_use(index.database, journal)
                     return cast("ResultT", end.value)

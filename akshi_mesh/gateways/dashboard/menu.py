@@ -3,9 +3,13 @@
 Hidden pages remain available by URL, and the home page links to them.
 """
 
-from akshi_mesh.api.shapes import NodeStatus
+from akshi_mesh.api.shapes import JournalInfo, NodeStatus
 from akshi_mesh.features.spend.operations import SpendInfo
 from sandbox.builtin import ASSISTANT
+
+
+def used_journals(node: NodeStatus) -> list[JournalInfo]:
+    return [info for info in node["journals"] if info["entries"] or info["scope"] == "mesh"]
 
 
 def unused_pages(
@@ -20,9 +24,7 @@ def unused_pages(
         "/schedules": bool(node.get("schedules")),
         "/browsers": has_browsers,
         "/channels": has_channels,
-        "/journals": any(
-            journal["entries"] or journal["scope"] == "mesh" for journal in node["journals"]
-        ),
+        "/journals": bool(used_journals(node)),
         "/spending": spent is None
         or any((spent.halted, spent.agents, spent.node_daily, spent.node_spent, spent.ledger)),
     }

@@ -1,4 +1,4 @@
-"""The home page: a message box, what is waiting, what is coming up, and the node's health."""
+"""The home page: a message box, what is waiting, the journals, reminders, and the node's health."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -9,16 +9,19 @@ import trio
 from starlette.responses import Response
 
 from akshi_mesh.api.readiness import lacks_of
-from akshi_mesh.api.shapes import PeerInfo
+from akshi_mesh.api.shapes import JournalInfo, PeerInfo
 from akshi_mesh.config.model import NO_MODEL_NOTE
 from akshi_mesh.features.audit import operations as audit_operations
 from akshi_mesh.features.audit.operations import AuditCheck
 from akshi_mesh.features.devices import operations as devices_operations
 from akshi_mesh.features.inference import operations as inference_operations
+from akshi_mesh.features.records import operations as records_operations
+from akshi_mesh.features.records.operations import JournalSummary
 from akshi_mesh.features.schedule import operations as schedule_operations
 from akshi_mesh.features.spend import operations as spend_operations
 from akshi_mesh.features.spend.operations import SpendInfo
 from akshi_mesh.features.task import operations as task_operations
+from akshi_mesh.gateways.dashboard.menu import used_journals
 from akshi_mesh.gateways.dashboard.pages.approvals import waiting
 from akshi_mesh.gateways.dashboard.pages.peers import row, short
 from akshi_mesh.gateways.dashboard.pages.tasks import latest
@@ -33,6 +36,8 @@ SEARCH_DEPTH: Final = 5_000  # how many of the latest audit records are searched
 CONVERSATIONS_MAX: Final = 10  # searched for the assistant that the owner uses
 REMINDERS_MAX: Final = 5
 CHANGES_MAX: Final = 5
+JOURNALS_MAX: Final = 20
+INDEX_S: Final = 0.5  # per request, for all journals; indexing continues with the next refresh
 NAMED_MAX: Final = 3  # down or unknown peers listed; the Peers page has the rest
 # The audit events that appear under recent activity.
 _EVENTS: Final = (
@@ -71,7 +76,8 @@ async def home(view: View) -> Response:
     asking = {request["task_id"] for request in asks}  # these tasks are waiting for approval
     peers = [row(peer) for peer in node["peers"]]
     reminders = await _reminders(view)
-    is_new = not node["agents"] and not node["peers"]
+    journals = used_journals(node)
+    is_new = not (node["agents"] or node["peers"] or journals)
     lacking = {
         agent["name"]: lacks[0]
         for agent in node["agents"]
@@ -96,12 +102,26 @@ async def home(view: View) -> Response:
             for warning in node["warnings"]
             if not any(known in warning for known in _LISTED)
         ],
+        journals=await _summaries(view, journals[:JOURNALS_MAX]),
+        journals_left_out=len(journals[JOURNALS_MAX:]),
         reminders=reminders,
         changes=await _changes(view, reminders),
         held=[task for task in tasks if task["is_held"] and task["id"] not in asking],
         happened=happened[:HAPPENED_MAX],
     )
     return await trio.to_thread.run_sync(page)  # there may be hundreds of rows
+
+
+async def _summaries(
+    view: View, journals: list[JournalInfo]
+) -> list[tuple[JournalInfo, JournalSummary]]:
+    deadline = trio.current_time() + INDEX_S
+    summaries = []
+    for info in journals:
+        wait_s = max(0.0, deadline - trio.current_time())
+        summary = await view.call(records_operations.summary, info["name"], wait_s=wait_s)
+        summaries.append((info, summary))
+    return summaries
 
 
 async def _chat_target(view: View) -> str:

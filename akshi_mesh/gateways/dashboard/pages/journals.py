@@ -13,8 +13,9 @@ from akshi_mesh.api.errors import Denied
 from akshi_mesh.api.notices import notes_to_show
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.operations import EntryInfo, EntryPage, Note
+from akshi_mesh.features.records import operations as records
 from akshi_mesh.features.schedule import operations as schedules
-from akshi_mesh.gateways.dashboard.pages.records import record_table
+from akshi_mesh.gateways.dashboard.record_table import record_table
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from sandbox.capabilities.journal import Mode
 
@@ -55,6 +56,8 @@ async def journals(view: View) -> Response:
     return view.page(
         "journals.j2",
         table=table,
+        tally=(await view.call(records.summary, name))["tally"] if table or patches else None,
+        is_later_page="from" in view.query,
         show=show if table else "entries",
         patches=patches,
         shows_latest=shows_latest,
@@ -62,7 +65,7 @@ async def journals(view: View) -> Response:
         consumers=await view.call(schedules.consumers, name) if is_overview else [],
         journals=known,
         name=name,
-        writers=await view.call(operations.writers, name),
+        writers=[] if table else await view.call(operations.writers, name),
         found=found,
         older=urlencode({key: value for key, value in older.items() if value}),
         query=query,

@@ -22,6 +22,7 @@ from akshi_mesh.features.devices import operations as devices_operations
 from akshi_mesh.features.inference import operations as inference_operations
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.peers import operations as peers_operations
+from akshi_mesh.features.records import operations as records_operations
 from akshi_mesh.features.spend import operations as spend_operations
 from akshi_mesh.features.spend.operations import SpendInfo
 from akshi_mesh.features.task import operations as task_operations
@@ -76,6 +77,7 @@ QUIET = {
     agents_operations.changed: [],
     inference_operations.routes: [],
     channels_operations.list_: [],
+    records_operations.summary: {"has_records": False, "tally": None, "gaps": []},
 }
 
 

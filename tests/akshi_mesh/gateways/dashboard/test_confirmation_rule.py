@@ -14,7 +14,7 @@ ADDS_OR_READS = (
     *("Accept", "Add", "Allow", "Approve", "Ask again", "Check", "Create", "Deploy"),
     *("Download", "Enable", "Join", "Let it", "Review", "Run it again", "Save", "Send", "Set"),
     *("Test", "Trust", "Try now", "Verify", "Reply", "Mark", "Write", "Give"),
-    *("Continue", "Install", "Refresh", "Show"),
+    *("Continue", "Install", "Refresh", "Show", "Export"),
 )
 ANSWERS_A_QUESTION = ("Deny", "Remember")
 IS_REVERSED_ON_THE_SAME_PAGE = (

@@ -234,7 +234,7 @@ async def test_menu_shows_only_features_in_use() -> None:
     status = STATUS | {
         "agents": [AGENT | {"mcp_servers": ["mail"], "version": "1.0"}],
         "peers": [PEER, PEER | {"name": "attic"}],
-        "journals": [{"entries": 1, "scope": "local"}],
+        "journals": [{"name": "notes", "entries": 1, "scope": "local"}],
     }
     halted = replace(NOTHING_SPENT, halted=True)
     used = menu(await page({node_operations.status: status, spend_operations.show: halted}))

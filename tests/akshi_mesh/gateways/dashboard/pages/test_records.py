@@ -1,13 +1,10 @@
 """The pages for records and files, on whole nodes in the test's event loop."""
 
-import html
 import re
-from contextlib import asynccontextmanager
 
 import pytest
 import trio
 
-from akshi_mesh.api.server import Api
 from akshi_mesh.features.files.reading import OpenedFile
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.journal.record_use import has_used_records
@@ -15,34 +12,12 @@ from akshi_mesh.features.records import operations as records
 from akshi_mesh.gateways.dashboard import server
 from tests.akshi_mesh.features.files.linked_nodes import JOURNAL, ON_DEMAND, nodes, until
 from tests.akshi_mesh.features.journal.redacting import SECRET, set_secrets
-from tests.akshi_mesh.gateways.dashboard.serving import serving
+from tests.akshi_mesh.gateways.dashboard.pages.browsing import browsing, link, update, wait_entries
 
 pytestmark = pytest.mark.slow("processes")
 
 HOME = f"/journals/{JOURNAL}"
 HOSTILE = "../<img src=x>\"'&id=1#%2F+é"
-
-
-@asynccontextmanager
-async def browsing(linked):
-    api = Api(linked.node.operations(), token="unused", version="1", ended=print, damaged=print)
-    async with serving(api) as browser:
-        await browser.log_in()
-        yield browser
-
-
-def link(page, label):
-    """Return the target of the first link whose text contains `label`."""
-    links = re.findall(r'<a [^>]*href="([^"]*)"[^>]*>(.*?)</a>', page.text)
-    return next(html.unescape(url) for url, text in links if label in html.unescape(text))
-
-
-async def update(linked, record_id, fields, **options):
-    return await linked.node.call(records.update, JOURNAL, record_id, fields, **options)
-
-
-async def wait_entries(linked, count):
-    await until(lambda: sum(item["entries"] for item in linked.node.journal.listed()) == count)
 
 
 async def test_table_and_history_are_bounded_and_paged(tmp_path):
