@@ -1,9 +1,35 @@
-"""Store which entries of this node and its agents each direct peer has.
+"""Store which entries of this node and its agents each direct peer has on its disk.
 
-Normally this only saves the sizes that `progress.py` has learned, and costs no message. But a size
-says nothing about gaps, and waits for the next digest. So the peer is asked about a log if it may
-have a gap there, if it has ever discarded an entry of this node, or if a caller waits.
-Spec: docs/spec/journal.md.
+`wait_synced` rests on these facts (see `features/journal/delivery.py`). A caller may delete its own
+data once they say "delivered", so an entry that is in any doubt counts as not delivered.
+
+For each peer and own log, the table `delivered_logs` has a `PeerCopy`: the peer has every entry
+below a size, except for a list of gaps. The table outlives links and restarts.
+
+Reconciliation already tells this node the size of each log on the peer (`progress.py`), at no extra
+cost. But a size is not enough, for three reasons:
+
+- The peer may have gaps below it, because it got the log from a node that had removed old entries.
+- The peer may have discarded an entry and stored a tombstone instead (`tables/discards.py`).
+- The size only arrives with the next digest, which is too late for a caller that waits.
+
+A copy is therefore updated in one of two ways:
+
+1. From a size, in `save_progress`. This requires that the first two cannot apply: this node sent
+   entries of the log on the current link, it has no gap of its own after the stored copy, and the
+   peer has never discarded one of its entries. That is the usual case, and it needs no message.
+2. From an answer, in `note_held`. This node sends `AskHeld` in every other case, and whenever a
+   caller waits. The peer's `HeldEntries` (see `held_answers.py`) replaces the stored copy.
+
+A confirmation can also become false, because the peer may be restored from a backup. This node
+notices that when the peer requests entries that it had confirmed. `note_want` then marks the copy
+as doubted from the requested index on, and asks. Only the peer's answer ends the doubt.
+
+A peer from before release 0.10 does not understand `AskHeld`. Its sizes are accepted, except for
+the entries that this node could not have sent. As a question, it gets a `Probe` for the first
+unconfirmed entry, which it answers only if it has no gap from there on (`note_leaf`).
+
+Spec: docs/spec/journal.md, "Confirming delivery".
 """
 # ruff: noqa: S608 - only constants are interpolated into SQL
 
@@ -13,54 +39,56 @@ from itertools import chain, islice
 from typing import Final, NamedTuple
 
 from sync.hook import Hook
-from sync.journal.entry import SIZE_MAX, is_erasures
-from sync.journal.link import JournalLink
-from sync.journal.messages import (
-    DISCARDED_MAX,
-    GAPS_MAX,
-    AskHeld,
-    Digest,
-    Effect,
-    HeldEntries,
-    Probe,
-    Want,
-)
+from sync.journal.entry import is_erasures
+from sync.journal.link import DeliveryPhase, HeldQuestion, JournalLink
+from sync.journal.messages import AskHeld, Digest, Effect, HeldEntries, Probe, Want
 from sync.journal.sharing import Sharing
+from sync.journal.spans import Span, merged
 from sync.journal.store import JournalStore
 from sync.journal.tables.discards import DiscardTable
 from sync.journal.tables.rows import Log
 from sync.journal.tables.schema import JOURNAL_ID
 from sync.journal.unsynced import CHECKED_MAX
 
-Span = tuple[int, int]  # the first index, and the index after the last
-AWAITED_MAX: Final = 256  # logs per peer whose changes are reported
-ANSWERS_MAX: Final = 8_192  # per peer and budget period; more than a disk confirms in that time
-DISCARDED_AN_ANSWER: Final = 8  # reading this many indexes costs as much as one more answer
+# The value in `JournalLink.undelivered` that has `save_progress` examine a log at the next digest.
+_UNEXAMINED: Final = 0
 _OWN_AUTHORS: Final = "(SELECT ?1 UNION SELECT author FROM journal_attestations WHERE node = ?1)"
 
 
 class PeerCopy(NamedTuple):
-    """A peer's copy of a log. Nothing counts from `doubted_from` on, until the peer answers."""
+    """What a peer has confirmed of one log.
+
+    Attributes:
+        size: The peer has the entries below this index, except for those in `gaps`.
+        doubted_from: If it is set, this node waits for the peer's answer about the log. Until then,
+            no entry from this index on counts as confirmed.
+    """
 
     size: int
     gaps: list[Span]
     doubted_from: int | None = None
 
     @property
+    def is_doubted(self) -> bool:
+        return self.doubted_from is not None
+
+    @property
     def end(self) -> int:
+        """The index from which no entry counts as confirmed."""
         return self.size if self.doubted_from is None else min(self.size, self.doubted_from)
 
     def has(self, seq: int) -> bool:
         return seq < self.end and not any(start <= seq < stop for start, stop in self.gaps)
 
     def lacking(self, size: int) -> list[Span]:
+        """Return the unconfirmed entries of a log that has `size` entries on this node."""
         if not self.gaps:  # the usual case, once for each of thousands of logs
             return [(self.end, size)] if self.end < size else []
-        return _merged([*self.gaps, (self.end, size)])
+        return merged([*self.gaps, (self.end, size)])
 
 
 class DeliveredLogs:
-    """Handles `AskHeld` and `HeldEntries`. Methods that take a link need a transaction."""
+    """Maintains each peer's copies of own logs. Methods that take a link need a transaction."""
 
     def __init__(self, store: JournalStore, sharing: Sharing, me: bytes) -> None:
         self._store = store
@@ -71,6 +99,7 @@ class DeliveredLogs:
         self.on_change: Hook[[], None] = Hook(lambda: None)  # it must not use the engine
 
     def own_log(self, log_id: bytes) -> Log | None:
+        """Return a log that this node or one of its agents wrote, unless it holds erasures."""
         sql = (
             "SELECT 1 FROM journal_logs WHERE key = ?2"
             f" AND (run IS NOT NULL OR author IN {_OWN_AUTHORS})"
@@ -112,36 +141,41 @@ class DeliveredLogs:
 
     def ask(self, peer: bytes, log_ids: Iterable[bytes], *, again: bool = False) -> list[Effect]:
         """Ask a connected peer about own logs. A question is only repeated with `again`."""
-        effects: list[Effect] = []
         link = self._sharing.links.get(peer)
-        for log in map(self._store.log, islice(log_ids, CHECKED_MAX if link else 0)):
-            if not (link and log and self._sharing.is_shared(link, log.name)):
+        if link is None:
+            return []
+        effects: list[Effect] = []
+        for log in map(self._store.log, islice(log_ids, CHECKED_MAX)):
+            if not (log and self._sharing.is_shared(link, log.name)):
                 continue
             # An older peer answers a probe only if it has no gap from that index on.
             first = 0 if link.reads_held else max(self.copy_of(peer, log.id).end, log.whole_from)
-            if first < log.size and (again or link.asked_held.get(log.id) != (first, log.size)):
-                link.asked_held[log.id] = (first, log.size)
-                question = AskHeld(log.id, log.size) if link.reads_held else Probe(log.id, first)
-                effects.append(link.send_effect(question))
+            question = HeldQuestion(first, log.size)
+            if first < log.size and (again or link.asked_held.get(log.id) != question):
+                link.asked_held[log.id] = question
+                message = AskHeld(log.id, log.size) if link.reads_held else Probe(log.id, first)
+                effects.append(link.send_effect(message))
         return effects
 
     def ask_refusing(self, link: JournalLink, log: Log) -> Effect:
         """Ask a peer about a log whose author it refuses. Its copy is doubted until it answers."""
         copy = self.copy_of(link.peer, log.id)
         self._keep(link, log, copy._replace(doubted_from=copy.end))
-        link.asked_held[log.id] = (0, log.size)
+        link.asked_held[log.id] = HeldQuestion(0, log.size)
         return link.send_effect(AskHeld(log.id, log.size))
 
     def note_growth(self, log: Log) -> None:
+        """Record that an own log has new entries, which each connected peer has yet to confirm."""
         for link in self._sharing.links.values():
-            if link.undelivered is not None and log.name.journal in link.mine:
-                link.undelivered.setdefault(log.id, 0)
+            if link.delivery is DeliveryPhase.TRACKING and log.name.journal in link.mine:
+                link.undelivered.setdefault(log.id, _UNEXAMINED)
 
     def save_progress(self, link: JournalLink, digest: Digest) -> list[Effect]:
         """Store the sizes that the peer has confirmed, and ask about those that may hide a gap."""
-        if link.undelivered is None:
+        if link.delivery is DeliveryPhase.AWAITING_DIGEST:
             logs = (self.lacking(link.peer, journal) for journal in sorted(link.journals))
-            link.undelivered = dict.fromkeys(chain.from_iterable(logs), 0)
+            link.undelivered = dict.fromkeys(chain.from_iterable(logs), _UNEXAMINED)
+            link.delivery = DeliveryPhase.TRACKING
             self.on_change()
         size_of = link.progress.size_of
         grown = (log_id for log_id, size in link.undelivered.items() if size_of(log_id) > size)
@@ -156,12 +190,14 @@ class DeliveredLogs:
             is_whole = was_sent and copy.size >= log.whole_from and not digest.has_discarded
             if link.reads_held and not is_whole:
                 unsure.append(log_id)
-                link.undelivered[log_id] = 0  # ask again if the answer is lost
+                link.undelivered[log_id] = _UNEXAMINED  # ask again if the answer is lost
                 continue
             if size > copy.size:
+                # This node could not have sent what precedes the end of its own last gap. That
+                # span is empty if `is_whole`, so it only matters for an older peer.
                 gaps = [*copy.gaps, (copy.size, log.whole_from)]
                 self._keep(link, log, PeerCopy(size, gaps, copy.doubted_from))
-            if copy.doubted_from is not None:
+            if copy.is_doubted:
                 unsure.append(log_id)
         return self.ask(link.peer, unsure, again=link.reads_held)
 
@@ -171,21 +207,23 @@ class DeliveredLogs:
         if log is None:
             return []
         copy = self.copy_of(link.peer, log.id)
-        if want.start >= (log.size if want.fills_hole or want.is_withheld else copy.size):
-            return []
-        is_known = any(start <= want.start < stop for start, stop in copy.gaps)
-        if is_known and (want.fills_hole or want.is_withheld):
-            return self.ask(link.peer, [log.id])
+        is_for_gap = want.fills_hole or want.is_withheld
+        if want.start >= (log.size if is_for_gap else copy.size):
+            return []  # for example, an ordinary request for entries that were never confirmed
+        if is_for_gap and any(start <= want.start < stop for start, stop in copy.gaps):
+            return self.ask(link.peer, [log.id])  # the peer will report when it has filled the gap
         self._keep(link, log, copy._replace(doubted_from=min(want.start, copy.end)))
         return self.ask(link.peer, [log.id], again=True)
 
     def note_held(self, link: JournalLink, held: HeldEntries, now_ms: int) -> None:
+        """Replace the stored copy with the peer's answer, which also ends any doubt."""
         log = self._shared_log(link, held.log)
         if log is None or log.id not in link.asked_held:
             return
         copy = self.copy_of(link.peer, log.id)
-        # The peer no longer knows which of the entries that it has trimmed it once had.
-        earlier = _merged([*copy.gaps, (copy.end, log.whole_from)], held.removed)
+        # The answer does not cover the entries that the peer's retention has removed, because the
+        # peer no longer knows which of them it once had. Their known gaps therefore stay.
+        earlier = merged([*copy.gaps, (copy.end, log.whole_from)], held.removed)
         size = min(held.size, log.size)
         link.progress.confirm(log.id, size, now_ms)
         gaps = zip(held.gaps[::2], held.gaps[1::2], strict=True)
@@ -195,7 +233,8 @@ class DeliveredLogs:
     def note_leaf(self, link: JournalLink, log_id: bytes, span: Span) -> None:
         """Record an older peer's answer to a probe, which shows that it has `span`."""
         log = self._shared_log(link, log_id)
-        if log is None or link.reads_held or link.asked_held.get(log_id, (-1,))[0] != span[0]:
+        question = link.asked_held.get(log_id)
+        if log is None or link.reads_held or question is None or question.first != span[0]:
             return
         copy = self.copy_of(link.peer, log_id)
         size = min(max(span[1], link.progress.size_of(log_id)), log.size)
@@ -206,74 +245,16 @@ class DeliveredLogs:
         return log if log and log.name.journal in link.journals else None
 
     def _keep(self, link: JournalLink, log: Log, copy: PeerCopy) -> None:
-        gaps = json.dumps(_merged(copy.gaps, copy.size))
+        """Store `copy`, and wake the callers that wait."""
+        gaps = json.dumps(merged(copy.gaps, copy.size))
         row = (link.peer, log.id, copy.size, gaps, copy.doubted_from)
         self._db.execute("REPLACE INTO delivered_logs VALUES (?, ?, ?, ?, ?)", row)
-        if link.undelivered is not None:
+        if link.delivery is DeliveryPhase.TRACKING:
             link.undelivered[log.id] = copy.end
             if copy.end >= log.size:
                 del link.undelivered[log.id]
         self.on_change()
 
-    # --- the receiving side -------------------------------------------------------------------
-
-    def answer(self, link: JournalLink, question: AskHeld) -> list[Effect]:
-        link.budget.held_answers += 1
-        if link.budget.held_answers > ANSWERS_MAX:
-            return []
-        link.awaited[question.log] = (question.size, None)
-        effects = self._report(link, question.log)
-        if len(link.awaited) > AWAITED_MAX:
-            del link.awaited[next(iter(link.awaited))]
-        return effects
-
-    def report_arrival(self, log_id: bytes) -> list[Effect]:
-        """Answer again if the log now has the size that a peer asked for, or different gaps."""
-        links = (link for link in self._sharing.links.values() if log_id in link.awaited)
-        return [effect for link in links for effect in self._report(link, log_id)]
-
-    def _report(self, link: JournalLink, log_id: bytes) -> list[Effect]:
-        size, reported = link.awaited.pop(log_id)
-        held = self._held(link, log_id)
-        state = (held.size >= size, held.gaps)
-        link.budget.held_answers += len(held.discarded) // DISCARDED_AN_ANSWER
-        if held.size < size or held.gaps:
-            link.awaited[log_id] = (size, state)
-        return [] if state == reported else [link.send_effect(held)]
-
-    def _held(self, link: JournalLink, log_id: bytes) -> HeldEntries:
-        log = self._store.shared_log(log_id, link.journals)
-        if log is None or log.disputed or self._store.authors.node_of(log.name.author) != link.peer:
-            return HeldEntries(log_id, 0, 0, ())
-        gaps = self._db.rows(
-            "SELECT max(start, ?2), stop FROM journal_holes WHERE log = ?1 AND stop > ?2"
-            " UNION ALL SELECT seq, seq + 1 FROM journal_tombstones INDEXED BY journal_withheld"
-            " WHERE log = ?1 AND NOT is_erased ORDER BY 1 LIMIT ?3",
-            (log.row, log.removed, GAPS_MAX),
-        )
-        if len(gaps) == GAPS_MAX:
-            gaps.append((gaps[-1][0], log.size))
-        discarded = []
-        if link.reads_tallies:
-            discarded = self.discards.latest(link.peer, log_id, DISCARDED_MAX + 1)
-        if len(discarded) > DISCARDED_MAX:  # leave unconfirmed what the list cannot cover
-            gaps.append((0, discarded.pop(0) + 1))
-        bounds = tuple(chain.from_iterable(_merged(gaps)))
-        return HeldEntries(log_id, log.size, log.removed, bounds, tuple(discarded))
-
 
 def _copy(size: int | None = 0, gaps: str | None = "", doubted_from: int | None = None) -> PeerCopy:
     return PeerCopy(size or 0, list(map(tuple, json.loads(gaps))) if gaps else [], doubted_from)
-
-
-def _merged(spans: Iterable[Span], end: int = SIZE_MAX) -> list[Span]:
-    """Return at most GAPS_MAX sorted, separate spans that cover `spans` up to `end`."""
-    merged: list[Span] = []
-    for start, stop in sorted((start, min(stop, end)) for start, stop in spans):
-        if start >= stop:
-            continue
-        if merged and (start <= merged[-1][1] or len(merged) == GAPS_MAX):
-            merged[-1] = (merged[-1][0], max(stop, merged[-1][1]))
-        else:
-            merged.append((start, stop))
-    return merged

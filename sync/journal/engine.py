@@ -40,6 +40,7 @@ from sync.journal.entry import (
 from sync.journal.erasures import JournalErasures
 from sync.journal.file_copies import FileCopies
 from sync.journal.fork_search import ForkSearch
+from sync.journal.held_answers import HeldAnswers
 from sync.journal.link import JournalLink, LinkBudget, TallyVerdict
 from sync.journal.members import MemberPolicy, NoFleets
 from sync.journal.messages import (
@@ -115,6 +116,7 @@ class JournalEngine(JournalWriter):
         self._step_at = now.mono_s
         receiver = EntryReceiver(store, admission, quotas, self.patches, network=network)
         self.delivered = DeliveredLogs(store, self._sharing, me)
+        self._held_answers = HeldAnswers(store, self._sharing)
         self.refused = RefusedEntries(store, self._sharing, policy, self.delivered)
         self._network = network
         copies = FileCopies(store.database, policy.may_sync, admission.admits_node)
@@ -510,7 +512,7 @@ class JournalEngine(JournalWriter):
         if log := self.delivered.own_log(message.log):  # it returns after a restore
             self.delivered.note_growth(log)
             note_returned(self.store.database, log.name, message.entries)
-        return effects + self.delivered.report_arrival(message.log)
+        return effects + self._held_answers.report_arrival(message.log)
 
     def _on_leaf(self, link: JournalLink, leaf: messages.Leaf, now: Moment) -> list[Effect]:
         effects = self._reconciler.on_leaf(link, leaf, now)
@@ -552,7 +554,7 @@ class JournalEngine(JournalWriter):
                 self.delivered.on_change()
                 return []
             case messages.AskHeld():
-                return self.delivered.answer(link, message)
+                return self._held_answers.answer(link, message)
             case messages.HeldEntries():
                 self.delivered.note_held(link, message, now.wall_ms)
                 self.retention.unsynced.confirm(link.shared, link.progress.size_of)

@@ -4,7 +4,7 @@ import math
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
 from sync.journal import messages
 from sync.journal.differences import Difference
@@ -63,6 +63,28 @@ class TallyState:
     def for_next_link(self) -> "TallyState":
         """Return the part that outlives a link, so that reconnecting does not cost a tally."""
         return TallyState(answer=self.answer, differences=self.differences, asked_at=self.asked_at)
+
+
+class DeliveryPhase(Enum):
+    """Whether `delivered.py` knows which own logs a peer is missing."""
+
+    AWAITING_DIGEST = auto()  # one side has sent `Names`, so the shared journals may have changed
+    TRACKING = auto()  # a digest has arrived since, and `JournalLink.undelivered` is maintained
+
+
+class HeldQuestion(NamedTuple):
+    """This node's question whether a peer has a log's entries from `first` to `size`."""
+
+    first: int
+    size: int
+
+
+class AwaitedLog(NamedTuple):
+    """A peer's open question about the first `size` entries of a log, and the last answer."""
+
+    size: int
+    is_reached: bool = False
+    gaps: tuple[int, ...] | None = None  # None until the first answer
 
 
 @dataclass(slots=True)
@@ -151,11 +173,11 @@ class JournalLink:
     recorded: set[str] = field(default_factory=set)  # see `ErasureConfirmations.note_sharing`
 
     reads_held: bool = False  # supports `AskHeld`
-    # This node's logs that the peer may be missing, and their last examined size.
-    # None until a digest follows `Names`.
-    undelivered: dict[bytes, int] | None = None
-    asked_held: dict[bytes, tuple[int, int]] = field(default_factory=dict)  # our last questions
-    awaited: dict[bytes, tuple[int, object]] = field(default_factory=dict)  # its open questions
+    delivery: DeliveryPhase = DeliveryPhase.AWAITING_DIGEST
+    # This node's logs that the peer may be missing, and their last examined size on the peer.
+    undelivered: dict[bytes, int] = field(default_factory=dict)
+    asked_held: dict[bytes, HeldQuestion] = field(default_factory=dict)  # our last questions
+    awaited: dict[bytes, AwaitedLog] = field(default_factory=dict)  # its open questions
 
     reads_tallies: bool = False  # supports `LinkTerms`, `Digest.tally` and `AskTally`
     my_terms: LinkTerms = NO_TERMS
@@ -194,6 +216,11 @@ class JournalLink:
         if not (write_only and self.reads_tallies):
             return b""
         return b"".join(name.encode() + b"\0" for name in sorted(write_only & self.journals))
+
+    def reset_delivery(self) -> None:
+        """Have the next digest work out again which own logs the peer is missing."""
+        self.delivery = DeliveryPhase.AWAITING_DIGEST
+        self.undelivered = {}
 
     def source(self, chain: bytes | None = None) -> EntrySource:
         """Describe this peer as the sender of entries that came with the membership `chain`."""

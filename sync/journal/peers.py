@@ -6,7 +6,7 @@ from itertools import islice
 from typing import Final
 
 from sync.journal.entry import ERASURES, base_journal, is_erasures
-from sync.journal.link import JournalLink
+from sync.journal.link import DeliveryPhase, JournalLink
 from sync.journal.messages import Policy
 from sync.journal.progress import Backlog, PeerProgress
 from sync.journal.sharing import Sharing
@@ -41,7 +41,8 @@ class JournalPeers:
                 link,
                 known={},
                 pushed={},
-                undelivered=None,
+                delivery=DeliveryPhase.AWAITING_DIGEST,
+                undelivered={},
                 asked_held={},
                 answered={},
                 announced=set(),
@@ -142,7 +143,7 @@ class JournalPeers:
     def declines(self, peer: bytes, journal: str) -> bool:
         """Return whether a connected `peer` knows of `journal`, and has not accepted it."""
         link = self._sharing.links.get(peer)
-        if link is None or link.undelivered is None:
+        if link is None or link.delivery is DeliveryPhase.AWAITING_DIGEST:
             return False
         return journal in link.mine and journal not in link.journals
 

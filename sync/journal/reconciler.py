@@ -83,7 +83,7 @@ class JournalReconciler:
         self.sharing.on_change(link.peer)
         first = link.theirs is None
         link.theirs = frozenset(names)
-        link.undelivered = None
+        link.reset_delivery()
         link.tally.note_new_terms()
         link.names_owed = not link.may_look(link.rows + len(names))
         if link.names_owed:

@@ -51,7 +51,7 @@ class RefusedEntries:
         return [self.delivered.ask_refusing(self.sharing.links[peer], log) for peer in peers]
 
     def is_answered(self, log: Log, peers: Collection[bytes]) -> bool:
-        return all(self.delivered.copy_of(peer, log.id).doubted_from is None for peer in peers)
+        return not any(self.delivered.copy_of(peer, log.id).is_doubted for peer in peers)
 
     def first_refused(self, log: Log, peers: Collection[bytes]) -> int:
         """Return the index from which `log` may be erased, or its size if none of it may."""

@@ -88,7 +88,7 @@ class Sharing:
         self.on_change(link.peer)
         link.refusals_sent.clear()
         link.asked.clear()
-        link.undelivered = None
+        link.reset_delivery()
         link.former_writers = dict.fromkeys(link.former_writers, True)
         only_own = tuple(name for name in link.mine if self._members.is_write_only(link.peer, name))
         link.only_mine = frozenset(only_own)

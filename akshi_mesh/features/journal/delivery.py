@@ -1,4 +1,32 @@
-"""Tell a caller whether this node's entries are on a peer's disk, and wait until they are."""
+"""Tell a caller whether this node's entries are on a peer's disk, and wait until they are.
+
+This is the node's side of `wait_synced`. The client (`client/delivery.py`) turns a write, an entry
+or a record into one request, and repeats that request until its own timeout.
+
+An entry has reached a peer if all of these hold:
+
+1. The peer has confirmed its index, and the confirmation is not in doubt. Confirmations are stored
+   (`sync/journal/delivered.py`), so an offline peer can count too.
+2. The peer has not discarded the entry because of an erasure (`discarded_writes.py`). An entry that
+   the peer stored first and erased later did arrive.
+3. The peer has the entry's files, unless the caller passed ``files=False``.
+
+`wait` checks this again whenever a confirmation, a refusal or the trust changes. Each round ends in
+the first of these results that applies:
+
+- Denied, if the journal is not shared with the peer.
+- True, if every entry has arrived. A peer that refuses new entries can still have the old ones.
+- Denied, if waiting cannot help: the peer has discarded one of the entries, has not accepted the
+  journal, refuses this node's entries, or will never fetch the files.
+- False, if the time is up. That only means "not yet", and says nothing about the peer's disk.
+
+Otherwise, it asks the peer what it has, requests a link to it, and sleeps. A question or an entry
+may be lost, so the question is repeated after a pause that doubles.
+
+``@TAG`` stands for all keepers with that tag. Each entry must reach one of them, but not all
+entries the same one. A refusal then only counts if every keeper refuses, whereas one discard is
+enough, unless another keeper has stored that entry.
+"""
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
@@ -13,8 +41,8 @@ from akshi_mesh.process.machine_clock import now
 from sandbox.formats.hints import run_on
 from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable
-from sync.journal.delivered import Span
 from sync.journal.entry import EntryPlace, check_name
+from sync.journal.spans import Span
 
 if TYPE_CHECKING:
     from akshi_mesh.context.providers.mesh import FilesProvider
@@ -116,11 +144,11 @@ class JournalDelivery:
         pause_s = AGAIN_S
         again_s = trio.current_time() + pause_s
         while True:
-            changed = self.changed.watch()
+            changed = self.changed.watch()  # before the checks, so that no change is missed
             keys = self._peers(journal, peer)
             missing = places
             refused = {key: self._refusal(journal, key) for key in keys}
-            for key in keys:
+            for key in keys:  # each peer removes the entries that it has from `missing`
                 try:
                     if not files or self._files.has_files(journal, missing, key):
                         missing = self._missing(key, journal, missing)
@@ -160,6 +188,7 @@ class JournalDelivery:
                 raise self._discarded.refusal(self._trust.name_of(key), journal, min(discarded))
 
     def _missing(self, key: bytes, journal: str, places: Sequence[EntryPlace]) -> list[EntryPlace]:
+        """Return those of `places` that the peer `key` has discarded, or has not confirmed."""
         discarded = self._discarded.among(key, journal, places)
         copies = {log: self._logs.copy_of(key, log) for log in {place.log for place in places}}
         return [
@@ -169,6 +198,7 @@ class JournalDelivery:
     def _ask(
         self, key: bytes, logs: Iterable[bytes], *, is_waiting: bool, again: bool = False
     ) -> None:
+        """Ask the peer `key` about `logs`. On a quiet link, only do so for a caller that waits."""
         engine = self._mesh.journals
         if engine.metering.is_quiet(key) and not is_waiting:
             return
@@ -180,6 +210,7 @@ class JournalDelivery:
                 self._mesh.after_commit(effects)
 
     def _peers(self, journal: str, peer: str) -> Sequence[bytes]:
+        """Return the keys that `peer` stands for. Raises Denied unless it shares `journal`."""
         check_name(journal)
         if peer.startswith("@"):
             if peer[1:] in self._keeper_tags(journal):
@@ -190,6 +221,7 @@ class JournalDelivery:
         raise Denied(why, hint=f"akshi-node journal share {journal} --with {peer[:80]}")
 
     def _refusal(self, journal: str, key: bytes) -> Denied | None:
+        """Return the error for a peer that will not take this node's entries, or else None."""
         peers = self._mesh.journals.peers
         name = self._trust.name_of(key)
         if peers.declines(key, journal):

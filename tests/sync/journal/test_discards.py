@@ -2,7 +2,7 @@
 
 import pytest
 
-from sync.journal import delivered, messages
+from sync.journal import held_answers, messages
 from sync.journal.content import PATCH_MARK
 from sync.journal.messages import Digest, ErasuresApplied, HeldEntries, PeerSupports
 from sync.records.patch import FieldValue, Patch
@@ -91,7 +91,7 @@ def test_entry_that_its_writer_erased_counts_as_delivered():
 
 
 def test_discards_that_do_not_fit_stay_unconfirmed(monkeypatch):
-    monkeypatch.setattr(delivered, "DISCARDED_MAX", 2)
+    monkeypatch.setattr(held_answers, "DISCARDED_MAX", 2)
     mesh = LateMesh()
     mesh.retire("17")
     for record_id in ("17", "17", "18", "17", "17"):
