@@ -257,6 +257,23 @@ async def test_failure_has_a_remedy_and_the_next_task_gets_a_new_process(world, 
     assert await world.ask(3) != first
 
 
+@pytest.mark.parametrize(
+    ("statement", "ends_process"),
+    [
+        ("raise ValueError('no such topic: MemoryError')", False),
+        ("raise akshi.GiveUp('the report mentions a MemoryError')", False),
+        ("raise ValueError('could not load') from MemoryError()", True),
+        ("raise ExceptionGroup('jobs', [ValueError(), MemoryError()])", True),
+    ],
+)
+async def test_memory_error_ends_the_process_but_its_name_does_not(world, statement, ends_process):
+    failing = f"    if task.text == 'fail':\n        {statement}\n    return name"
+    await world.admit(SYNC.replace("    return name", failing))
+    first = await world.ask(1)
+    assert "MemoryError" in (await world.run("fail", 2, sender=FRIEND)).why
+    assert (await world.ask(3) != first) is ends_process
+
+
 async def test_node_that_requires_microvms_starts_no_runner(world):
     world.runtime.requires_microvm = True
     await world.admit()

@@ -57,12 +57,17 @@ class RunnerChannel:
 
     Both raise `trio.BrokenResourceError` when the runner has gone, and `ProtocolBroken`. `serve`
     raises them in an exception group.
+
+    Attributes:
+        finish: Called with a task's result or error.
+        on_out_of_memory: Called before `finish`, if a `MemoryError` has failed the task.
     """
 
     connected: socket.socket
     table: TaskTable
     finish: Callable[[ProgramTask, GuestReturned], None]
     log: ProgramLog
+    on_out_of_memory: Callable[[], None] = lambda: None
 
     def __post_init__(self) -> None:
         self._stream = FastSocketStream(self.connected)
@@ -92,12 +97,12 @@ class RunnerChannel:
             while True:
                 while self._open_calls >= OPEN_CALLS_MAX or self._open_bytes >= OPEN_BYTES_MAX:
                     await self._call_ended.watch().wait()
-                task_id, blocks, frame = await self._receive()
+                task_id, flag, frame = await self._receive()
                 task = self.table.tasks.get(task_id)
                 task = task if task and task.is_taken else None
                 if isinstance(frame, Call) and frame.function != "task.next":
                     if task:
-                        task.blocks |= blocks
+                        task.blocks |= flag  # the call blocks the process's shared event loop
                     self._open_calls += 1
                     self._open_bytes += frame.size
                     given_up = self._given_up[frame.number] = trio.Event()
@@ -109,6 +114,8 @@ class RunnerChannel:
                 elif not isinstance(frame, GuestReturned):
                     raise ProtocolBroken("worker", why="expected a host call or a result")
                 elif task:
+                    if flag:
+                        self.on_out_of_memory()
                     self.finish(task, GuestReturned(frame.ok, frame.text, fuel_used=0))
 
     async def _deliver(self) -> NoReturn:

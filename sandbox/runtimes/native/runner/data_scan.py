@@ -1,4 +1,16 @@
-"""Check a data folder's contents before a jail mounts it. Everything here blocks."""
+"""Check a data folder's contents before a jail mounts it. Everything here blocks.
+
+Libraries open a mounted folder's files directly, so no host call can refuse a single file. The scan
+therefore decides beforehand. It refuses a folder that would expose the node's own files or another
+mount, and lists the *blanks*: likely credentials, which the jail covers with empty files.
+
+A name alone does not identify a secret, because a hard link gives the same file another name. So
+files are compared by device and inode, and every link to a credential or to a file of the node's
+home becomes a blank too. The home is only walked if the folder has an unexplained hard link.
+
+The result describes one moment. `warm/process.py` repeats the scan while the process runs, and
+retires the process when the result changes.
+"""
 
 import os
 import sys

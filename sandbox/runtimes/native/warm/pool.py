@@ -1,6 +1,6 @@
 """Start, share and end the runner's processes, within one memory budget for the node.
 
-    install ──▶ import ──▶ unused ──▶ reserved ──▶ busy ◀──▶ idle, for the same sender
+`process.py` has the states of one process, and lists every reason for which it ends.
 
 A task reserves a process before its attempt begins, so waiting for one uses none of its time limit.
 If a new process does not fit, idle ones are ended, and then the task queues.
@@ -163,7 +163,8 @@ class RunnerGroup:
     def dispatch(self) -> None:
         """Give the queued tasks their processes in order, and start those that are missing."""
         self.queue_reason = ""
-        spare = len(self._importing)
+        spare = len(self._importing)  # processes that no earlier task in the queue will take
+        # Later tasks with the same isolation key and depth would meet the same obstacle.
         blocked: set[tuple[str, float]] = set()
         # Subtasks go first, so that no other task takes a process that was started for them.
         for reservation in sorted(self.queue, key=lambda waiting: -waiting.request.depth):
@@ -171,6 +172,7 @@ class RunnerGroup:
             if (request.whose, request.depth) not in blocked:
                 if self._settle(reservation):
                     continue
+                # Only the first import shows how large a process is, so it runs alone.
                 if spare or (self._importing and not self._latest):
                     spare = max(0, spare - 1)
                     self.queue_reason = _IMPORTING
@@ -190,15 +192,16 @@ class RunnerGroup:
             self.pool.queued.pop(self, None)
 
     def _settle(self, reservation: ProcessReservation) -> bool:
+        """End a task's wait if that is possible now, and return whether it has ended."""
         request = reservation.request
         suitable = [process for process in self._alive() if process.suits(request)]
         if suitable and not self._is_at_workers(request):
+            # Prefer the sender's own process, which leaves the unused ones for other senders.
             process = max(suitable, key=lambda found: (bool(found.request), found.used_s))
-            process.is_reserved = True
-            process.request = request
+            process.reserve(request)
             reservation.process = process
         elif trio.current_time() < self._retry_at_s:
-            reservation.process = self._latest
+            reservation.process = self._latest  # the task fails with the error of its import
         elif not self._is_closed:
             return False
         reservation.settled.set()
@@ -217,7 +220,7 @@ class RunnerGroup:
         if self._is_at_workers(request):
             return all_busy
         if all(process.request and process.request.depth < request.depth for process in needed):
-            return ""
+            return ""  # the exception that prevents a deadlock; see the top of this module
         if len(needed) >= (self.spec.workers if self.spec.keeps_slots else BUSY_PROCESSES_MAX):
             return all_busy
         if self.pool.fits(self._size_bytes):
@@ -276,6 +279,7 @@ class RunnerGroup:
             self.pool.trim()
 
     def _note_change(self, process: RunnerProcess) -> None:
+        """Record the outcome of an import that has just ended, and serve the queues."""
         if (hello := process.hello) and self._importing.pop(process, None):
             self._latest = process
             self._size_bytes = process.size_bytes

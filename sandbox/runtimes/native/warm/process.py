@@ -1,9 +1,49 @@
-"""One process of the runner. It imports the agent before it belongs to any sender."""
+"""One warm process of the runner: when it may take a task, and when it ends.
+
+Importing an agent's libraries can take seconds, so the process imports the agent once and then
+serves many tasks. The pool (`pool.py`) starts it without a task:
+
+    IMPORTING ──▶ UNUSED ──▶ RESERVED ──▶ BUSY ──▶ IDLE
+                                ▲          │        │
+                                └──────────┴────────┘
+
+An agent's globals outlive each task, so one task can leave data for the next. The first reservation
+therefore ties the process permanently to that task's isolation key (`ProcessRequest.whose`). Tasks
+only overlap if they also have equal permissions, because one could make calls as another.
+
+A process ends in one of three ways.
+
+It is *retired* if it must not get another task, but its running tasks can still finish. It is then
+killed as soon as it has neither a task nor a reservation. That happens when:
+
+- A task fails with a `MemoryError`. The globals may still hold the memory, and fail the next task.
+- A task that it ran is erased, or entries of a journal that it may read are erased or removed. It
+  may still have that data in memory (`RunnerPool.forget_task` and `forget_journal`).
+- The agent is stopped, held or restarted, or gets new code or settings (`RunnerGroup.retire`).
+- A mounted folder is replaced or gains a file that the jail must hide, or the agent's code or
+  environment is deleted. A running jail's mounts cannot be changed.
+- It only imported an agent with mounts in order to publish its schemas (see `pool.py`).
+- It has had too many cancelled tasks to remember them (`TaskFinder.is_worn`).
+
+It is *killed* immediately when:
+
+- It has had no task for `IDLE_S`, which is ten minutes (`ProgramProcess`).
+- It is idle, and the pool needs its memory or its place (`RunnerPool.trim`).
+- Its import fails or takes longer than `import_s`, or it sends an invalid frame.
+- The node has aborted all of its remaining tasks, for example at their time limit. A thread cannot
+  be stopped from outside, but the other tasks of the process may finish first.
+
+It *exits* without the node's decision if it crashes, makes a forbidden system call, or exceeds
+`memory_mb` so that the jail kills it. That ends all of its tasks; see `_outcome`.
+
+An ordinary exception in a task does not end the process.
+"""
 
 import signal
 import socket
 from contextlib import closing, suppress
 from dataclasses import replace
+from enum import Enum, auto
 from typing import Final
 
 import trio
@@ -26,6 +66,16 @@ RESCAN_SHARE: Final = 0.01  # of the time, which lengthens that pause for large 
 _MORE_MEMORY: Final = "raise memory_mb in [agents.limits]"
 
 
+class RunnerState(Enum):
+    """What a process is doing. It can be retired in any of these states."""
+
+    IMPORTING = auto()  # this includes the wait for its libraries to be installed
+    UNUSED = auto()  # it has never been reserved, so any sender may get it
+    RESERVED = auto()  # a task is about to be added, perhaps next to running ones
+    BUSY = auto()
+    IDLE = auto()
+
+
 class RunnerProcess(ProgramProcess):
     """A process that the pool starts without a task. It also calls `on_room` after the import."""
 
@@ -33,27 +83,46 @@ class RunnerProcess(ProgramProcess):
         super().__post_init__()
         self.import_s = IMPORT_S
         self.mounts: tuple[str, ...] = ()
-        self.hello: RunnerHello | None = None  # None during the import
-        self.request: ProcessRequest | None = None  # of its latest task
-        self.is_reserved = False  # for a task that has not been added yet
+        self.hello: RunnerHello | None = None  # the outcome of the import, once there is one
+        self.request: ProcessRequest | None = None  # of its latest reservation
         self.size_bytes = 0
         self.used_s = trio.current_time()
+        self._is_reserved = False
         self._is_retired = False
         self._served: set[str] = set()
 
     @property
+    def state(self) -> RunnerState:
+        if self.hello is None:
+            return RunnerState.IMPORTING
+        if self._is_reserved:
+            return RunnerState.RESERVED
+        if self.is_busy:
+            return RunnerState.BUSY
+        return RunnerState.UNUSED if self.request is None else RunnerState.IDLE
+
+    @property
     def is_idle(self) -> bool:
-        return self.hello is not None and not (self.is_busy or self.is_reserved)
+        """Whether the process could be killed without affecting a task or an import."""
+        return self.state in (RunnerState.UNUSED, RunnerState.IDLE)
 
     def suits(self, request: ProcessRequest) -> bool:
         """Return whether the task that made `request` may start here now."""
-        if self.hello is None or self.is_reserved or self._is_retired:
+        state = self.state
+        if self._is_retired or state in (RunnerState.IMPORTING, RunnerState.RESERVED):
             return False
         if self.request is None:
             return True
         if self.request.whose != request.whose:
             return False
-        return not self.is_busy or (self.request.rights == request.rights and self.has_room())
+        if state is RunnerState.IDLE:
+            return True
+        return self.request.rights == request.rights and self.has_room()
+
+    def reserve(self, request: ProcessRequest) -> None:
+        """Keep the process for a request that it `suits`, until `end_reservation`."""
+        self._is_reserved = True
+        self.request = request
 
     def add(self, task: ProgramTask) -> None:
         super().add(task)
@@ -69,12 +138,12 @@ class RunnerProcess(ProgramProcess):
         self._end_if_retired()
 
     def end_reservation(self) -> None:
-        self.is_reserved = False
+        self._is_reserved = False
         self._end_if_retired()
         self.on_room()
 
     def _end_if_retired(self) -> None:
-        if self._is_retired and not (self.is_busy or self.is_reserved):
+        if self._is_retired and not (self.is_busy or self._is_reserved):
             self.kill()
 
     async def measure(self) -> None:
@@ -82,7 +151,9 @@ class RunnerProcess(ProgramProcess):
             self.size_bytes = await trio.to_thread.run_sync(_resident_bytes, self.pid)
 
     async def _serve_runner(self, connected: socket.socket) -> None:
-        channel = RunnerChannel(connected, self._table, self._finish, self._log)
+        channel = RunnerChannel(
+            connected, self._table, self._finish, self._log, on_out_of_memory=self.retire
+        )
         self._table.stays.set()
         try:
             with self._share.charged():
@@ -134,13 +205,14 @@ class RunnerProcess(ProgramProcess):
                 self.hello = RunnerHello(error=unsafe.why)
                 return None
         outcome = await super()._run(first)
-        if self.hello is None:
+        if self.state is RunnerState.IMPORTING:  # so the process has exited during its import
             match outcome:
                 case Faulted(why=why) | GuestReturned(text=why):
                     self.hello = RunnerHello(error=f"the import failed: {why}")
         return outcome
 
     def _outcome(self, code: int, output: ProgramOutput) -> Faulted | GuestReturned | None:
+        """Return the failure for the tasks that were running when the process exited."""
         outcome = super()._outcome(code, output)
         if not isinstance(outcome, GuestReturned):
             return outcome
@@ -156,9 +228,8 @@ class RunnerProcess(ProgramProcess):
         return GuestReturned(ok=False, text=why, fuel_used=0)
 
     def _finish(self, task: ProgramTask, outcome: GuestReturned) -> None:
-        # The agent's globals may still hold the memory, which would also fail the next task.
-        is_full = not outcome.ok and "MemoryError" in outcome.text
-        self._is_retired |= is_full or self._finder.is_worn
+        if self._finder.is_worn:
+            self._is_retired = True
         self.used_s = trio.current_time()
         super()._finish(task, outcome)
         self._end_if_retired()

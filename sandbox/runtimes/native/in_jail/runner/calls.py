@@ -1,4 +1,20 @@
-"""Make the SDK's host calls over the runner's socket, from any thread or coroutine of a task."""
+"""Make the SDK's host calls over the runner's socket, from any thread or coroutine of a task.
+
+The SDK's calls block, as they do in WebAssembly. Here, several tasks and their threads share one
+socket, which raises three problems.
+
+Each result must reach its caller. `_start` gives the call a number, stores a `Future` under that
+number and sends the frame. The thread that reads the socket (`main.py`) completes the future.
+
+Each call must be attributed to a task, because the node applies that task's permissions and budget.
+Coroutines and new Python threads inherit the task's ID (see `akshi_agent`). A library's native
+thread has none. It belongs to the only running task if tasks do not overlap, or else needs `bound`.
+
+A cancelled coroutine must stop its calls. An async SDK function runs the blocking one in a thread
+(`awaited`), and Python cannot interrupt a thread. So the thread waits for two futures: the call's
+result, and `_ThreadJob.abandoned`, which is completed when no coroutine waits for the thread any
+longer. It then raises `CancelledError`, and tells the node that the call was given up.
+"""
 
 import asyncio
 import itertools
@@ -198,6 +214,10 @@ def _ask(task: RunnerTask, question: str) -> str:
 
 
 def _background(task: RunnerTask, function: str, first: Any, listed: str = "") -> str:
+    """Serve `task.start`, `task.next` and `task.take` locally, since calls can overlap anyway.
+
+    `first` is the function to start, the timeout in milliseconds, or the number of a call.
+    """
     if function == "task.take":
         if first not in task.named:
             raise _invalid(f"task.next has not named call {first}")

@@ -71,7 +71,10 @@ def main() -> NoReturn:
     while True:
         task = queued.get()
         link.only_task_id = task.id
-        _finish(task, context.copy().run(_answer, world, task, loop) if hello.ok else hello)
+        if hello.ok:
+            context.copy().run(_answer, world, task, loop)
+        else:
+            _finish(task, hello)
 
 
 def _install_hooks() -> None:
@@ -144,29 +147,55 @@ def _cancel(task: RunnerTask) -> None:
     task.cancel()
 
 
-def _answer(world: Any, task: RunnerTask, loop: asyncio.AbstractEventLoop) -> GuestReturned:
+def _answer(world: Any, task: RunnerTask, loop: asyncio.AbstractEventLoop) -> None:
     akshi_agent._current.set(task.id)
     try:
         value = world.call(task.text)
         if inspect.iscoroutine(value):  # a decorator hides the `async def`
             value = loop.run_until_complete(value)
-        return _returned(world.encode(value))
+        outcome = _returned(world.encode(value))
+        is_out_of_memory = False
     except BaseException as failure:
-        return _failed(failure)
+        outcome = _failed(failure)
+        is_out_of_memory = _is_out_of_memory(failure)
+    _finish(task, outcome, is_out_of_memory=is_out_of_memory)
 
 
 async def _answer_async(world: Any, task: RunnerTask) -> None:
     akshi_agent._current.set(task.id)
     try:
         outcome = _returned(world.encode(await world.call(task.text)))
+        is_out_of_memory = False
     except BaseException as failure:
         outcome = _failed(failure)
-    _finish(task, outcome)
+        is_out_of_memory = _is_out_of_memory(failure)
+    _finish(task, outcome, is_out_of_memory=is_out_of_memory)
 
 
-def _finish(task: RunnerTask, outcome: GuestReturned) -> None:
+def _finish(task: RunnerTask, outcome: GuestReturned, *, is_out_of_memory: bool = False) -> None:
     del link.tasks[task.id]
-    link.send(task.id, outcome)
+    link.send(task.id, outcome, flag=is_out_of_memory)
+
+
+def _is_out_of_memory(failure: BaseException) -> bool:
+    """Return whether the traceback of `failure` has a `MemoryError`, which libraries often wrap."""
+    if isinstance(failure, _FAILURES):  # the agent or the SDK has handled the cause
+        return False
+    pending = [failure]
+    seen = set()  # causes can form a cycle
+    while pending:
+        error = pending.pop()
+        if isinstance(error, MemoryError):
+            return True
+        if id(error) in seen:
+            continue
+        seen.add(id(error))
+        cause = error.__cause__ if error.__suppress_context__ else error.__context__
+        if cause is not None:
+            pending.append(cause)
+        if isinstance(error, BaseExceptionGroup):
+            pending += error.exceptions
+    return False
 
 
 def _returned(text: str) -> GuestReturned:
