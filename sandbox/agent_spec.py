@@ -34,7 +34,7 @@ from sandbox.mcp_server_spec import (
     variable_error,
 )
 from sandbox.pacing.rate import Rate
-from sandbox.rules import postgres_grants, skill_pins
+from sandbox.rules import postgres_grants, s3_grants, skill_pins
 from sandbox.rules.approvals import ApprovalRule
 from sandbox.rules.assistant_profile import SWITCHES, AssistantProfile, Edition, profile_of
 from sandbox.rules.budget import SpendPolicy
@@ -43,6 +43,7 @@ from sandbox.rules.endpoint import WEB, EndpointRule, Url
 from sandbox.rules.labels import LabelRules
 from sandbox.rules.names import NAME_PATTERN
 from sandbox.rules.postgres_grants import PostgresGrant
+from sandbox.rules.s3_grants import BucketGrant
 from sandbox.rules.search_service import SearchService
 from sandbox.rules.skill_pins import SkillPin
 from sandbox.rules.sql import DATABASE_MB_DEFAULT, DATABASE_MB_MAX
@@ -206,6 +207,7 @@ class AgentSpec:
     postgres: tuple[PostgresGrant, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
     # Environment variables that hold a placeholder URL until one of `postgres` fills them.
     url_env: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
+    s3: tuple[BucketGrant, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
     # A web agent holds nothing private, and a message to it is public; see docs/spec/labels.md.
     world: Literal["web"] | None = field(default=None, metadata=HASHED_IF_SET, kw_only=True)
     search: str = field(default="", metadata=HASHED_IF_SET, kw_only=True)  # a `SearchService`
@@ -273,6 +275,7 @@ class AgentSpec:
         self._check_filesystem()
         self._check_journals()
         self._check_postgres()
+        self._check_s3()
         self._check_peers()
         self._check_skills()
         self._check_builtin()
@@ -344,7 +347,7 @@ class AgentSpec:
         """Whether the agent can read its owner's files, facts, stores, tools or other agents."""
         readers = {Capability.FILESYSTEM, Capability.MCP, Capability.A2A}
         has_stores = self.workspace or self.memory or self.journals_allowed or self.postgres
-        return bool(has_stores or readers & set(self.capabilities))
+        return bool(has_stores or self.s3 or readers & set(self.capabilities))
 
     @property
     def ships_with_node(self) -> bool:
@@ -541,6 +544,15 @@ class AgentSpec:
             raise self._malformed("url_env", why)
         if why := postgres_grants.why_unsupported(self) or postgres_grants.why_conflicting(self):
             raise self._malformed("postgres" if self.postgres else "url_env", why)
+
+    def _check_s3(self) -> None:
+        if self.s3 and (self.url or self.builtin or self.world):
+            why = "a built-in agent, a web agent or a remote server cannot have a bucket"
+            raise self._malformed("s3", why)
+        try:
+            s3_grants.check_grants(self.s3)
+        except MalformedInput as malformed:
+            raise self._malformed("s3", malformed.why) from malformed
 
     def _check_skills(self) -> None:
         if len(self.skills) > SKILLS_MAX:

@@ -221,6 +221,9 @@ def _read_agent(
     if server is not None:
         granted = granted | {Capability.HTTP_FETCH}
         endpoints = (server, *endpoints)
+    has_buckets = bool(section.peek("s3"))
+    if has_buckets:  # like `url`, a bucket brings the capability that it needs
+        granted = granted | {Capability.HTTP_FETCH}
     section.table("peers").get("allowed", tuple[AgentPattern, ...])  # reports invalid patterns
     named = {Capability.JOURNAL} if section.table("journals").peek("allowed") else set()
     spec = section.read(
@@ -248,10 +251,14 @@ def _read_agent(
         },
     )
     if server is None:
-        _note_missing_sections(section, granted)
+        has_only_buckets = has_buckets and "endpoints" not in section
+        _note_missing_sections(
+            section, granted - {Capability.HTTP_FETCH} if has_only_buckets else granted
+        )
     if spec is not None:
         secrets += _secrets_of_servers(spec)
         secrets += [SecretSource(password_binding(name, grant)) for grant in spec.postgres]
+        secrets += [SecretSource(grant.binding(name)) for grant in spec.s3]
     chosen = section.table("default_limits").read(DefaultLimits) or DefaultLimits()
     return None if spec is None else _with_defaults(spec, section.table("limits"), chosen), secrets
 

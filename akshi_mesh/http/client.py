@@ -317,13 +317,15 @@ class HttpConnection:
         bytes_max: int,
         inflates: bool = False,
         requests_gzip: bool = False,
+        keeps_encoding: bool = False,
         timeout_s: float | None = None,
     ) -> "HttpResponse":
         """Send a request, and return the response as soon as its headers have arrived.
 
         `url` must be at this connection's origin. Framing headers are added automatically.
         `bytes_max` limits the response body, and `timeout_s` each read and write. `inflates`
-        accepts a compressed response, and `requests_gzip` also asks for one.
+        accepts a compressed response, and `requests_gzip` also asks for one. With
+        `keeps_encoding`, a body in any encoding is returned as it is.
 
         Raises:
             RequestFailed: `context` records whether the request may have been sent.
@@ -343,7 +345,8 @@ class HttpConnection:
         if len(found) > HEADERS_MAX:
             raise RequestFailed(_NO_ANSWER)
         is_bodiless = method == "HEAD" or response.status_code in {204, 304}
-        inflate = None if is_bodiless else _inflate_of(found, is_allowed=inflates or requests_gzip)
+        seen = [p for p in found if p[0].lower() != "content-encoding"] if keeps_encoding else found
+        inflate = None if is_bodiless else _inflate_of(seen, is_allowed=inflates or requests_gzip)
         return HttpResponse(self, response.status_code, found, inflate, bytes_max)
 
     async def _send(self, head: h11.Request, body: bytes | StreamedBody) -> None:

@@ -14,6 +14,7 @@ include text from the server, which could echo a secret.
 
 import json
 import ssl
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, replace
@@ -23,7 +24,7 @@ from urllib.parse import urljoin
 
 import trio
 
-from akshi_mesh.http import challenge
+from akshi_mesh.http import challenge, s3
 from akshi_mesh.http.archives import ARCHIVE_SUFFIXES, StoredArchive, is_labeled_archive
 from akshi_mesh.http.challenge import PaymentsPort
 from akshi_mesh.http.client import (
@@ -45,6 +46,7 @@ from sandbox.capabilities.http_fetch import (
     partial_response_header,
     visible_headers,
 )
+from sandbox.capabilities.s3_fetch import access_key
 from sandbox.errors import ActFailed, AuditUnavailable, FaultCode, MalformedInput, PortRefused
 from sandbox.formats import compressed_body, long_json, stored_body
 from sandbox.formats.stored_body import StoredBody
@@ -53,6 +55,7 @@ from sandbox.pacing.ticks import wait_tick
 from sandbox.ports import SecretsPort
 from sandbox.rules.endpoint import EndpointRule, Url
 from sandbox.rules.reserved_hosts import leads_to_node
+from sandbox.rules.s3_signatures import signed_headers
 from sandbox.rules.secrets import SCAN_BYTES, Redactor
 
 BODY_BYTES_MAX: Final = 1 << 20  # a larger response is stored instead of buffered
@@ -81,6 +84,7 @@ class _Sending:
     body: bytes | StreamedBody
     rule: EndpointRule
     is_first: bool = True
+    body_hash: str = ""  # only for an S3 request
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,7 +199,8 @@ class Fetcher:
         headers = request.headers
         if request.compression and not await self._scan_decompressed(request, body, limit):
             headers = tuple(pair for pair in headers if pair[0].lower() != "content-encoding")
-        sending = _Sending(request.url, request.method, headers, body, rule)
+        body_hash = await s3.hash_of(body) if request.s3 else ""
+        sending = _Sending(request.url, request.method, headers, body, rule, body_hash=body_hash)
         cookies = CookieJar()
         for _ in range(HOPS_MAX + 1):
             sent = replace(sending, headers=sending.headers + cookies.headers_for(sending.url))
@@ -304,7 +309,10 @@ class Fetcher:
                 bytes_max=STREAM_BYTES_MAX,
                 inflates=True,
                 requests_gzip=asks_gzip,
+                keeps_encoding=request.s3 is not None,
             )
+            if request.s3 and (short := await s3.short_answer(response, sending.method)):
+                return _Answer(response.status, *short)
             status = response.status
             raw = response.headers
             _refuse_redirect_to_node(url, status, raw)
@@ -360,6 +368,8 @@ class Fetcher:
                 await _write_redacted(redactor, piece, writer.write)
                 limit.count(piece)
             await writer.write(redactor.finish())
+            if request.s3:
+                s3.refuse_redacted(redactor)
             return await writer.finish()
 
     async def _pass(
@@ -393,6 +403,18 @@ class Fetcher:
         Secrets and payment proofs override the guest's headers, but are never added after a
         redirect, or to a request that only the web rule allows.
         """
+        if request.s3:
+            grant = request.s3.grant
+            key = access_key(self._secrets, request.agent, grant, is_used=True)
+            return signed_headers(
+                key,
+                grant.region,
+                sending.method,
+                sending.url,
+                sending.headers,
+                body_hash=sending.body_hash,
+                now_s=time.time(),
+            )
         if not sending.is_first or sending.rule.is_web:
             return sending.headers
         injections = self._secrets.injections(request.agent, sending.url, sending.method)
@@ -412,6 +434,9 @@ class Fetcher:
         redactor = self._secrets.redactor(request.agent, request.url, url)
         body = await without_secrets(redactor, answer.body)
         headers = _clean_headers(redactor, answer.raw)
+        if request.s3:
+            headers |= s3.stored_encoding(redactor, answer.raw)
+            s3.refuse_redacted(redactor)
         if any(name.lower() == "set-cookie" for name, _ in answer.raw):
             request.on_cookie()
         if request.method == "HEAD" and answer.status not in _BODILESS:

@@ -31,6 +31,7 @@ from sandbox.agents.task_context import MS_PER_MIB, TaskContext
 from sandbox.agents.trace import CALLS_MAX, TRACE_BYTES_MAX, AnsweredCall, Trace
 from sandbox.agents.unsent_calls import UnsentCalls
 from sandbox.audit import AuditEvent, AuditRecord
+from sandbox.capabilities import s3_fetch
 from sandbox.capabilities.base import Effect, Unreadable, WaitTerms
 from sandbox.capabilities.inference.ask_model import AskModel
 from sandbox.capabilities.records import PlannedCall, UpdateRecords
@@ -228,7 +229,7 @@ class Attempt:
         self.agent_context.usage.calls[request.function.name] += 1
         opened = self.context.open(request, is_started=call.is_started)
         opened.caller = call.caller
-        if (completed := request.call.completed(opened)) is not request.call:
+        if (completed := s3_fetch.completed(request.call, opened)) is not request.call:
             request = opened.request = replace(request, call=completed)
         try:
             if _uses_data(request) and self.context.worker_lease is not None:

@@ -48,6 +48,7 @@ from sandbox.rules.endpoint import METHODS, URL_CHARS_MAX, WEB, EndpointRule, Ur
 from sandbox.rules.labels import Egress, Flow, Label, Reach
 from sandbox.rules.permissions import Use
 from sandbox.rules.reserved_hosts import RESERVED_HOSTS
+from sandbox.rules.s3_requests import S3Request, scope_of_target
 
 if TYPE_CHECKING:
     from sandbox.ports import Ports
@@ -180,6 +181,7 @@ class OutboundRequest:
         on_unchecked_body: Called with the reason if the compressed body cannot be scanned to its
             end. Unless this raises, the request is sent without `Content-Encoding`.
         on_cookie: Called if the final response sets a cookie, which the guest does not get.
+        s3: Set if this is an S3 request, which is signed instead of getting a secret's header.
     """
 
     agent: str
@@ -202,6 +204,7 @@ class OutboundRequest:
     compression: str = ""
     on_unchecked_body: Callable[[str], None] = lambda _why: None
     on_cookie: Callable[[], None] = lambda: None
+    s3: S3Request | None = None
 
     @property
     def may_store_response(self) -> bool:
@@ -527,7 +530,8 @@ class Fetch(HostCall):
         (shown,) = arguments
         if isinstance(shown, dict):
             shown = {key: value for key, value in shown.items() if key != _COPY_KEY}
-        return cls.read(shown).scope(target)
+        call = cls.read(shown)
+        return scope_of_target(target, call.request.url, call.request.method) or call.scope(target)
 
     @property
     def risk_fields(self) -> tuple[str, ...]:
@@ -680,31 +684,34 @@ class Fetch(HostCall):
                 self._drop_encoding(context, why)
 
         blobs = context.ports.blobs
-        return await http.fetch(
-            OutboundRequest(
-                agent=context.task.agent,
-                url=request.url,
-                method=request.method,
-                headers=headers + encoding_headers,
-                body=request.body,
-                rules=context.agent.endpoints,
-                timeout_s=request.timeout_ms / 1_000,
-                stop_reason=stop_reason,
-                payment=request.payment,
-                hop=refuse_redirect,
-                sink=body_sink.get(),
-                stored_body=request.stored_body,
-                bodies=blobs.bodies(context.task) if blobs else None,
-                # The proxy for an A2A server is our code, and native agents get the maximum.
-                can_raise_timeout=not context.agent.url and request.timeout_ms < TIMEOUT_MS_MAX,
-                allows_large_response=context.agent.large_responses is not False,
-                decodes_gzip_files=bool(context.agent.decode_gzip_files),
-                as_page=request.as_page,
-                compression=self._compression,
-                on_unchecked_body=on_unchecked_body,
-                on_cookie=partial(_warn_of_cookie, context),
-            )
+        outbound = OutboundRequest(
+            agent=context.task.agent,
+            url=request.url,
+            method=request.method,
+            headers=headers + encoding_headers,
+            body=request.body,
+            rules=context.agent.endpoints,
+            timeout_s=request.timeout_ms / 1_000,
+            stop_reason=stop_reason,
+            payment=request.payment,
+            hop=refuse_redirect,
+            sink=body_sink.get(),
+            stored_body=request.stored_body,
+            bodies=blobs.bodies(context.task) if blobs else None,
+            # The proxy for an A2A server is our code, and native agents get the maximum.
+            can_raise_timeout=not context.agent.url and request.timeout_ms < TIMEOUT_MS_MAX,
+            allows_large_response=context.agent.large_responses is not False,
+            decodes_gzip_files=bool(context.agent.decode_gzip_files),
+            as_page=request.as_page,
+            compression=self._compression,
+            on_unchecked_body=on_unchecked_body,
+            on_cookie=partial(_warn_of_cookie, context),
         )
+        return await http.fetch(self.outbound(outbound))
+
+    def outbound(self, request: OutboundRequest) -> OutboundRequest:
+        """Return the request to send. `S3Fetch` overrides this."""
+        return request
 
 
 def _warn_of_cookie(context: CallContext) -> None:
@@ -726,7 +733,9 @@ _PLAIN_HEADERS: Final = (
 
 def covers(agent: AgentSpec) -> Sequence[str]:
     """Return the endpoints that the agent may use."""
-    return tuple(map(str, agent.endpoints)) or ("nowhere: [agents.endpoints] allowed is empty",)
+    buckets = (grant.path + (" (read and write)" if grant.write else "") for grant in agent.s3)
+    allowed = (*map(str, agent.endpoints), *buckets)
+    return allowed or ("nowhere: [agents.endpoints] allowed is empty",)
 
 
 DECLARATION: Final = Declaration(
@@ -740,6 +749,7 @@ DECLARATION: Final = Declaration(
         "body": "medium",
         "payment": "high",
         "secret": "medium",
+        "s3_headers": "low",  # `s3_requests` refuses all but the ordinary ones
         # Methods that can tunnel other methods are unlisted, and therefore high risk.
         "method": {
             **dict.fromkeys(("GET", "HEAD", "OPTIONS"), "low"),

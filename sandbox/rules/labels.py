@@ -39,12 +39,12 @@ THE_WEB: Final = "the web"  # where a question to a web agent goes
 SPEECH: Final = "a voice note"
 _SOURCE: Final = re.compile(
     r"files:/[^/]+|(?:mcp|peer|journal|postgres):[^/\s]+|client:[^/\s]+/[^/\s]+"
-    r"|attachment|history|location|memory"
+    r"|s3://[a-z0-9.-]+|attachment|history|location|memory"
 )
 _SCOPE: Final = re.compile(
     r"send [^/\s]+/[^/\s*]+(?: if documents)?|send self/[^/\s*]+ exactly sha256:[0-9a-f]{64}"
     r"|charge .+ by \S+|append(?: [A-Za-z0-9_.-]+)?"
-    r"|use postgres:[A-Za-z0-9_.-]+(?: to \*)?"
+    r"|use postgres:[A-Za-z0-9_.-]+(?: to \*)?|(?:GET|PUT|DELETE) s3://[a-z0-9.-]+"
 )
 
 
@@ -162,13 +162,15 @@ def _expected_source(line: str) -> str:
     if line.lower().startswith(("http://", "https://")):
         return _expected_origin(line)
     forms = "files:/FOLDER, https://HOST, mcp:SERVER, peer:NAME, client:NODE/NAME, journal:NAME"
-    names = f"postgres:NAME, {MEMORY}, {LOCATION}, {ATTACHMENT} or {HISTORY}"
+    names = f"postgres:NAME, s3://BUCKET, {MEMORY}, {LOCATION}, {ATTACHMENT} or {HISTORY}"
     return "" if _SOURCE.fullmatch(line) else f"{forms}, {names}"
 
 
 def _expected_scope(line: str) -> str:
     """Return "" if `line` is a valid allow rule, or else a description of the expected syntax."""
     method, _, place = line.partition(" ")
+    if place.startswith("s3://"):
+        return "" if _SCOPE.fullmatch(line) else "GET, PUT or DELETE, and s3://BUCKET without a key"
     if method in METHODS:
         wanted = _expected_origin(place.partition(" with ")[0])
         return wanted and f"{method} and {wanted}"
@@ -180,7 +182,7 @@ def _expected_scope(line: str) -> str:
         return ""
     forms = (
         "METHOD https://HOST, call-tool SERVER/TOOL [to VALUE], use postgres:NAME [to *], "
-        "send NODE/AGENT"
+        "METHOD s3://BUCKET, send NODE/AGENT"
     )
     return "" if _SCOPE.fullmatch(line) else f"{forms}, charge PAYEE by RAIL, or append [JOURNAL]"
 

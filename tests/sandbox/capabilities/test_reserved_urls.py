@@ -22,7 +22,7 @@ from sandbox.hostcall import Call
 from sandbox.ports import RememberedAnswer
 from sandbox.rules.endpoint import EndpointRule, Url
 from sandbox.rules.labels import LabelRules
-from sandbox.rules.reserved_hosts import RESERVED_HOSTS
+from sandbox.rules.reserved_hosts import RESERVED_HOSTS, S3_KEYS_HOST
 from tests.sandbox.fakes import asked, spec
 from tests.sandbox.gate_calls import answer
 from tests.sandbox.gate_driver import STATE
@@ -122,7 +122,8 @@ def test_other_internal_host_can_still_be_allowed():
 
 
 def test_every_routed_host_is_reserved():
-    assert {Url.parse(url.decode()).host for url in ROUTES.functions} == RESERVED_HOSTS
+    served = {Url.parse(url.decode()).host for url in ROUTES.functions}
+    assert served | {S3_KEYS_HOST} == RESERVED_HOSTS
 
 
 def test_only_the_url_of_a_request_selects_a_function():

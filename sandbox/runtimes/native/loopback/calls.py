@@ -69,6 +69,8 @@ _OLD_UPLOAD_REFUSAL: Final = WebResponse(
     400, (("content-type", "text/plain"),), b"a request over %d bytes\n" % BODY_BYTES_MAX
 )
 
+Trailer = Callable[[], dict[str, str]]
+
 
 class OpenCall:
     """A host call in progress, whose output may be streamed before its result is known.
@@ -477,29 +479,35 @@ def _hash_of(call: Call) -> bytes:
     return call.replaced_hash or read_request(call, is_held=False).hash
 
 
-async def web(request: WebRequest, calls: HostCalls, *, is_index: bool = False) -> WebResponse:
+async def web(
+    request: WebRequest, calls: HostCalls, *, is_index: bool = False, trailer: Trailer = dict
+) -> WebResponse:
     """Perform a sandboxed agent's HTTP request through the node's `http_fetch` capability.
 
-    `is_index` means that the server is a package index, whose downloads are streamed.
+    `is_index` means that the server is a package index, whose downloads are streamed. `trailer`
+    is called once the body has been read, and returns the headers that followed it.
     """
-    headers = _headers(request)
+    headers = {k: v for k, v in _headers(request).items() if k in INDEX_HEADERS or not is_index}
     fetch: dict[str, object] = {
         "url": request.url,
         "method": request.method,
-        "headers": {k: v for k, v in headers.items() if k in INDEX_HEADERS or not is_index},
         "timeout_ms": TIMEOUT_MS_MAX,
         **encoding_of(request),
     }
+
+    def arguments() -> dict[str, object]:
+        return {**fetch, "headers": headers | trailer()}
+
     store = await calls.body_store() if len(request.body) > INLINE_BYTES_MAX else None
     if store is not None:
-        call = await _start_upload(fetch, request, calls, store)
+        call = await _start_upload(arguments, request, calls, store)
     elif len(request.body) > BODY_BYTES_MAX:
         return _OLD_UPLOAD_REFUSAL
     else:
         if request.body:
             fetch["body_base64"] = base64.b64encode(request.body).decode()
         streams = is_index and request.method == "GET"
-        call = await calls.start(_FETCH, json_cbor.dumps(fetch), streams=streams)
+        call = await calls.start(_FETCH, json_cbor.dumps(arguments()), streams=streams)
     if call.body is not None and await call.body.next() is not None:
         return _streamed(call, call.body)
     result = json.loads(await call.answer())
@@ -523,11 +531,14 @@ async def web(request: WebRequest, calls: HostCalls, *, is_index: bool = False) 
 
 
 async def _start_upload(
-    fetch: dict[str, object], request: WebRequest, calls: HostCalls, store: BodyStore
+    arguments: Callable[[], dict[str, object]],
+    request: WebRequest,
+    calls: HostCalls,
+    store: BodyStore,
 ) -> OpenCall:
     """Save the large body of `request` in `store`, and start the host call that sends the request.
 
-    `fetch` is that call's JSON argument. A reference to the stored body is added to it.
+    `arguments` returns that call's JSON argument. A reference to the stored body is added to it.
     """
     try:
         with closing(store.writer()) as writer:
@@ -536,7 +547,7 @@ async def _start_upload(
                 await settle()
             while request.read_more is not None and (chunk := await request.read_more()):
                 await writer.write(chunk)
-            fetch = {**fetch, "stored_body": str(await writer.finish())}
+            fetch = {**arguments(), "stored_body": str(await writer.finish())}
             call = await calls.start(_FETCH, json_cbor.dumps(fetch))
             # A request that names no task may have been attributed to another one in the meantime.
             if call.bodies is not None and call.bodies is not store:

@@ -4,6 +4,7 @@
     akshi.internal/mcp/SERVER, or that server's `url`       mcp
     akshi.internal/mcp                                      the other capabilities, as MCP tools
     akshi.internal/a2a/NODE/AGENT                           a2a
+    the agent's S3 server                                   http_fetch, signed by the node
     any other host                                          http_fetch
 
 This module only translates. The gate authorizes each call under the current rules.
@@ -26,6 +27,7 @@ from sandbox.models.openai import written_models
 from sandbox.models.traits import ModelTraits
 from sandbox.rules.endpoint import Url
 from sandbox.runtimes.native.in_jail.acp.akshi_mcp import url_hash
+from sandbox.runtimes.native.loopback import s3
 from sandbox.runtimes.native.loopback.calls import HostCalls, json_response, refusal, web
 from sandbox.runtimes.native.loopback.dropped_headers import DroppedCredentials, without_tracing
 from sandbox.runtimes.native.loopback.last_prompt import LastPrompt
@@ -81,8 +83,10 @@ class Endpoints:
                 urls[server.name] = Url.parse(server.url or "")
         self._servers = {str(url).removesuffix("/"): name for name, url in urls.items()}
         listed = [rule.port for rule in agent.endpoints] + [url.port for url in urls.values()]
+        listed += [grant.endpoint.port for grant in agent.s3]
         self.ports = tuple(sorted({*_PORTS, *listed}))
         self.environment = {"AKSHI_MCP_URL": f"{_NODE}/mcp", "AKSHI_A2A_URL": f"{_NODE}/a2a"}
+        self.environment |= s3.environment(agent)
         self._serve_tools = serve_tools
         if agent.protocol == "acp":
             self._serve_tools = serve_tools_with_progress
@@ -121,6 +125,8 @@ class Endpoints:
                 if len(request.body) > BODY_BYTES_MAX:
                     return refusal(TOO_LARGE)
                 return await self._serve_tools(request, tools_of_server(server, calls))
+            if s3.is_s3_request(self._agent, request):
+                return await s3.respond(request, calls, warn)
             self._credentials.report(request, warn)
             if self._agent.drop_unneeded_headers:
                 request = without_tracing(request)

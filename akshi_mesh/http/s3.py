@@ -1,0 +1,65 @@
+"""The steps of `Fetcher` that are specific to a signed S3 request."""
+
+import hashlib
+from typing import Final
+
+from akshi_mesh.http.client import Headers, HttpResponse, StreamedBody, unusable
+from sandbox.formats import stored_body
+from sandbox.pacing.rate import settle
+from sandbox.rules import s3_responses
+from sandbox.rules.secrets import Redactor
+
+# S3 sends spaces while it completes a large upload, and then a few hundred bytes of XML.
+RESULT_BYTES_MAX: Final = 256 << 10
+_NOT_MODIFIED: Final = 304
+_WITHHELD: Final = "the S3 server refused the request; only its status and code are passed on"
+
+
+async def hash_of(body: bytes | StreamedBody) -> str:
+    """Return the SHA-256 of a request body, without blocking the event loop."""
+    digest = hashlib.sha256()
+    for chunk in body.chunks() if isinstance(body, StreamedBody) else [body]:
+        digest.update(chunk)
+        await settle()
+    return digest.hexdigest()
+
+
+async def short_answer(response: HttpResponse, method: str) -> tuple[Headers, bytes] | None:
+    """Read an error or the result of a write, and return the headers and body for the agent.
+
+    Return None for an object or a list, which the caller reads like any other response.
+    """
+    has_failed = response.status >= 300 and response.status != _NOT_MODIFIED
+    if not has_failed and method in ("GET", "HEAD"):
+        response.headers = s3_responses.object_headers(response.headers)
+        if method == "GET":
+            _refuse_declared_size(response.headers)
+        return None
+    response.bytes_max = RESULT_BYTES_MAX
+    body = await response.read()
+    if has_failed or s3_responses.is_error(body):
+        code = s3_responses.code_of(body) or str(response.status)
+        return s3_responses.XML_HEADERS, s3_responses.error_body(code, _WITHHELD)
+    return s3_responses.object_headers(response.headers), body
+
+
+def _refuse_declared_size(headers: Headers) -> None:
+    for name, value in headers:
+        if name.lower() == "content-length" and int(value) > stored_body.BYTES_MAX:
+            raise unusable(f"{stored_body.TOO_LARGE}, with Range or boto3's download_file")
+
+
+def refuse_redacted(redactor: Redactor) -> None:
+    """Raise if `redactor` has changed an object.
+
+    A redacted object would fail its checksum, and a redacted range would silently shift the rest
+    of a downloaded file.
+    """
+    if redactor.hits:
+        raise unusable("an S3 object or list that contains one of the node's secrets")
+
+
+def stored_encoding(redactor: Redactor, headers: Headers) -> dict[str, str]:
+    """Return the Content-Encoding of an object, whose bytes are passed on as they were stored."""
+    found = [value for name, value in headers if name.lower() == "content-encoding"]
+    return {"content-encoding": redactor.text(", ".join(found))} if found else {}

@@ -1,0 +1,138 @@
+"""An `http_fetch` call to an agent's S3 server, which the node signs. See docs/spec/services.md.
+
+The agent makes an ordinary `http-fetch.fetch` call, so replay, approvals and the audit log work as
+for any request. Three things differ: [[agents.s3]] decides instead of the endpoints, labels and
+allow rules name the bucket, and the request is signed as it leaves. The call therefore has no date
+or signature, which would expire during an approval and change the call's hash in a replay.
+"""
+
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+
+from sandbox.agent_spec import AgentSpec
+from sandbox.capabilities.base import Allow, CallContext, CallPreview, Deny, HostCall, NodeState
+from sandbox.capabilities.http_fetch import Fetch, FetchRequest, OutboundRequest, answer_of
+from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
+from sandbox.formats import guest_json
+from sandbox.rules.endpoint import EndpointRule
+from sandbox.rules.labels import Egress, Flow, Label, Reach
+from sandbox.rules.permissions import Use
+from sandbox.rules.s3_grants import BucketGrant, is_for_s3
+from sandbox.rules.s3_requests import S3Operation, S3Refusal, S3Request, recognize
+from sandbox.rules.s3_signatures import AccessKey
+
+if TYPE_CHECKING:
+    from sandbox.ports import Ports, SecretsPort
+
+
+def completed(call: HostCall, context: CallContext) -> HostCall:
+    """Return `call` with whatever the node adds to it, and as an S3 call if it is one."""
+    agent = context.agent
+    if type(call) is not Fetch:
+        return call.completed(context)
+    if not is_for_s3(agent.s3, agent.endpoints, call.request.url, call.request.method):
+        return call.completed(context)
+    try:
+        return S3Fetch(call.request, call.encoding, s3=_recognized(agent, call.request))
+    except S3Refusal as refusal:
+        return RefusedS3Fetch(call.request, call.encoding, why=str(refusal))
+
+
+def _recognized(agent: AgentSpec, request: FetchRequest) -> S3Request:
+    if request.payment is not None or request.as_page:
+        raise S3Refusal("an S3 request cannot have a payment or as_page")
+    has_body = bool(request.body or request.stored_body)
+    return recognize(agent.s3, request.url, request.method, request.headers, has_body=has_body)
+
+
+def access_key(
+    secrets: "SecretsPort | None", agent: str, grant: BucketGrant, *, is_used: bool
+) -> AccessKey:
+    """Return the current key for `grant`, and audit that if it `is_used`. Raises PortRefused."""
+    stored = secrets.injections(agent, grant.key_url, "GET", are_sent=is_used) if secrets else ()
+    # Without its own key, a prefix would get that of a shorter prefix.
+    value = next((secret.value for secret in stored if secret.name == grant.secret), None)
+    if value is None:
+        why = f"no key is stored for {grant.path}; repeat its `akshi-node agents allow`"
+        raise ActFailed(FaultCode.NOT_ALLOWED, why)
+    try:
+        return AccessKey.from_vault(value)
+    except MalformedInput as malformed:
+        why = f"{malformed.why}; run `akshi-node secrets rotate {grant.secret}`"
+        raise ActFailed(FaultCode.NOT_ALLOWED, why) from malformed
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RefusedS3Fetch(Fetch):
+    """A request to the agent's S3 server that the node does not sign."""
+
+    why: str
+
+    def decide(self, agent: AgentSpec, state: NodeState) -> Deny:  # noqa: ARG002 - override
+        return Deny(FaultCode.NOT_ALLOWED, self.why)
+
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
+        return Flow()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class S3Fetch(Fetch):
+    """A request that was recognized as `s3` under the rules with which its task began."""
+
+    s3: S3Request
+
+    def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - override
+        try:
+            # `agent` may have newer rules. A grant's `write` can change without changing its key.
+            current = _recognized(agent, self.request).grant
+        except S3Refusal as refusal:
+            return Deny(FaultCode.NOT_ALLOWED, str(refusal))
+        if replace(current, write=self.s3.grant.write) != self.s3.grant:
+            return Deny(FaultCode.NOT_ALLOWED, f"{current.path} has changed since this task began")
+        return Allow(self.s3.target)
+
+    @property
+    def risk_fields(self) -> tuple[str, ...]:
+        """The fields of an ordinary request, with one field for all allowlisted headers."""
+        method = self.request.method
+        if self.s3.operation is S3Operation.ABORT_UPLOAD:  # it deletes no object
+            method = self.s3.verb
+        fields = ["http_fetch.url", f"http_fetch.method.{method}"]
+        if self.request.headers:
+            fields.append("http_fetch.s3_headers")
+        if self.request.url.query:
+            fields.append("http_fetch.query")
+        if self.request.body or self.request.stored_body:
+            fields.append("http_fetch.body")
+        return tuple(fields)
+
+    def scope(self, target: str) -> str:  # noqa: ARG002 - override
+        return self.s3.scope
+
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
+        bucket = self.s3.grant.source
+        is_reading = self.s3.verb == "GET"
+        reach = Reach.LOOKS if is_reading else Reach.SENDS
+        exit = Egress(reach, bucket, (self.s3.scope,), is_reading=is_reading)
+        return Flow(Label.unknown(bucket), exit)
+
+    def use(self, target: str, state: NodeState) -> Use:
+        return replace(Fetch.use(self, target, state), url=self.s3.permission_url)
+
+    def preview(self, agent: str, ports: "Ports") -> CallPreview:
+        preview = CallPreview(fields=("http_fetch.secret",), secrets=(self.s3.grant.secret,))
+        try:
+            access_key(ports.secrets, agent, self.s3.grant, is_used=False)
+        except PortRefused as refused:  # the request would fail, so nobody needs to approve it
+            return replace(preview, problem=refused.fault)
+        return preview
+
+    async def perform(self, context: CallContext, target: str) -> str:
+        if self.s3.is_answered_locally:
+            return guest_json.write(answer_of(404, {"content-length": "0"}, b"", str(self.s3.url)))
+        return await Fetch.perform(self, context, target)
+
+    def outbound(self, request: OutboundRequest) -> OutboundRequest:
+        # The owner named this server, so it may have a private address. No redirect is followed.
+        server = replace(EndpointRule.parse(self.s3.grant.url), is_private=True)
+        return replace(request, url=self.s3.url, rules=(server,), hop=None, sink=None, s3=self.s3)

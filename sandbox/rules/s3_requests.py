@@ -1,0 +1,240 @@
+"""Recognize an S3 request, so that the node knows what it signs. Spec: docs/spec/services.md.
+
+An access key can do far more than a request's path suggests. `PUT /bucket?policy` publishes a
+bucket, and the header `x-amz-copy-source` reads another one. A list of dangerous requests would
+never be complete, so `_SHAPES` lists the harmless ones: an operation is a method, the parameters
+that select it, and those that it may also have. Everything else is refused.
+
+Servers also disagree on how to read a URL: some resolve `..`, merge slashes, take the last of two
+parameters, or read `+` as a space. So the agent's URL is never forwarded. It is decoded and
+checked, and a new URL is built from the checked parts, with every special character escaped.
+"""
+
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from typing import Final, NamedTuple
+from urllib.parse import parse_qsl, quote
+
+from sandbox.errors import MalformedInput
+from sandbox.rules.endpoint import Url, segments
+from sandbox.rules.s3_grants import SCHEME, BucketGrant, is_plain_key, is_traversal
+
+
+class S3Refusal(MalformedInput):
+    """The node does not sign this request. The message is for the agent."""
+
+
+class S3Operation(Enum):
+    GET = auto()  # also with the method HEAD
+    LIST = auto()
+    HEAD_BUCKET = auto()
+    PUT = auto()
+    DELETE = auto()
+    CREATE_UPLOAD = auto()
+    UPLOAD_PART = auto()
+    LIST_PARTS = auto()
+    COMPLETE_UPLOAD = auto()
+    ABORT_UPLOAD = auto()
+
+
+_CHECKSUMS: Final = (
+    r"content-md5|x-amz-sdk-checksum-algorithm"
+    r"|x-amz-checksum-(?:algorithm|type|crc32|crc32c|crc64nvme|sha1|sha256)"
+)
+_READ_HEADERS: Final = re.compile(
+    r"accept|content-type|range|if-(?:none-)?match|if-(?:un)?modified-since|x-amz-checksum-mode"
+)
+# MinIO unpacks an archive with the metadata `snowball-auto-extract`, under the archive's own names.
+_WRITE_HEADERS: Final = re.compile(
+    r"accept|cache-control|content-(?:disposition|language|type)|expires|if-(?:none-)?match"
+    r"|x-amz-meta-(?!snowball-|minio-).+|x-amz-mp-object-size|x-amz-storage-class"
+    rf"|x-amz-server-side-encryption|{_CHECKSUMS}"
+)
+_UPLOAD_ID: Final = re.compile(r"[A-Za-z0-9_+=~-][A-Za-z0-9_+=~./-]*")
+_NUMBER: Final = re.compile(r"[0-9]{1,9}")
+_NUMBERS: Final = frozenset({"list-type", "max-keys", "max-parts", "part-number-marker"})
+_POSITIONS: Final = ("marker", "start-after")  # the keys after which a list starts
+_LIST_OPTIONS: Final = frozenset(
+    {"prefix", "delimiter", "encoding-type", "list-type", "max-keys", "continuation-token"}
+).union(_POSITIONS)
+_IGNORED: Final = "x-id"  # some SDKs name the operation in this parameter, which servers ignore
+
+
+class _Shape(NamedTuple):
+    operation: S3Operation
+    method: str
+    has_key: bool
+    verb: str  # the first word of the allow rule; all but GET need `write`
+    required: frozenset[str] = frozenset()
+    optional: frozenset[str] = frozenset()
+
+
+_UPLOAD: Final = frozenset({"uploadId"})
+_PART: Final = frozenset({"partNumber"})
+_PAGE: Final = frozenset({"max-parts", "part-number-marker"})
+_SHAPES: Final = (
+    _Shape(S3Operation.GET, "GET", has_key=True, verb="GET", optional=_PART),
+    _Shape(S3Operation.GET, "HEAD", has_key=True, verb="GET", optional=_PART),
+    _Shape(S3Operation.LIST, "GET", has_key=False, verb="GET", optional=_LIST_OPTIONS),
+    _Shape(S3Operation.HEAD_BUCKET, "HEAD", has_key=False, verb="GET"),
+    _Shape(S3Operation.PUT, "PUT", has_key=True, verb="PUT"),
+    _Shape(S3Operation.DELETE, "DELETE", has_key=True, verb="DELETE"),
+    _Shape(S3Operation.CREATE_UPLOAD, "POST", True, "PUT", frozenset({"uploads"})),
+    _Shape(S3Operation.UPLOAD_PART, "PUT", True, "PUT", _UPLOAD | _PART),
+    _Shape(S3Operation.LIST_PARTS, "GET", True, "PUT", _UPLOAD, _PAGE),
+    _Shape(S3Operation.COMPLETE_UPLOAD, "POST", True, "PUT", _UPLOAD),
+    _Shape(S3Operation.ABORT_UPLOAD, "DELETE", True, "PUT", _UPLOAD),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class S3Request:
+    """A request that `grant` allows.
+
+    Attributes:
+        verb: GET, PUT or DELETE. Every step of a multipart upload counts as PUT.
+        key: The object's key, or the prefix of a list.
+        url: The URL to send, in the canonical form that a signature covers.
+    """
+
+    grant: BucketGrant
+    operation: S3Operation
+    verb: str
+    key: str
+    url: Url
+
+    @property
+    def target(self) -> str:
+        return f"{self.grant.source}/{self.key}"
+
+    @property
+    def scope(self) -> str:
+        """The allow rule that covers this request, such as `GET s3://price-lists`."""
+        return f"{self.verb} {self.grant.source}"
+
+    @property
+    def is_answered_locally(self) -> bool:
+        """Whether this is a HEAD for the prefix without its slash, which gets a 404.
+
+        pyarrow asks whether a folder is an object before it lists the folder, and gives up on a
+        403. That key is outside the prefix, so the server is not asked.
+        """
+        return self.operation is S3Operation.GET and not self.key.startswith(self.grant.prefix)
+
+    @property
+    def permission_url(self) -> Url:
+        """The URL that the `http_fetch` permission of the task's sender must cover.
+
+        Permissions match whole segments, but a list of `2027` returns `2027-private/` too. A list
+        therefore counts as its prefix up to the last slash.
+        """
+        if self.operation is S3Operation.LIST:
+            key = self.key[: self.key.rfind("/") + 1]
+        else:
+            key = self.key or self.grant.prefix
+        return replace(self.url, path=f"/{self.grant.bucket}/{quote(key)}", query="")
+
+
+def recognize(
+    grants: Sequence[BucketGrant],
+    url: Url,
+    method: str,
+    headers: Iterable[tuple[str, str]],
+    *,
+    has_body: bool,
+) -> S3Request:
+    """Return what a path-style S3 request does, or raise S3Refusal unless `grants` allow that."""
+    bucket, *parts = segments(url.path)
+    key = "/".join(parts)
+    parameters = _parameters_of(url.query)
+    shape = _shape_of(method, parameters, has_key=bool(key))
+    _check_headers(shape, headers)
+    _check_values(parameters)
+    if has_body and method == "DELETE":
+        raise S3Refusal("an S3 DELETE request cannot have a body")
+    name = parameters.get("prefix", key)
+    if "%2f" in url.path.lower() or not is_plain_key(name):
+        raise S3Refusal(
+            "an S3 key cannot contain //, a backslash, a control character, a %-escape, or a "
+            "segment of dots"
+        )
+    in_bucket = [grant for grant in grants if (grant.url, grant.bucket) == (url.origin, bucket)]
+    names = [name, *filter(None, map(parameters.get, _POSITIONS))]
+    covering = [grant for grant in in_bucket if _covers(grant, shape, names)]
+    if not covering and method == "HEAD":
+        covering = [grant for grant in in_bucket if grant.prefix == f"{key}/"]
+    if not covering:
+        granted = ", ".join(grant.path for grant in grants) or "nothing"
+        raise S3Refusal(f"the request is outside the agent's S3 prefixes; it may use {granted}")
+    allowing = [grant for grant in covering if grant.write or shape.verb == "GET"]
+    if not allowing:
+        raise S3Refusal(f"{covering[0].path} is read-only for this agent; allow it with --write")
+    grant = max(allowing, key=lambda grant: len(grant.prefix))
+    path = f"/{bucket}/{quote(key)}" if key else f"/{bucket}"
+    query = "&".join(f"{word}={quote(parameters[word], safe='')}" for word in sorted(parameters))
+    return S3Request(grant, shape.operation, shape.verb, name, replace(url, path=path, query=query))
+
+
+def scope_of_target(target: str, url: Url, method: str) -> str:
+    """Return `S3Request.scope` for a request that awaits approval, or "" if it is not for S3.
+
+    `target` is what the gate resolved. Raises S3Refusal for a request that it cannot have allowed.
+    """
+    if not target.startswith(SCHEME):
+        return ""
+    bucket, *parts = segments(url.path)
+    shape = _shape_of(method, _parameters_of(url.query), has_key=any(parts))
+    return f"{shape.verb} {SCHEME}{bucket}"
+
+
+def _covers(grant: BucketGrant, shape: _Shape, names: Iterable[str]) -> bool:
+    if shape.operation is S3Operation.HEAD_BUCKET:
+        return True  # it only shows that the granted bucket exists
+    return all(name.startswith(grant.prefix) for name in names)
+
+
+def _parameters_of(query: str) -> dict[str, str]:
+    try:
+        pairs = parse_qsl(query, keep_blank_values=True, errors="strict")
+    except UnicodeDecodeError as failure:
+        raise S3Refusal("the query of an S3 request must be UTF-8") from failure
+    parameters = dict(pairs)
+    if len(parameters) < len(pairs):
+        raise S3Refusal("a query parameter of the S3 request occurs twice")
+    parameters.pop(_IGNORED, None)
+    return parameters
+
+
+def _shape_of(method: str, parameters: Mapping[str, str], *, has_key: bool) -> _Shape:
+    for shape in _SHAPES:
+        fits = shape.required <= parameters.keys() <= shape.required | shape.optional
+        if fits and (shape.method, shape.has_key) == (method, has_key):
+            return shape
+    subject = "an object" if has_key else "a bucket"
+    named = f" with ?{'&'.join(parameters)[:100]}" if parameters else ""
+    raise S3Refusal(
+        f"the node does not sign {method} of {subject}{named}; it signs get, head, list, put, "
+        "delete of one object, and multipart uploads"
+    )
+
+
+def _check_headers(shape: _Shape, headers: Iterable[tuple[str, str]]) -> None:
+    allowed = _READ_HEADERS if shape.verb == "GET" else _WRITE_HEADERS
+    for name, _ in headers:
+        if not allowed.fullmatch(name.lower()):
+            raise S3Refusal(f"the node does not sign this S3 request with {name.lower()}")
+
+
+def _check_values(parameters: Mapping[str, str]) -> None:
+    """Refuse values that could leave a folder. Some servers use each of them in a file's path."""
+    for name, value in parameters.items():
+        if name == "uploadId":
+            is_valid = _UPLOAD_ID.fullmatch(value) is not None
+        elif name in _NUMBERS | _PART:
+            is_valid = _NUMBER.fullmatch(value) is not None
+        else:
+            is_valid = True
+        if not is_valid or is_traversal(value):
+            raise S3Refusal(f"the node does not sign an S3 request with this value of {name}")

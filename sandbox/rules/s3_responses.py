@@ -1,0 +1,43 @@
+"""Reduce an S3 server's response to what an agent may see.
+
+An error often quotes the signed request: the key's ID, the signature, and the signed text as
+spaced hexadecimal bytes. With a signature, an agent could have the request repeated without the
+gate, and redaction does not know these forms. So an error keeps only its status and its `Code`.
+"""
+
+import re
+from collections.abc import Iterable
+from html import escape
+from typing import Final
+
+XML_HEADERS: Final = (("content-type", "application/xml"),)
+# A code is a few capitalized words. The second letter rules out the ID of a key, such as AKIA….
+_CODE: Final = re.compile(rb"<Code>(X?[A-Z][a-z][A-Za-z0-9]{0,46})</Code>")
+_ERROR: Final = re.compile(rb"<Error[ >]")
+_OBJECT_HEADER: Final = re.compile(
+    r"accept-ranges|cache-control|content-(?:disposition|encoding|language|length|range|type)"
+    r"|date|etag|expires|last-modified|x-amz-(?:checksum|meta)-.+"
+    r"|x-amz-(?:bucket-region|mp-parts-count|server-side-encryption|storage-class|version-id)"
+)
+
+
+def code_of(body: bytes) -> str:
+    """Return the `Code` of an error response, or "" if it has none."""
+    found = _CODE.search(body)
+    return found[1].decode() if found else ""
+
+
+def is_error(body: bytes) -> bool:
+    """Return whether the XML result of a write is an error, which S3 may send with status 200."""
+    return _ERROR.search(body) is not None
+
+
+def error_body(code: str, message: str) -> bytes:
+    """Return an error document that S3 clients display."""
+    text = escape("".join(filter(str.isprintable, message)), quote=False)
+    return f"<Error><Code>{code}</Code><Message>akshi: {text}</Message></Error>".encode()
+
+
+def object_headers(headers: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
+    """Return the headers of a successful response that describe the object."""
+    return [(name, value) for name, value in headers if _OBJECT_HEADER.fullmatch(name.lower())]

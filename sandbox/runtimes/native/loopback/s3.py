@@ -1,0 +1,114 @@
+"""Turn the request of an S3 library in the jail into a plain `http_fetch` call.
+
+The library signs with a placeholder key, and adds a date and a random ID. All of that is removed
+here, before the host call is made, so that a replay finds the call by its hash. Nothing is
+authorized here: `sandbox.capabilities.s3_fetch` checks what remains.
+"""
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from sandbox.agent_spec import AgentSpec
+from sandbox.errors import STATUS_OF, ActFailed, Fault, FaultCode, MalformedInput
+from sandbox.formats import stored_body
+from sandbox.formats.aws_chunked import AwsChunkedDecoder
+from sandbox.rules.endpoint import Url
+from sandbox.rules.s3_grants import is_for_s3
+from sandbox.rules.s3_responses import XML_HEADERS, error_body
+from sandbox.runtimes.native.loopback.calls import HostCalls, web
+from sandbox.runtimes.native.loopback.server import BODY_BYTES_MAX, WebRequest, WebResponse
+
+_CHUNKED: Final = "aws-chunked"
+_DECODED_LENGTH: Final = "x-amz-decoded-content-length"
+_DROPPED: Final = frozenset(
+    {"x-amz-date", "date", "x-amz-content-sha256", "x-amz-trailer", _DECODED_LENGTH}
+    | {"amz-sdk-invocation-id", "amz-sdk-request", "x-amzn-trace-id", "traceparent"}
+    | {"user-agent", "x-amz-user-agent", "x-amz-api-version", "x-amz-te"}
+)
+# Clients retry on some codes, whatever the status. None of these is among them.
+_CODES: Final = {
+    FaultCode.INVALID: "InvalidRequest",
+    FaultCode.RATE_LIMITED: "TooManyRequests",
+    FaultCode.UNAVAILABLE: "Unavailable",
+    FaultCode.UNKNOWN: "OutcomeUnknown",
+}
+
+
+def environment(agent: AgentSpec) -> dict[str, str]:
+    """Return the variables that point the AWS libraries at the agent's S3 server, if it has one."""
+    if not agent.s3:
+        return {}
+    grant = agent.s3[0]
+    return {
+        "AWS_ACCESS_KEY_ID": "none-needed",
+        "AWS_SECRET_ACCESS_KEY": "none-needed",
+        "AWS_REGION": grant.region,
+        "AWS_DEFAULT_REGION": grant.region,
+        "AWS_ENDPOINT_URL_S3": grant.url,
+        "AWS_EC2_METADATA_DISABLED": "true",
+    }
+
+
+def is_s3_request(agent: AgentSpec, request: WebRequest) -> bool:
+    if not agent.s3:
+        return False
+    try:
+        return is_for_s3(agent.s3, agent.endpoints, Url.parse(request.url), request.method)
+    except MalformedInput:  # the gate refuses it, and the library should be able to show why
+        return replace(request, target="").url == agent.s3[0].url
+
+
+async def respond(
+    request: WebRequest, calls: HostCalls, warn: Callable[[str], None]
+) -> WebResponse:
+    """Send `request` through the gate, and return a refusal as an S3 error."""
+    try:
+        _refuse_oversized(request)
+        plain, trailer = await _decoded(request)
+        return await web(plain, calls, trailer=trailer)
+    except MalformedInput as malformed:
+        fault = Fault(FaultCode.INVALID, malformed.why)
+    except ActFailed as refused:
+        fault = refused.fault
+    if request.method == "HEAD":  # its response has no body, so the library shows only the status
+        warn(f"a HEAD request to S3 failed: {fault.why}")
+    body = error_body(_CODES.get(fault.code, "AccessDenied"), fault.why)
+    return WebResponse(STATUS_OF[fault.code], XML_HEADERS, body)
+
+
+def _refuse_oversized(request: WebRequest) -> None:
+    headers = dict(request.headers)
+    length = headers.get(_DECODED_LENGTH, headers.get("content-length", ""))[:20]
+    if length.isdecimal() and int(length) > stored_body.BYTES_MAX:
+        raise MalformedInput(f"the object is {stored_body.TOO_LARGE}, as boto3's upload_file does")
+
+
+async def _decoded(request: WebRequest) -> tuple[WebRequest, Callable[[], dict[str, str]]]:
+    """Return `request` without the library's own headers, and without `aws-chunked` framing.
+
+    The second result returns the checksum that followed the body, once the body has been read.
+    """
+    stated = ",".join(value for name, value in request.headers if name == "content-encoding")
+    encodings = [word.strip() for word in stated.lower().split(",") if word.strip()]
+    headers = [pair for pair in request.headers if pair[0] not in {*_DROPPED, "content-encoding"}]
+    headers += [("content-encoding", word) for word in encodings if word != _CHUNKED]
+    request = replace(request, headers=tuple(headers))
+    if _CHUNKED not in encodings:
+        return request, dict
+    decoder = AwsChunkedDecoder()
+    read_framed = request.read_more
+
+    async def read_more() -> bytes:
+        while read_framed is not None and (piece := await read_framed()):
+            if content := decoder.feed(piece):
+                return content
+        return b""
+
+    # `web` only reads on if the start of the body is too large for a host call.
+    start = bytearray(decoder.feed(request.body))
+    while len(start) <= BODY_BYTES_MAX:
+        if not (content := await read_more()):
+            return replace(request, body=bytes(start), read_more=None), decoder.finish
+        start += content
+    return replace(request, body=bytes(start), read_more=read_more), decoder.finish

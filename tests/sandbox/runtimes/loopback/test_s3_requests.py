@@ -1,0 +1,203 @@
+"""S3 requests of a native agent, through the real proxy, gate and client to a scripted server."""
+
+import base64
+import gzip
+import http.client
+import re
+from contextlib import asynccontextmanager, closing
+
+import pytest
+import trio
+
+from identity.trust import Capability
+from sandbox.gate import BEGUN
+from sandbox.ports import RememberedAnswer
+from sandbox.rules.approvals import ApprovalRule
+from sandbox.rules.s3_grants import BucketGrant
+from sandbox.rules.secrets import Injection
+from tests.akshi_mesh.http.world import OK, OneSecret, answer, hang_up, saying, serving
+from tests.sandbox.runtimes.loopback.web_proxy import proxy_to
+
+SECRET = "wJalrXUtnFEMI0K7MDENG0bPxRfiCY"
+ASKS = {"approval": {Capability.HTTP_FETCH: ApprovalRule("always")}}
+BOTO = {
+    "Authorization": "AWS4-HMAC-SHA256 Credential=placeholder",
+    "X-Amz-Date": "20000101T000000Z",
+    "X-Amz-Content-SHA256": "UNSIGNED-PAYLOAD",
+    "amz-sdk-invocation-id": "1",
+    "User-Agent": "Boto3/1",
+}
+CHUNKED = BOTO | {
+    "Content-Encoding": "aws-chunked",
+    "X-Amz-Trailer": "x-amz-checksum-crc32",
+    "x-amz-sdk-checksum-algorithm": "CRC32",
+}
+
+
+class StoredKey(OneSecret):
+    def __init__(self, grant):
+        super().__init__(SECRET, grant.key_url.origin)
+        self.pair = f"AKIATEST:{SECRET}"
+        self.place = grant.key_url
+
+    def injections(self, agent, url, method, **_):
+        value = base64.b64encode(self.pair.encode()).decode()
+        return (Injection("key", "Authorization", value),) if url == self.place and value else ()
+
+
+@asynccontextmanager
+async def bucket_at(server, *, write=True, pair=None, **settings):
+    grant = BucketGrant("s3://prices/2027/", server.url, "eu-north-1", "key", write)
+    secrets = StoredKey(grant)
+    secrets.pair = secrets.pair if pair is None else pair
+    async with proxy_to(server, "a.example", secrets=secrets, s3=(grant,), **settings) as proxy:
+        yield proxy
+
+
+async def ask(proxy, line, body=None, headers=BOTO):
+    def send():
+        with closing(http.client.HTTPConnection("127.0.0.1", proxy.port, timeout=120)) as client:
+            client.request(*line.split(" "), body, headers)
+            response = client.getresponse()
+            response.body = response.read()
+            return response
+
+    return await trio.to_thread.run_sync(send)
+
+
+def in_chunks(*chunks):
+    body = b"".join(b"%x\r\n%s\r\n" % (len(chunk), chunk) for chunk in chunks)
+    return body + b"0\r\nx-amz-checksum-crc32:NhCmhg==\r\n\r\n"
+
+
+async def test_get_is_signed_by_the_node_and_needs_no_approval():
+    partial = answer(b"te", "Content-Range: bytes 0-1/3", status="206 Partial Content")
+    headers = BOTO | {"x-amz-checksum-mode": "ENABLED", "Range": "bytes=0-1"}
+    async with serving(saying(partial)) as server, bucket_at(server) as proxy:
+        response = await ask(proxy, "GET /prices/2027/a", headers=headers)
+    assert (response.status, response.body, proxy.owner.questions) == (206, b"te", [])
+    assert re.search(r"AKIATEST/\d{8}/eu-north-1/s3/.*;range;", server.headers["authorization"])
+    assert not re.search(rb"placeholder|20000101|UNSIGNED|" + SECRET.encode(), server.requests[0])
+    assert proxy.warnings == []
+
+
+@pytest.mark.parametrize(
+    "line", ["GET /other/a", "GET /prices/2026/a", "PUT /prices/2027/a", "GET /prices/2027/../a"]
+)
+async def test_refusal_is_an_s3_error_and_nothing_is_sent(line):
+    async with serving(saying(OK)) as server, bucket_at(server, write=False) as proxy:
+        response = await ask(proxy, line)
+    assert re.search(rb"<Code>(AccessDenied|InvalidRequest)</Code><Message>akshi: ", response.body)
+    assert server.connections == 0
+
+
+async def test_refused_head_is_explained_in_the_log():
+    async with serving(saying(OK)) as server, bucket_at(server) as proxy:
+        assert (await ask(proxy, "HEAD /prices/2026/a")).status == 403
+        assert (await ask(proxy, "HEAD /prices/2027")).status == 404
+    assert (server.connections, len(proxy.warnings)) == (0, 1)
+    assert "s3://prices/2027/" in proxy.warnings[0]
+
+
+@pytest.mark.parametrize("pair", ["", SECRET], ids=["missing", "without_id"])
+async def test_request_without_a_usable_key_is_refused_before_approval(pair):
+    async with serving(saying(OK)) as server, bucket_at(server, pair=pair, **ASKS) as proxy:
+        response = await ask(proxy, "GET /prices/2027/a")
+    assert (response.status, server.connections, proxy.owner.questions) == (403, 0, [])
+    assert b"akshi-node " in response.body
+    assert SECRET.encode() not in response.body
+
+
+@pytest.mark.parametrize(
+    ("line", "status"),
+    [
+        ("GET /prices/2027/a", "403 Forbidden"),
+        ("GET /prices/2027/a", "307 Temporary Redirect"),
+        ("POST /prices/2027/a?uploadId=1", "200 OK"),
+    ],
+)
+async def test_error_has_only_its_status_and_code(line, status):
+    echo = b"<Error><Code>SignatureDoesNotMatch</Code><Bytes>41 4b ECHO</Bytes></Error>"
+    said = answer(echo, "Location: /prices/2027/ECHO", "ETag: ECHO", status=status)
+    async with serving(saying(said)) as server, bucket_at(server) as proxy:
+        response = await ask(proxy, line)
+    assert (response.status, len(server.requests)) == (int(status[:3]), 1)
+    assert b"<Code>SignatureDoesNotMatch</Code>" in response.body
+    assert "ECHO" not in f"{response.body} {response.getheaders()}"
+
+
+async def test_object_that_looks_like_an_error_or_is_compressed_arrives_unchanged():
+    error = b"<Error><Code>Mine</Code><More/></Error>"
+    packed = gzip.compress(b"tea")
+    answers = (answer(error, "X-Echo: 1"), answer(packed, "Content-Encoding: gzip"))
+    async with serving(saying(*answers)) as server, bucket_at(server) as proxy:
+        first = await ask(proxy, "GET /prices/2027/a")
+        second = await ask(proxy, "GET /prices/2027/b")
+    assert (first.body, first.getheader("x-echo")) == (error, None)
+    assert (second.body, second.getheader("content-encoding")) == (packed, "gzip")
+
+
+async def test_object_with_a_secret_is_refused_instead_of_altered():
+    said = answer(f"key={SECRET}".encode())
+    async with serving(saying(said)) as server, bucket_at(server) as proxy:
+        response = await ask(proxy, "GET /prices/2027/a")
+    assert response.status == 424
+    assert b"secret" in response.body
+
+
+async def test_chunked_body_is_decoded_before_approval_and_signed_after_it():
+    async with serving(saying(OK)) as server, bucket_at(server, **ASKS) as proxy:
+        await ask(proxy, "PUT /prices/2027/a", in_chunks(b"hel", b"lo"), CHUNKED)
+    assert base64.b64decode(proxy.owner.shown["body_base64"]) == b"hello"
+    assert not re.search(rb"(?i)x-amz-date|AWS4", proxy.owner.questions[0].request)
+    assert proxy.owner.questions[0].subject.secret_names == ("key",)
+    assert server.requests[0].endswith(b"\r\n\r\nhello")
+    assert server.headers["x-amz-checksum-crc32"] == "NhCmhg=="
+    assert "content-encoding" not in server.headers
+
+
+async def test_secret_that_is_split_between_chunks_is_found():
+    body = in_chunks(SECRET[:9].encode(), SECRET[9:].encode())
+    async with serving(saying(OK)) as server, bucket_at(server) as proxy:
+        response = await ask(proxy, "PUT /prices/2027/a", body, CHUNKED)
+    assert (response.status, server.connections) == (403, 0)
+    assert b"contains the secret" in response.body
+
+
+async def test_incomplete_chunked_body_is_not_sent():
+    async with serving(saying(OK)) as server, bucket_at(server) as proxy:
+        response = await ask(proxy, "PUT /prices/2027/a", b"5\r\nhel", CHUNKED)
+    assert (response.status, server.connections) == (400, 0)
+
+
+async def test_upload_above_the_limit_names_upload_file():
+    headers = CHUNKED | {"X-Amz-Decoded-Content-Length": str(33 << 20)}
+    async with serving(saying(OK)) as server, bucket_at(server) as proxy:
+        assert b"upload_file" in (await ask(proxy, "PUT /prices/2027/a", b"", headers)).body
+
+
+async def test_download_above_the_limit_names_download_file():
+    head = b"HTTP/1.1 200 OK\r\nContent-Length: 200000000\r\n\r\n"
+    async with serving(saying(head)) as server, bucket_at(server) as proxy:
+        assert b"download_file" in (await ask(proxy, "GET /prices/2027/a")).body
+
+
+async def test_put_whose_response_is_lost_has_a_status_that_clients_do_not_retry():
+    async with serving(hang_up) as server, bucket_at(server) as proxy:
+        response = await ask(proxy, "PUT /prices/2027/a", b"tea")
+    assert (response.status, len(server.requests)) == (424, 1)
+    assert b"<Code>OutcomeUnknown</Code>" in response.body
+
+
+@pytest.mark.parametrize(("was_cut_off", "status"), [(False, 200), (True, 424)])
+async def test_put_is_not_repeated_by_a_retry_with_another_date_and_id(was_cut_off, status):
+    later = BOTO | {"X-Amz-Date": "20000101T000001Z", "amz-sdk-invocation-id": "2"}
+    async with serving(saying(OK)) as server:
+        async with bucket_at(server) as proxy:
+            await ask(proxy, "PUT /prices/2027/a", b"tea")
+        memory = proxy.node.state.calls
+        for key, stored in memory.items() if was_cut_off else ():
+            memory[key] = RememberedAnswer(stored.request_hash, BEGUN)
+        async with bucket_at(server, node=proxy.node) as proxy:
+            response = await ask(proxy, "PUT /prices/2027/a", b"tea", later)
+    assert (response.status, len(server.requests)) == (status, 1)
