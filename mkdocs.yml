@@ -185,6 +185,7 @@ nav:
           - docs/spec/runner.md
           - docs/spec/approvals.md
           - docs/spec/labels.md
+          - docs/spec/services.md
           - docs/spec/channels.md
           - docs/spec/reader.md
           - docs/spec/audit.md

@@ -3,6 +3,7 @@
 import functools
 import socket
 import ssl
+import struct
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import Final
@@ -69,7 +70,13 @@ class DatabaseSession:
         self.checks_password = login.checks_password
 
     def close(self) -> None:
-        """Close the connection at once. A running statement continues, unless it is cancelled."""
+        """Close the connection at once. A running statement continues, unless it is cancelled.
+
+        This resets the connection. After an orderly close, the kernel would still send what it has
+        buffered, and the server would start the next statement of a pipeline.
+        """
+        with suppress(OSError):  # it is closed already
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self._socket.close()
 
     async def cancel(self) -> bool:

@@ -24,7 +24,7 @@ from sandbox.postgres.errors import (
     protocol_violation,
 )
 from sandbox.postgres.messages import HEADER_BYTES, message, parse_header, parse_row, sqlstate_of
-from sandbox.postgres.roles import ROLE_CHECK, check_role
+from sandbox.postgres.roles import check_role, role_check
 from sandbox.postgres.startup import (
     GSS_REQUEST,
     TLS_REQUEST,
@@ -35,9 +35,8 @@ from sandbox.postgres.startup import (
 )
 
 OPENING_TIMEOUT_S: Final = 30.0
-# A login has about 20 messages, and the role check at most 50.
+# A login has about 20 messages, and the role check at most 70.
 MESSAGES_MAX: Final = 200
-_READY: Final = message(b"Z", b"I")
 
 
 async def receive_exactly(stream: trio.abc.ReceiveStream, size_bytes: int) -> bytes:
@@ -104,7 +103,7 @@ async def start_session(
     """Log in, and check the role. The caller limits the time, and handles a broken stream."""
     exchange = PasswordExchange(address, password, channel, secrets.token_urlsafe(24).encode())
     await server.send_all(startup.packet_for(address.user, address.database))
-    statuses = b""
+    statuses: dict[bytes, bytes] = {}
     server_key = None
     for _ in range(MESSAGES_MAX):
         kind, body = await _receive(server)
@@ -115,21 +114,29 @@ async def start_session(
         if (kind == b"R") == exchange.is_done:
             raise protocol_violation("a message out of order")
         if kind == b"R":
-            await server.send_all(await trio.to_thread.run_sync(exchange.respond, body))
+            reply = await trio.to_thread.run_sync(exchange.respond, body, abandon_on_cancel=True)
+            await server.send_all(reply)
         elif kind == b"S":
-            statuses += message(kind, body)
+            name, _, value = body.partition(b"\0")
+            statuses[name] = value
         elif kind == b"K":
             server_key = CancelKey.parse(body)
         elif kind == b"Z":
-            check_role(address, await query(server, ROLE_CHECK))
+            version = statuses.get(b"server_version", b"")
+            check_role(address, await query(server, role_check(version)))
             pid = server_key.pid if server_key else 0
             key = CancelKey(pid, secrets.token_bytes(startup.secret_bytes))
-            accepted = startup.negotiation() + message(b"R", bytes(4))
-            greeting = accepted + statuses + message(b"K", bytes(key)) + _READY
+            greeting = _greeting(startup, statuses, key)
             return FinishedLogin(greeting, key, server_key, exchange.was_asked)
         else:
             raise protocol_violation("an unknown message")
     raise protocol_violation("too many messages")
+
+
+def _greeting(startup: DriverStartup, statuses: dict[bytes, bytes], key: CancelKey) -> bytes:
+    accepted = startup.negotiation() + message(b"R", bytes(4))
+    reported = b"".join(message(b"S", name + b"\0" + value) for name, value in statuses.items())
+    return accepted + reported + message(b"K", bytes(key)) + message(b"Z", b"I")
 
 
 async def query(server: trio.abc.Stream, sql: str) -> list[tuple[str, ...]]:

@@ -7,9 +7,10 @@ That session already has the driver's settings, and the role may own a schema wi
 `pg_roles` or `=`. So the check qualifies every table, function, operator and type with
 `pg_catalog`. It starts from `SESSION_USER`, because a role can give itself another default `role`.
 It asks for `MEMBER`, which also covers roles whose rights are not inherited but can be taken with
-`SET ROLE`. A last row marks a complete answer, so an empty one never counts as a pass.
+`SET ROLE`. One row is always there, so an empty one never counts as a pass.
 """
 
+import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final, Self
@@ -18,6 +19,7 @@ from sandbox.postgres.address import DatabaseAddress
 from sandbox.postgres.errors import RoleTooPowerful, protocol_violation
 
 _FILES: Final = "can reach the server's files"
+_PROGRAMS: Final = "can run programs on the server"
 _ADMINISTERS: Final = "administers the server"
 _ATTRIBUTES: Final = {
     "rolsuper": "is a superuser",
@@ -25,7 +27,7 @@ _ATTRIBUTES: Final = {
     "rolreplication": "can replicate",
 }
 _ROLES: Final = {
-    "pg_execute_server_program": "can run programs on the server",
+    "pg_execute_server_program": _PROGRAMS,
     "pg_read_server_files": _FILES,
     "pg_write_server_files": _FILES,
     # Hosted servers have these in place of the attributes.
@@ -46,7 +48,15 @@ _FUNCTIONS: Final = {
     "pg_read_binary_file": _FILES,
     "pg_read_file": _FILES,
 }
-_POWERS: Final = _ATTRIBUTES | _ROLES | _FUNCTIONS  # the worst first
+# Since version 15, a role can be granted the right to set these, or to use ALTER SYSTEM.
+_PARAMETERS: Final = {
+    "dynamic_library_path": _PROGRAMS,
+    "extension_control_path": _PROGRAMS,
+    "session_preload_libraries": _PROGRAMS,
+}
+_ALTER_SYSTEM: Final = {"alter system": "can change the server's configuration"}
+_POWERS: Final = _ATTRIBUTES | _ROLES | _FUNCTIONS | _ALTER_SYSTEM | _PARAMETERS  # the worst first
+_OLD_VERSION: Final = re.compile(rb"(?:[0-9]|1[0-4])(?![0-9])")
 _END: Final = ("end", "")
 
 
@@ -58,17 +68,23 @@ _REACHABLE: Final = """WITH reachable AS (
     SELECT oid, rolname, rolsuper, rolcreaterole, rolreplication FROM pg_catalog.pg_roles
     WHERE pg_catalog.pg_has_role(SESSION_USER, oid, 'MEMBER'))"""
 # Each row is a key of `_POWERS`, and a role that has this power. The SET lasts only for this query.
-# adminpack lets everyone call a two-argument `pg_file_rename`, which only wraps the guarded one.
-ROLE_CHECK: Final = f"""SET LOCAL statement_timeout = 0;
+# Only internal and C functions (languages 12 and 13) count, since anyone can write a namesake.
+_COMMON_CHECK: Final = f"""SET LOCAL statement_timeout = 0;
 {_REACHABLE}
 SELECT rolname, rolname FROM reachable WHERE rolname {_one_of(_ROLES)}
 UNION ALL (SELECT 'rolsuper', rolname FROM reachable WHERE rolsuper LIMIT 10)
 UNION ALL (SELECT 'rolcreaterole', rolname FROM reachable WHERE rolcreaterole LIMIT 10)
 UNION ALL (SELECT 'rolreplication', rolname FROM reachable WHERE rolreplication LIMIT 10)
 UNION ALL (SELECT proname, rolname FROM reachable, pg_catalog.pg_proc
-    WHERE proname {_one_of(_FUNCTIONS)} AND prolang OPERATOR(pg_catalog.<>) 14::pg_catalog.oid
+    WHERE proname {_one_of(_FUNCTIONS)} AND prolang OPERATOR(pg_catalog.<) 14::pg_catalog.oid
     AND pg_catalog.has_function_privilege(reachable.oid, pg_proc.oid, 'EXECUTE') LIMIT 10)
 UNION ALL SELECT 'end', ''"""  # noqa: S608 - only constants are inserted
+_PARAMETER_CHECK: Final = f"""
+UNION ALL (SELECT 'alter system', rolname FROM reachable, pg_catalog.pg_parameter_acl
+    WHERE pg_catalog.has_parameter_privilege(reachable.oid, parname, 'ALTER SYSTEM') LIMIT 10)
+UNION ALL (SELECT parname::pg_catalog.name, rolname FROM reachable, pg_catalog.pg_parameter_acl
+    WHERE parname::pg_catalog.name {_one_of(_PARAMETERS)}
+    AND pg_catalog.has_parameter_privilege(reachable.oid, parname, 'SET') LIMIT 10)"""  # noqa: S608
 
 RIGHTS_QUERY: Final = f"""SET LOCAL search_path = pg_catalog, pg_temp;
 {_REACHABLE},
@@ -88,8 +104,13 @@ SELECT count(*) FILTER (WHERE is_readable), count(*) FILTER (WHERE is_writable),
 FROM tables"""  # noqa: S608 - only constants are inserted
 
 
+def role_check(server_version: bytes) -> str:
+    """Return the query for `check_role`. A version that cannot be read counts as a recent one."""
+    return _COMMON_CHECK if _OLD_VERSION.match(server_version) else _COMMON_CHECK + _PARAMETER_CHECK
+
+
 def check_role(address: DatabaseAddress, rows: Sequence[tuple[str, ...]]) -> None:
-    """Raise `RoleTooPowerful` unless the rows of `ROLE_CHECK` show a narrow role."""
+    """Raise `RoleTooPowerful` unless the rows of `role_check` show a narrow role."""
     for key, power in _POWERS.items():
         holders = [row[-1] for row in rows if row[:1] == (key,)]
         if holders:

@@ -167,6 +167,8 @@ POWERS = {
     "GRANT pg_execute_server_program TO ROLE_": "programs",
     "GRANT EXECUTE ON FUNCTION pg_read_file(text) TO ROLE_": "files",
     "GRANT EXECUTE ON FUNCTION lo_export(oid, text) TO ROLE_": "files",
+    "GRANT ALTER SYSTEM ON PARAMETER archive_command TO ROLE_": "configuration",
+    "GRANT SET ON PARAMETER session_preload_libraries TO ROLE_": "programs",
 }
 
 
@@ -185,6 +187,15 @@ async def test_role_that_reaches_a_powerful_one_with_set_role_is_refused(server,
     failure = await failure_of(server.url(role))
     assert isinstance(failure, RoleTooPowerful)
     assert power in str(failure)
+
+
+async def test_harmless_parameter_and_namesake_of_a_function_are_accepted(server):
+    setup = """
+        GRANT SET ON PARAMETER log_statement TO ROLE_;
+        CREATE SCHEMA ROLE_;
+        CREATE FUNCTION ROLE_.lo_import() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 1; END';
+    """
+    assert await rows(server.url(new_role(server, setup)), "SELECT 1") == [("1",)]
 
 
 async def test_default_role_does_not_hide_the_login_role(server):
@@ -250,8 +261,9 @@ async def test_summary_says_that_the_server_did_not_check_the_password(server):
 # --- cancel requests ------------------------------------------------------------------------------
 
 
-async def wait_for_activity(server, pid, expected):
-    sql = f"SELECT count(*) FROM pg_stat_activity WHERE pid = {pid} AND wait_event = 'PgSleep'"
+async def wait_for_event(server, pid, expected):
+    """Wait until a backend waits for this event, or has exited if it is empty."""
+    sql = f"SELECT coalesce(wait_event, 'none') FROM pg_stat_activity WHERE pid = {pid}"
     with trio.fail_after(120):
         while server.sql(sql) != expected:
             await trio.sleep(0.02)
@@ -263,9 +275,23 @@ async def test_cancel_stops_a_statement_after_its_connection_has_closed(server, 
     with closing(await log_in(address, PASSWORD)) as session:
         insert = b"INSERT INTO orders (item) SELECT 'late' FROM pg_sleep(500)\0"
         await session.stream.send_all(message(b"Q", insert))
-        await wait_for_activity(server, session.key.pid, "1")
+        await wait_for_event(server, session.key.pid, "PgSleep")
     assert await session.cancel()
-    await wait_for_activity(server, session.key.pid, "0")
+    await wait_for_event(server, session.key.pid, "")
+    assert server.sql("SELECT item FROM orders WHERE item = 'late'") == ""
+
+
+async def test_close_keeps_a_pipelined_statement_from_starting(server):
+    address = DatabaseAddress.parse(server.url("clerk"))
+    with closing(await log_in(address, PASSWORD)) as holder:
+        await query(holder.stream, "SELECT pg_advisory_lock(1)")
+        with closing(await log_in(address, PASSWORD)) as session:
+            blocked = message(b"Q", b"SELECT pg_advisory_lock(1)\0")
+            queued = message(b"Q", b"INSERT INTO orders (item) VALUES ('queued')\0")
+            await session.stream.send_all(blocked + queued)
+            await wait_for_event(server, session.key.pid, "advisory")
+    await wait_for_event(server, session.key.pid, "")
+    assert server.sql("SELECT item FROM orders WHERE item = 'queued'") == ""
 
 
 async def test_key_that_the_driver_gets_is_worthless_at_the_server(server):
