@@ -22,6 +22,7 @@ _FORM: Final = "write it as postgresql://USER@HOST:PORT/DATABASE"
 _SCHEME: Final = re.compile(r"postgres(?:ql)?(?:\+\w+)?")  # SQLAlchemy appends the driver
 _HOST_NAME: Final = re.compile(r"[a-z0-9_-]{1,63}(?:\.[a-z0-9_-]{1,63}){0,30}\.?")
 _PARAMETERS: Final = ("sslmode", "sslrootcert", "channel_binding", "user")
+_PARAMETER_WITH_AT: Final = re.compile(r"[?&](?:user|sslrootcert)=")
 
 
 class DatabaseTls(StrEnum):
@@ -80,7 +81,8 @@ class DatabaseAddress:
         """
         url = url.strip()
         # A password with a bare "/", "?" or "#" would otherwise pass for a port and a path.
-        if ":" in url.partition("://")[2].rpartition("@")[0]:
+        before_parameters = _PARAMETER_WITH_AT.split(url.partition("://")[2])[0]
+        if ":" in before_parameters.rpartition("@")[0]:
             raise _has_password()
         try:
             parts = urlsplit(url)
@@ -130,7 +132,7 @@ def is_loopback(host: str) -> bool:
 
 def _ip_address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     try:
-        return ipaddress.ip_address(host)
+        return None if "%" in host else ipaddress.ip_address(host)  # a zone could be any text
     except ValueError:
         return None
 
@@ -140,11 +142,13 @@ def _parameters(query: str) -> dict[str, str]:
     found = {_decoded(name): _decoded(value) for name, _, value in pairs}
     if "password" in found:
         raise _has_password()
-    if not found.keys() <= set(_PARAMETERS):
-        raise _invalid(
-            f"may only have the parameters {', '.join(_PARAMETERS)}",
-            hint="remove the others; the agent's driver can set those that belong to a session",
-        )
+    for name, equals, _ in pairs:
+        if _decoded(name) not in _PARAMETERS:
+            is_name = equals and name.isidentifier()
+            raise _invalid(
+                f"has the parameter {name[:40]}" if is_name else "has an unknown parameter",
+                hint=f"remove it; only {', '.join(_PARAMETERS)} are supported",
+            )
     if len(found) < len(pairs):
         raise _invalid("repeats a parameter", hint="give each parameter once")
     return found
