@@ -335,6 +335,11 @@ class AgentSpec:
         """The agent's PostgreSQL databases, as `--cap` values."""
         return tuple(grant.cap for grant in self.postgres)
 
+    @property
+    def listed_caps(self) -> list[str]:
+        """The agent's capabilities, named journals and databases, in alphabetical order."""
+        return sorted([*self.capabilities, *self.journal_caps, *self.postgres_caps])
+
     def owns_journal(self, name: str) -> bool:
         """Return whether the bare `journal` capability gives this agent the journal `name`."""
         return name == self.name and Capability.JOURNAL in self.capabilities

@@ -145,6 +145,27 @@ class PeerInfo(TypedDict):
     files: NotRequired[PeerFiles | None]
 
 
+class DatabaseInfo(TypedDict):
+    """A PostgreSQL database that the node logs in to for an agent.
+
+    Attributes:
+        permission: The `postgres:NAME` that a task needs.
+        url: The server, role and database.
+        url_env: The variable in which the agent gets its own URL, or an empty string.
+        retry: Whether an interrupted task runs again, with its statements.
+        secret: The name of the password in the vault.
+        why: Why the last login failed, or an empty string. `hint` suggests a fix.
+    """
+
+    permission: str
+    url: str
+    url_env: str
+    retry: bool
+    secret: str
+    why: str
+    hint: str
+
+
 class AgentInfo(TypedDict):
     """The state and usage statistics of one agent on this node.
 
@@ -165,6 +186,7 @@ class AgentInfo(TypedDict):
         folders: The directories that the agent may read.
         writable: The directories in which the owner's tasks may write notes.
         mounted: The directories that its jail mounts.
+        databases: Its PostgreSQL databases, if it has any.
         writable_journals: The named journals that the agent may append to.
         timezone: The agent's time zone setting: an IANA name, "local", or empty.
         tier: The isolation tier.
@@ -211,6 +233,7 @@ class AgentInfo(TypedDict):
     folders: NotRequired[list[str]]
     writable: NotRequired[list[str]]
     mounted: NotRequired[list[str]]
+    databases: NotRequired[list[DatabaseInfo]]
     writable_journals: NotRequired[list[str]]
     input_schema: NotRequired[dict[str, Any]]
     output_schema: NotRequired[dict[str, Any]]

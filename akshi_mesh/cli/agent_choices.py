@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from sandbox.rules.defaults import Defaults
 
@@ -28,5 +29,11 @@ class Choices:
     resumes: bool = False
     copy_files: Sequence[str] = ()
     env_files: Sequence[str] = ()
+    url_env: Sequence[str] = ()
     accepts_recipe: bool = False
     defaults: Defaults | None = None
+
+    @property
+    def reserved(self) -> dict[str, Any]:
+        """`url_env` as a setting or an argument, unless it is empty: older nodes do not know it."""
+        return {"url_env": list(self.url_env)} if self.url_env else {}

@@ -16,6 +16,7 @@ from akshi_mesh.errors import UsageError
 from identity.trust import Capability, matches
 
 _FILES = str(Capability.FILESYSTEM)
+_BY_NAME = ("journal:", "postgres:")  # each name is a need of its own
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +58,7 @@ class Needs:
 
         Return the unmet needs, and the command-line options that would grant them.
         """
-        given = {cap if cap.startswith("journal:") else cap.partition(":")[0] for cap in caps}
+        given = {cap if cap.startswith(_BY_NAME) else cap.partition(":")[0] for cap in caps}
         given |= {"spend"} if spend else set()
         missing = [
             need for need in self.capabilities if not any(fnmatchcase(need, cap) for cap in given)
@@ -137,10 +138,11 @@ def needs_of(session: Session, allow: Sequence[str]) -> Needs:
     agents = [
         spec
         for spec in configured
-        if (spec.used_capabilities or spec.workspace)
+        if (spec.used_capabilities or spec.workspace or spec.postgres)
         and any(fnmatchcase(spec.name, pattern) for pattern in patterns)
     ]
     caps = {str(cap) for spec in agents for cap in (*spec.capabilities, *spec.journal_caps)}
+    caps.update(cap for spec in agents for cap in spec.postgres_caps)
     budgets = [spec.spend.daily for spec in agents if spec.spend]
     return Needs(
         " and ".join(spec.name for spec in agents),

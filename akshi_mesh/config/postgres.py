@@ -1,5 +1,7 @@
 """Parse an agent's [[agents.postgres]] tables in runtime.toml."""
 
+from dataclasses import replace
+
 from akshi_mesh.config.section import Section
 from sandbox.rules.postgres_grants import DATABASES_MAX, PostgresGrant, secret_name
 from sandbox.rules.secrets import PLAIN, SecretBinding
@@ -13,8 +15,17 @@ def read_postgres(agent: Section, name: str) -> tuple[PostgresGrant, ...]:
         default = secret_name(name, table.get("name", str, ""))
         given = {"secret": table.get("secret", str, default)}
         if grant := table.read(PostgresGrant, keys={"address": ("url",)}, given=given):
-            grants.append(grant)
+            grants.append(_with_placed_ca_file(table, grant))
     return tuple(grants)
+
+
+def _with_placed_ca_file(table: Section, grant: PostgresGrant) -> PostgresGrant:
+    if not grant.address.ca_file:
+        return grant
+    path = table.files.place(grant.address.ca_file)
+    if not table.files.is_file(path):
+        table.note("url", why=f"no CA file {path}, so every login to {grant.cap} fails")
+    return replace(grant, address=replace(grant.address, ca_file=path))
 
 
 def password_binding(agent: str, grant: PostgresGrant) -> SecretBinding:

@@ -57,7 +57,7 @@ def check(session: Session) -> None:
         {
             "name": agent.name,
             **({"source": agent.source} if agent.source else {"wasm_path": agent.wasm_path}),
-            "capabilities": sorted([*agent.capabilities, *agent.journal_caps]),
+            "capabilities": agent.listed_caps,
             "peers": list(agent.peers_allowed),
             "filesystem": list(agent.filesystem_allowed),
         }
@@ -66,7 +66,7 @@ def check(session: Session) -> None:
     source = config.source or "no file, all defaults"
     lines = [f"{source}: ok, {output.plural(len(agents), 'agent')}"]
     for agent in config.agents:
-        granted = ", ".join(sorted([*agent.capabilities, *agent.journal_caps])) or "no capabilities"
+        granted = ", ".join(agent.listed_caps) or "no capabilities"
         lines.append(f"agent {agent.name}: {granted}")
     session.answer(
         {

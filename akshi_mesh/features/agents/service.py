@@ -35,12 +35,14 @@ from akshi_mesh.features.agents.packages.files import AgentFiles, files_offline
 from akshi_mesh.features.agents.packages.records import TABLE as RECORDS
 from akshi_mesh.features.agents.packages.records import AgentRecords
 from akshi_mesh.features.agents.rights import read_allowed, refuse_program_folder, with_agent
+from akshi_mesh.features.agents.running.database_status import database_infos
 from akshi_mesh.features.agents.tables import CODE_TABLES, REQUESTS
 from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.storage.audit_log import AuditLog
 from identity.keys import Did
+from identity.permissions import POSTGRES
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec, with_stable_paths
 from sandbox.audit import AuditEvent
@@ -375,12 +377,17 @@ class AgentService(StoppedAgents):
             for capability in sorted(spec.used_capabilities)
             if (allowed := allowance(spec, capability)) is not None
         }
+        covers = {key: list(allowed.covers) for key, allowed in granted.items()}
+        approval = {key: allowed.approval for key, allowed in granted.items()}
+        if spec.postgres:
+            covers[POSTGRES] = [grant.name for grant in spec.postgres]
+            approval[POSTGRES] = "never"
         return AgentCaps(
             name,
             self.did_of(name),
-            capabilities={key: list(allowed.covers) for key, allowed in granted.items()},
+            capabilities=covers,
             denied=sorted(str(c) for c in Capability if c not in spec.used_capabilities),
-            approval={key: allowed.approval for key, allowed in granted.items()},
+            approval=approval,
             rates={key: allowed.rate for key, allowed in granted.items() if allowed.rate},
             budget=budget(spec),
             workspace=spec.workspace,
@@ -582,7 +589,7 @@ class AgentService(StoppedAgents):
             "why": agent.why,
             "hint": agent.hint,
             "wasm_cid": agent.cid,
-            "capabilities": sorted([*spec.capabilities, *spec.journal_caps]),
+            "capabilities": spec.listed_caps,
             "writable_journals": list(spec.journals_writable),
             "schedule": str(self.schedules().get(agent.name, "")),
             "restarts": agent.restarts,
@@ -618,6 +625,8 @@ class AgentService(StoppedAgents):
         }
         if spec.filesystem_mounted:
             info["mounted"] = list(spec.filesystem_mounted)
+        if spec.postgres:
+            info["databases"] = database_infos(spec, {})
         if schemas := self.schemas(agent.name):
             info["input_schema"] = schemas["input_schema"]
             info["output_schema"] = schemas["output_schema"]

@@ -7,6 +7,7 @@ from typing import Annotated, Final
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.authoring.limits import RUNNER_LIMITS
 from identity.cbor import OPTIONAL, Length, Record
+from identity.permissions import POSTGRES
 from identity.trust import Capability, matches
 from sandbox.agent_spec import ALLOWED_MAX, FUEL_DEFAULT, NATIVE_WALL_CLOCK_S, PACKAGE_MEMORY_MB
 from sandbox.capabilities.a2a import AgentPattern
@@ -126,6 +127,10 @@ def checked_caps(texts: Iterable[str]) -> Iterator[str]:
     """Validate and normalize `--cap` values. Raises BadRequest, MalformedInput."""
     for text in texts:
         name, colon, target = text.partition(":")
+        if name == POSTGRES:
+            raise BadRequest(
+                "--cap postgres: new code for an agent with a database always needs your approval"
+            )
         if name not in list(Capability):
             raise BadRequest(f"--cap {name[:40]!r}: expected one of {', '.join(Capability)}")
         if name == Capability.A2A and not target:

@@ -96,8 +96,9 @@ class ErrorExchange:
 async def errors_of(node: NodeContext, agent: str) -> list[AgentError]:
     """Return an agent's failed tasks, logged errors and missing dependencies."""
     spec = node.agents[agent]
-    # Any text can quote mounted data. Old errors outlast a mount, and so do the labels it turns on.
-    is_private = spec.uses_runner and spec.labels is not None
+    # Any text can quote mounted data or a database's rows. Old errors outlast those grants, and so
+    # do the labels that they turn on.
+    is_private = bool(spec.postgres) or (spec.uses_runner and spec.labels is not None)
     failed = await node.call(
         tasks.list_, state=TaskState.FAILED.value, agent=agent, is_brief=True, limit=ERRORS_MAX
     )

@@ -4,7 +4,7 @@ An approval covers the exact text that the user saw. The order is reviewed again
 change is made, and if the text differs, the user is asked again.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -36,6 +36,7 @@ from akshi_mesh.features.deploy.receiver import NOT_FOR_YOU, Interruption
 from akshi_mesh.features.deploy.review import (
     Review,
     ReviewContext,
+    databases_of,
     purge_line,
     request_text,
     review,
@@ -118,7 +119,8 @@ class OrderInstaller:
             raise
         except DoesNotStart as failure:
             state = OrderState.FAILED
-            why = error_class(failure.why) if self._has_mounts(row.order.agent) else failure.why
+            has_data = self._has_mounts(row.order.agent) or self._databases(row.order.agent)
+            why = error_class(failure.why) if has_data else failure.why
             cause = str(failure)
         except (_Declined, LibrariesNotInstalled) as refusal:
             state = OrderState.REFUSED
@@ -315,13 +317,15 @@ class OrderInstaller:
             return _Plan(Review(), "", "", partial(self._end, row, OrderState.REMOVED, ""))
         if not self._is_theirs(row):
             raise _Declined(NOT_YOURS)
-        found = review_removal(agent, await self._review_context(row))
+        context = await self._review_context(row)
+        found = review_removal(agent, context)
         reasons = "".join(
             f"\nyou are asked since: {reason}" for reason in (*found.beyond, *found.private)
         )
         data = f"its data: stays, until {purge_line(agent)}"
         text = f"agent: {agent}\nis removed by: {sender}\n{data}{reasons}"
-        return _Plan(found, f"its removal by {sender}", text, partial(self._remove, row))
+        remove = partial(self._remove, row, context.databases)
+        return _Plan(found, f"its removal by {sender}", text, remove)
 
     async def _review_context(self, row: HeldOrder) -> ReviewContext:
         node = self.node
@@ -351,6 +355,7 @@ class OrderInstaller:
             ],
             callers=await self._callers(agent),
             has_mounts=self._has_mounts(agent),
+            databases=self._databases(agent),
             is_held=any(
                 (info["name"], info["why"]) == (agent, agents.HELD)
                 for info in node.agent_host.infos()
@@ -385,6 +390,7 @@ class OrderInstaller:
         try:
             if seen.source:
                 terms["mounts"] = seen.mounts
+                terms["databases"] = databases_of(seen)
                 done = await self.node.call(
                     agents.update, upload, deny=found.taken, replaces=seen.source, **terms
                 )
@@ -397,8 +403,9 @@ class OrderInstaller:
             raise
         await self._end(row, OrderState.RUNNING, done.source)
 
-    async def _remove(self, row: HeldOrder) -> None:
-        await self.node.call(agents.remove, row.order.agent, deployer=str(Did(row.peer)))
+    async def _remove(self, row: HeldOrder, databases: Sequence[str]) -> None:
+        sender = str(Did(row.peer))
+        await self.node.call(agents.remove, row.order.agent, deployer=sender, databases=databases)
         await self._end(row, OrderState.REMOVED, "")
 
     async def _end(self, row: HeldOrder, state: OrderState, source: str) -> None:
@@ -441,6 +448,9 @@ class OrderInstaller:
 
     def _has_mounts(self, agent: str) -> bool:
         return agent in self.node.agents and bool(self.node.agents[agent].filesystem_mounted)
+
+    def _databases(self, agent: str) -> tuple[str, ...]:
+        return self.node.agents[agent].postgres_caps if agent in self.node.agents else ()
 
     def _path(self, row: HeldOrder) -> Path:
         return self.orders.path(row.place, row.order.digest)

@@ -17,6 +17,7 @@ from typing import Final
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.agents.operations import AgentWishes, PackagePreview
 from akshi_mesh.features.deploy.ceiling import DeployCeiling, free_limit
+from identity.permissions import POSTGRES
 from identity.trust import Capability
 from sandbox.formats.hints import run_on
 from sandbox.rules.budget import Money
@@ -44,6 +45,7 @@ class ReviewContext:
         callers: the permissions and settings that refer to a removed agent with this name.
         is_held: True if the owner has stopped the agent.
         has_mounts: True if the running agent has a mounted folder.
+        databases: the running agent's databases, as `postgres:NAME`.
     """
 
     sender: str
@@ -53,6 +55,7 @@ class ReviewContext:
     callers: Sequence[str] = ()
     is_held: bool = False
     has_mounts: bool = False
+    databases: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,7 +106,7 @@ def review(seen: PackagePreview, around: ReviewContext) -> Review:
     taken = sorted({*old.rights}.intersection(has.rights) - {*wants.rights} - _OF_THE_HOST)
     budget = None if wants.daily == old.daily or denied.daily else wants.daily
     after = AgentWishes(
-        tuple(sorted({*has.rights, *wants.rights} - {*taken})),
+        tuple(sorted({*has.rights, *wants.rights} - {*taken, *databases_of(seen)})),
         has.daily if budget is None else budget,
         wants.limits,
         wants.schedule or ({} if has.schedule == old.schedule else has.schedule),
@@ -140,7 +143,13 @@ def review_removal(agent: str, around: ReviewContext) -> Review:
     # Otherwise, removing and redeploying would give new code what the old code stored from a mount.
     if around.has_mounts and not any(right.admits_mounts(agent) for right, _ in around.ceilings):
         private.append(MOUNTED)
+    private += [f"the agent has your database {database}" for database in around.databases]
     return Review(beyond=beyond, told=beyond, private=private)
+
+
+def databases_of(seen: PackagePreview) -> list[str]:
+    """Return the databases that a package's code would get. No deploy permission covers them."""
+    return [right for right in seen.has.rights if right.startswith(f"{POSTGRES}:")]
 
 
 def _beyond_mounts(ceiling: DeployCeiling, seen: PackagePreview) -> list[str]:
@@ -188,6 +197,7 @@ def _private(seen: PackagePreview, around: ReviewContext, *, new: Sequence[str])
             yield f"it takes the place of a removed agent: {'; '.join(around.callers[:NAMED_MAX])}"
     if around.is_held:
         yield STOPPED
+    yield from (f"the new code gets your database {database}" for database in databases_of(seen))
     if Capability.JOURNAL in new and seen.name.lower() in map(str.lower, around.journals):
         yield f"it can read and write your journal {seen.name}"
     prefix = f"{Capability.HTTP_FETCH}:"
@@ -218,6 +228,7 @@ def request_text(seen: PackagePreview, found: Review, *, sender: str) -> str:
         seen.denied.daily,
         servers=tuple(server for server in requested.servers if server not in seen.has.servers),
     )
+    can_allow = bool(found.beyond) and not databases_of(seen)
     rows = {
         "agent": [seen.name],
         "version": [version],
@@ -233,7 +244,7 @@ def request_text(seen: PackagePreview, found: Review, *, sender: str) -> str:
         "you are asked since": [*found.beyond, *found.private],
         "says of itself": [seen.description] if seen.description else [],
         "package": [seen.digest],
-        "to allow such packages": [allow_line(sender, seen, found.after)] if found.beyond else [],
+        "to allow such packages": [allow_line(sender, seen, found.after)] if can_allow else [],
     }
     return "\n".join(f"{what}: {item}" for what, items in rows.items() for item in items)
 

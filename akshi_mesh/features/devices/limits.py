@@ -151,7 +151,10 @@ class SharedLimits:
         if entry is None:
             return DeviceLimits(FULL_RIGHTS, Scope.of(FULL_CAPS, self.state.budget), approves=True)
         rights = frozenset(right for right in entry.rights if right.act in _COPIED_ACTS)
-        return DeviceLimits(rights, entry.scope, entry.approves, entry.until_ms, entry.rate)
+        # A device gets a database only when the owner names it for that device.
+        caps = frozenset(cap for cap in entry.scope.caps if not cap.names_database)
+        scope = Scope(caps, entry.scope.spend)
+        return DeviceLimits(rights, scope, entry.approves, entry.until_ms, entry.rate)
 
     def _copy(self, limited: LimitedDevice, new: DeviceLimits) -> None:
         """Apply the difference between `limited.copied` and `new`, keeping the owner's changes."""

@@ -61,11 +61,12 @@ async def require_valid(host: FleetHost, proposal: Proposal) -> None:
     check_tags((proposal.askers | proposal.deployers) - {"*"})
     for right in proposal.rights:
         Right.parse_portable(right)
-    if any(cap.startswith("journal:") for cap in proposal.caps):  # older releases read it too
-        raise BadRequest(
-            "a fleet invitation cannot include --cap journal:NAME; grant that on the agent's node, "
-            "with `trust add`"
-        )
+    for prefix in ("journal:", "postgres:"):  # older releases read the invitation too
+        if any(cap.startswith(prefix) for cap in proposal.caps):
+            raise BadRequest(
+                f"a fleet invitation cannot include --cap {prefix}NAME; grant that on the agent's "
+                "node, with `trust add`"
+            )
     if proposal.rights:
         await host.call(trust.check_scope, caps=sorted(proposal.caps), spend=_spend(proposal))
     if proposal.agents:

@@ -129,6 +129,7 @@ def status(
     _note_kept_database(now.get("kept_database"))
     if now["agents"]:
         _note_unready_agents(now["agents"])
+        _note_failed_logins(now["agents"])
         command_hooks().agents.note_changed(session, thorough=False)
 
 
@@ -156,6 +157,16 @@ def _note_unready_agents(agents: "list[AgentInfo]") -> None:
         output.note(f"{name} is not ready: {lack['why']}")
     for hint in dict.fromkeys(lack["hint"] for _, lack in lacks if lack["hint"]):
         output.hint(hint)
+
+
+def _note_failed_logins(agents: "list[AgentInfo]") -> None:
+    for agent in agents:
+        for database in agent.get("databases", ()):
+            if database["why"]:
+                login = f"the last login to {database['permission']} for {agent['name']}"
+                output.note(f"{login} failed: {database['why']}")
+            if database["hint"]:
+                output.hint(database["hint"])
 
 
 def _describe_usage(agent: "AgentInfo") -> str:

@@ -320,6 +320,10 @@ def _agent(agent: "AgentInfo") -> "Iterator[Finding]":
         yield passed(what, f"{agent['state']}, but its import fails: {agent['import_failure']}")
     else:  # failing tasks do not necessarily mean that the agent is broken
         yield passed(what, f"ready, but {describe_readiness(state)}" if state == FAILING else state)
+    for database in agent.get("databases", ()):
+        if database["why"]:
+            why = f"the last login failed: {database['why']}"
+            yield warned(f"{database['permission']} of {agent['name']}", why, database["hint"])
     if warning := union_warning(agent.get("input_schema", {})):
         yield warned(f"types of {agent['name']}", warning, ADD_TAG)
 

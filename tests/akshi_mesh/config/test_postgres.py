@@ -34,3 +34,10 @@ def test_database_needs_a_url():
     (problem,) = wrong(AGENT + '[[agents.postgres]]\nname = "stock"\n')
 
     assert "needs 'url'" in problem
+
+
+def test_ca_file_is_relative_to_the_configuration_and_reported_if_missing():
+    config = read(AGENT + STOCK.replace("/shop", "/shop?sslrootcert=missing.pem"))
+
+    assert config.agents[0].postgres[0].address.ca_file == "/base/missing.pem"
+    assert any("/base/missing.pem" in str(note) for note in config.notes)

@@ -27,7 +27,7 @@ class DoesNotStart(BadRequest):
 
 
 class MountAdded(BadRequest):
-    """An update was not applied, because the agent got a mounted folder after the preview."""
+    """A deployment was not applied, because the agent got a mount or database after its review."""
 
 
 class LibrariesNotInstalled(BadRequest):
@@ -219,6 +219,7 @@ async def add_file(
     labels: bool = False,
     approval_s: int | None = None,
     defaults: Defaults | None = None,
+    url_env: Sequence[str] = (),
 ) -> InstalledAgent:
     """Add a local Python file or directory, component or native program as an agent.
 
@@ -227,7 +228,7 @@ async def add_file(
     the default is always the file name, and code that is already an agent is refused. With `cid`,
     the code must match that CID. A `native` program gets no test run. `defaults` sets the
     configuration key of that name, `labels` adds [agents.labels], and `approval_s` is the timeout
-    for approval requests.
+    for approval requests. `url_env` reserves environment variables for the URLs of databases.
     """
     from akshi_mesh.features.agents.changes import create
 
@@ -240,6 +241,7 @@ async def add_file(
         labels=labels,
         approval_s=approval_s,
         defaults=defaults,
+        url_env=url_env,
     )
     return await agents.local.run(create.from_file, path, name, terms, inherits=inherit, once=once)
 
@@ -315,6 +317,7 @@ async def add(
     approval_s: int | None = None,
     defaults: Defaults | None = None,
     tier: int | None = None,
+    url_env: Sequence[str] = (),
 ) -> InstalledAgent:
     """Add a packaged agent to runtime.toml, and start it if the node is running.
 
@@ -323,6 +326,7 @@ async def add(
     is the node that sent the package; a deployed agent is only kept if it becomes ready. `labels`
     adds [agents.labels], and `defaults` sets the configuration key of that name. `tier` is the
     owner's consent to the package's tier, if that is not the agent's current tier or, at first, 1.
+    `url_env` reserves environment variables for the URLs of databases.
     """
     from akshi_mesh.features.agents.changes import install
 
@@ -337,6 +341,7 @@ async def add(
         labels=labels,
         tier=tier,
         approval_s=approval_s,
+        url_env=url_env,
     )
     return await install.apply(agents.local, install.add, upload, name, terms, inherits=inherit)
 
@@ -358,13 +363,14 @@ async def update(
     labels: bool = False,
     tier: int | None = None,
     mounts: Sequence[str] = (),
+    databases: Sequence[str] = (),
 ) -> InstalledAgent:
     """Update an agent from a package, keeping its data and all permissions except `deny`.
 
     If the signer has changed, it must be passed as `signer`. An empty `budget` removes the budget.
     Pass a preview's `source` as `replaces` to refuse the update if the agent's code has changed
-    since. With `deployer`, `mounts` must list the agent's mounted folders, which the new code gets.
-    See `add` for the other arguments.
+    since. With `deployer`, `mounts` must list the agent's mounted folders, and `databases` its
+    ``postgres:NAME`` permissions, which the new code gets. See `add` for the other arguments.
     """
     from akshi_mesh.features.agents.changes import install
 
@@ -373,6 +379,7 @@ async def update(
         allow=allow,
         deny=deny,
         mounts=mounts,
+        databases=databases,
         budget=budget,
         settings=settings,
         trial=trial,

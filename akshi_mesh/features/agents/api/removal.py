@@ -1,5 +1,6 @@
 """Operations that remove an agent and delete its data."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -52,15 +53,23 @@ async def references(
 
 @operations.changes(offline=True, timeout_s=INSTALL_S, urgent=True)
 async def remove(
-    agents: "StoppedAgents", agent: str, *, purge: bool = False, deployer: str = ""
+    agents: "StoppedAgents",
+    agent: str,
+    *,
+    purge: bool = False,
+    deployer: str = "",
+    databases: Sequence[str] = (),
 ) -> RemovedAgent:
     """Remove an agent from runtime.toml and the running node. `purge` also deletes its data.
 
-    With `deployer`, the agent is only removed if that node deployed it.
+    With `deployer`, the agent is only removed if that node deployed it, and `databases` lists its
+    ``postgres:NAME`` permissions, whose loss the owner has approved.
     """
     from akshi_mesh.features.agents.changes import remove
 
-    return await agents.local.run(remove.remove, agent, purges=purge, deployer=deployer)
+    return await agents.local.run(
+        remove.remove, agent, purges=purge, deployer=deployer, databases=databases
+    )
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S, urgent=True, erases=True)

@@ -44,6 +44,7 @@ class FileTerms:
     labels: bool
     approval_s: int | None
     defaults: str | None
+    url_env: Sequence[str] = ()
 
 
 def name_for(node: EditedNode, path: str, name: str | None, *, inherits: bool, once: bool) -> str:
@@ -85,8 +86,9 @@ def from_file(
         if terms.native.command:  # other agents only see a copy of their source
             refuse_program_folder(node.home, source)
         native = terms.native.settings
+    reserved = {"url_env": list(terms.url_env)} if terms.url_env else {}
     edit = node.edit()
-    spec = with_agent(edit, name, source, allowed, **native)
+    spec = with_agent(edit, name, source, allowed, **native, **reserved)
     if spec.is_own_python:
         write_new_limits(edit, name, spec.tier)
         spec = with_new_limits(spec, spec.tier)

@@ -16,7 +16,7 @@ from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.toml_text import KeyPath
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents.changes.local import EditedNode
-from akshi_mesh.features.agents.changes.private_sources import needed_rules
+from akshi_mesh.features.agents.changes.private_sources import rules_to_report
 from akshi_mesh.features.agents.changes.rights import add_labels, allow_databases
 from akshi_mesh.features.agents.operations import DatabaseGiven, RightsTaken
 from akshi_mesh.features.agents.packages.records import RecordUnreadable
@@ -165,7 +165,7 @@ def _store(
         checks_password=rights.checks_password,
         turned_labels_on=is_deployed and before.labels is None,
         rule=use_rule(grant.name) if spec.labels else "",
-        needed_rules=needed_rules(spec),
+        needed_rules=rules_to_report(node, spec),
         file=str(edit.path),
     )
 

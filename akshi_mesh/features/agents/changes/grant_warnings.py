@@ -42,6 +42,18 @@ def warnings_for(
     return tuple(warning for warning in warnings if warning)
 
 
+def database_warnings(name: str, rules: Sequence[str]) -> tuple[GrantWarning, ...]:
+    """Return a warning for each label rule that `name` lacks to combine its private sources."""
+    return tuple(
+        GrantWarning(
+            f"once a task of {name} has read another private source, it cannot use "
+            f"{rule.split()[1]}, because a statement could carry that data there; to allow that:",
+            f"akshi-node agents labels {shlex.quote(name)} --allow {shlex.quote(rule)}",
+        )
+        for rule in rules
+    )
+
+
 def _unknown_node(target: AgentPattern, home: Home) -> GrantWarning | None:
     # Only a petname is checked: a DID needs no trust entry to be valid, and the members of a pool
     # (@TAG) or a fleet (NAME@FLEET) change over time.

@@ -76,6 +76,8 @@ class Terms:
     defaults: str | None = None
     tier: int | None = None
     mounts: Sequence[str] = ()
+    databases: Sequence[str] = ()
+    url_env: Sequence[str] = ()
 
 
 @dataclass(eq=False)
@@ -134,6 +136,8 @@ def add(
         write_new_limits(edit, name)
     if not terms.deployer:
         edit.set((*edit.agent(name), "drop_unneeded_headers"), True)
+    if terms.url_env:
+        edit.set((*edit.agent(name), "url_env"), list(terms.url_env))
     return _install(node, edit, name, package, terms, old=None, prepared=prepared)
 
 
@@ -157,6 +161,8 @@ def update(
         raise UsageError(f"{spec.name} has changed since the preview; review the package again")
     if terms.deployer and not {*spec.filesystem_mounted} <= {*terms.mounts}:
         raise MountAdded(f"{spec.name} has a new mounted folder; review the package again")
+    if terms.deployer and not {*spec.postgres_caps} <= {*terms.databases}:
+        raise MountAdded(f"{spec.name} has a new database; review the package again")
     if terms.signer is None and (before is None or before.signer != package.manifest.signer):
         raise Refused(
             f"the installed agent {spec.name} did not come from this signer, whose code would "
@@ -542,6 +548,8 @@ def _installed(
         notes.append(f"{name} now runs in tier {spec.tier}")
     if spec.filesystem_mounted:
         notes.append(f"this code gets the mount of {', '.join(spec.filesystem_mounted)}")
+    if spec.postgres:
+        notes.append(f"this code may use {', '.join(spec.postgres_caps)}")
     return InstalledAgent(
         name, spec.version, old.version if old else "", cid, spec.path, lacks, "; ".join(notes)
     )

@@ -113,7 +113,7 @@ def settings_of(node: EditedNode, spec: AgentSpec) -> AgentWishes:
     """Return an agent's current permissions and settings, for comparison with a package's."""
     written = node.written(spec.name)
     return AgentWishes(
-        tuple(sorted([*rights_of(spec), *spec.journal_caps])),
+        tuple(sorted([*rights_of(spec), *spec.journal_caps, *spec.postgres_caps])),
         str(spec.spend.daily) if spec.spend else "",
         {key: math.ceil(value) for key, value in written.get("limits", {}).items()},
         written.get("schedule", {}),

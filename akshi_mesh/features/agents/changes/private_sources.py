@@ -1,35 +1,49 @@
 """Find the label rules that an agent needs to combine a database with its other private sources."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from akshi_mesh.config.labels import folders_of
+from akshi_mesh.features.agents.changes.local import EditedNode
+from akshi_mesh.features.secrets import operations as secrets
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.rules.endpoint import Url
 from sandbox.rules.labels import Label
 from sandbox.rules.postgres_labels import use_rule
+from sandbox.rules.secrets import SecretBinding
 
 
-def needed_rules(spec: AgentSpec) -> tuple[str, ...]:
+def needed_rules(spec: AgentSpec, bindings: Iterable[SecretBinding] = ()) -> tuple[str, ...]:
     """Return the missing rule for each database that another private source of `spec` would bar.
 
     This is advice, based on the agent's settings. The node enforces what a task has really read.
+    An endpoint is private if one of the secrets' `bindings` has its host.
     """
     rules = spec.labels
     if rules is None:
         return ()
-    private = {source for source in _sources(spec) if rules.vouched(Label.unknown(source)).private}
+    sources = _sources(spec, {binding.endpoint.host for binding in bindings})
+    private = {source for source in sources if rules.vouched(Label.unknown(source)).private}
     barred = [grant for grant in spec.postgres if private - {grant.cap}]
     wanted = (use_rule(grant.name, to_any=True) for grant in barred)
     return tuple(rule for rule in wanted if rule not in rules.allow)
 
 
-def _sources(spec: AgentSpec) -> Iterator[str]:
+def rules_to_report(node: EditedNode, spec: AgentSpec) -> tuple[str, ...]:
+    """Return `needed_rules` for an agent of `node`, whose secrets make endpoints private."""
+    known = node.call(secrets.list_) if spec.postgres else ()
+    return needed_rules(spec, [SecretBinding.parse(row.name, row.endpoint) for row in known])
+
+
+def _sources(spec: AgentSpec, hosts_with_secret: set[str]) -> Iterator[str]:
     """Yield the sources that are private unless the owner has listed them as public."""
     yield from spec.postgres_caps
+    yield from (bucket.source for bucket in spec.s3)
     yield from folders_of(spec)
     yield from spec.journal_caps
     yield from (f"mcp:{server.name}" for server in spec.mcp_servers if server.world != "web")
     if Capability.HTTP_FETCH in spec.capabilities:
-        private = (rule for rule in spec.endpoints if rule.is_private)
+        private = (
+            rule for rule in spec.endpoints if rule.is_private or rule.host in hosts_with_secret
+        )
         yield from (Url(rule.scheme, rule.host, rule.port).origin for rule in private)

@@ -2,7 +2,7 @@
 
 import shlex
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from akshi_mesh.api.errors import NotFound
@@ -10,7 +10,7 @@ from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations, recipes
 from akshi_mesh.features.agents.changes.local import EditedNode
-from akshi_mesh.features.agents.operations import AgentReference, RemovedAgent
+from akshi_mesh.features.agents.operations import AgentReference, MountAdded, RemovedAgent
 from akshi_mesh.features.agents.packages.store import PackageStore
 from akshi_mesh.features.agents.rights import count_stored_schedules
 from akshi_mesh.features.client import operations as client_operations
@@ -30,7 +30,9 @@ def references(node: EditedNode, name: str, *, purges: bool) -> list[AgentRefere
     return _without(node, node.edit(), name, purges=purges)
 
 
-def remove(node: EditedNode, name: str, *, purges: bool, deployer: str) -> RemovedAgent:
+def remove(
+    node: EditedNode, name: str, *, purges: bool, deployer: str, databases: Sequence[str] = ()
+) -> RemovedAgent:
     """Remove an agent. `purges` also deletes its data, even if the agent was removed earlier.
 
     Raises:
@@ -43,6 +45,8 @@ def remove(node: EditedNode, name: str, *, purges: bool, deployer: str) -> Remov
         not spec or node.on_loop(node.records.deployer, name) != (deployer, spec.path)
     ):
         raise UsageError(f"{deployer[:80]} did not deploy {name}, so it cannot remove that agent")
+    if deployer and spec and not {*spec.postgres_caps} <= {*databases}:
+        raise MountAdded(f"{name} has a new database; review its removal again")
     if spec:
         commit(edit)
         node.reload()

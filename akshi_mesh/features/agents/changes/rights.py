@@ -13,8 +13,9 @@ from akshi_mesh.config.load import DiskFiles
 from akshi_mesh.config.toml_text import KeyPath
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.changes import peers
-from akshi_mesh.features.agents.changes.grant_warnings import warnings_for
+from akshi_mesh.features.agents.changes.grant_warnings import database_warnings, warnings_for
 from akshi_mesh.features.agents.changes.local import EditedNode
+from akshi_mesh.features.agents.changes.private_sources import rules_to_report
 from akshi_mesh.features.agents.operations import AskableAgent, RightsGiven, RightsTaken
 from akshi_mesh.features.agents.packages.denials import BUDGET, spelled
 from akshi_mesh.features.agents.packages.records import AgentRecords, RecordUnreadable
@@ -71,6 +72,8 @@ def allow(
     node.on_loop(_forget_denials, node.records, name, spelled(granted))
     pinned = tuple(AskableAgent(*pin, is_allowed=True) for pin in descriptions.items())
     warnings = warnings_for(node.home, edit.check().agents, name, texts, listings)
+    if texts:
+        warnings += database_warnings(name, rules_to_report(node, edit.check().agent(name)))
     return RightsGiven(name, tuple(texts), daily, str(edit.path), pinned, warnings, documents)
 
 

@@ -76,7 +76,7 @@ def register(app: CommandGroup) -> None:
             "Options": "--name --cap --budget --labels",
             "The assistant": "--instructions --model --python",
             "Coding agents": "--workspace --indexes --resume --copy-file --accept-recipe",
-            "Native agents": "--tier --command --a2a-port --copy-env",
+            "Native agents": "--tier --command --a2a-port --copy-env --url-env",
             "Packages": "--signer --settings",
         },
     )

@@ -38,6 +38,7 @@ from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.changes.grant_warnings import warnings_for
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.commands.allow import asked_budget, config_path, note_missing_model
+from akshi_mesh.features.agents.commands.driver_advice import advising_url_env, note_drivers
 from akshi_mesh.features.agents.commands.env_files import environment_from
 from akshi_mesh.features.agents.grant_notes import note_blocked_endpoints, note_warnings
 from akshi_mesh.features.agents.operations import InstalledAgent, NativeStart
@@ -122,17 +123,21 @@ def write_tier_2_agent(session: Session, source: Path, choices: Choices) -> Inst
     allowed = read_allowed(choices.allow)
     folder = source if source.is_dir() else source.parent
     has_env = choices.env_files or (folder / ".env").is_file()
-    native = NativeStart(
-        (), 2, environment=environment_from(folder, choices.env_files) if has_env else {}
-    )
+    native = NativeStart((), 2, environment=_environment(folder, choices) if has_env else {})
     # Inference sets the model environment variables for the test run, which forwards no request.
     tried: Allowed = {Capability.INFERENCE: (), **read_allowed(from_here(session, choices.allow))}
     spec = with_agent(
-        ConfigEdit(config_path(session)), choices.name, source, tried, **native.settings
+        ConfigEdit(config_path(session)),
+        choices.name,
+        source,
+        tried,
+        **native.settings,
+        **choices.reserved,
     )
     code = install_code(session.home, spec)
     if choices.has_trial:
-        try_import(with_new_limits(spec, 2), code)
+        with advising_url_env(source, choices.url_env):
+            try_import(with_new_limits(spec, 2), code)
     uses: dict[Capability, tuple[str, ...]] = {}
     for file in sorted(code.source.rglob("*.py")):
         with suppress(SyntaxError, ValueError, RecursionError, MemoryError):  # it cannot run either
@@ -171,7 +176,7 @@ def write_program(session: Session, project: NativeProject, choices: Choices) ->
     folder = project.folder
     allowed = read_allowed(choices.allow)
     tier = _confirm_tier(session, project, choices.tier)
-    environment = environment_from(folder, choices.env_files)
+    environment = _environment(folder, choices)
     with ExitStack() as undo:
         if project.requirements.wanted:
             make_environment(folder, project.requirements)
@@ -193,6 +198,10 @@ def write_program(session: Session, project: NativeProject, choices: Choices) ->
     if (port or overlaps) and defaults_of(choices.defaults).overlaps:
         output.note(_OVERLAP)
     return done
+
+
+def _environment(folder: Path, choices: Choices) -> dict[str, str]:
+    return environment_from(folder, choices.env_files, reserved=choices.url_env)
 
 
 def _warn_of_silence(project: NativeProject) -> None:
@@ -230,11 +239,15 @@ def _test_run(
     # Grant inference so that the model environment variables are set. No request is forwarded.
     allowed: Allowed = {Capability.INFERENCE: ()}
     edit = ConfigEdit(config_path(session))
-    spec = with_agent(edit, choices.name, project.folder, allowed, **native, **given)
+    spec = with_agent(
+        edit, choices.name, project.folder, allowed, **native, **given, **choices.reserved
+    )
     spec = replace(spec, scratch_mb=NEW_SCRATCH_MB)
     hidden = [str(session.home.path)]
     is_server = project.a2a_port() is not None
-    return try_program(spec, hidden=hidden, is_server=is_server, gets=read_allowed(choices.allow))
+    gets = read_allowed(choices.allow)
+    with advising_url_env(project.folder, choices.url_env):
+        return try_program(spec, hidden=hidden, is_server=is_server, gets=gets)
 
 
 def _a2a_port(project: NativeProject, choices: Choices, port: int | None) -> int:
@@ -322,6 +335,7 @@ def write_allowed(
             labels=choices.has_labels,
             approval_s=choices.approval_s,
             defaults=choices.defaults,
+            **choices.reserved,
         )
     edit = ConfigEdit(config_path(session))
     output.note(f"{name} is in {edit.path}, and may use {summary_of(allowed)}")
@@ -331,6 +345,8 @@ def write_allowed(
         note_missing_model(session, edit, name)
     if Capability.MCP in allowed:
         output.hint(f"akshi-node mcp add NAME --agent {name} -- COMMAND")
+    if not (native and native.workspace):
+        note_drivers(name, source, choices.url_env)
     return done
 
 

@@ -2,6 +2,7 @@
 
 import sys
 import time
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
@@ -80,6 +81,14 @@ CopyEnvOption = Annotated[
         "--copy-env",
         metavar="FILE",
         help="Give a native agent the non-secret variables in its FILE, such as .env. Repeatable.",
+    ),
+]
+ReserveUrlOption = Annotated[
+    list[str] | None,
+    Option(
+        "--url-env",
+        metavar="VARIABLE",
+        help="Reserve this variable for a PostgreSQL URL, which `agents allow` fills. Repeatable.",
     ),
 ]
 AcceptRecipeOption = Annotated[
@@ -216,6 +225,7 @@ def add(
     resume: ResumeOption = None,
     copy_file: CopyFileOption = None,
     copy_env: CopyEnvOption = None,
+    url_env: ReserveUrlOption = None,
     accept_recipe: AcceptRecipeOption = False,
     defaults: DefaultsOption = None,
 ) -> None:
@@ -249,11 +259,11 @@ def add(
         )
     choices = replace(choices, signer=signer, takes_settings=settings, has_indexes=indexes)
     choices = replace(choices, copy_files=copy_file or (), accepts_recipe=accept_recipe)
-    choices = replace(choices, env_files=copy_env or ())
+    choices = replace(choices, env_files=copy_env or (), url_env=_reserved(url_env or ()))
     if workspace is not None:
         from akshi_mesh.features.agents.commands.coding import missing_packages, write_coding_agent
 
-        _refuse_copy_env(choices)
+        _refuse_variables(choices)
         choices = replace(choices, model=model, resumes=interactive if resume is None else resume)
         done = write_coding_agent(session, file, choices, workspace=workspace, command=command)
         missing = " and ".join(missing_packages(file, command))
@@ -275,11 +285,21 @@ def _check_options(a2a_port: int | None, resume: bool | None, workspace: object)
         )
 
 
-def _refuse_copy_env(choices: Choices) -> None:
+def _refuse_variables(choices: Choices, *, is_package: bool = False) -> None:
     if choices.env_files:
         raise UsageError(
             "--copy-env only applies to a native agent (--tier 2); a coding agent takes --copy-file"
         )
+    if choices.url_env and not is_package:
+        raise UsageError("--url-env only applies to a native agent (--tier 2) without a workspace")
+
+
+def _reserved(variables: Sequence[str]) -> tuple[str, ...]:
+    from sandbox.rules.postgres_grants import url_variable_error
+
+    for why in filter(None, map(url_variable_error, variables)):
+        raise UsageError(f"--url-env: {why}")
+    return tuple(dict.fromkeys(variables))
 
 
 def _add_other(
@@ -294,7 +314,7 @@ def _add_other(
         raise UsageError("--copy-file and --accept-recipe only apply with --workspace")
     if choices.signer is None and not packages.is_package(file):
         return _add_source(session, file, choices, command)
-    _refuse_copy_env(choices)
+    _refuse_variables(choices, is_package=True)
     if command is not None or choices.a2a_port or choices.tier not in (None, 1, 2):
         raise UsageError(
             "a package runs in tier 1 or 2, as it was packed; omit --tier, --command and --a2a-port"
@@ -347,7 +367,7 @@ def _add_source(
 
     assistant = command_hooks().assistant
     if assistant and command is None and assistant.is_builtin(file, choices):
-        _refuse_copy_env(choices)
+        _refuse_variables(choices)
         return assistant.write_builtin(session, file, choices)
     source = Path(placed(str(Path(file)), base=Path.cwd()))
     is_recipe_file = command is None and recipes.is_file_name(file)
@@ -375,7 +395,7 @@ def _add_source(
     with LibraryAdvice(session, source, tier or 1).on_errors():
         if uses_runner:
             return write_tier_2_agent(session, source, replace(choices, name=name))
-        _refuse_copy_env(choices)
+        _refuse_variables(choices)
         return write_agent(session, source, replace(choices, name=name))
 
 

@@ -47,11 +47,14 @@ _REFERENCES_MAX: Final = 32  # per value, which bounds the size of its expansion
 _EXPANDED_CHARS_MAX: Final = 16 << 10  # more than an agent's variable can hold
 
 
-def environment_from(folder: Path, files: Sequence[str]) -> dict[str, str]:
+def environment_from(
+    folder: Path, files: Sequence[str], *, reserved: Sequence[str] = ()
+) -> dict[str, str]:
     """Read the `.env` files passed to --copy-env, and return their non-secret variables.
 
     `files` are relative to `folder`, and later ones take precedence. Notes are printed about
-    skipped variables and about files that the sandbox hides from the agent.
+    skipped variables and about files that the sandbox hides from the agent. The variables in
+    `reserved` are skipped, because the node sets them to the URLs of databases.
 
     Raises:
         UsageError, InvalidAgent: a file cannot be read, or there are too many variables.
@@ -59,7 +62,8 @@ def environment_from(folder: Path, files: Sequence[str]) -> dict[str, str]:
     _note_masked(folder, offers_copy=not files)
     copied: dict[str, str] = {}
     for name, value in _resolved([_read(folder, file) for file in files]).items():
-        if why := _why_not_copied(name, value):
+        why = "--url-env reserves it" if name in reserved else _why_not_copied(name, value)
+        if why:
             # The last line of an unquoted base64 key looks like an assignment.
             shown = "a variable" if _RANDOM_TEXT.search(name) else name[:80]
             output.note(escape_text(f"{shown} was not copied: {why}"))

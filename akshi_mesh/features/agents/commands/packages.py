@@ -261,6 +261,7 @@ def add(session: Session, upload: str, choices: Choices, *, file: str) -> Instal
             approval_s=choices.approval_s,
             defaults=choices.defaults,
             tier=tier,
+            **choices.reserved,
         )
     given = read_allowed(allow)
     path = config_path(session)

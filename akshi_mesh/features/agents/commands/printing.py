@@ -4,7 +4,7 @@ import json
 from typing import Final, NamedTuple
 
 from akshi_mesh.api.readiness import FAILING, lacks_of, readiness
-from akshi_mesh.api.shapes import AgentInfo
+from akshi_mesh.api.shapes import AgentInfo, DatabaseInfo
 from akshi_mesh.cli import output
 from akshi_mesh.features.agents.operations import AgentCaps
 from sandbox.rules.defaults import BY_RELEASE, NEW_DEFAULTS, TODAY
@@ -59,6 +59,7 @@ def print_usage(agent: AgentInfo) -> None:
     defaults = BY_RELEASE.get(agent.get("defaults", ""), TODAY)
     has_old_defaults = defaults != TODAY
     old_settings = [row for row in _OLD_SETTINGS if agent.get(row.key) == row.old_value]
+    databases = agent.get("databases", ())
     kept = f"of release {defaults.release}: {defaults.summary}"
     output.print_table(
         [
@@ -74,6 +75,7 @@ def print_usage(agent: AgentInfo) -> None:
             *(("writable", f"journal:{name}") for name in agent.get("writable_journals", ())),
             *(("writable", folder) for folder in agent.get("writable", ())),
             *(("mounted", folder) for folder in agent.get("mounted", ())),
+            *(row for database in databases for row in _database_rows(database)),
             ("tasks", f"{agent['tasks_completed']} completed, {agent['tasks_failed']} failed"),
             (
                 "now",
@@ -98,14 +100,26 @@ def print_usage(agent: AgentInfo) -> None:
             ),
         ]
     )
-    for lack in lacks_of(agent):
-        output.hint(lack["hint"])
+    for hint in filter(None, (problem["hint"] for problem in (*lacks_of(agent), *databases))):
+        output.hint(hint)
     for setting in old_settings:
         key = f"set {setting.key} = {setting.new_value} in the [[agents]] table of {agent['name']}"
         output.hint(f"to {setting.purpose}, {key}, then: akshi-node reload")
     if has_old_defaults:
         key = f'set defaults = "{NEW_DEFAULTS}" in the [[agents]] table of {agent["name"]}'
         output.hint(f"to use the current defaults, {key}, then: akshi-node reload")
+
+
+def _database_rows(database: DatabaseInfo) -> list[tuple[str, str]]:
+    facts = [database["url"], f"secret {database['secret']}"]
+    if database["url_env"]:
+        facts.append(f"in ${database['url_env']}")
+    if database["retry"]:
+        facts.append("retries interrupted tasks")
+    rows = [(database["permission"], ", ".join(facts))]
+    if database["why"]:
+        rows.append(("  last login", f"failed: {database['why']}"))
+    return rows
 
 
 def _schema_rows(agent: AgentInfo) -> list[tuple[str, str]]:

@@ -4,13 +4,11 @@ Each kind of service has a module with `allow(session, agent, text, options)` an
 `deny(session, agent, text, *, write)`. This module chooses it, and checks the shared options.
 """
 
-import shlex
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from importlib import import_module
 from typing import Final
 
-from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
 
@@ -80,13 +78,10 @@ def deny_service(session: Session, agent: str, text: str, *, write: bool) -> Non
 
 def note_needed_rules(agent: str, rules: Sequence[str]) -> None:
     """Print the label rules without which `agent` cannot combine its private sources."""
-    if rules:
-        output.note(
-            f"{agent} has more than one private source. Once a task has read one of them, another "
-            "database refuses it, because a query could carry that data there. To allow that:"
-        )
-    for rule in rules:
-        output.hint(f"akshi-node agents labels {agent} --allow {shlex.quote(rule)}")
+    from akshi_mesh.features.agents.changes.grant_warnings import database_warnings
+    from akshi_mesh.features.agents.grant_notes import note_warnings
+
+    note_warnings(database_warnings(agent, rules))
 
 
 def _kind_of(text: str) -> tuple[str, ServiceKind]:

@@ -28,6 +28,7 @@ def show_changes(session: Session, changes: PackagePreview) -> None:
         if changes.old_tier != changes.tier
         else [],
         "gets the mounts": list(changes.mounts),
+        "gets the databases": [cap for cap in changes.has.rights if cap.startswith("postgres:")],
         "new requests": changes.wants_more or ["nothing"],
         "not granted": changes.missing,
         "not requested": changes.unused,

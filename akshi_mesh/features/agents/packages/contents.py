@@ -48,6 +48,8 @@ _NOT_PACKED: Final = {
     "schedules": "its named schedules",
     "filesystem": "its directories",
     "journals": "its named journals",
+    "postgres": "its PostgreSQL databases",
+    "url_env": "the variables for its databases' URLs (agents add --url-env)",
     "mcp_servers": "the commands, tools and paths of its MCP servers",
     "defaults": "its release defaults (agents add --defaults)",
     "approval": "its approval rules",

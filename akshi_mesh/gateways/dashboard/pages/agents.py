@@ -141,6 +141,7 @@ def _rights(rights: operations.AgentCaps, info: AgentInfo) -> list[dict[str, Any
     """Return a table row per capability, with the agent's access and its number of calls."""
     used = _by_capability(info["calls"])
     refused = _by_capability(info["calls_refused"])
+    names = CAPABILITY_NAMES | ({"postgres": "PostgreSQL"} if "databases" in info else {})
     return [
         {
             "name": name,
@@ -151,7 +152,7 @@ def _rights(rights: operations.AgentCaps, info: AgentInfo) -> list[dict[str, Any
             "used": used.get(key, 0),
             "refused": refused.get(key, 0),
         }
-        for key, name in CAPABILITY_NAMES.items()
+        for key, name in names.items()
     ]
 
 
@@ -161,6 +162,11 @@ def _grants(name: str, covers: list[str], info: AgentInfo) -> list[tuple[str, st
     `covers` lists the targets of the capability `name`, such as URLs or directories. Each entry is
     a label to display and the permission string to revoke.
     """
+    if name == "postgres":
+        return [
+            (f"{database['permission']}, at {database['url']}", database["permission"])
+            for database in info["databases"]
+        ]
     if name == "journal":
         return [
             (label, name if label.startswith("the journal ") else f"{name}:{label.split()[0]}")

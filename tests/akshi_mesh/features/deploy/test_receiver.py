@@ -201,7 +201,8 @@ async def carried_out(bob, peer, order, installer):
 def installer_of(bob, answer):
     """Return an installer for a node that runs `clerk`. Its operations return `answer`."""
     node = Mock(trust=bob.trust, home=Home(bob.home), cleaned=str, cleaned_for_others=str)
-    node.call, node.agents = AsyncMock(return_value=answer), {"clerk": Mock(path="/x")}
+    node.call = AsyncMock(return_value=answer)
+    node.agents = {"clerk": Mock(path="/x", postgres_caps=())}
     node.config.journals, node.agent_host.infos = [], list
     node.config.agents = ()
     approvals = Mock(ask=AsyncMock(return_value=ApprovalDenied()))

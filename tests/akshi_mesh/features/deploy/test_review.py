@@ -152,3 +152,23 @@ def test_update_or_removal_with_a_mount_needs_a_rule_for_its_name(name):
     found = review(seen(name=name, tier=2, mounts=["/data"]), around)
     assert (found.needs_approval, found.told) == (name != "clerk", [])
     assert review_removal(name, around).needs_approval == (name != "clerk")
+
+
+STOCK = AgentWishes(("postgres:stock",))
+
+
+def test_update_of_an_agent_with_a_database_needs_approval_under_any_rule():
+    widest = under(native_agents={"*"}, mount_agents={"*"}, caps={*CAPS, "postgres:stock"})
+    found = review(update(NOTHING, NOTHING, has=STOCK), widest)
+
+    assert found.private == ["the new code gets your database postgres:stock"]
+    assert (found.beyond, found.told, found.taken) == ([], [], [])  # no rule is suggested
+    assert not review(update(NOTHING, NOTHING), widest).needs_approval
+
+
+def test_removal_of_an_agent_with_a_database_needs_approval_under_any_rule():
+    widest = under(native_agents={"*"}, mount_agents={"*"})
+    found = review_removal("clerk", replace(widest, databases=STOCK.rights))
+
+    assert (found.needs_approval, found.told) == (True, [])
+    assert not review_removal("clerk", widest).needs_approval

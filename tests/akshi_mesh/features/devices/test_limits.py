@@ -166,3 +166,19 @@ def test_new_device_inherits_blocks_except_for_devices_that_the_sponsor_trusts(s
     new.join(server.state.group, server.entries.blocks())
     new.receive(admission, "twin", "third")
     assert {entry.petname for entry in new.trust.store} == {"server", "desktop", "nas"}
+
+
+def test_device_does_not_inherit_a_database_from_the_device_that_added_it(server):
+    def databases(name):
+        return [
+            str(cap) for cap in server.trust.store.get(key(name)).scope.caps if cap.names_database
+        ]
+
+    server.restrict("laptop")
+    server.trust.add("laptop", caps=["postgres:stock"])
+    server.receive(admission, "laptop", "twin")
+    server.trust.add("laptop", caps=["postgres:orders"])
+    server.receive(admission, "desktop", "third")
+
+    assert len(databases("laptop")) == 2
+    assert databases("twin") == databases("desktop") == databases("third") == []
