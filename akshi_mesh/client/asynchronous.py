@@ -117,10 +117,17 @@ class AsyncClient(AsyncJournalMixin):
             NoNode: The node could not be reached.
             ControlError: The node did not accept the task.
         """
-        about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
-        more = {**about, "at_least_once": at_least_once, "expires_s": expires_s}
         session = TaskSession(self._requests, wait_s, on_question)
-        return await session.ask(agent, text, files, **more)
+        return await session.ask(
+            agent,
+            text,
+            files,
+            message_id=message_id,
+            context_id=context_id,
+            metadata=metadata,
+            at_least_once=at_least_once,
+            expires_s=expires_s,
+        )
 
     async def reply(
         self,

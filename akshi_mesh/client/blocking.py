@@ -96,10 +96,19 @@ class Client(JournalMixin):
         expires_s: float | None = None,
     ) -> str:
         """Send a task to an agent and return the result as text. See `AsyncClient.ask`."""
-        about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
-        more = {**about, "at_least_once": at_least_once, "expires_s": expires_s}
         session = TaskSession(self._requests, wait_s, on_question)
-        return run_blocking(session.ask(agent, text, files, **more))
+        return run_blocking(
+            session.ask(
+                agent,
+                text,
+                files,
+                message_id=message_id,
+                context_id=context_id,
+                metadata=metadata,
+                at_least_once=at_least_once,
+                expires_s=expires_s,
+            )
+        )
 
     def reply(
         self,

@@ -112,13 +112,16 @@ class JournalMixin:
         """Yield a journal's entries as they arrive. See `AsyncClient.follow`."""
         from akshi_mesh.features.journal import operations
 
-        newer = {"erasures": True} if erasures else {}  # an older node rejects the argument
         if after == "now":  # this means the time of the call, not of the first iteration
             with closing(
-                self.call(operations.follow, journal, after=after, wait=False, **newer)
+                self.call(
+                    operations.follow, journal, after=after, wait=False, erasures=bool(erasures)
+                )
             ) as present:
                 after = next(present).cursor
-        batches = self.call(operations.follow, journal, after=after, tag=tag, wait=wait, **newer)
+        batches = self.call(
+            operations.follow, journal, after=after, tag=tag, wait=wait, erasures=bool(erasures)
+        )
         return _all_entries(batches, journal, on_removed)
 
 
@@ -269,8 +272,9 @@ class AsyncJournalMixin:
         """
         from akshi_mesh.features.journal import operations
 
-        newer = {"erasures": True} if erasures else {}  # an older node rejects the argument
-        batches = self.events(operations.follow, journal, after=after, tag=tag, wait=wait, **newer)
+        batches = self.events(
+            operations.follow, journal, after=after, tag=tag, wait=wait, erasures=bool(erasures)
+        )
         return EntryStream(batches, journal, on_removed, is_from_now=after == "now")
 
 

@@ -385,8 +385,13 @@ class AsyncRecords(Generic[T]):
         idempotency_key: str | None = None,
     ) -> RecordWrite:
         """Hide a record, but keep its history. Raises `RecordConflict` if `version` is stale."""
-        options = {"version": version, "idempotency_key": idempotency_key}
-        info = await self._call(operations.delete, self.journal, _id_text(record_id), **options)
+        info = await self._call(
+            operations.delete,
+            self.journal,
+            _id_text(record_id),
+            version=version,
+            idempotency_key=idempotency_key,
+        )
         return self._written([info])[0]
 
     def _encoded(
@@ -603,8 +608,8 @@ class Records(Generic[T]):
         idempotency_key: str | None = None,
     ) -> RecordWrite:
         """Hide a record, but keep its history. See `AsyncRecords.delete`."""
-        options = {"version": version, "idempotency_key": idempotency_key}
-        return run_blocking(self._records.delete(record_id, **options))
+        deleting = self._records.delete(record_id, version=version, idempotency_key=idempotency_key)
+        return run_blocking(deleting)
 
 
 def _key_for(updates: Sequence[RecordUpdate], given: str | None) -> str | None:

@@ -88,9 +88,7 @@ def acknowledge(
 
     Example: akshi-node journal acknowledge notes
     """
-    options = {"other_writers": other_writers, "undo": undo}
-    given = {name: True for name in options if options[name]}  # an older node rejects both
-    if not given:
+    if not (other_writers or undo):
         session.call(node_operations.peers)  # compares, so that an erasure just now is covered
-    done = session.call(operations.acknowledge, journal, **given)
+    done = session.call(operations.acknowledge, journal, other_writers=other_writers, undo=undo)
     session.answer(done, text=done["note"])

@@ -325,8 +325,10 @@ def delete(
 
     Example: akshi-node records delete orders 17
     """
-    options = {"version": version, "idempotency_key": idempotency_key}
-    _print_write(session, session.call(operations.delete, journal, record_id, **options), "deleted")
+    write = session.call(
+        operations.delete, journal, record_id, version=version, idempotency_key=idempotency_key
+    )
+    _print_write(session, write, "deleted")
 
 
 @contextmanager
