@@ -1,8 +1,22 @@
-"""Keep files within their quotas, and store those that peers send."""
+"""Keep files within their quotas, and store those that peers send.
+
+The bytes are outside node.db, so no transaction covers both. The order of the steps makes up for
+that. A file is verified and moved into place before its row says that it is held. A file is only
+unlinked after the deletion of its row is on disk. So a crash can leave surplus bytes for
+`sweeper.py` to find, but never a held file without its bytes.
+
+Each file counts toward the quota of a *sponsor*. node.db counts the held files. A file that is
+still arriving is counted by a *claim* in memory, so that concurrent transfers cannot exceed the
+quota together. An interrupted download keeps a claim for its bytes so far, and can be resumed.
+
+An entry can be erased during any wait. `PartialFile` therefore checks that the entry still exists
+around each write, and the partial file is deleted if it does not.
+"""
 
 import errno
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
+from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
@@ -24,6 +38,12 @@ if TYPE_CHECKING:
 RAISE_QUOTA: Final = "raise files_mb in [quota] of runtime.toml, and restart the node"
 RESUMABLE_MAX: Final = 256  # a peer could otherwise leave a million partial files
 UNLINKED_MAX: Final = 256  # per transaction
+
+
+class PartialState(Enum):
+    ARRIVING = auto()
+    WRONG = auto()  # its size or hash does not match the entry
+    PUBLISHED = auto()
 
 
 class FileStore:
@@ -113,11 +133,13 @@ class FileStore:
                 await self._leave(row, part, is_resumed=is_resumed)
 
     async def _leave(self, row: FileRow, part: "PartialFile", *, is_resumed: bool) -> None:
+        """Release a download's claim, and either delete its partial file or keep it resumable."""
         self.claims.pop(row.stored, None)
-        is_surplus = not part.is_published and len(self.claims) >= RESUMABLE_MAX
-        if part.is_wrong or is_surplus or self.table.named(row.stored) is None:
+        is_unfinished = part.state is PartialState.ARRIVING
+        is_surplus = is_unfinished and len(self.claims) >= RESUMABLE_MAX
+        if part.state is PartialState.WRONG or is_surplus or self.table.named(row.stored) is None:
             await trio.to_thread.run_sync(self.folder.unlink, [row.stored])
-        elif not part.is_published and (part.offset or is_resumed):
+        elif is_unfinished and (part.offset or is_resumed):
             self.claims[row.stored] = (self.sponsor_of(row), part.offset)
             async with self.moving:
                 if self.table.named(row.stored):
@@ -142,8 +164,7 @@ class PartialFile:
 
     def __init__(self, store: FileStore, row: FileRow) -> None:
         self.file = FileAppender(store.folder, row.stored)
-        self.is_wrong = False
-        self.is_published = False
+        self.state = PartialState.ARRIVING
         self._store = store
         self._row = row
 
@@ -167,7 +188,7 @@ class PartialFile:
         store.require(self._row)
         with disk_errors():
             await trio.to_thread.run_sync(self._finish)
-            self.is_published = True
+            self.state = PartialState.PUBLISHED
             with store.database.transaction():
                 store.table.set_sponsor(self._row.stored, store.sponsor_of(self._row))
         store.require(self._row)
@@ -180,7 +201,7 @@ class PartialFile:
         self._store.folder.publish([(row.stored, row.stored)])
 
     def _wrong(self) -> WrongBytes:
-        self.is_wrong = True
+        self.state = PartialState.WRONG
         return WrongBytes(f"the received file does not match entry {self._row.place}")
 
 

@@ -1,4 +1,14 @@
-"""Open files for agents' tasks, and receive the files that they send in pieces."""
+"""Open files for agents' tasks, and receive the files that they send in pieces.
+
+The SDK's side is `akshi/_entry_files.py`. An agent's file passes in many separate host calls,
+whereas the node stores an upload from one stream. So the first piece starts a background task that
+runs an ordinary upload, and each call hands its piece to that task through a channel without a
+buffer, which gives backpressure. If the upload fails, the remaining pieces are dropped, and the
+error is kept for the call that attaches the file.
+
+Reading keeps no file open between calls. Only the running hash is kept for each task, so that a
+damaged file is noticed by the time its end is read.
+"""
 
 import re
 import secrets

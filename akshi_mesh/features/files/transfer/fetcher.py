@@ -1,9 +1,27 @@
-"""Download files, and choose those that each peer supplies in the background."""
+"""Download files, and choose those that each peer supplies in the background.
+
+Each link runs `follow`, which requests the missing files that its peer is known to hold. Several
+peers may hold the same file, so a request *claims* its files, and other links pass over them. A
+file therefore has one writer at a time, and several peers supply different files in parallel.
+
+A claim must not let a slow peer block a fast one. After `TURN_S`, a request has a measured rate,
+and a waiting link takes over if it may be more than twice as fast. A link that has not been
+measured counts as infinitely fast, so that it gets a turn. A file that someone has opened
+(`reads.py`) interrupts any claim, and pauses the background request on its link.
+
+Interrupting is cheap, because the partial file stays and any peer can continue it. The entry signs
+the file's hash, which is checked at the end. If the hash is wrong, the partial file is discarded.
+A peer is only blamed if it supplied every byte, and is then not asked for that file for a while.
+
+If a file does not fit the quota or the disk, its log's files of that size or more are passed over
+until `recheck_room` finds space. Spec: docs/spec/files.md §2.
+"""
 
 import math
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import Final, NoReturn
 
 import trio
@@ -35,20 +53,29 @@ _MISSING: Final = (
 )
 
 
+class FetchKind(Enum):
+    BACKGROUND = auto()  # the journal fetches all of its files
+    READ = auto()  # someone waits for the file
+    FORWARDED_READ = auto()  # likewise, and a peer that lacks the file should fetch it first
+
+
 @dataclass(eq=False)
 class FileFetch:
     """One request for files of one journal. No other request has any of its rows."""
 
     link: FileLink
     rows: Sequence[FileRow]
-    is_read: bool = False
-    forward: bool = False
+    kind: FetchKind = FetchKind.BACKGROUND
     is_overtaken: bool = False
     received_bytes: int = 0
     progress: FileInTransit | None = None
     started_at: float = field(default_factory=trio.current_time)
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     ended: trio.Event = field(default_factory=trio.Event)
+
+    @property
+    def is_read(self) -> bool:
+        return self.kind is not FetchKind.BACKGROUND
 
     @property
     def bytes_per_s(self) -> float:
@@ -176,7 +203,8 @@ class FileFetcher:
         offsets = [await self._offset_of(row) for row in fetch.rows]
         wanted = list(zip(fetch.rows, offsets, strict=True))
         items = (protocol.GET_ITEM.pack(row.log, number_of(row), offset) for row, offset in wanted)
-        request = {"journal": fetch.rows[0].journal, "forward": fetch.forward}
+        forward = fetch.kind is FetchKind.FORWARDED_READ
+        request = {"journal": fetch.rows[0].journal, "forward": forward}
         async with await self._peers.node.links.streams.open(peer, "file-get", request) as stream:
             await stream.send_all(b"".join(items))
             await stream.send_eof()

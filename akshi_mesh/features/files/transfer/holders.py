@@ -1,4 +1,24 @@
-"""Learn and store which files each peer holds, and how it treats each journal's files."""
+"""Learn and store which files each peer holds, and how it treats each journal's files.
+
+Entries sync before their files, so having an entry does not mean having its file. The fetcher needs
+to know whom to ask, and `wait_synced` and backups need to know whether a second copy exists. The
+table `journal_file_holders` has this node's belief, which outlives links and restarts.
+
+Sending full lists would be too costly for a journal with many files, and they rarely differ from
+the belief. So this node splits a log's files into pages, and sends a digest of the files that it
+believes the peer to hold in each page. The peer only answers with a list if the digest is wrong.
+
+Nothing polls. Each link has two sets of ranges, and `follow` works them off:
+
+- `to_ask` has the ranges to compare. A range is added when this node's files in it change, or when
+  the peer announces a change.
+- `to_tell` has the ranges in which this node's files have changed. They are sent with `CHANGED` in
+  place of a digest, which makes the peer ask in turn.
+
+After a new link, a change of sharing or a failed request, `must_ask_all` has every log compared.
+That also corrects the belief about a peer that was restored. `topics.py` chooses the logs, and
+`sender.py` answers. Spec: docs/spec/files.md §1.
+"""
 # ruff: noqa: S608 - only constants are interpolated into SQL
 
 import time
@@ -139,6 +159,7 @@ class FileHolders:
     async def _pages(
         self, link: FileLink, journal: str, log: bytes, first: int, last: int
     ) -> list[_Item]:
+        """Return a digest for each page of a range, unless the answer could not matter here."""
         items = []
         while first <= last:
             started_s = time.thread_time()
@@ -173,6 +194,7 @@ class FileHolders:
     def _store(
         self, link: FileLink, log: bytes, first: int, last: int, numbers: Sequence[int]
     ) -> None:
+        """Replace the belief about a range with the peer's list, which may have been cut off."""
         if len(numbers) == protocol.LISTED_MAX and numbers[-1] < last:
             link.to_ask.include(log, numbers[-1] + 1, last)
             link.list_due.notify()

@@ -1,13 +1,30 @@
-"""Fetch a missing file that someone has opened, here or on a peer."""
+"""Fetch a missing file that someone has opened, here or on a peer.
+
+A read cannot rely on the known holders, because this node may never have asked about the file. So
+it tries every linked peer, the likely holders first. Each wanted file has one task, `_pursue`, with
+a queue of attempts, however many readers wait for the file.
+
+If no peer has the file, each is asked again to *forward* the request: it fetches the file from its
+own peers, and announces it. That reaches a file behind a hub that only fetches on demand. A node
+never forwards for another node, so a request travels at most two links and cannot loop.
+
+An attempt that the peer has answered is over. It is only made again if that peer announces a change
+or its link is renewed (`ask_again`). An attempt that fails is retried after a pause. One that is
+still running after its turn goes to the end of the queue, and the turns double, so that a stalled
+peer cannot block the others. The next attempt continues the partial file.
+
+A file stays wanted for `LINGER_S` after a local reader last asked, and for as long as a peer that
+asked for it shares the journal on its link.
+"""
 
 import math
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
-from akshi_mesh.features.files.transfer.fetcher import TURN_S, FileFetch, FileFetcher
+from akshi_mesh.features.files.transfer.fetcher import TURN_S, FetchKind, FileFetch, FileFetcher
 from akshi_mesh.features.files.transfer.holders import FileHolders
 from akshi_mesh.features.files.transfer.peers import (
     FAILURES,
@@ -26,11 +43,16 @@ LINGER_S: Final = 600.0  # a reader that has timed out usually tries again
 RENEW_S: Final = 60.0  # within the time for which a read keeps a keeper's link open
 
 
+class _FileAttempt(NamedTuple):
+    link: FileLink
+    kind: FetchKind
+
+
 @dataclass(eq=False)
 class _Wanted:
     row: FileRow
     askers: dict[bytes, float] = field(default_factory=dict)  # and when each loses interest
-    attempts: list[tuple[FileLink, bool]] = field(default_factory=list)  # each with `forward`
+    attempts: list[_FileAttempt] = field(default_factory=list)
     due: Signal = field(default_factory=Signal)
     ended: trio.Event = field(default_factory=trio.Event)
 
@@ -96,10 +118,11 @@ class FileReads:
         if wanted.askers.keys() == {link.peer}:  # only that peer needs the file
             wanted.due.notify()
             return
-        for forward in (False, True) if self._me in wanted.askers else (False,):
-            if (link, forward) not in wanted.attempts:
-                wanted.attempts.append((link, forward))
-        wanted.attempts.sort(key=lambda attempt: attempt[1])
+        attempts = [_FileAttempt(link, FetchKind.READ)]
+        if self._me in wanted.askers:
+            attempts.append(_FileAttempt(link, FetchKind.FORWARDED_READ))
+        wanted.attempts += [attempt for attempt in attempts if attempt not in wanted.attempts]
+        wanted.attempts.sort(key=lambda attempt: attempt.kind is FetchKind.FORWARDED_READ)
         wanted.due.notify()
 
     def _is_wanted(self, wanted: _Wanted) -> bool:
@@ -124,7 +147,7 @@ class FileReads:
             del self._wanted[wanted.row.id]
             wanted.ended.set()
 
-    async def _try_peers(self, wanted: _Wanted) -> list[tuple[FileLink, bool]]:
+    async def _try_peers(self, wanted: _Wanted) -> list[_FileAttempt]:
         """Make the attempts, and return those that failed. A slow peer has to take turns."""
         failed = []
         turn_s = TURN_S
@@ -148,7 +171,8 @@ class FileReads:
             self._fetcher.reserved.remove(wanted.row.id)
         return failed
 
-    async def _ask(self, row: FileRow, link: FileLink, forward: bool) -> bool:
+    async def _ask(self, row: FileRow, link: FileLink, kind: FetchKind) -> bool:
+        """Request a file from one peer, and return whether the attempt is over."""
         peers = self._peers
         async with link.reads:
             if claim := self._fetcher.claims.get(row.id):
@@ -156,5 +180,4 @@ class FileReads:
             is_usable = peers.links.get(link.peer) is link and peers.shares(link.peer, row.journal)
             if not is_usable or (link.peer, row.id) in peers.wrong or not peers.is_missing(row):
                 return True
-            fetch = FileFetch(link, [row], is_read=True, forward=forward)
-            return await self._fetcher.download(fetch)
+            return await self._fetcher.download(FileFetch(link, [row], kind))
