@@ -35,8 +35,17 @@ _IN_RANGE: Final = (
     " AND seq >= ? AND seq < ? ORDER BY seq"
 )
 
-# Why a consumer has stopped. Only "failed", "budget" and "outage" are retried without the owner.
+# Why a consumer has stopped. The values are stored. The owner's `schedule run` ends any halt, and
+# new code ends all but "changed".
+#
+#   failed    A single entry failed, or the task was canceled. It is retried after a growing pause.
+#   spent     As "failed" or "outage", but the retries that may cost money are used up.
+#   changed   The failed task may have changed something outside, which a retry would repeat.
+#   denied    The owner denied a call that a single entry led to.
+#   budget    The daily budget is used up. The consumer retries when there is more money.
+#   outage    A server or the agent was unavailable. It is retried after a growing pause.
 Halt = Literal["", "failed", "spent", "changed", "denied", "budget", "outage"]
+NOT_HALTED: Final[Halt] = ""
 # Why a task did not commit. If that is "unclear", an entry may or may not be at fault.
 Cause = Literal["entry", "unclear", "canceled", "denied", "budget", "outage"]
 
@@ -64,7 +73,7 @@ class Consumer:
     task: bytes | None = None
     changes: int = 0
     has_spent: bool = False
-    halt: Halt = ""
+    halt: Halt = NOT_HALTED
     failed_task: bytes | None = None
     failures: int = 0
     paid_failures: int = 0
@@ -243,7 +252,7 @@ class JournalConsumers:
             self._finish(consumer, consumer.batch)
             # Without suspects, the paid failures belong to an outage, which has now ended.
             paid = consumer.paid_failures if consumer.suspects else 0
-            committed = replace(consumer, batch=(), halt="", failures=0, paid_failures=paid)
+            committed = replace(consumer, batch=(), halt=NOT_HALTED, failures=0, paid_failures=paid)
             self.recheck(self.save(committed))
             (self.appending.add if has_appended else self.appending.discard)(consumer.name)
 
@@ -263,13 +272,14 @@ class JournalConsumers:
         gets `PAID_RETRIES_MAX`, and an outage any number.
         """
         if not consumer.changes and self.has_lost_entries(consumer):  # the rest is not to blame
-            return self.recheck(self.save(replace(consumer, batch=(), halt="")))
+            return self.recheck(self.save(replace(consumer, batch=(), halt=NOT_HALTED)))
         is_single = count_of(consumer.batch) == 1
+        # A batch that may contain the bad entry is halved immediately, without a halt or a pause.
         is_narrowing = not is_single and cause in ("entry", "unclear", "denied")
         for call in denied:
             self._db.execute("REPLACE INTO consumer_denials VALUES (?, ?)", (consumer.name, call))
         failed = replace(
-            consumer, batch=(), suspects=consumer.batch, failed_task=consumer.task, halt=""
+            consumer, batch=(), suspects=consumer.batch, failed_task=consumer.task, halt=NOT_HALTED
         )
         if consumer.changes and not (is_narrowing and consumer.may_repeat):
             failed = replace(failed, halt="changed")
@@ -310,7 +320,7 @@ class JournalConsumers:
         self.file_waits.add(FileWait(consumer.name, author, log, seq, *file, now_ms))
         earlier = slice_of(consumer.batch, 0, places.index(place))  # these need not wait
         return self.recheck(
-            self.save(replace(consumer, batch=(), suspects=earlier, halt="", failures=0))
+            self.save(replace(consumer, batch=(), suspects=earlier, halt=NOT_HALTED, failures=0))
         )
 
     def skip_file(self, consumer: Consumer, wait: FileWait) -> None:
@@ -355,7 +365,9 @@ class JournalConsumers:
             return consumer
         if not suspects:
             self._forget_denials(consumer)
-            consumer = replace(consumer, halt="", failures=0, paid_failures=0, may_repeat=False)
+            consumer = replace(
+                consumer, halt=NOT_HALTED, failures=0, paid_failures=0, may_repeat=False
+            )
         return self.save(replace(consumer, suspects=suspects))
 
     def release(self, consumer: Consumer, *, skips: bool = False) -> Consumer:
@@ -363,7 +375,7 @@ class JournalConsumers:
         if skips:
             self._finish(consumer, consumer.suspects)
         may_repeat = consumer.may_repeat or consumer.halt == "changed"
-        released = replace(consumer, halt="", is_restored=False, may_repeat=may_repeat)
+        released = replace(consumer, halt=NOT_HALTED, is_restored=False, may_repeat=may_repeat)
         return self.recheck(self.save(released))
 
 

@@ -1,11 +1,28 @@
-"""Decide why a consumer's task failed, and learn the size of the next batch from each task."""
+"""Decide why a consumer's task failed, and learn the size of the next batch from each task.
+
+The right reaction depends on the cause. Halving the batch finds a bad entry, but during an outage
+it would only waste money, and could end with a good entry being set aside. An agent's error does
+not reveal the cause, because the agent may have turned a failed call into any exception. So the
+node watches the task's host calls (`CallReport`), and `_cause` takes the first of these that fits:
+
+    denied     The owner denied a call.
+    canceled   The task was canceled.
+    budget     The daily budget refused a call.
+    outage     A call failed for a reason that can pass, or the agent was not available.
+    entry      The agent received its entries and then failed, although none of its calls had a
+               problem or was left unanswered. Only this cause can set an entry aside.
+    unclear    Anything else. A report is only in memory, so this includes a task that began
+               before the node restarted.
+
+`JournalConsumers.fail` turns the cause into suspects and a halt.
+"""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from akshi_mesh.features.consumers.reports import reason_of
-from akshi_mesh.features.consumers.sizing import BatchPlan, BatchSizer, Supply
+from akshi_mesh.features.consumers.sizing import UNSIZED, BatchPlan, BatchSizer, Supply
 from akshi_mesh.features.schedule.config import ScheduleConfig, agent_of
 from sandbox.call_report import MONEY, CallReport
 from sync.journal.consumers import Cause, Consumer, JournalConsumers, NextBatch, count_of
@@ -64,7 +81,7 @@ class BatchOutcomes:
         sizer.code = code or sizer.code
         is_whole = sizer.keeps_whole(whole_batches)
         if is_whole and not consumer.halt:
-            sizer.limit = 0  # only the probe of an outage is smaller
+            sizer.limit = UNSIZED  # only the probe of an outage is smaller
         supplies = {} if is_whole else self.supplies_of(agent_of(consumer.schedule))
         backlog = self.consumers.waiting(consumer) if supplies else 0
         return sizer.plan(supplies if backlog else {}, backlog)
@@ -83,7 +100,7 @@ class BatchOutcomes:
     def note_idle(self, consumer: Consumer) -> None:
         """Learn from the last batch of a consumer that has none now, if it has just committed."""
         sizer = self._sizer(consumer)
-        if (started := self._started.pop(consumer.name, None)) and sizer.limit:
+        if (started := self._started.pop(consumer.name, None)) and sizer.limit != UNSIZED:
             report = self.report_of(consumer)
             sizer.committed(report, started.count_entries, is_full=started.is_full)
             if consumer.changes:

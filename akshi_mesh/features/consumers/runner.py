@@ -1,6 +1,25 @@
 """Start the tasks of the schedules with `entries = true`. Spec: docs/spec/consumers.md.
 
 `sync/journal/consumers.py` decides which entries a task gets. This module decides when it starts.
+
+The runner keeps no record of what it was doing, because the node may be killed at any moment.
+Instead, `poll` derives the next step from each consumer's stored row, whenever its journal or its
+task changes or a pause ends:
+
+1. `_load` brings the row up to date. A task that completes clears the row's batch in its own
+   transaction. So a batch that is still there after its task has ended proves a failure, which
+   `outcomes.py` then classifies.
+2. `_poll` does nothing while a task has the batch, and otherwise waits out a halt (see `Halt`).
+3. `_start` sizes the next batch, and stores it in the transaction that submits its task.
+
+Besides halts, three things delay a task. They are only in memory (`_Pace`), so a restart ends them.
+
+- The agent's budget or a rate limit may not cover a batch yet (`sizing.py`).
+- Entries that agents wrote are handled at most once in `JOURNAL_PAUSE_S`, because two consumers
+  that write to each other's journal would otherwise loop at full speed. A backlog is exempt, unless
+  the consumer's own tasks append to a journal.
+- Once the node has used a share of its daily task quota, a batch that was not full is followed by a
+  pause, so that a steady stream of entries is collected into fewer tasks.
 """
 
 import math
@@ -23,7 +42,7 @@ from akshi_mesh.features.schedule.operations import ScheduleInfo
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable, SubmitRefused
-from sync.journal.consumers import ENTRIES_MAX, Consumer, NextBatch, count_of
+from sync.journal.consumers import ENTRIES_MAX, NOT_HALTED, Consumer, NextBatch, count_of
 from sync.journal.tables.files import FileRow
 from sync.journal.tables.handled import REPORTS
 
@@ -161,7 +180,7 @@ class ConsumerRunner:
             if not consumer.batch:
                 self.outcomes.note_idle(consumer)
                 if consumer.is_waiting and not self._consumers.waiting(consumer):
-                    consumer = self._consumers.save(replace(consumer, halt="", failures=0))
+                    consumer = self._consumers.save(replace(consumer, halt=NOT_HALTED, failures=0))
                 return self._consumers.recheck(consumer)
             if self._is_running(consumer):
                 return self._renew(consumer)
@@ -205,6 +224,7 @@ class ConsumerRunner:
         self._runs.deliver_ended(self.exists)
         if consumer.is_restored or consumer.halt == "changed":
             return math.inf
+        # New code may have fixed the failure, so it ends the halt. Unknown code ("") does not.
         code = self.code_of(agent_of(consumer.schedule))
         if consumer.halt and code in ("", consumer.code) and (wait_s := self._halt_s(consumer)) > 0:
             return min(wait_s, RECHECK_S)

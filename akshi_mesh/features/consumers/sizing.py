@@ -1,4 +1,23 @@
-"""Size a consumer's batches from what earlier ones used of its budget and rate limits. No I/O."""
+"""Size a consumer's batches from what earlier ones used of its budget and rate limits. No I/O.
+
+A batch commits as a whole. If the budget or a rate limit runs out halfway, the task fails, and the
+money that it has spent is lost. Small batches avoid that, but are wasteful for an agent that makes
+one model call however many entries it gets. The node cannot know in advance which kind of agent it
+has, so it measures.
+
+A budget or a rate limit is a *supply*. Without any, batches have the full size. Otherwise, the
+first batch has one entry, and each committed batch allows `GROWTH` times as many. For each supply,
+a `UseEstimate` learns the cost of a single entry, the cost per entry, and whether the use is
+*flat*, which means that it hardly grows with the batch. `BatchSizer.plan` then takes the smallest
+size that any supply allows, or tells the consumer to wait if a supply cannot cover a batch at all.
+
+Unless its use is flat, money has two more limits, because a bad entry can fail a batch that the
+budget covers. A batch risks at most `STAKE` of the daily budget, though that limit always allows
+two entries. And it has at most one entry for each `PROVEN_PER_RISKED` entries that have committed
+since a paid batch last failed.
+
+The estimates are stored as JSON under their field names, and are dropped when the code changes.
+"""
 
 import json
 import math
@@ -9,6 +28,7 @@ from typing import Final, NamedTuple, Self
 from sandbox.call_report import MONEY, CallReport
 from sync.journal.consumers import ENTRIES_MAX
 
+UNSIZED: Final = 0  # as `BatchSizer.limit`: nothing has limited the batches, so nothing is measured
 GROWTH: Final = 4
 DECAY: Final = 0.9  # of an estimate, per cheaper batch, because the next entries may cost more
 STAKE: Final = 0.1  # the share of a day's budget that one failed batch may waste
@@ -98,7 +118,7 @@ class BatchSizer:
     """The cost estimates for one version of its agent's code.
 
     Attributes:
-        limit: The size to which batches have grown, or 0 if nothing has limited them yet.
+        limit: The size to which batches have grown, or `UNSIZED`.
         count: The size of the last batch that committed.
         streak: How many entries have committed since a paid batch failed.
         margin: See `CallReport`.
@@ -110,7 +130,7 @@ class BatchSizer:
     """
 
     code: str = ""
-    limit: int = 0
+    limit: int = UNSIZED
     count: int = 1
     streak: int = 0
     margin: int = 0
@@ -167,9 +187,10 @@ class BatchSizer:
                 estimate.is_flat = False
 
     def plan(self, supplies: Mapping[str, Supply], backlog: int) -> BatchPlan:
-        if supplies and not self.limit:
+        """Size the next batch, given what is left of each supply and how many entries wait."""
+        if supplies and self.limit == UNSIZED:
             self.limit = 1
-        size = self.limit or ENTRIES_MAX
+        size = ENTRIES_MAX if self.limit == UNSIZED else self.limit
         for name, supply in supplies.items():
             if name == MONEY:
                 estimate = self.estimates.setdefault(name, UseEstimate(per_entry=0))
@@ -200,6 +221,7 @@ class BatchSizer:
         return min(budget.capacity, single + min(self.margin, STAKE * budget.capacity))
 
     def _affordable(self, budget: Supply) -> int:
+        """Return how many entries the budget allows. `plan` raises a result of 0 to 1."""
         estimate = self.estimates[MONEY]
         if budget.left < estimate.single and not estimate.last:  # there is nothing left to waste
             return 1 if self.has_changed else ENTRIES_MAX
