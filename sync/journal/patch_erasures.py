@@ -1,8 +1,21 @@
 """Erase the patches of a record, whoever wrote them. Spec: docs/spec/erasures.md §7.
 
-The erasing node *retires* the record's ID. It then sweeps the journal for stored patches, screens
-those that arrive, and signs an erasure of each. A node that lets it erase *grants* those erasures.
-The sweep reads the entries, because an index omits malformed patches and those that a fork hides.
+An ordinary erasure names one entry, and only counts if its author's node signed it. That is not
+enough for a record: many nodes wrote its patches, and an offline one may still write more.
+
+So the erasing node *retires* the record's ID permanently, and then signs an erasure of each patch:
+
+- It *sweeps* the journal for the stored patches. The sweep reads the entries, because an index
+  omits malformed patches and those that a fork hides. It runs in bounded steps, and stores its
+  position in `retired_records.sweep_at`, so it continues after a restart. That column packs a log's
+  row ID and an index into one number, and is null once the sweep is complete.
+- It screens the patches that arrive later (`late`), and stores a tombstone in their place.
+
+Another node *grants* these erasures if the signer has `eraser:NAME` there, and if the entry is
+really a patch of the named record, so that the permission cannot erase other entries. A granted
+erasure is applied at once for up to `DAILY_MAX` records a day, which limits the harm of a stolen
+key. The rest wait for the owner. Erasures without the permission stay undecided, so they take
+effect if it is given later. If it is revoked, the waiting ones become undecided again.
 """
 # ruff: noqa: S608 - only constants are interpolated into SQL
 

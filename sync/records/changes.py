@@ -1,4 +1,24 @@
-"""Decide which fields an update writes, and turn them into patches."""
+"""Decide which fields an update writes, and turn them into patches.
+
+A caller usually reads a record, changes one field and passes all of them back. Writing every field
+would overwrite concurrent edits, and cause conflicts in fields that nobody changed. So an update is
+compared with its *base*: the record at the caller's version, or else the current record.
+`plan_update` does this in order:
+
+1. It refuses if the record was deleted since the base, or is deleted and the caller did not force.
+2. It undoes what reading did to the values: it puts back redacted secrets, and turns the
+   description of a field's own file into that file (`_as_meant`).
+3. It drops the fields that equal the base, unless the caller forces (`_edits`). With `replace`, it
+   adds a null for each other field. If nothing is left, nothing is written.
+4. It refuses as stale if one of the remaining fields was written since the base. Other fields may
+   have changed.
+5. Without a version or force, it refuses to overwrite a conflict or a total, because the caller has
+   not shown that it has seen them.
+
+`make_patches` then gives the changes a rank above every patch that the writer has, and lists in
+`seen` the writes that they replace. Any other writer's write stays current beside the new one,
+which is how concurrent edits become a conflict (`register.py`).
+"""
 
 import json
 import re

@@ -1,6 +1,15 @@
 """Erase records, or the files of one field, and say which peers keep them.
 
-`sync/journal/patch_erasures.py` finds the patches, and continues if the node is killed.
+`sync/journal/patch_erasures.py` finds the patches, and continues if the node is killed. This module
+starts that work, waits for it, and reports the result.
+
+A peer may not let this node erase other nodes' patches. So a deleting patch is written first,
+which at least hides the record there. Likewise, a field whose file is erased is first set to null,
+or else an older value of the field would return.
+
+The report must not claim too much. A peer's confirmation only covers the patches that this node has
+named, and the peer may have others that never arrived here. `_peers` therefore withdraws the
+confirmation of a peer that keeps, or may keep, such patches.
 """
 
 import shlex

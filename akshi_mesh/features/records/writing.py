@@ -1,4 +1,14 @@
-"""Update and delete records for the callers of the API."""
+"""Update and delete records for the callers of the API.
+
+A write has two phases. Planning (`sync/records/writing.py`) compares the request with the merged
+record, and may yield to the event loop, because merging can take long. Committing then signs the
+patches of all records in the batch in one transaction.
+
+A call with the same idempotency key can commit during any of those waits. `_write_once` therefore
+looks the key up three times: before planning, after a refusal, which that other call may have
+caused, and just before the commit. The result of a repeat is rebuilt from the journal (`_repeats`),
+because the stored key must not hold field names that an erasure would miss.
+"""
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -3,6 +3,19 @@
 A *tombstone* takes an entry's place in its log, so the log still verifies. It is *erased* if the
 author's node, this node's owner or a permitted peer has erased the entry, and *withheld* otherwise.
 Tombstones have their own table, so no query of `journal_entries` can mistake one for an entry.
+
+An erasure and its entry travel in different logs, so either can arrive first, and the eraser's
+permission can arrive later still. The table `erasures` therefore has a row for each erasure that
+names an entry, whether or not it is valid. Two columns hold its state:
+
+- `is_granted` is for the erasure of a record's patch (`patch_erasures.py`). It is null until the
+  eraser is known to have `eraser:NAME`. It then becomes true, or false if the entry is not a patch
+  of the record that the erasure names.
+- `unapplied` is null unless the entry is still stored. Then it is 'valid' if the erasure only waits
+  to be applied, for example for the owner's approval, and 'void' if the eraser may not erase it.
+
+Whenever either side changes, `refresh` derives `unapplied` again, and marks the withheld tombstones
+that an erasure now accounts for as erased.
 """
 # ruff: noqa: S608 - only constants are interpolated into SQL
 
