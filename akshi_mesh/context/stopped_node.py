@@ -5,8 +5,8 @@ local to functions, so that a command loads only the modules that it needs.
 """
 
 import secrets
-from collections.abc import Callable, Mapping
-from contextlib import closing, nullcontext
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager, nullcontext
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
@@ -124,6 +124,29 @@ def call_offline(
         service = StoppedNode(home, read_config, database).service(operation.feature)
         result: ResultT = trio.run(operation.run, service, OWNER, arguments)
         return result
+
+
+@contextmanager
+def reading_offline(
+    home: Home, read_config: "Callable[[], Config]"
+) -> Iterator[Callable[..., Any]]:
+    """Yield a function that runs reading operations, which share their services.
+
+    A stopped node builds some indexes in temporary tables, which `call_offline` would build again
+    for each page.
+    """
+    import trio
+
+    room = DiskReserve(home.reserve_path).released_if_full()
+    with room, closing(open_database(home, writes=False)) as database:
+        node = StoppedNode(home, read_config, database)
+
+        def call(operation: Operation[..., ResultT], /, *args: Any, **kwargs: Any) -> ResultT:
+            assert operation.offline, f"{operation.name} needs a running node"
+            service = node.service(operation.feature)
+            return trio.run(operation.run, service, OWNER, operation.bind(*args, **kwargs))
+
+        yield call
 
 
 def open_database(home: Home, *, writes: bool) -> Database:

@@ -174,11 +174,9 @@ class RecordExport:
     def notes(self) -> list[str]:
         """Say what the written file lacks."""
         losses = self._losses
-        conflicts = plural(losses["conflicts"], "record")
-        notes = [
-            f"the export leaves out files ({losses['files']:,}), history, and the losing side of "
-            f"conflicts (in {conflicts})"
-        ]
+        files = plural(losses["files"], "file") if losses["files"] else "files"
+        where = f" in {plural(losses['conflicts'], 'record')}" if losses["conflicts"] else ""
+        notes = [f"the export leaves out {files}, history and the losing side of conflicts{where}"]
         if count := losses["redacted"]:
             notes.append(f"{MARK} stands for a secret in {plural(count, 'record')}")
         if count := losses["nul"]:

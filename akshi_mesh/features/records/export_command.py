@@ -2,8 +2,8 @@
 
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 from typing import IO, Annotated, Any, Final, Literal
 
@@ -109,13 +109,22 @@ def _opened(destination: str) -> Iterator[tuple[IO[bytes], IO[bytes]]]:
         raise UsageError(f"could not write {destination!r}: {why}") from failure
 
 
+def _reader(session: Session) -> AbstractContextManager[Callable[..., Any]]:
+    session.require_home()
+    if session.home.is_held():
+        return nullcontext(session.call)
+    from akshi_mesh.context.stopped_node import reading_offline
+
+    return reading_offline(session.home, session.last_config)
+
+
 def _read(session: Session, journal: str, triples: Sequence[Any], result: RecordExport) -> None:
     """Add all matching records to `result`, and print the notes of their first and last page."""
     after = None
     noted: list[Mapping[str, Any]] = []
-    with output.progress("reading") as advance:
+    with _reader(session) as call, output.progress("reading") as advance:
         while True:
-            page = page_call(session.call, journal, triples, after)
+            page = page_call(call, journal, triples, after)
             result.add(page["records"])
             noted[1:] = [page]
             advance(f"{result.count:,} records")

@@ -73,7 +73,7 @@ def test_notes_count_what_is_left_out_or_changed():
     assert rows_of(data)[0] == ["id", "key", "raw", "long"]
     assert b"\0" not in data
     said = "\n".join(result.notes())
-    for words in ("history", "files (1)", "conflicts (in 1 record)", "[redacted]", "NUL", "32,767"):
+    for words in ("history", "1 file", "conflicts in 1 record", "[redacted]", "NUL", "32,767"):
         assert words in said
     assert len(exported({"a": {"n": 1}})[0].notes()) == 1
 

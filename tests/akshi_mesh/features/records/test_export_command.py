@@ -3,11 +3,12 @@
 import io
 import json
 from contextlib import redirect_stdout
+from unittest.mock import Mock, patch
 
 import pytest
 
 from akshi_mesh.client import NoNode
-from akshi_mesh.features.records import export_command
+from akshi_mesh.features.records import export_command, service
 from akshi_mesh.features.records.operations import PAGE_MAX
 from akshi_mesh.program.main import main
 from tests.promises import world
@@ -61,9 +62,23 @@ def test_refused_export_leaves_the_existing_file_alone(node, tmp_path, words):
     assert {path: path.read_text() for path in tmp_path.iterdir()} == {old: "old"}
 
 
+def test_stopped_node_is_indexed_once_for_all_pages(tmp_path, monkeypatch):
+    monkeypatch.setattr("akshi_mesh.features.records.export.PAGE_MAX", 2)
+    with world.directory() as directory:
+        stopped = world.node(directory, "stopped")
+        with world.running(stopped):
+            stopped.process.client.records("items").update_many({name: {} for name in "abcde"})
+        with patch.object(service, "build_offline", wraps=service.build_offline) as build:
+            stopped.must("records", "export", "items", "--output", str(tmp_path / "a.csv"))
+    assert (tmp_path / "a.csv").read_text("utf-8-sig").replace('"', "").split() == ["id", *"abcde"]
+    build.assert_called_once()
+
+
 def test_node_that_stops_halfway_leaves_the_existing_file_alone(tmp_path):
     class StoppingSession:
         as_json = False
+        home = Mock()
+        require_home = Mock()
 
         def call(self, _operation, *_arguments, after=None, **_options):
             if after:
