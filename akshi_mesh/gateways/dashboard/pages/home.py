@@ -1,6 +1,6 @@
 """The home page: a message box, what is waiting, the journals, reminders, and the node's health."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -61,6 +61,16 @@ class Health:
     rest: str = ""
 
 
+@dataclass(frozen=True, slots=True)
+class JournalRow:
+    """A journal on the home page, with its open gaps and the number of acknowledged ones."""
+
+    info: JournalInfo
+    summary: JournalSummary
+    gaps: Sequence[Mapping[str, object]]
+    acknowledged: int
+
+
 async def home(view: View) -> Response:
     node = view.node
     lines = await view.call(
@@ -102,7 +112,7 @@ async def home(view: View) -> Response:
             for warning in node["warnings"]
             if not any(known in warning for known in _LISTED)
         ],
-        journals=await _summaries(view, journals[:JOURNALS_MAX]),
+        journals=await _journal_rows(view, journals[:JOURNALS_MAX]),
         journals_left_out=len(journals[JOURNALS_MAX:]),
         reminders=reminders,
         changes=await _changes(view, reminders),
@@ -112,16 +122,23 @@ async def home(view: View) -> Response:
     return await trio.to_thread.run_sync(page)  # there may be hundreds of rows
 
 
-async def _summaries(
-    view: View, journals: list[JournalInfo]
-) -> list[tuple[JournalInfo, JournalSummary]]:
+async def _journal_rows(view: View, journals: list[JournalInfo]) -> list[JournalRow]:
     deadline = trio.current_time() + INDEX_S
-    summaries = []
+    rows = []
     for info in journals:
         wait_s = max(0.0, deadline - trio.current_time())
         summary = await view.call(records_operations.summary, info["name"], wait_s=wait_s)
-        summaries.append((info, summary))
-    return summaries
+        with_peers = [
+            gap
+            for peer in view.node["peers"]
+            for gap in peer.get("gaps", ())
+            if gap.get("journal") == info["name"]
+        ]
+        acknowledged = sum(gap.get("is_acknowledged", False) for gap in with_peers)
+        # What this node lacks is in both lists, but only the peers' list says what they lack.
+        gaps = summary["gaps"] or [gap for gap in with_peers if not gap.get("is_acknowledged")]
+        rows.append(JournalRow(info, summary, gaps, acknowledged))
+    return rows
 
 
 async def _chat_target(view: View) -> str:

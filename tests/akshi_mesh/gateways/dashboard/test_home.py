@@ -9,6 +9,7 @@ import pytest
 from akshi_mesh.config.model import NO_MODEL_NOTE
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.audit import operations as audit_operations
+from akshi_mesh.features.invite import operations as invite
 from akshi_mesh.features.mcp import operations as mcp_operations
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.peers import operations as peers_operations
@@ -18,12 +19,13 @@ from akshi_mesh.features.schedule.operations import ScheduleInfo
 from akshi_mesh.features.spend import operations as spend_operations
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.features.task.operations import ConfirmedChange
+from akshi_mesh.features.trust import operations as trust
 from akshi_mesh.gateways.dashboard.wording import activity_line
 from sandbox.audit import AuditEvent
 from sandbox.rules.budget import Money
 from tests.akshi_mesh.gateways.dashboard.approval_requests import HOSTILE, question
 from tests.akshi_mesh.gateways.dashboard.audit_records import line
-from tests.akshi_mesh.gateways.dashboard.pages.world import TASK_INFO
+from tests.akshi_mesh.gateways.dashboard.pages.world import TASK_INFO, peer
 from tests.akshi_mesh.gateways.dashboard.serving import NOTHING_SPENT, STATUS, FakeApi, serving
 
 AGENT = {"name": "clerk", "state": "ready", "why": "", "hint": ""}
@@ -303,3 +305,21 @@ async def test_home_says_what_a_blocked_link_holds_back(cause: str, title: str) 
     assert f"{title} studio" in text
     assert why in text
     assert "1 of 1 peers" not in text
+
+
+@pytest.mark.parametrize(
+    ("more", "shown"), [({}, "1 gap"), ({"is_acknowledged": True}, "1 acknowledged gap")]
+)
+async def test_gap_with_a_peer_is_shown_with_its_journal_and_on_the_peers_page(more, shown):
+    gap = {"text": "studio lacks 2 entries", "hint": "on studio", "journal": "stock", **more}
+    status = STATUS | {
+        "peers": [peer("studio", gaps=[gap])],
+        "journals": [{"name": name, "entries": 1, "scope": "mesh"} for name in ("log", "stock")],
+    }
+    home = await page({node_operations.status: status})
+    assert re.search(f">log<.*no known gaps.*>stock<.*{shown}", home, re.S)
+    assert home.count("no known gaps") == 1
+    answers = {node_operations.status: status, trust.list_: [], invite.list_: []}
+    peers = await page(answers, "/peers")
+    assert peers.count("studio lacks 2 entries") == 1
+    assert bool(re.search('class="note warn".*studio lacks', peers)) != bool(more)
