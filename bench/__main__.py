@@ -40,6 +40,7 @@ from bench import (
     recall,
     record_queries,
     records,
+    records_transfer,
     reminders,
     remote_model,
     scale,
@@ -134,6 +135,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 *beside_jetstream,
                 *records.promises(options.long or 1.0, options.rounds),
                 *record_queries.promises(options.long or 1.0, options.rounds),
+                *records_transfer.promises(options.long or 1.0, options.rounds),
                 *files.promises(options.long or 1.0, options.rounds),
             )
         elif options.long:

@@ -4,7 +4,16 @@ import argparse
 from collections import Counter
 from unittest.mock import Mock
 
-from bench import consumers, files, journals, real_work, record_queries, records, table
+from bench import (
+    consumers,
+    files,
+    journals,
+    real_work,
+    record_queries,
+    records,
+    records_transfer,
+    table,
+)
 from bench.__main__ import _long_promises
 from bench.figure import NO_GOAL, Promise, Sample
 from bench.promises import PROMISES
@@ -47,7 +56,7 @@ def test_each_published_row_is_one_benchmark_and_each_default_benchmark_has_a_ro
     pages = "".join(path.read_text() for path in table.PAGES)
     rows = Counter(row["key"] for row in table.ROW.finditer(pages))
     others = (*_long_promises(argparse.Namespace(long=1, rounds=1)), *journals.promises(1, 1))
-    others += (*record_queries.promises(1, 1),)
+    others += (*record_queries.promises(1, 1), *records_transfer.promises(1, 1))
     others += (*consumers.promises(1, 1), *real_work.promises(Mock(), 1))
     others += (*records.promises(1, 1), *files.promises(1, 1))
     default_keys = {promise.key for promise in PROMISES}
