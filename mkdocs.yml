@@ -65,6 +65,7 @@ nav:
           - Shared journals: docs/howto/journals.md
           - Offline records: docs/howto/records.md
           - Queries and counters: docs/howto/record-queries.md
+          - Export records: docs/howto/export-records.md
           - Read-only journals: docs/howto/read-only.md
           - Batches: docs/howto/batches.md
           - Erase an entry: docs/howto/erase-entries.md
