@@ -1,6 +1,5 @@
-"""Connections to a PostgreSQL server: dialing, TLS, the login and cancel requests."""
+"""Connections to a PostgreSQL server: dialing, the login and cancel requests."""
 
-import functools
 import socket
 import ssl
 import struct
@@ -9,10 +8,8 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import Final
 
 import trio
-from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives import hashes
 
+from sandbox.pacing.socket_stream import FastSocketStream
 from sandbox.postgres.address import DatabaseAddress, DatabaseTls, is_loopback
 from sandbox.postgres.authentication import ServerChannel
 from sandbox.postgres.errors import (
@@ -31,6 +28,7 @@ from sandbox.postgres.login import (
 from sandbox.postgres.messages import message
 from sandbox.postgres.roles import RIGHTS_QUERY, RoleRights
 from sandbox.postgres.startup import TLS_REQUEST, DriverStartup
+from sandbox.postgres.tls import DatabaseTlsStream, tls_context
 
 __all__ = ["DatabaseSession", "inspect_role", "log_in", "read_opening"]
 
@@ -54,15 +52,15 @@ class DatabaseSession:
         self,
         address: DatabaseAddress,
         tls: ssl.SSLContext | None,
-        tcp: trio.SocketStream,
+        connected: socket.socket,
         stream: trio.abc.Stream,
         login: FinishedLogin,
     ) -> None:
         self._address = address
         self._tls = tls
-        self._socket = tcp.socket
+        self._socket = connected
         # A host name may stand for several servers, and only this one knows the key.
-        self._ip: str = tcp.socket.getpeername()[0]
+        self._ip: str = connected.getpeername()[0]
         self._server_key = login.server_key
         self.stream = stream
         self.greeting = login.greeting
@@ -75,8 +73,11 @@ class DatabaseSession:
         This resets the connection. After an orderly close, the kernel would still send what it has
         buffered, and the server would start the next statement of a pipeline.
         """
-        with suppress(OSError):  # it is closed already
+        if self._socket.fileno() < 0:
+            return
+        with suppress(OSError):  # some systems refuse options once the server has hung up
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        trio.lowlevel.notify_closing(self._socket)
         self._socket.close()
 
     async def cancel(self) -> bool:
@@ -88,8 +89,7 @@ class DatabaseSession:
         if self._server_key is None:
             return False
         with suppress(DatabaseFailure), _talking_to(self._address, CANCEL_TIMEOUT_S):
-            tcp = await trio.open_tcp_stream(self._ip, self._address.port)
-            with closing(tcp.socket):
+            with closing(FastSocketStream(await _dial(self._ip, self._address.port))) as tcp:
                 stream = await _start_tls(tcp, self._address, self._tls) if self._tls else tcp
                 await stream.send_all(self._server_key.request())
                 with suppress(trio.BrokenResourceError):
@@ -109,20 +109,21 @@ async def log_in(
     with ExitStack() as on_failure, _talking_to(address, LOGIN_TIMEOUT_S):
         tls = None
         if address.tls is not DatabaseTls.OFF:
-            tls = await trio.to_thread.run_sync(_tls_context, address, abandon_on_cancel=True)
-        tcp = await trio.open_tcp_stream(address.host, address.port)
-        on_failure.callback(tcp.socket.close)
-        _keep_alive(tcp)
+            tls = await trio.to_thread.run_sync(tls_context, address, abandon_on_cancel=True)
+        connected = await _dial(address.host, address.port)
+        tcp = FastSocketStream(connected)
+        on_failure.callback(tcp.close)
+        _keep_alive(connected)
         # A resolver could send "localhost" elsewhere, and could send any other name here.
-        is_local = address.is_loopback and is_loopback(tcp.socket.getpeername()[0])
+        is_local = address.is_loopback and is_loopback(connected.getpeername()[0])
         stream: trio.abc.Stream = tcp
         binding = b""
         if tls:
             stream = encrypted = await _start_tls(tcp, address, tls)
-            binding = certificate_hash(encrypted.getpeercert(binary_form=True) or b"")
+            binding = encrypted.binding()
         channel = ServerChannel(is_local or address.tls is DatabaseTls.VERIFY_FULL, binding)
         login = await start_session(stream, channel, address, password, startup)
-        session = DatabaseSession(address, tls, tcp, stream, login)
+        session = DatabaseSession(address, tls, connected, stream, login)
         on_failure.pop_all()
         return session
 
@@ -154,50 +155,21 @@ def _talking_to(address: DatabaseAddress, timeout_s: float) -> Iterator[None]:
         raise DatabaseUnreachable("could not connect to the database server", hint=hint) from None
 
 
-def _keep_alive(tcp: trio.SocketStream) -> None:
-    tcp.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+async def _dial(host: str, port: int) -> socket.socket:
+    tcp = await trio.open_tcp_stream(host, port)
+    return socket.socket(fileno=tcp.socket.detach())
+
+
+def _keep_alive(connected: socket.socket) -> None:
+    connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in _KEEPALIVE.items():
         if hasattr(socket, name):
-            tcp.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
-
-
-def _tls_context(address: DatabaseAddress) -> ssl.SSLContext:
-    """Return the TLS settings. A CA file is read each time, so that it can be replaced."""
-    if not address.ca_file:
-        return _system_context()
-    try:
-        context = _new_context(address.ca_file)
-    except OSError:
-        raise DatabaseLoginFailed(
-            "could not read the database's CA file",
-            hint=f"check that the node can read {address.ca_file}, and that it is in PEM format",
-        ) from None
-    context.check_hostname = address.tls is DatabaseTls.VERIFY_FULL
-    return context
-
-
-@functools.cache
-def _system_context() -> ssl.SSLContext:
-    paths = ssl.get_default_verify_paths()
-    if paths.cafile or paths.capath:
-        return _new_context(None)
-    import certifi  # a minimal container has no CAs
-
-    return _new_context(certifi.where())
-
-
-def _new_context(ca_file: str | None) -> ssl.SSLContext:
-    context = ssl.create_default_context(cafile=ca_file)
-    # Python 3.13 sets both flags. STRICT rejects private CAs that libpq accepts.
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    return context
+            connected.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 async def _start_tls(
-    tcp: trio.SocketStream, address: DatabaseAddress, context: ssl.SSLContext
-) -> trio.SSLStream[trio.SocketStream]:
+    tcp: FastSocketStream, address: DatabaseAddress, context: ssl.SSLContext
+) -> DatabaseTlsStream:
     await tcp.send_all(message(b"", TLS_REQUEST))
     answer = await receive_exactly(tcp, 1)
     if answer == b"N":
@@ -207,33 +179,18 @@ async def _start_tls(
         )
     if answer != b"S":
         raise protocol_violation("an invalid answer to the request for TLS")
-    # Messages have lengths, so a driver notices a truncated one without TLS's closing handshake.
-    stream = trio.SSLStream(tcp, context, server_hostname=address.host, https_compatible=True)
+    stream = DatabaseTlsStream(tcp, context, address.host)
     try:
-        await stream.do_handshake()
-    except trio.BrokenResourceError as broken:
-        if isinstance(broken.__cause__, ssl.SSLCertVerificationError):
-            reason = broken.__cause__.verify_message.rstrip(".")
-            raise DatabaseLoginFailed(
-                "could not verify the database server's certificate",
-                hint=f"{reason}: use the host name in the certificate, and for a private CA, "
-                "add sslrootcert=FILE to the URL",
-            ) from None
+        await stream.handshake()
+    except ssl.SSLCertVerificationError as failure:
+        raise DatabaseLoginFailed(
+            "could not verify the database server's certificate",
+            hint=f"{failure.verify_message.rstrip('.')}: use the host name in the certificate, "
+            "and for a private CA, add sslrootcert=FILE to the URL",
+        ) from None
+    except ssl.SSLError:
         raise DatabaseLoginFailed(
             "the TLS handshake with the database server failed",
             hint="check that the server supports TLS 1.2 or later; see its log",
         ) from None
     return stream
-
-
-def certificate_hash(der: bytes) -> bytes:
-    """Return the channel binding `tls-server-end-point` (RFC 5929), or nothing if it has none."""
-    try:
-        certificate = x509.load_der_x509_certificate(der)
-        algorithm = certificate.signature_hash_algorithm
-    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
-        return b""
-    if algorithm is None:  # Ed25519 signs without a separate hash
-        return b""
-    is_weak = isinstance(algorithm, hashes.MD5 | hashes.SHA1)
-    return certificate.fingerprint(hashes.SHA256() if is_weak else algorithm)

@@ -1,5 +1,6 @@
 """URLs as people paste them."""
 
+import string
 from contextlib import suppress
 
 import pytest
@@ -121,7 +122,7 @@ def test_any_url_gives_an_address_that_round_trips_or_our_error(pieces, start):
     assert address is None or DatabaseAddress.parse(str(address)) == address
 
 
-NAMES = st.text(min_size=1, max_size=20).filter(str.isprintable)
+NAMES = st.text(string.punctuation + " aZ0é茶", min_size=1, max_size=20)
 
 
 @given(st.sampled_from(["db", "::1", "localhost"]), NAMES, NAMES, NAMES, st.booleans())

@@ -8,16 +8,18 @@ from functools import partial
 
 import pytest
 import trio
+import trio.testing
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from sandbox.postgres import connection
 from sandbox.postgres.address import DatabaseAddress
-from sandbox.postgres.connection import certificate_hash, log_in
+from sandbox.postgres.connection import log_in
 from sandbox.postgres.errors import DatabaseLoginFailed, DatabaseUnreachable
 from sandbox.postgres.login import receive_exactly
 from sandbox.postgres.messages import message
+from sandbox.postgres.tls import certificate_hash
 from tests.postgres import write_certificates
 from tests.sandbox.postgres.scripted import (
     ACCEPTED,
@@ -136,6 +138,19 @@ async def test_cancel_that_is_not_possible_does_not_raise(monkeypatch, script):
         with closing(await log_in(address, PASSWORD)) as session:
             monkeypatch.setattr(trio, "open_tcp_stream", refuse)
             assert not await session.cancel()
+
+
+async def test_close_wakes_a_waiting_reader(monkeypatch):
+    async def close_soon():
+        await trio.testing.wait_all_tasks_blocked()
+        session.close()
+
+    async with listening(ScriptedServer(WELCOME), monkeypatch, host="localhost") as address:
+        session = await log_in(address, PASSWORD)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(close_soon)
+            with pytest.raises(trio.ClosedResourceError):
+                await session.stream.receive_some()
 
 
 async def test_silent_server_times_out(monkeypatch):
