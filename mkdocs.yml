@@ -77,6 +77,7 @@ nav:
           - Python agents: docs/howto/python-agents.md
           - Any Python library: docs/howto/libraries.md
           - Capabilities: docs/howto/capabilities.md
+          - PostgreSQL and S3: docs/howto/databases.md
           - Long-running tasks: docs/howto/waiting.md
           - Schedules: docs/howto/schedule.md
           - Other languages: docs/howto/other-languages.md
