@@ -15,6 +15,8 @@ ROOT = Path(__file__).parents[1]
 PATTERNS = (
     "sandbox/capabilities/**/*.py",
     "sandbox/rules/*.py",
+    *(f"sandbox/postgres/{name}.py" for name in ("address", "authentication", "login")),
+    *(f"sandbox/postgres/{name}.py" for name in ("messages", "roles", "scram", "startup")),
     *(f"sandbox/assistant/{name}/*.py" for name in ("calls", "rules")),
     *(f"sandbox/{name}.py" for name in ("audit", "gate", "pacing/rate")),
     *(f"identity/{name}.py" for name in ("cbor", "envelope", "grants", "permissions", "trust*")),
@@ -44,6 +46,8 @@ def tests() -> list[str]:
         *(f"tests/sandbox/pacing/test_{name}*.py" for name in ("bulk_share", "rate")),
         "tests/sandbox/capabilities/**/test_*.py",
         "tests/sandbox/rules/test_*.py",
+        *(f"tests/sandbox/postgres/test_{name}.py" for name in ("address", "authentication")),
+        *(f"tests/sandbox/postgres/test_{name}.py" for name in ("login", "startup")),
         "tests/sandbox/assistant/**/test_*.py",
         # Complete calls against an in-memory node.
         *(f"tests/sandbox/agents/test_{name}.py" for name in ("attempt", "chunked_reads")),
