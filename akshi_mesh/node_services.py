@@ -24,9 +24,10 @@ from akshi_mesh.features.approvals import service as approvals
 from akshi_mesh.features.audit import service as audit
 from akshi_mesh.features.consumers.wiring import add_consumers
 from akshi_mesh.features.grant import service as grant
-from akshi_mesh.features.journal import service as journal
+from akshi_mesh.features.journal import wiring as journal
 from akshi_mesh.features.journal.config import QuotaConfig
 from akshi_mesh.features.journal.keepers import KeeperPolicy
+from akshi_mesh.features.journal.service import JournalService
 from akshi_mesh.features.node.service import NodeService
 from akshi_mesh.features.peers.metered import follow_metered
 from akshi_mesh.features.secrets import service as secret
@@ -72,7 +73,7 @@ class NodeServices(NodeContext):
     """
 
     trust: trust.TrustService
-    journal: journal.JournalService
+    journal: JournalService
     task: task.TaskService
 
     def __init__(

@@ -20,20 +20,16 @@ embeddings from the same model are compared.
 import contextlib
 import math
 import re
-import struct
 import threading
 import time
-import unicodedata
-import zlib
-from collections import Counter
-from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from functools import lru_cache, partial
-from itertools import pairwise
+from functools import partial
 from pathlib import Path
-from typing import Any, Final, Protocol, Self, TypeVar
+from typing import Any, Final, Self
 
 from identity.errors import NewerFormat
+from sync.embeddings import Embedder, HashingEmbedder
 from sync.errors import DatabaseDamaged, MalformedQuery, StoreStopped
 from sync.journal.content import PATCH_MARK, content_of
 from sync.journal.entry import NONCE_BYTES, Entry, is_erasures
@@ -57,10 +53,6 @@ _SPARE: Final = 64  # extra results to fetch, because some may be hidden entries
 _SEQ_BITS: Final = 40  # a row ID packs a log's row number and a sequence number
 _SEQ_MAX: Final = (1 << _SEQ_BITS) - 1
 _WORD: Final = re.compile(r"\w+")
-RANK_OFFSET: Final = 60
-# Longer text is truncated before embedding; 2,000 characters cost 3 ms (measured).
-TEXT_CHARS_MAX: Final = 2_000
-DIMENSION: Final = 512
 _SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS logs (
         id INTEGER PRIMARY KEY, key BLOB NOT NULL, words INTEGER NOT NULL, vectors INTEGER NOT NULL
@@ -136,7 +128,7 @@ class _IndexDiscarded(StoreStopped):
 class SearchIndex:
     """The search index of one node. Every method blocks: call it in a thread."""
 
-    def __init__(self, path: str, embedder: "Embedder", *, embeds: bool = True) -> None:
+    def __init__(self, path: str, embedder: Embedder, *, embeds: bool = True) -> None:
         """Open the index at `path`. If `embeds` is false, no new entries are embedded."""
         self.skipped: Collection[str] = ()  # the journals whose entries are not indexed
         self.redaction = NO_REDACTION  # may be replaced at any time
@@ -154,7 +146,7 @@ class SearchIndex:
         self._erased: dict[int, list[int]] = {}  # what each journal had lost at the last `erase`
 
     @classmethod
-    def at(cls, cache: Path | None, embedder: "Embedder", *, embeds: bool = True) -> Self:
+    def at(cls, cache: Path | None, embedder: Embedder, *, embeds: bool = True) -> Self:
         """Return the index in the directory `cache`, or one in memory if that is None."""
         if cache is None:
             return cls(MEMORY, embedder, embeds=embeds)
@@ -708,126 +700,6 @@ def _best(
             hits.sort(key=lambda hit: (-hit.score, hit.seen.place))
             return hits[:limit]
         count *= 8  # most results were hidden entries, so fetch more
-
-
-ThingT = TypeVar("ThingT", bound=Hashable)
-
-
-def fused(rankings: Sequence[Sequence[ThingT]]) -> list[tuple[ThingT, float]]:
-    """Merge several rankings into one by reciprocal rank fusion.
-
-    In each ranking, the item at rank r (from 1) scores 1 / (60 + r), and the scores are added. Only
-    ranks count, so the original scores need not be comparable (Cormack, Clarke, Büttcher,
-    "Reciprocal Rank Fusion outperforms Condorcet and individual Rank Learning Methods", SIGIR 2009,
-    which found 60).
-
-    Returns:
-        Items with their scores, best first; equal scores in the order of first appearance.
-
-    >>> fused([["a", "b"], ["b"]])[0][0]
-    'b'
-    """
-    scores: dict[ThingT, float] = {}
-    for ranking in rankings:
-        for rank, item in enumerate(ranking, start=1):
-            scores[item] = scores.get(item, 0.0) + 1 / (RANK_OFFSET + rank)
-    return sorted(scores.items(), key=lambda scored: -scored[1])
-
-
-# --- embeddings -----------------------------------------------------------------------------------
-
-_PIECES = (3, 4, 5)
-_PAIR = 0.5
-_FULL_CHARS = 6  # words of this length have the full weight
-_FACTOR = 0x9E3779B1  # golden ratio: spreads consecutive values of crc32
-# Hashing a word's n-grams is the largest cost of an embedding, and most words in a text are common.
-_WORDS_CACHED = 8_192  # about 4 MB
-_CACHED_CHARS_MAX = 16
-# A slot is a dimension and a sign. Cached words share these tuples, which saves memory.
-_Slot = tuple[int, float]
-_SLOTS = [[(dimension, sign) for dimension in range(DIMENSION)] for sign in (-1.0, 1.0)]
-# Adding this to a small float rounds it as `round` does, and leaves the integer in the low bits.
-_ROUNDER = 1.5 * 2**52
-
-
-class Embedder(Protocol):
-    """A text embedding model. Embeddings from different models are not comparable."""
-
-    @property
-    def model(self) -> str:
-        """An identifier that changes whenever the model's embeddings would change."""
-
-    def embed(self, texts: Sequence[str]) -> list[bytes]:
-        """Return a fixed-length embedding for each string, encoded by `quantised`.
-
-        This may block.
-        """
-
-
-class HashingEmbedder:
-    """The built-in, language-independent embedder, based on feature hashing.
-
-    It hashes words and character n-grams into 512 dimensions, so inflections and misspellings still
-    match: "replicate" finds "replication". Matching synonyms needs a trained model (the
-    `embeddings` extra). The output is stable across machines and releases.
-
-        words        weight 1, or less for short words
-        word pairs   weight 0.5
-        n-grams      3, 4 and 5 characters of `^word$`, together weighing as much as the word
-
-    A feature's hash selects a dimension and a sign, and its weight is scaled by the logarithm of
-    its count. The random signs make collisions cancel out on average (Weinberger et al., "Feature
-    Hashing for Large Scale Multitask Learning", 2009).
-    """
-
-    model = f"hashing-1-{DIMENSION}"
-
-    def embed(self, texts: Sequence[str]) -> list[bytes]:
-        return [quantised(_vector(text[:TEXT_CHARS_MAX])) for text in texts]
-
-
-def quantised(vector: Sequence[float]) -> bytes:
-    """Quantize `vector` to signed bytes, preserving its direction. A zero vector stays zero.
-
-    This uses a quarter of the space, and changes angles by less than 0.003 in our measurements.
-    """
-    largest = max(map(abs, vector), default=0.0) or 1.0
-    rounded = [value / largest * 127.0 + _ROUNDER for value in vector]
-    return struct.pack(f"<{len(rounded)}d", *rounded)[::8]
-
-
-def _vector(text: str) -> list[float]:
-    """Sum the features of `text`. Stored embeddings depend on the order of the additions."""
-    vector = [0.0] * DIMENSION
-    words = _WORD.findall(unicodedata.normalize("NFKC", text).casefold())
-    for word, count in Counter(words).items():
-        features_of = _cached_word_features if len(word) <= _CACHED_CHARS_MAX else _word_features
-        (dimension, sign), weight, pieces, piece_weight = features_of(word, count)
-        vector[dimension] += sign * weight
-        for dimension, sign in pieces:
-            vector[dimension] += sign * piece_weight
-    pairs = Counter([f"b{first} {second}" for first, second in pairwise(words)])
-    for (dimension, sign), count in zip(_slots(pairs), pairs.values(), strict=True):
-        vector[dimension] += sign * (_PAIR if count == 1 else _PAIR * (1 + math.log(count)))
-    return vector
-
-
-def _word_features(word: str, count: int) -> tuple[_Slot, float, tuple[_Slot, ...], float]:
-    """Return the slot and weight of a word that occurs `count` times, and of its n-grams."""
-    weight = (1 + math.log(count)) * min(1.0, len(word) / _FULL_CHARS)
-    marked = f"^{word}$"
-    pieces = ["p" + marked[at : at + n] for n in _PIECES for at in range(len(marked) - n + 1)]
-    slots = _slots([f"w{word}", *pieces])
-    # Scale the n-grams so that their combined L2 norm equals the word's weight.
-    return slots[0], weight, tuple(slots[1:]), weight / math.sqrt(len(pieces))
-
-
-_cached_word_features = lru_cache(_WORDS_CACHED)(_word_features)
-
-
-def _slots(features: Iterable[str]) -> list[_Slot]:
-    hashes = [crc * _FACTOR for crc in map(zlib.crc32, map(str.encode, features))]
-    return [_SLOTS[mixed >> 31 & 1][mixed >> 8 & DIMENSION - 1] for mixed in hashes]
 
 
 def drop_deleted_words(database: Database, table: str) -> None:

@@ -197,7 +197,9 @@ def client_blocks() -> Iterator[str]:
     modules = sorted(path.stem for path in ROOT.glob("akshi_mesh/client/*.py"))
     names = [f"client/{name}" for name in (*modules, "batch/api")]
     names += ["api/connection", "api/errors", "errors", "api/operation", "process/home"]
-    names += [f"features/{name}/operations" for name in ("task", "journal", "records")]
+    names += [f"features/{name}/operations" for name in ("task", "records")]
+    journal = sorted(path.stem for path in ROOT.glob("akshi_mesh/features/journal/api/*.py"))
+    names += [f"features/journal/api/{name}" for name in journal]
     paths = [f"akshi_mesh/{name}.py" for name in names]
     paths += RECORD_MODULES
     paths.append("sandbox/sdk/python/akshi_schema/files.py")

@@ -9,9 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sync.clock import Moment
+from sync.embeddings import HashingEmbedder
 from sync.errors import DatabaseDamaged, MalformedQuery, StoreStopped
 from sync.journal.entry import Entry
-from sync.search import HashingEmbedder, Part, SearchHit, SearchIndex
+from sync.search import Part, SearchHit, SearchIndex
 from tests.sync.journal_mesh import START_MS, Mesh, Node
 
 TEXTS = ["the cat sat", "a dog and a cat and a cat", "nothing of the kind", "Straße nach Süden"]

@@ -10,17 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sync.clock import Moment
+from sync.embeddings import DIMENSION, TEXT_CHARS_MAX, Embedder, HashingEmbedder, quantised
 from sync.errors import StoreUnreadable
-from sync.search import (
-    DIMENSION,
-    TEXT_CHARS_MAX,
-    Embedder,
-    HashingEmbedder,
-    Part,
-    SearchIndex,
-    fused,
-    quantised,
-)
+from sync.rank_fusion import fused
+from sync.search import Part, SearchIndex
 from tests.sync.journal_mesh import START_MS, Mesh, Node
 
 LATER = START_MS + 100_000

@@ -1,7 +1,8 @@
 """Write, read and share signed entries.
 
 Each author has its own log within a journal, and `sync/journal` replicates the logs between the
-nodes that share it. Start with `service.py` and `sharing.py`.
+nodes that share it. Start with `service.py` and `sharing.py`. `wiring.py` constructs the parts, and
+`api/` declares the operations that `operations.py` exports.
 
 `writes.py` writes entries, `idempotency.py` drops repeats, and `delivery.py` awaits their arrival.
 

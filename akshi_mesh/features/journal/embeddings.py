@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from akshi_mesh.context.providers.agents import ENCODER_FILES, TOKENIZER_FILE
 from akshi_mesh.errors import UsageError
-from sync.search import Embedder, HashingEmbedder, quantised
+from sync.embeddings import Embedder, HashingEmbedder, quantised
 
 TOKENS_MAX: Final = 256  # the length on which MiniLM was trained
 BATCH: Final = 16

@@ -2,7 +2,7 @@
 
     keyword   BM25                                `SearchIndex.find_words`
     vector    cosine similarity of embeddings     `SearchIndex.find_near`
-    hybrid    rank fusion of both                 sync.search
+    hybrid    rank fusion of both                 sync.rank_fusion
 
 A background thread indexes new entries. A search first spends a short time indexing its own
 journal, then returns the results along with the number of entries that are still unindexed.
@@ -25,7 +25,8 @@ from sandbox.pacing.signal import Signal
 from sync.errors import DatabaseDamaged, MalformedQuery, NotIndexed, StoreError, StoreStopped
 from sync.journal.redaction import NO_REDACTION, Redaction
 from sync.journal.view import ViewedEntry, ViewedPage
-from sync.search import WHOLE, Part, Ranking, SearchHit, SearchIndex, fused
+from sync.rank_fusion import fused
+from sync.search import WHOLE, Part, Ranking, SearchHit, SearchIndex
 from sync.storage.database import Database
 from sync.tag_index import TagIndex
 

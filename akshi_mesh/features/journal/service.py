@@ -12,12 +12,9 @@ from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.api.notices import with_notices
 from akshi_mesh.api.operation import OWNER, Caller
 from akshi_mesh.api.shapes import JournalInfo, JournalShare, PeerGap
-from akshi_mesh.config.model import Config, JournalConfig, Scope
+from akshi_mesh.config.model import JournalConfig, Scope
 from akshi_mesh.context.providers.agents import Encoder
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee
-from akshi_mesh.features.journal.config import EmbeddingsConfig, QuotaConfig
-from akshi_mesh.features.journal.embeddings import OnnxEmbedder, embedder_of
-from akshi_mesh.features.journal.limits import old_peer_warnings, quota_warnings
 from akshi_mesh.features.journal.notes import (
     SHOWN_MAX,
     read_only_notice,
@@ -35,87 +32,45 @@ from akshi_mesh.features.journal.operations import (
 from akshi_mesh.features.journal.read_only import ReadOnlyJournals
 from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.features.journal.record_use import (
-    RECORD_USE,
-    has_limit,
     has_used_records,
     holds_records,
-    in_effect,
 )
-from akshi_mesh.features.journal.redaction import CurrentRedaction
 from akshi_mesh.features.journal.search import AnswerT, JournalSearch, SearchResult
-from akshi_mesh.features.journal.settings import write_settings
 from akshi_mesh.features.journal.shares import shares_by_journal
 from akshi_mesh.features.journal.sharing import JournalSharing
-from akshi_mesh.features.journal.unshared import UNSHARED_JOURNALS, UnsharedJournals
-from akshi_mesh.features.journal.unshown import RefusedAuthors, running_notices, stopped_notices
-from akshi_mesh.features.node import operations as node_operations
-from akshi_mesh.process.config_change import config_file
-from akshi_mesh.process.machine_clock import now, settled_ms
+from akshi_mesh.features.journal.tables import TABLES
+from akshi_mesh.features.journal.unshared import UnsharedJournals
+from akshi_mesh.features.journal.unshown import RefusedAuthors, stopped_notices
+from akshi_mesh.process.machine_clock import now
 from identity.files import load_trust
 from identity.keys import Did
 from identity.trust import TrustStore
 from sandbox.capabilities.journal import FindEntries
 from sync.clock import Moment
+from sync.embeddings import HashingEmbedder
 from sync.journal.entry import check_name
 from sync.journal.quota import QUOTA_MB_DEFAULT
 from sync.journal.redaction import NO_REDACTION, Redaction
-from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
-from sync.search import WHOLE, HashingEmbedder, Part, SearchIndex
+from sync.search import WHOLE, Part, SearchIndex
 from sync.storage.database import MEMORY, Database
 from sync.support import Feature
 from sync.tag_index import TagIndex
 
 if TYPE_CHECKING:
-    from akshi_mesh.context.node_context import NodeContext
     from akshi_mesh.context.stopped_node import StoppedNode
     from akshi_mesh.features.journal.decisions import DifferenceDecisions
     from akshi_mesh.features.journal.delivery import JournalDelivery
     from akshi_mesh.features.journal.erasing import JournalEraser
     from akshi_mesh.features.journal.following import JournalFollowers
     from akshi_mesh.features.journal.gaps import JournalGaps
-    from akshi_mesh.features.journal.keepers import KeeperPolicy, Keepers
+    from akshi_mesh.features.journal.keepers import Keepers
     from akshi_mesh.features.journal.retention import JournalTrimmer
     from akshi_mesh.features.journal.reviews import ErasureReviews
     from akshi_mesh.features.journal.writes import JournalWrites, NewEntry, Written
     from sync.engine import SyncEngine
 
 SAME_MS: Final = 60_000  # search cache lifetime; future-dated entries may become visible
-
-_HANDED_OVER: Final = """CREATE TABLE IF NOT EXISTS journal_handed_over (
-    journal TEXT PRIMARY KEY,
-    entries INTEGER NOT NULL    -- of this node and its agents that a keeper has (`keepers.py`)
-) STRICT, WITHOUT ROWID"""
-_REMOVALS: Final = """CREATE TABLE IF NOT EXISTS journal_removals (
-    journal TEXT PRIMARY KEY,
-    lost INTEGER NOT NULL,      -- entries that `keep` deleted before any peer had confirmed them
-    lost_ms INTEGER NOT NULL,   -- when that last happened
-    is_dropped INTEGER NOT NULL -- by `journal remove`, and not refetched since
-) STRICT, WITHOUT ROWID"""
-_LATE: Final = """CREATE TABLE IF NOT EXISTS journal_late (
-    journal TEXT PRIMARY KEY,
-    entries INTEGER NOT NULL,   -- that `keep` deleted, and that were too old when they arrived
-    at_ms INTEGER NOT NULL      -- when that last happened
-) STRICT, WITHOUT ROWID"""
-# The state of each incomplete log when the owner acknowledged its gaps.
-_KNOWN_GAPS: Final = """CREATE TABLE IF NOT EXISTS journal_known_gaps (
-    key BLOB PRIMARY KEY, size INTEGER NOT NULL, removed INTEGER NOT NULL
-) STRICT, WITHOUT ROWID"""
-# An erasure deletes the entry's ID. Its digest lets the owner repeat `journal erase ID`.
-_ERASED_IDS: Final = """CREATE TABLE IF NOT EXISTS erased_ids (
-    journal TEXT NOT NULL, digest BLOB NOT NULL, place TEXT NOT NULL,
-    PRIMARY KEY (journal, digest, place)
-) STRICT, WITHOUT ROWID"""
-TABLES: Final = (
-    *JOURNALS_SCHEMA,
-    RECORD_USE,
-    _HANDED_OVER,
-    _REMOVALS,
-    _LATE,
-    _KNOWN_GAPS,
-    _ERASED_IDS,
-    UNSHARED_JOURNALS,
-)
 
 
 class EntryFiles(Protocol):
@@ -581,176 +536,6 @@ class JournalService:
         """
         trust = self.trust
         return str(me) if not trust or any(map(trust.has_entry, peers)) else as_grantee(trust, me)
-
-
-def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
-    from akshi_mesh.features.journal.decisions import DifferenceDecisions
-    from akshi_mesh.features.journal.purging import JournalPurger
-    from akshi_mesh.features.journal.retention import JournalTrimmer  # loads the engines
-
-    def use(config: Config) -> None:
-        service.journals = config.journals
-        search.configure(config.journals)
-
-    embedder = embedder_of(node.config.section(EmbeddingsConfig).model_path)
-    cache = node.home.cache_path
-    search = JournalSearch(node.database, SearchIndex.at(cache, embedder), TagIndex(cache))
-    search.redaction = CurrentRedaction(node.strong_secrets, node.key.seed)
-    purger = JournalPurger(node.database, node.erasure, search, node.hooks.on_journal_removed)
-    node.erasure.steps.append(purger.purge_indexes)
-    node.mesh.journals.erasures.on_erased.fill(lambda journal, _: purger.note_erasure(journal))
-    trimmer = JournalTrimmer(
-        node.mesh,
-        JournalView(node.database),
-        journals=lambda: in_effect(node.database, service.journals),
-        settled_ms=settled_ms,
-        is_shared=lambda journal: service.is_shared(journal),  # defined below
-        on_expiry=purger.note_expiry,
-        on_drop=node.hooks.on_journal_removed,
-    )
-    node.mesh.journals.sharing.is_trimmed.fill(
-        lambda journal: has_limit(node.database, service.journals, journal)
-    )
-    gaps = _build_gaps(node, trimmer)
-    keepers = _build_keepers(node, policy)
-    service: JournalService = JournalService(
-        node.database,
-        search,
-        node.config.journals,
-        network=node.network,
-        clock=now,
-        name_of=partial(_author_name, node),
-        trusted=lambda: node.trust.store,
-        keepers=keepers,
-        mesh=node.mesh,
-        trust=node.trust,
-        trimmer=trimmer,
-        gaps=gaps,
-        encoder=embedder if isinstance(embedder, OnnxEmbedder) else None,
-        quota_mb=node.config.section(QuotaConfig).journal_mb,
-        started_s=now().mono_s,
-        owner_redaction=CurrentRedaction(node.all_secrets, node.key.seed, with_parts=True),
-    )
-    service.decisions = DifferenceDecisions(
-        node.mesh, node.trust, node.audit, gaps, files=lambda: node.files
-    )
-    _build_eraser(node, service, keepers)
-    service.build_delivery = partial(_build_delivery, node, policy)
-    _build_followers(node, service)
-    _build_sharing(node, service, keepers)
-    node.warnings.append(lambda: quota_warnings(node.database, service.quota_mb, node.name_of))
-    node.runs += search.run, trimmer.run, purger.run
-    node.follow(use)
-    return service
-
-
-def _author_name(node: "NodeContext", public_key: bytes) -> str:
-    """Return the display name of the node or local agent that has `public_key`."""
-    for name, key in node.agent_keys.items():
-        if key.public_key == public_key:
-            return f"self/{name}"
-    return "self" if public_key == node.me else node.trust.store.name_of(public_key)
-
-
-def _build_gaps(node: "NodeContext", trimmer: "JournalTrimmer") -> "JournalGaps":
-    from akshi_mesh.features.journal.gaps import JournalGaps
-
-    gaps = JournalGaps(
-        node.database, node.mesh.journals, trimmer, trust=node.trust, journals=trimmer.journals
-    )
-    node.warnings += gaps.status_lines, partial(old_peer_warnings, node)
-    return gaps
-
-
-def _build_eraser(node: "NodeContext", service: JournalService, keepers: "Keepers") -> None:
-    from akshi_mesh.features.journal.erasing import JournalEraser
-
-    path = node.home.database_path
-    service.eraser = JournalEraser(node.mesh, node.trust, path, service.ask, keepers)
-    node.warnings.append(service.eraser.warnings)
-
-
-def _build_delivery(node: "NodeContext", policy: "KeeperPolicy") -> "JournalDelivery":
-    from akshi_mesh.features.journal.delivery import JournalDelivery
-
-    return JournalDelivery(node.mesh, node.trust, node.links, policy.tags, node.files)
-
-
-def _build_followers(node: "NodeContext", service: JournalService) -> None:
-    from akshi_mesh.features.journal.following import JournalFollowers  # loads the transport
-
-    service.read_notices = partial(running_notices, node.mesh.journals, name_of=node.name_of)
-    service.followers = JournalFollowers(
-        service.reader,
-        service.fetch_from_keepers,
-        node.router.wait_changed,
-        node.flusher.wait,
-        service.read_notices,
-    )
-    node.mesh.journals.store.arrivals.on_arrival.fill(node.router.changed)
-    node.mesh.journals.tallies.on_change.fill(node.router.changed)
-
-
-def _build_sharing(node: "NodeContext", service: JournalService, keepers: "Keepers") -> None:
-    from akshi_mesh.features.journal.device_shares import DeviceShares  # loads the engines
-
-    reload = partial(node.call, node_operations.reload)
-    service.sharing = JournalSharing(
-        database=node.database,
-        mesh=node.mesh,
-        trust=node.trust,
-        keepers=keepers,
-        scopes=service.scopes,
-        shares=service.shares,
-        has_agent=lambda name: any(
-            name in (spec.name, *spec.journals_writable) for spec in node.agents.values()
-        ),
-        write_settings=partial(write_settings, config_file(node.config, node.home), reload),
-    )
-    service.read_only = ReadOnlyJournals(node.mesh, node.trust, lambda: service.journals)
-    node.warnings.append(service.read_only.warnings)
-    shares = DeviceShares(node.trust, node.mesh.journals, service.sharing.may_join)
-    node.mesh.journals.device_journals.fill(shares.announced_to)
-    node.mesh.journals.on_device_offer.fill(shares.changed.notify)
-    node.trust.listen(lambda _before, _after: shares.changed.notify())
-    node.runs.append(shares.run)
-    _build_unshared(node, service, keepers.policy)
-
-
-def _build_unshared(node: "NodeContext", service: JournalService, policy: "KeeperPolicy") -> None:
-    engine = node.mesh.journals
-
-    def shared() -> set[str]:
-        configured = (name for name, scope in service.scopes().items() if scope == "mesh")
-        return {*configured, *service.shares(), *policy.journals()}
-
-    unshared = service.unshared = UnsharedJournals(
-        node.database,
-        shared=shared,
-        offered=lambda: {name for _, names in engine.peers.announced().values() for name in names},
-        is_declared=lambda name: name in service.scopes() or service.sharing.has_agent(name),
-    )
-    node.warnings.append(unshared.status_lines)
-    node.trust.listen(lambda _before, _after: unshared.forget_decided())
-    node.follow(lambda _config: unshared.forget_decided(), after_agents=True)
-
-
-def _build_keepers(node: "NodeContext", policy: "KeeperPolicy") -> "Keepers":
-    from akshi_mesh.features.journal.keepers import Keepers
-
-    keepers = Keepers(
-        policy,
-        mesh=node.mesh,
-        links=node.links,
-        database=node.database,
-        trust=node.trust,
-        members_with=lambda tag: node.fleet.members_with(tag),
-    )
-    node.trust.listen(lambda _before, _after: keepers.trust_changed())
-    node.router.growth_observers.append(keepers.grew)
-    node.warnings.append(keepers.warnings)
-    node.runs.append(keepers.run)
-    return keepers
 
 
 def build_offline(node: "StoppedNode") -> JournalService:

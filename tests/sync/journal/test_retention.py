@@ -5,13 +5,14 @@ from dataclasses import replace
 
 import pytest
 
+from sync.embeddings import HashingEmbedder
 from sync.journal import messages
 from sync.journal.check import check_journals, repair_journals, salvage_journals
 from sync.journal.messages import Misbehaved, PeerSupports, Received
 from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
 from sync.keep import Keep
-from sync.search import HashingEmbedder, SearchIndex
+from sync.search import SearchIndex
 from sync.storage import migrations
 from sync.storage.database import Database
 from tests.sync.journal_mesh import NETWORK, Mesh, Node

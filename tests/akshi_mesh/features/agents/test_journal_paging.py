@@ -16,10 +16,11 @@ from identity.keys import Did, SigningKey
 from sandbox.agents.attempt import CALLS_PER_TASK_MAX
 from sandbox.hostcall import TEXT_BYTES_MAX
 from sandbox.ports import EndedTask
+from sync.embeddings import HashingEmbedder
 from sync.journal.entry import Cursor
 from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
-from sync.search import HashingEmbedder, SearchIndex
+from sync.search import SearchIndex
 from sync.storage.database import Database
 from sync.tasks.device_context import DeviceContext
 from sync.tasks.rows import ReceivedTask, SentTask

@@ -12,7 +12,7 @@ from akshi_mesh.config.toml_text import ConfigError
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.journal.config import EmbeddingsConfig
 from akshi_mesh.features.journal.embeddings import OnnxEmbedder, embedder_of
-from sync.search import HashingEmbedder
+from sync.embeddings import HashingEmbedder
 from tests.akshi_mesh.config.reading import FakeFiles
 
 

@@ -7,8 +7,9 @@ import trio
 
 from akshi_mesh.features.journal.purging import JournalPurger
 from akshi_mesh.storage.erasure import Erasure
+from sync.embeddings import HashingEmbedder
 from sync.journal.entry import EntryPlace
-from sync.search import HashingEmbedder, SearchIndex
+from sync.search import SearchIndex
 from sync.storage.database import Database
 from sync.tasks.running import RunningTasks
 from tests.akshi_mesh.features.journal.world import journal_with

@@ -7,7 +7,8 @@ import pytest
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.search import JournalSearch
 from sync import search
-from sync.search import HashingEmbedder, SearchIndex
+from sync.embeddings import HashingEmbedder
+from sync.search import SearchIndex
 from sync.tag_index import TagIndex
 from tests.akshi_mesh.features.journal.redacting import OTHER_SECRET, PASSWORD, SECRET, set_secrets
 from tests.akshi_mesh.features.journal.world import APP, journal_service

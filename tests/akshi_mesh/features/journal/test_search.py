@@ -4,8 +4,9 @@ import pytest
 
 from akshi_mesh.features.journal.search import JournalSearch
 from sandbox.capabilities.journal import FindEntries
+from sync.embeddings import HashingEmbedder
 from sync.errors import MalformedQuery
-from sync.search import HashingEmbedder, SearchIndex
+from sync.search import SearchIndex
 from tests.sync.journal_mesh import START_MS, Mesh
 
 LATER = START_MS + 100_000

@@ -14,7 +14,8 @@ from akshi_mesh.features.journal.service import JournalService
 from akshi_mesh.features.journal.unshown import running_notices, stopped_notices
 from identity.keys import Did
 from identity.trust import Right
-from sync.search import HashingEmbedder, SearchIndex
+from sync.embeddings import HashingEmbedder
+from sync.search import SearchIndex
 from tests.akshi_mesh.features.journal.logged import logged_notices
 from tests.akshi_mesh.features.journal.trio_of_nodes import Trio
 from tests.akshi_mesh.features.records.desk import Desk

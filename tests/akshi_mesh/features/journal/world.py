@@ -4,7 +4,8 @@ from akshi_mesh.api.operation import Caller
 from akshi_mesh.config.model import JournalConfig
 from akshi_mesh.features.journal.search import JournalSearch
 from akshi_mesh.features.journal.service import JournalService
-from sync.search import HashingEmbedder, SearchIndex
+from sync.embeddings import HashingEmbedder
+from sync.search import SearchIndex
 from tests.sync.engine_node import ALICE, NETWORK, NOW, Node
 
 APP = Caller("app", frozenset(), agents=frozenset(), writable_journals=frozenset({"notes"}))

@@ -1,0 +1,180 @@
+"""Operations that list journals, share them, and remove them from this node."""
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Annotated, Literal
+
+from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.api.operation import Operations
+from akshi_mesh.api.options import Option
+from akshi_mesh.api.shapes import Done, JournalInfo
+from akshi_mesh.features.journal.api.entries import PATIENT_S
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.journal.service import JournalService
+
+
+@dataclass(frozen=True, slots=True)
+class SharedJournal:
+    """The result of sharing a journal with a peer, or with the fleet members that have a tag.
+
+    Attributes:
+        peer: the peer's name or DID, or ``@TAG``.
+        entries: the number of entries that the peer may now read.
+        state: `shared` if the peer also shares the journal; `offered` if it must accept first;
+            `away` if it is offline and will see the offer later; `kept` if `peer` is a tag.
+        keepers: the names of the nodes that currently have that tag; `self` is this node.
+        read_only: whether this node refuses the peer's entries.
+        devices: the names of the present own devices, if `peer` is ``own devices``.
+        all_writers: whether this call let the peer relay the entries of any writer.
+    """
+
+    journal: str
+    peer: str
+    entries: int
+    state: Literal["shared", "offered", "away", "kept"]
+    keepers: tuple[str, ...] = ()
+    read_only: bool = False
+    devices: tuple[str, ...] = ()
+    all_writers: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class DroppedJournal:
+    """The result of dropping a journal. The peers in `shared_with` will still send new entries.
+
+    `backlogs` counts the discarded entries that each consumer had not handled.
+    """
+
+    journal: str
+    entries: int
+    shared_with: tuple[str, ...]
+    backlogs: dict[str, int] = field(default_factory=dict, hash=False)
+
+
+With = Annotated[
+    str | None, Option("--with", metavar="PEER", help="Name or DID of a trusted node, or @TAG.")
+]
+Devices = Annotated[bool, "All your own devices, including those that you add later."]
+
+
+operations = Operations("journal")
+
+
+@operations.reads(offline=True)
+async def list_(journals: "JournalService") -> list[JournalInfo]:
+    """List this node's journals and those that peers offer.
+
+    Example: akshi-node journal list
+    """
+    return journals.listed()
+
+
+@operations.changes()
+async def share(
+    journals: "JournalService",
+    journal: str,
+    peer: With = None,
+    *,
+    devices: Devices = False,
+    read_only: Annotated[bool, "Let the node read the journal, but refuse its entries."] = False,
+) -> SharedJournal:
+    """Share a journal with a trusted node, or with all your devices.
+
+    A node accepts it with one command. With `--devices`, your devices need none.
+
+    With `--with @TAG`, the members of a fleet with that tag keep the journal for this node.
+
+    Example: akshi-node journal share notes --with bob
+    """
+    _check_one_target(peer, devices=devices)
+    if read_only and (peer is None or peer.startswith("@")):
+        raise BadRequest("--read-only applies to a single node: use it with --with NAME")
+    if peer is None:
+        return journals.sharing.share_with_devices(journal)
+    if peer.startswith("@"):
+        return await journals.sharing.share_with_keepers(journal, peer[1:])
+    return journals.sharing.share(journal, peer, read_only=read_only)
+
+
+@operations.reads()
+async def read_only_note(journals: "JournalService", journal: str) -> str:
+    """Return a note if no peer accepts this node's writes to a journal, yet they succeed here."""
+    return journals.read_only_note(journal)
+
+
+def _check_one_target(peer: str | None, *, devices: bool) -> None:
+    if devices == (peer is not None):
+        raise BadRequest("expected either --with PEER or --devices")
+
+
+@operations.changes()
+async def accept(
+    journals: "JournalService",
+    journal: str,
+    *,
+    peer: Annotated[
+        str | None, Option("--from", metavar="PEER", help="The node that offers it, if several do.")
+    ] = None,
+    index: Annotated[
+        bool,
+        Option("--index/--no-index", help="Without an index, the journal cannot be searched here."),
+    ] = True,
+    all_writers: Annotated[
+        bool, Option("--all-writers", help="Store the entries that it sends, whoever wrote them.")
+    ] = False,
+    files: Annotated[
+        Literal["all", "on-demand"] | None,
+        Option(help="Fetch all of its files, or only those that are opened."),
+    ] = None,
+) -> SharedJournal:
+    """Accept a journal that a peer offers, and share it in return.
+
+    Repeat the command with --all-writers to add that to a journal that is already shared.
+
+    Example: akshi-node journal accept diary --from bob
+    """
+    return await journals.sharing.accept(
+        journal, peer, index=index, all_writers=all_writers, files=files
+    )
+
+
+@operations.changes(urgent=True)
+async def unshare(
+    journals: "JournalService", journal: str, peer: With = None, *, devices: Devices = False
+) -> Done:
+    """Stop sharing a journal with a node. Both keep the entries that they have.
+
+    Example: akshi-node journal unshare notes --with bob
+    """
+    _check_one_target(peer, devices=devices)
+    if peer is None:
+        return {"note": journals.sharing.unshare_with_devices(journal)}
+    if peer.startswith("@"):
+        return {"note": journals.sharing.unshare_with_keepers(journal, peer[1:])}
+    return {"note": journals.sharing.unshare(journal, peer)}
+
+
+@operations.changes(timeout_s=PATIENT_S, urgent=True, erases=True)
+async def drop(journals: "JournalService", journal: str) -> DroppedJournal:
+    """Remove a journal's entries from this node only."""
+    return await journals.drop(journal)
+
+
+@operations.reads()
+async def backlogs(journals: "JournalService", journal: str) -> dict[str, int]:
+    """Count the entries that each consumer of a journal has yet to handle, if any."""
+    return journals.backlogs(journal)
+
+
+@operations.changes()
+async def acknowledge(
+    journals: "JournalService", journal: str, *, other_writers: bool = False, undo: bool = False
+) -> Done:
+    """Stop warning about a journal's missing entries, and those that differ from a peer's.
+
+    `other_writers` instead stops comparing the authors that this node has never accepted, including
+    future ones. `undo` withdraws both.
+    """
+    if other_writers and undo:
+        raise BadRequest("--undo also ends --other-writers, so pass only one of them")
+    return {"note": journals.acknowledge(journal, other_writers=other_writers, undo=undo)}
