@@ -11,7 +11,7 @@ def read_postgres(agent: Section, name: str) -> tuple[PostgresGrant, ...]:
     """Return the databases of the agent `name`, and report each invalid table."""
     grants = []
     for table in agent.tables("postgres", limit=DATABASES_MAX):
-        table.gone("password", "store the password with `akshi-node agents allow`")
+        table.gone("password", "`agents allow` stores the password in the vault")
         default = secret_name(name, table.get("name", str, ""))
         given = {"secret": table.get("secret", str, default)}
         if grant := table.read(PostgresGrant, keys={"address": ("url",)}, given=given):

@@ -307,6 +307,11 @@ ELSEWHERE = {  # other tests run these as printed
     "fsck --compact": "tests/akshi_mesh/features/node/test_compact.py",
     "approvals prompt X": "tests/akshi_mesh/features/approvals/test_long_prompts.py",
     "approvals show X --file PATH": "tests/stories/test_dashboard.py",
+    "agents allow AGENT postgres:NAME --url URL": "tests/promises/test_database_commands.py",
+    "agents allow X postgres:NAME --url postgresql://ROLE@HOST/DATABASE --url-env X": (
+        "docs/howto/databases.md"
+    ),
+    "agents allow X s3://BUCKET/PREFIX/ --url URL --region REGION": "docs/howto/databases.md",
     "agents inspect X": "tests/akshi_mesh/features/agents/test_tier_2_packages.py",
     "agents inspect X --file PATH": "tests/akshi_mesh/features/agents/test_code_review.py",
     "mcp add X -- X": "tests/akshi_mesh/features/mcp/test_adding.py",
