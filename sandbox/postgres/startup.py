@@ -130,7 +130,7 @@ def parse_opening(body: bytes) -> DriverStartup | CancelKey:
     from_options: dict[str, bytes] = {}
     direct: dict[str, bytes] = {}
     extensions = []
-    for name, value in zip(words[:-2:2], words[1:-2:2], strict=True):
+    for name, value in list(zip(words[::2], words[1::2], strict=True))[:-1]:
         if name.startswith(_EXTENSION_PREFIX):
             extensions.append(name)
         elif name == b"options":

@@ -320,4 +320,24 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "it only bypasses a cache",
     ),
+    ("sandbox/postgres/authentication.py", "PasswordExchange.__init__", "constant changed"): (
+        1,
+        "the server's first request sets `was_asked`",
+    ),
+    ("sandbox/postgres/authentication.py", "_md5", "constant changed"): (
+        1,
+        "only a system in FIPS mode reads `usedforsecurity`",
+    ),
+    ("sandbox/postgres/login.py", "start_session", "constant changed"): (
+        1,
+        "a longer nonce is as good",
+    ),
+    ("sandbox/postgres/scram.py", "ScramExchange.answer", "constant changed"): (
+        1,
+        "both hashes have the same length",
+    ),
+    ("sandbox/postgres/startup.py", "parse_opening", "constant changed"): (
+        1,
+        "the number of words has just been checked",
+    ),
 }

@@ -44,6 +44,11 @@ def test_url_is_parsed(url, fields):
     assert DatabaseAddress.parse(str(address)) == address
 
 
+def test_stored_form_states_the_port_and_the_tls_mode():
+    address = DatabaseAddress.parse("postgres://ann@db/shop")
+    assert str(address) == "postgresql://ann@db:5432/shop?sslmode=verify-full"
+
+
 def test_ca_file_overrides_the_url_and_turns_tls_on():
     address = DatabaseAddress.parse("postgresql://a@localhost/s?sslrootcert=/old", ca_file="/new")
     assert (address.tls, address.ca_file, address.is_loopback) == (FULL, "/new", True)
@@ -89,6 +94,7 @@ def test_password_is_refused_without_being_quoted(url):
         ("postgresql://a@db:65536/s", "port"),
         ("postgresql://a@db/s?host=other", "the parameter host"),
         ("postgresql://a@db/s?hunter2", "an unknown parameter"),
+        ("postgresql://a@db/s?x:hunter2=1", "an unknown parameter"),
         ("postgresql://a@db/s?sslmode=require&sslmode=disable", "repeats"),
         ("postgresql://a@db/s?sslmode=on", "sslmode"),
         ("postgresql://a@db/s?channel_binding=on", "channel_binding"),

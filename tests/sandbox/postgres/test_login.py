@@ -1,6 +1,7 @@
 """The conversation with a server, including one that misbehaves."""
 
 import dataclasses
+import threading
 from contextlib import suppress
 
 import pytest
@@ -9,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sandbox.postgres.address import DatabaseTls
-from sandbox.postgres.authentication import ServerChannel
+from sandbox.postgres.authentication import PasswordExchange, ServerChannel
 from sandbox.postgres.errors import (
     DatabaseFailure,
     DatabaseLoginFailed,
@@ -78,6 +79,22 @@ async def test_each_login_has_a_new_nonce():
         with pytest.raises(trio.BrokenResourceError):
             await start(server)
     assert len({server.sent.partition(b",r=")[2] for server in servers}) == 2
+
+
+async def test_slow_key_derivation_does_not_delay_cancellation(monkeypatch):
+    released = threading.Event()
+    finished = []
+
+    def respond(_self, _body):
+        trio.from_thread.run_sync(scope.cancel, trio_token=token)
+        finished.append(released.wait(30))
+
+    monkeypatch.setattr(PasswordExchange, "respond", respond)
+    token = trio.lowlevel.current_trio_token()
+    with trio.CancelScope() as scope:
+        await start(ASKS_PLAIN)
+    assert finished == []
+    released.set()
 
 
 async def test_server_without_a_cancel_key_is_accepted():
