@@ -25,7 +25,7 @@ def confine_reader() -> None:
     """Preload all parsers, then confine this process. Raises `OSError`."""
     import chardet
 
-    for name in ("excel", "mail", "markdown", "open_document", "pdf", "photo"):
+    for name in ("cell_values", "excel", "mail", "markdown", "open_document", "pdf", "photo"):
         import_module(f"sandbox.reader.{name}")
     for package in (encodings, chardet, import_module("email")):
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):

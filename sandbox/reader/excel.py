@@ -66,7 +66,7 @@ def xlsx_blocks(archive: Archive, *, is_typed: bool = False) -> Iterator[Block]:
     root = archive.tree(main)
     parts = archive.related(main)
     is_1904 = attribute(root.find("{*}workbookPr"), "date1904") in ("1", "true")
-    book = _Workbook(archive, is_1904=is_1904, is_typed=is_typed)
+    book = Workbook(archive, is_1904=is_1904, is_typed=is_typed)
     named = dict(parts.values())
     for kind, title, learn in (
         ("sharedStrings", "texts", book.learn_texts),
@@ -81,7 +81,7 @@ def xlsx_blocks(archive: Archive, *, is_typed: bool = False) -> Iterator[Block]:
         yield from sheet_table(name, book.rows(name, part, more), more)
 
 
-class _Workbook:
+class Workbook:
     """Reads sheets, using the workbook's shared strings and styles."""
 
     def __init__(self, archive: Archive, *, is_1904: bool, is_typed: bool) -> None:
@@ -158,14 +158,14 @@ class _Workbook:
         merges = Merges()
         for element in self._archive.elements(part, "row", "mergeCell"):
             if merged := _RANGE.fullmatch(element.get("ref", "")):
-                merges.add(_column(merged[1]), int(merged[2]), int(merged[3]))
+                merges.add(column_index(merged[1]), int(merged[2]), int(merged[3]))
         return merges
 
     def _cells(self, row: Element) -> dict[int, str]:
         cells = {}
         column = -1
         for cell in row.iterchildren("{*}c"):
-            column = max(column + 1, _column(cell.get("r", "").rstrip("0123456789")))
+            column = max(column + 1, column_index(cell.get("r", "").rstrip("0123456789")))
             if len(cell) and (text := self._value(cell)):
                 cells[column] = (
                     f"~~{text}~~" if self._struck and cell.get("s") in self._struck else text
@@ -208,7 +208,7 @@ class _Workbook:
             return ""
         if kind == "d":
             return value.replace("T", " ").removesuffix(" 00:00:00")
-        return str(value != "0") if kind == "b" else _unescaped(value)
+        return str(value != "0") if kind == "b" else unescaped(value)
 
     def _number(self, value: str, kind: str) -> str:
         """Format a numeric cell, as a date or duration if its style says so and the value fits."""
@@ -249,7 +249,7 @@ class _Workbook:
 
 
 @lru_cache(maxsize=1 << 15)
-def _column(letters: str) -> int:
+def column_index(letters: str) -> int:
     """Convert column letters to a zero-based index, or -1 if invalid."""
     number = 0
     for letter in letters.upper() if re.fullmatch("[A-Za-z]{1,3}", letters) else "":
@@ -270,23 +270,23 @@ def _kind_of(code: str) -> str:
 def _rich_text(parent: Element) -> str:
     """Return the text of a cell or comment, without phonetic annotations."""
     if len(parent) == 1 and name_of(only := parent[0]) == "t":
-        return _unescaped(only.text or "")
+        return unescaped(only.text or "")
     runs = [
         (marks_in(run.find("{*}rPr")), run.findtext("{*}t", ""))
         if name_of(run) == "r"
         else (PLAIN, run.text or "")
         for run in parent.iterchildren("{*}t", "{*}r")
     ]
-    return _unescaped(written(runs))
+    return unescaped(written(runs))
 
 
-def _unescaped(text: str) -> str:
+def unescaped(text: str) -> str:
     return _ESCAPE.sub(lambda code: chr(int(code[1], 16)), text) if "_x" in text else text
 
 
 def _margin(element: Element) -> str:
     """Return a header's or footer's text, without font, alignment and page number codes."""
-    code = _unescaped(element.text or "")
+    code = unescaped(element.text or "")
     signs = {"&&": "&", "&L": " ", "&C": " ", "&R": " "}
     text = one_line(_MARGIN_CODE.sub(lambda found: signs.get(found[0], ""), code))
     return "" if counts_pages(text) else text

@@ -44,6 +44,7 @@ class ReadRequest(NamedTuple):
         as_image: Return a smaller copy of a photo instead of text.
         page_url: The address of a web page, to get its content first and its links.
         table_form: "rows" to return only the rows of tables, or "cells" to add their types.
+            An import of records uses "sheets" and "sheet INDEX".
     """
 
     name: str

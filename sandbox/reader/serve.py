@@ -138,6 +138,10 @@ class Reading:
 
             self._kind = "image"
             findings = guarded(scaled_photo(file))
+        elif request.table_form.startswith("sheet"):
+            from sandbox.reader.cell_values import values_in
+
+            findings = guarded(values_in(file, self._kind, request.table_form))
         elif request.table_form:
             is_typed = request.table_form == "cells"
             findings = kinds.rows_in(file, self._kind, request.name, is_typed=is_typed)

@@ -4,6 +4,7 @@ import csv
 import io
 import json
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain, islice
@@ -64,17 +65,24 @@ class InputFile:
     keep_quotes: bool = False
     rerun_flags: str = " --restart"  # the flags needed to read the file differently
     line: int = 0  # the line on which the current input starts
+    delimiter: str = ""  # of CSV, once it has been detected
     _has_noted_quotes: bool = False
     _skipped: int = 0
 
     def __iter__(self) -> Iterator[bytes]:
         parse = self._rows if self.format == "csv" else self._values
-        try:
+        with self._reporting():
             parts = map(encode_part, parse(self._lines()))
             first = next(parts, None)
             if first is None:  # usually a failed export, which must not replace a batch
                 raise self._error(1, "the file has no inputs", _HINTS[self.format])
             yield from chain([first], parts)
+
+    @contextmanager
+    def _reporting(self) -> Iterator[None]:
+        """Give an error its line, and report the blank lines at the end."""
+        try:
+            yield
         except MalformedInput as failure:
             raise self._error(self.line, failure.why, _HINTS[self.format]) from None
         except csv.Error as failure:
@@ -164,15 +172,38 @@ class InputFile:
         self.note(f"{self.name}, line {self.line}: {effect}; {_KEEP_QUOTES}{self.rerun_flags}")
 
     def _rows(self, lines: Iterator[str]) -> Iterator[dict[str, Any]]:
+        names: list[str] = []
+        for cells in self._cell_rows(lines):
+            if names:
+                yield {"data": _row(names, cells), "metadata": {"akshi": {"csv": self.delimiter}}}
+            else:
+                names = _column_names(cells)
+                self.note(f"{self.name} has the columns {', '.join(names)[:200]}")
+                if unmatched := _unmatched(names, self.input_schema() or {}):
+                    self.note(unmatched)
+
+    def cell_rows(self, lines_above: Callable[[list[str]], int]) -> Iterator[list[str]]:
+        """Yield the cells of a CSV file's header and of each row that is not blank, unchecked.
+
+        `lines_above` gets the first lines, and returns how many of them precede the header.
+        """
+        with self._reporting():
+            lines = self._lines()
+            start = list(islice(lines, SAMPLE_LINES))
+            skipped = lines_above(start)
+            yield from self._cell_rows(islice(chain(start, lines), skipped, None), skipped)
+
+    def _cell_rows(self, lines: Iterator[str], skipped: int = 0) -> Iterator[list[str]]:
         csv.field_size_limit(BLOB_BYTES_MAX)
         start = list(islice(lines, SAMPLE_LINES))
         first = next((line for line in start if line.strip()), "")
         has_hint = first[:4].lower() == "sep=" and first[4:5] in set(",;\t|")  # from Excel
-        delimiter = first[4] if has_hint else _delimiter(first, start)
+        delimiter = first[4] if has_hint else delimiter_of(first, start)
         if has_hint:
             start.remove(first)
         elif self.name.lower().endswith(".tsv") and ("\t" in first or self.keep_quotes):
             delimiter = "\t"  # even if every line has as many commas
+        self.delimiter = delimiter
         is_spaced = f"{delimiter} " in first
         reader = csv.reader(
             chain(start, lines),
@@ -182,20 +213,16 @@ class InputFile:
             strict=True,
         )
         names: list[str] = []
-        self.line = first_line = 2 if has_hint else 1
+        self.line = first_line = skipped + (2 if has_hint else 1)
         for cells in reader:
             # Many programs write TSV or a single column without quoting, so a quote may be text.
             if delimiter == "\t" or len(cells) == 1:
                 self._note_spanning_cell(names, cells)
-            if not any(map(str.strip, cells)):
-                self._skipped += 1
-            elif names:
-                yield {"data": _row(names, cells), "metadata": {"akshi": {"csv": delimiter}}}
+            if any(map(str.strip, cells)):
+                names = names or [cell.strip() for cell in cells]
+                yield cells
             else:
-                names = _column_names(cells)
-                self.note(f"{self.name} has the columns {', '.join(names)[:200]}")
-                if unmatched := _unmatched(names, self.input_schema() or {}):
-                    self.note(unmatched)
+                self._skipped += 1
             self.line = first_line + reader.line_num
 
 
@@ -247,7 +274,7 @@ def _unmatched(columns: list[str], schema: Mapping[str, Any]) -> str:
     )
 
 
-def _delimiter(header: str, lines: list[str]) -> str:
+def delimiter_of(header: str, lines: list[str]) -> str:
     """Detect the delimiter, without mistaking punctuation in a single column for one."""
     if in_header := "".join(sign for sign in ",;\t|" if sign in header):
         return csv_delimiter("".join(lines), in_header)

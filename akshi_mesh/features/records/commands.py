@@ -1,12 +1,10 @@
-"""The commands for records. `find` and `erase` have their own modules."""
+"""The commands for records. The larger ones have their own modules."""
 
 import secrets
 import shlex
-import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from pathlib import Path
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final
 
 from akshi_mesh.api.errors import NotFound, RecordConflict
 from akshi_mesh.cli import output
@@ -17,7 +15,6 @@ from akshi_mesh.cli.session import Session, command
 from akshi_mesh.cli.shortened import note_shortened, same_command
 from akshi_mesh.cli.transfers import Destination, save_file, write_with_files
 from akshi_mesh.client import NoNode
-from akshi_mesh.client.errors import PartlyWritten
 from akshi_mesh.client.record_pages import PagedList
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.journal.operations import FileSource
@@ -27,11 +24,11 @@ from akshi_mesh.features.records.display import field_cells, patch_row, record_r
 from akshi_mesh.features.records.erase_command import erase
 from akshi_mesh.features.records.export_command import export
 from akshi_mesh.features.records.find_command import find
+from akshi_mesh.features.records.importing.command import update_many
 from akshi_mesh.features.records.inputs import (
     parse_fields,
     parse_files,
     parse_operations,
-    read_updates,
 )
 from akshi_mesh.features.records.operations import RecordInfo, WriteInfo
 
@@ -55,10 +52,6 @@ Excluded = Annotated[
     list[str] | None, Option("--exclude", metavar="NAME=TEXT", help="Take from a set. Repeatable.")
 ]
 Replace = Annotated[bool, Option(help="Clear every other field, and undo a delete.")]
-Types = Annotated[
-    list[str] | None,
-    Option("--type", metavar="COLUMN=TYPE", help="integer, number, boolean, array or object."),
-]
 _OVERWRITING: Final = (
     "to overwrite it, add --force, or the --version that `get` prints; "
     "to change a counter or a set, use --add, --include or --exclude"
@@ -269,50 +262,6 @@ def _add_once(
     return write
 
 
-def update_many(
-    session: Session,
-    journal: Journal,
-    file: Annotated[Path, Argument("FILE", help="A .csv or .jsonl file, or - for standard input.")],
-    *,
-    id_field: Annotated[
-        str, Option("--id", metavar="NAME", help="The column with the IDs.")
-    ] = "id",
-    types: Types = None,
-    file_format: Annotated[
-        Literal["jsonl", "csv"] | None, Option("--format", help="Default: by its extension.")
-    ] = None,
-    encoding: Annotated[str | None, Option(metavar="NAME", help="Such as cp1252.")] = None,
-    keep_quotes: Annotated[bool, Option(help="Treat double quotes in cells as text.")] = False,
-    force: Force = False,
-    idempotency_key: Key = None,
-) -> None:
-    """Create or update one record for each row of a file.
-
-    Cells are text unless --type names their column, and an empty cell clears its field. The whole
-    file is checked first, and then written in order, up to 500 records per transaction. Importing
-    again overwrites newer edits.
-
-    Example: akshi-node records update-many orders orders.csv --type hours=number
-    """
-    updates = read_updates(file, file_format, encoding, id_field, types, keep_quotes=keep_quotes)
-    records = session.node().records(journal)
-    with (
-        warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as notes,
-        NotePrinter().printing_logged(),
-        output.progress("writing"),
-        _hinting(erased="remove its row from the file", conflict="remove its row, or add --force"),
-    ):
-        writes = records.update_many(
-            updates, force=force, idempotency_key=idempotency_key, atomic=False
-        )
-    written = sum(1 for write in writes if write.places and not write.is_repeat)
-    unchanged = len(writes) - written
-    text = f"{journal}: {output.plural(written, 'record')} written, {unchanged} unchanged"
-    session.answer({"journal": journal, "written": written, "unchanged": unchanged}, text=text)
-    for note in notes:
-        output.note(str(note.message))
-
-
 def delete(
     session: Session,
     journal: Journal,
@@ -336,9 +285,8 @@ def _hinting(**hints: str) -> Iterator[None]:
     """Replace the hint of a refusal, by its reason."""
     try:
         yield
-    except (RecordConflict, PartlyWritten) as error:
-        refusal = error.__cause__ if isinstance(error, PartlyWritten) else error
-        error.hint = hints.get(getattr(refusal, "reason", ""), error.hint)
+    except RecordConflict as error:
+        error.hint = hints.get(error.reason, error.hint)
         raise
 
 

@@ -203,6 +203,35 @@ class RecordChangeInfo(TypedDict):
     position: str
 
 
+class JournalSurvey(TypedDict):
+    """What an import compares its file with. Only a null `after` marks the last page.
+
+    Attributes:
+        fields: on the first page, the types of each field in the 2,000 records that changed last.
+        unclean_ids: the IDs that `--clean-ids` would change, and whether the result is an ID too.
+    """
+
+    fields: dict[str, list[str]]
+    unclean_ids: list[tuple[str, bool]]
+    after: str | None
+
+
+class ImportObstacle(TypedDict):
+    """A record that a plain update cannot simply overwrite.
+
+    Attributes:
+        state: `deleted`, `erased`, `conflict` if a delete is in conflict, or empty.
+        totals: the value of each field that has operations.
+        contested: the winning value of each other field in conflict.
+    """
+
+    id: str
+    state: str
+    version: str
+    totals: dict[str, Any]
+    contested: dict[str, Any]
+
+
 @dataclass(frozen=True, slots=True)
 class ChangeBatch:
     """The next changes, the position after them, and any new notes."""
@@ -350,6 +379,24 @@ async def history(
     page = await records.reader.history(journal, record_id, after or "0")
     page["patches"] = records.journals.redaction_for(caller).data(page["patches"])
     return page
+
+
+@operations.reads(timeout_s=PATIENT_S)
+async def survey(records: "RecordService", journal: str, *, after: str = "") -> JournalSurvey:
+    """Return a journal's fields and its irregular IDs, for an import."""
+    from akshi_mesh.features.records.survey import survey_page
+
+    return await survey_page(records, journal, after)
+
+
+@operations.reads(timeout_s=PATIENT_S)
+async def obstacles(
+    records: "RecordService", journal: str, record_ids: Sequence[str]
+) -> list[ImportObstacle]:
+    """Return which of up to 1,000 records are deleted, or have conflicts, counters or sets."""
+    from akshi_mesh.features.records.survey import find_obstacles
+
+    return await find_obstacles(records, journal, record_ids)
 
 
 @operations.streams(for_clients=True)

@@ -280,7 +280,14 @@ def test_listed_json_can_be_loaded_again(plain, command):
 
 @pytest.mark.parametrize(
     "bad",
-    [[], {"a": 1}, {"id": 0}, {"id": ""}, {"id": "x", "_a": 1}, {"id": "x", "a": "x" * 16_000}],
+    [
+        [],
+        {"a": 1},
+        {"id": 0},
+        {"id": ""},
+        {"id": "x", "_deleted": 1},
+        {"id": "x", "a": "x" * 16_000},
+    ],
 )
 def test_bad_last_line_writes_nothing(plain, command, bad):
     rows = [*({"id": number, "a": 1} for number in range(UPDATES_MAX)), bad]

@@ -1,0 +1,105 @@
+"""Turn JSON objects, and the lines of `records list --json`, into IDs and fields."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.records.importing.columns import FieldNames, find_name
+from akshi_mesh.features.records.importing.findings import Findings, quoted
+from akshi_mesh.features.records.importing.options import ImportOptions
+from akshi_mesh.features.records.importing.sources import JsonSource
+
+_LISTED_KEYS: Final = frozenset({"journal", "version", "conflicts"})
+
+
+class ObjectReader:
+    """The counterpart of `TableReader` for JSON, in which each object has its own keys."""
+
+    def __init__(
+        self,
+        source: JsonSource,
+        journal: str,
+        stored: Mapping[str, Sequence[str]],
+        options: ImportOptions,
+        findings: Findings,
+    ) -> None:
+        self._source = source
+        self._own_journal = journal if stored else None  # an empty one has no files to keep
+        self._options = options
+        self._findings = findings
+        self._fields = FieldNames(stored, options, findings)
+        self._unused = {
+            *(("--rename", name) for name in options.renames),
+            *(("--skip-column", name) for name in options.skipped_columns),
+            *(("--stock-take", name) for name in options.stock_takes),
+        }
+
+    def observed_rows(self) -> Iterator[tuple[int, Any, object]]:
+        """Yield the line, the ID and the fields of each object."""
+        for line, item in self._source.items:
+            if isinstance(item, dict):
+                record_id, fields = self._split(line, item)
+                yield line, record_id, [record_id, self._named(line, fields)]
+            else:
+                self._findings.add_problem(line, "expected a JSON object")
+        self._findings.check()
+        for option, name in sorted(self._unused):
+            raise UsageError(f"{option} names {quoted(name)}, which no object of the file has")
+
+    def _split(self, line: int, item: dict[str, Any]) -> tuple[object, dict[str, Any]]:
+        options = self._options
+        renamed = [old for old, new in options.renames.items() if new == options.id_column]
+        self._unused -= {("--rename", old) for old in renamed}
+        keys = list(item)
+        index = find_name(next(iter(renamed), options.id_column), keys)
+        record_id = None if index is None else item.pop(keys[index])
+        if item.keys() >= _LISTED_KEYS and isinstance(item.get("value"), dict):
+            return record_id, self._listed_fields(line, item)
+        item.pop("", None)  # pandas and R write their row numbers in a column without a name
+        return record_id, item
+
+    def _listed_fields(self, line: int, listed: dict[str, Any]) -> dict[str, Any]:
+        fields: dict[str, Any] = listed["value"]
+        files = listed.get("files")
+        for name in sorted(fields.keys() & files) if isinstance(files, dict) else ():
+            if self._options.skip_files:
+                del fields[name]
+                self._findings.add_note(line, "file", f"the file in {quoted(name)} was left out")
+            elif listed["journal"] != self._own_journal:  # there, the description keeps the file
+                text = f"the file in {quoted(name)} was left out, and its description is stored as "
+                self._findings.add_note(line, "file", f"{text}data; --skip-files omits that too")
+        return fields
+
+    def _named(self, line: int, given: dict[str, Any]) -> dict[str, Any]:
+        keys = list(given)
+        renames = {
+            self._key("--rename", old, keys): new for old, new in self._options.renames.items()
+        }
+        skipped = {self._key("--skip-column", name, keys) for name in self._options.skipped_columns}
+        fields: dict[str, Any] = {}
+        for key, value in given.items():
+            if key in skipped:
+                continue
+            name = renames.get(key) or self._fields.field_for(key, given, line)
+            if name in fields:
+                why = f"several keys would fill the field {quoted(name)}"
+                self._findings.add_problem(line, why, "add --rename or --skip-column")
+            elif name is not None:
+                fields[name] = value
+        for name in self._options.stock_takes:
+            self._key("--stock-take", name, list(fields))
+        return fields
+
+    def _key(self, option: str, wanted: str, keys: list[str]) -> str | None:
+        index = find_name(wanted, keys)
+        if index is None:
+            return None
+        self._unused.discard((option, wanted))
+        return keys[index]
+
+    def read(self, _line: int, data: Any) -> tuple[object, dict[str, Any]] | None:
+        record_id, fields = data
+        return record_id, fields
+
+    def type_notes(self) -> Iterator[str]:
+        return iter(())

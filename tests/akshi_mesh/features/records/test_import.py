@@ -1,0 +1,285 @@
+"""`records update-many` with files as people bring them, against a real node."""
+
+import json
+from uuid import uuid4
+
+import pytest
+
+from akshi_mesh.client import Add, File, Include
+from akshi_mesh.features.records.operations import UPDATES_MAX
+from tests.promises import world
+from tests.sandbox.reader.excel_files import xlsx
+
+pytestmark = pytest.mark.slow("processes")
+
+
+@pytest.fixture(scope="module")
+def node():
+    with world.directory() as directory:
+        node = world.node(directory, "office")
+        with world.running(node):
+            yield node
+
+
+@pytest.fixture
+def records(node):
+    return node.process.client.records(f"j{uuid4().hex[:12]}")
+
+
+@pytest.fixture
+def load(node, records, tmp_path):
+    def load(content, *options, name="rows.csv", code=0):
+        file = tmp_path / name
+        file.write_bytes(content.encode() if isinstance(content, str) else content)
+        before = values(records)
+        done = node.type("records", "update-many", records.journal, str(file), *options)
+        assert done.code == code, done.err
+        assert code == 0 or values(records) == before
+        return done
+
+    return load
+
+
+def values(records):
+    return {record.id: record.value for record in records.list()}
+
+
+def column(records, name):
+    return [fields.get(name) for fields in values(records).values()]
+
+
+def sheet_rows(*rows, first=1):
+    """Return the XML of rows. A cell is text, a number, or the XML after "<c "."""
+
+    def cell(value):
+        if not isinstance(value, str):
+            return f"<c><v>{value}</v></c>"
+        if value.endswith("</c>"):
+            return f"<c {value}"
+        return f'<c t="inlineStr"><is><t>{value}</t></is></c>'
+
+    return "".join(
+        f'<row r="{number}">{"".join(map(cell, row))}</row>'
+        for number, row in enumerate(rows, first)
+    )
+
+
+@pytest.mark.parametrize("twin", ["Zoë ", " Zoë", "Zoë\xa0", "Zoe\u0308", "\u200bZoë"])
+def test_ids_that_look_equal_are_one_id_with_the_option(load, records, twin):
+    rows = f"id,n\nZoë,1\n{twin},2\n"
+    assert "second time" in load(rows, "--clean-ids", code=2).err
+    assert "--clean-ids" in load(rows).err
+    assert set(values(records)) == {"Zoë", twin}
+
+
+@pytest.mark.parametrize(("stored", "given"), [("A1", "A1 "), ("A1 ", "A1"), ("17.0", " 17")])
+def test_clean_id_matches_the_record_in_the_journal(load, records, stored, given):
+    records.update(stored, {"n": "old"})
+    load(f"id,n\n{given},new\n", "--tidy")
+    assert values(records) == {stored: {"n": "new"}}
+    assert "--clean-ids" in load(f"id,n\n{given},new\n").err
+
+
+def test_id_prefers_its_exact_record(load, records):
+    records.update_many({"A1": {"n": "0"}, "A1 ": {"n": "0"}})
+    load("id,n\nA1,1\n", "--tidy")
+    load("id,n\nA1 ,2\n", "--tidy")
+    assert values(records) == {"A1": {"n": "1"}, "A1 ": {"n": "2"}}
+
+
+def test_id_loses_the_fraction_that_pandas_adds(load, records):
+    load("id,n\n17.0,a\n", "--clean-ids")
+    load('{"id": 18.0}', name="rows.jsonl")
+    load("id,n\n1.0,a\n1.1,b\n", "--clean-ids")
+    assert set(values(records)) == {"17", "18", "1.0", "1.1"}
+
+
+def test_columns_take_the_names_and_types_of_the_journals_fields(load, records):
+    fields = {"name": "old", "hours": 1.5, "unit_count": 1, "due": "2027-01-01", "paid": False}
+    records.update("1", fields)
+    rows = "id,Name,hours,Unit Count,due,paid\n1,new,2.0,3.0,13/03/2027,yes\n"
+    load(rows, "--match-fields")
+    fields = {"due": "2027-03-13", "hours": 2.0, "name": "new", "paid": True, "unit_count": 3}
+    assert json.dumps(values(records)) == json.dumps({"1": fields})
+    said = load(rows).err
+    assert all(word in said for word in ("--match-fields", "'Name'", "'hours'"))
+    assert values(records)["1"].items() >= {"Name": "new", "hours": "2.0"}.items()
+
+
+def test_total_row_is_named_and_skipped_with_the_option(load, records):
+    rows = "id,name,n\nTotal Care,a,5\nTotal,,5\n"
+    assert "line 3" in load(rows, "--skip-totals").err
+    assert list(values(records)) == ["Total Care"]
+    assert "line 3" in (said := load(rows).err)
+    assert "--skip-totals" in said
+    assert "Total" in values(records)
+    assert "--skip-totals" in load("id,name,n\n1,a,5\n,Sum:,5\n", code=2).err
+
+
+def test_mixed_decimal_marks_are_named_as_ambiguous(load, records):
+    rows = 'id,n\n1,1.500\n2,"12,5"\n'
+    assert "ambiguous" in load(rows, "--type=n=number", "--tidy", code=2).err
+    assert "--decimal-mark" in load(rows, "--type=n=number").err
+    assert column(records, "n") == [1.5, 12.5]
+    load(rows, "--type=n=number", "--decimal-mark=comma")
+    assert column(records, "n") == [1500, 12.5]
+
+
+def test_lost_leading_zero_gets_a_note(load, records):
+    assert "'01234'" in load("id,zip\n1,01234\n", "--type=zip=integer").err
+    assert column(records, "zip") == [1234]
+
+
+def test_dates_are_stored_as_iso_text(load, records):
+    rows = "id,due\n1,04/03/2027\n2,4.3.2027\n3,46450\n"
+    assert "--date-order" in load(rows, "--type=due=date", code=2).err
+    load(rows, "--type=due=date", "--date-order=dmy")
+    assert column(records, "due") == ["2027-03-04"] * 3
+    load(rows + "4,12/31/2027\n", "--type=due=datetime")
+    assert column(records, "due")[0] == "2027-04-03T00:00:00"
+    assert "--type due=date" in load("id,due\n1,04/03/2027\n").err
+
+
+def test_listed_file_is_left_out_with_the_option(node, load, records):
+    source = node.process.client.records(f"{records.journal}-source")
+    source.update("1", {"n": 1, "photo": File(b"roof")})
+    listed = node.must("records", "list", source.journal, "--json").out
+    assert "left out" in load(listed, "--skip-files", name="rows.jsonl").err
+    assert values(records) == {"1": {"n": 1}}
+    assert "--skip-files" in load(listed, name="rows.jsonl").err
+    assert "photo" in values(records)["1"]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        '[{"id": 1, "n": [2]},\n {"id": "b"}]',
+        '\ufeff{"@odata.context": "x",\n"value": [{"id": 1, "n": [2]}, {"id": "b"}]}',
+        '{"id": 1, "n": [2]}\n{"id": "b"}\n',
+    ],
+)
+def test_json_file_is_imported(load, records, text):
+    load(text, name="rows.json")
+    assert values(records) == {"1": {"n": [2]}, "b": {}}
+
+
+def test_workbook_is_imported_with_the_types_of_its_cells(load, records):
+    rows = sheet_rows(
+        ["Stock in March"],
+        ["ID", "name", "qty", "kg", "zip", "due", "paid"],
+        [17, " a\nb", 3, 1.125, "01234", 's="1"><v>46450</v></c>', 't="b"><v>1</v></c>'],
+        [18, 's="4" t="s"><v>2</v></c>', 4, 2, 12345, 's="1"><v>46450.5</v></c>'],
+        ["All", "", "><f>SUM(C3:C4)</f><v>7</v></c>"],
+    )
+    assert "row 5" in load(xlsx(rows), "--tidy", name="stock.xlsx").err
+    first = {"name": " a\nb", "qty": 3, "kg": 1.125, "zip": "01234", "paid": True}
+    second = {"name": "106", "qty": 4, "kg": 2, "zip": "12345", "paid": None}
+    assert values(records) == {
+        "17": first | {"due": "2027-03-04T00:00:00"},
+        "18": second | {"due": "2027-03-04T12:00:00"},
+    }
+    assert "0 records written" in load(xlsx(rows), "--tidy", name="stock.xlsx").out
+
+
+def test_one_of_several_sheets_must_be_chosen(load, records):
+    other = f"<worksheet><sheetData>{sheet_rows(['id'], ['b'])}</sheetData></worksheet>"
+    book = xlsx(sheet_rows(["id"], ["a"]), other, "<worksheet/>")
+    said = load(book, name="a.xlsx", code=2).err
+    assert all(word in said for word in ("--sheet", "'Rents'", "'S1'"))
+    load(book, "--sheet=s1", name="a.xlsx")
+    assert list(values(records)) == ["b"]
+
+
+def test_workbook_cell_without_a_value_is_refused(load):
+    rows = sheet_rows(["id", "n"], [1, 't="e"><v>#REF!</v></c>'], [2, "><f>A1</f></c>"])
+    said = load(xlsx(rows), name="a.xlsx", code=2).err
+    assert all(word in said for word in ("#REF!", "formula"))
+    load(xlsx(rows)[:300], name="a.xlsx", code=2)
+
+
+def test_system_columns_are_skipped_unless_they_are_used(load, records):
+    rows = "_uuid,__createdAt,_rev,name\nu1,today,3,Ada\n"
+    assert "'_rev'" in load(rows, "--id=_uuid", "--rename=__createdAt=created").err
+    load('{"_id": "u2", "_rev": "1-a", "name": "Bob"}', name="rows.jsonl")
+    assert values(records) == {"u1": {"created": "today", "name": "Ada"}, "u2": {"name": "Bob"}}
+
+
+@pytest.mark.parametrize("header", ["x" * 65, '"two\nlines"', "", "b"])
+def test_unusable_header_can_be_renamed_or_skipped(load, records, header):
+    rows = f"id,b,{header},c\n1,2,3,4\n"
+    said = load(rows, code=2).err
+    assert all(word in said for word in ("--rename 3=", "--skip-column 3"))
+    load(rows, "--skip-column=3")
+    assert values(records) == {"1": {"b": "2", "c": "4"}}
+    load(rows, "--rename=3=a")
+    assert column(records, "a") == ["3"]
+
+
+def test_options_match_a_column_in_any_case(load, records):
+    load("id,PAID,Old Name\n1,yes,2\n", "--type=paid=boolean", "--rename=old_name=n")
+    assert values(records) == {"1": {"PAID": True, "n": "2"}}
+
+
+def test_formatted_numbers_are_read(load, records):
+    rows = 'id,n\n1,"1,200"\n2,1 200\n3,$19.5\n4,n/a\n'
+    assert "--empty" in load(rows, "--type=n=number", code=2).err
+    load(rows, "--type=n=number", "--empty=n/a")
+    assert column(records, "n") == [1200, 1200, 19.5, None]
+
+
+@pytest.mark.parametrize("title", ["Stock, March\n\n", "Stock;;\nBy:;Ada;\n;;\n"])
+def test_rows_above_the_header_are_named(load, records, title):
+    rows = f"{title}sku;name;n\n1;a;2\n"
+    assert "'sku', 'name', 'n'" in load(rows, code=2).err
+    assert "above the header" in load(rows, "--id=sku").err
+    assert values(records) == {"1": {"name": "a", "n": "2"}}
+
+
+def test_header_line_can_be_named(load, records):
+    rows = "ID,4711\nid,name,n\n1,a,2\n"
+    assert "--header-line" in load(rows, code=2).err
+    load(rows, "--header-line=2")
+    assert values(records) == {"1": {"name": "a", "n": "2"}}
+
+
+def test_one_run_lists_twenty_bad_cells_and_counts_the_rest(load):
+    rows = "id,a,b\n" + "".join(f"{n},bad{n},bad\n" for n in range(20))
+    said = load(rows, "--type=a=number", "--type=b=date", code=2).err
+    assert (said.count("'bad"), "20 more" in said) == (20, True)
+
+
+def test_deleted_id_is_found_before_the_first_write_and_can_be_skipped(load, records):
+    records.update("gone", {"n": "0"})
+    records.delete("gone")
+    rows = "id,n\n" + "".join(f"{n},1\n" for n in [*range(UPDATES_MAX), "gone"])
+    assert "--skip-deleted" in load(rows, code=2).err
+    assert "'gone'" in load(rows, "--skip-deleted").err
+    assert len(values(records)) == UPDATES_MAX
+    assert "0 records written" in load(rows, "--skip-deleted").out
+
+
+@pytest.mark.parametrize("force", [[], ["--force"]])
+def test_counters_and_sets_are_written_only_as_a_stock_take(load, records, force):
+    records.update("1", {"qty": Add(3), "tags": Include("a")})
+    rows = 'id,qty,tags,name\n1,8,"[""b""]",x\n'
+    assert "--stock-take" in load(rows, *force).err
+    assert values(records) == {"1": {"qty": 3, "tags": ["a"], "name": "x"}}
+    load(rows, "--stock-take=qty", *force)
+    assert values(records) == {"1": {"qty": 8, "tags": ["a"], "name": "x"}}
+    assert "0 records written" in load(rows, "--stock-take=qty").out
+    load(rows.replace("8", "9"), *force)
+    assert column(records, "qty") == [8]
+    load(rows, "--stock-take=qyt", code=2)
+
+
+def test_unescape_removes_one_apostrophe(load, records):
+    rows = "id,'=a,b\n'-1,'=1+1,''tis\n"
+    load(rows, "--unescape")
+    assert values(records) == {"-1": {"=a": "=1+1", "b": "'tis"}}
+    assert "--unescape" in load(rows).err
+
+
+def test_import_with_a_key_is_repeated_after_a_delete(load, records):
+    load("id,n\n1,a\n", "--idempotency-key=k")
+    records.delete("1")
+    assert "0 records written" in load("id,n\n1,a\n", "--idempotency-key=k").out
