@@ -222,7 +222,7 @@ class ImportObstacle(TypedDict):
     Attributes:
         state: `deleted`, `erased`, `conflict` if a delete is in conflict, or empty.
         totals: the value of each field that has operations.
-        contested: the winning value of each other field in conflict.
+        contested: the winning value of each other field in conflict, or of all if a delete is.
     """
 
     id: str

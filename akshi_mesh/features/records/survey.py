@@ -113,9 +113,8 @@ def _describe(index: RecordIndex, obstacle: ImportObstacle) -> None:
         obstacle["state"] = "deleted"
     elif DELETED in conflicts:
         obstacle["state"] = "conflict"
-    for name in record.fields.keys() & {*conflicts, *record.accumulators} - {DELETED}:
-        value = json.loads(record.winner(name).text)
+    for name, winner in record.winners().items():
         if record.operations(name):
-            obstacle["totals"][name] = value
-        elif name in conflicts:
-            obstacle["contested"][name] = value
+            obstacle["totals"][name] = json.loads(winner.value.text)
+        elif conflicts.keys() & {name, DELETED}:
+            obstacle["contested"][name] = json.loads(winner.value.text)

@@ -16,7 +16,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.clean_ids import clean_id
-from akshi_mesh.features.records.importing.findings import Findings
+from akshi_mesh.features.records.importing.findings import ImportFindings
 from akshi_mesh.features.records.importing.ids import IdReader
 from akshi_mesh.features.records.importing.objects import ObjectReader
 from akshi_mesh.features.records.importing.options import ImportOptions
@@ -35,7 +35,7 @@ STEP_ROWS: Final = 1_000  # between two reports of progress
 class CheckedFile:
     """A file whose updates are staged. `can_ask` is false for a running node of release 0.10."""
 
-    findings: Findings
+    findings: ImportFindings
     type_notes: list[str]
     can_ask: bool
 
@@ -65,10 +65,10 @@ def check_file(
         stored = _survey(session, journal, staging)
         reader: TableReader | ObjectReader
         if isinstance(source, TableSource):
-            findings = Findings(source.name, "line" if source.delimiter else "row")
+            findings = ImportFindings(source.name, "line" if source.delimiter else "row")
             reader = TableReader(source, stored or {}, options, findings)
         else:
-            findings = Findings(source.name)
+            findings = ImportFindings(source.name)
             reader = ObjectReader(source, journal, stored or {}, options, findings)
         ids = IdReader(staging, options, findings)
         with counting("reading") as count:
@@ -101,14 +101,12 @@ def _survey(session: Session, journal: str, staging: Staging) -> dict[str, list[
 
 
 def _convert(
-    reader: TableReader | ObjectReader, ids: IdReader, staging: Staging, findings: Findings
+    reader: TableReader | ObjectReader, ids: IdReader, staging: Staging, findings: ImportFindings
 ) -> None:
     with counting("checking", staging.row_count) as count:
         for done, (line, data) in enumerate(staging.rows(), 1):
             count(done)
-            if (row := reader.read(line, data)) is None:
-                continue
-            given_id, fields = row
+            given_id, fields = reader.read(line, data)
             try:
                 record_id = ids.read(line, given_id)
                 # This finds a record that is too large.

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from akshi_mesh.features.records.importing.dates import DateColumn, is_written_date
-from akshi_mesh.features.records.importing.findings import BadCell, Findings, Noting, quoted
+from akshi_mesh.features.records.importing.findings import BadCell, ImportFindings, Noting, quoted
 from akshi_mesh.features.records.importing.numbers import EMPTY_HINT, NumberColumn
 from akshi_mesh.features.records.importing.options import ImportOptions
 from sandbox.errors import MalformedInput
@@ -28,6 +28,10 @@ _STORED_KINDS: Final = {
     **{(kind,): kind for kind in ("number", "date", "datetime", *_CLASSES)},
 }
 _NATIVE_KINDS: Final = {"n": "written", "s": "written", "ns": "written", "b": "boolean"}
+_JSON_TYPES: Final = {
+    **dict.fromkeys(("", "date", "datetime"), "text"),
+    **dict.fromkeys(_NUMBER_KINDS, "number"),
+}
 _ESCAPED: Final = ("'=", "'+", "'-", "'@", "''")
 
 
@@ -42,7 +46,9 @@ def find_name(wanted: str, names: Sequence[str]) -> int | None:
 class FieldNames:
     """Finds the field for a column of a table or a key of JSON. `stored` has the journal's."""
 
-    def __init__(self, stored: Collection[str], options: ImportOptions, findings: Findings) -> None:
+    def __init__(
+        self, stored: Collection[str], options: ImportOptions, findings: ImportFindings
+    ) -> None:
         self._stored = stored
         self._options = options
         self._findings = findings
@@ -119,9 +125,12 @@ class TableColumn:
             self._is_iso &= len(text) == 10 and text[4] == "-"
 
     def settle(self) -> None:
-        """Take the type from a workbook's cells, if nothing else has given one."""
+        """Take the type from a workbook's cells, if nothing else has given one.
+
+        An export names the type of every column but text, so its postal codes stay text.
+        """
         letters = "".join(sorted(self._letters))
-        if not (self.kind or self.is_id):
+        if not (self.kind or self.is_id or self.options.unescape):
             dates = "datetime" if self._has_times else "date"
             self.kind = dates if letters == "d" else _NATIVE_KINDS.get(letters, "")
             self._choose_reader()
@@ -137,8 +146,19 @@ class TableColumn:
         kind = next(iter(self._candidates), "") if is_open else ""
         return "" if kind == "date" and self._is_iso else kind
 
-    def read(self, cell: str, letter: str, note: Noting) -> Any:
-        """Return the value of a cell, or raise BadCell."""
+    def read(self, cell: str, letter: str, line: int, findings: ImportFindings) -> Any:
+        """Return the value of a cell. A bad cell gives None, and adds a problem to `findings`."""
+
+        def note(subject: str, text: str) -> None:
+            findings.add_note(line, f"{subject} {self.name}", f"column {quoted(self.name)}: {text}")
+
+        try:
+            return self._value(cell, letter, note)
+        except BadCell as bad:
+            findings.add_problem(line, f"column {quoted(self.name)}: {bad}", bad.hint)
+            return None
+
+    def _value(self, cell: str, letter: str, note: Noting) -> Any:
         if letter == "f":
             hint = "open the file in a spreadsheet program, and save it"
             raise BadCell("the formula has no stored result", hint=hint)
@@ -161,6 +181,17 @@ class TableColumn:
 def kind_like(stored: Mapping[str, Sequence[str]], name: str) -> str:
     """Return how to read cells so that they match the journal's field, or "" if it has none."""
     return _STORED_KINDS.get(tuple(stored[name]), "text") if stored.get(name) else ""
+
+
+def type_note(stored: Mapping[str, Sequence[str]], name: str, kind: str) -> str:
+    """Return a note if values of this `kind` get another JSON type than the journal's field has."""
+    wanted = kind_like(stored, name)
+    if not wanted or _JSON_TYPES.get(wanted, wanted) == _JSON_TYPES.get(kind, kind):
+        return ""
+    return (
+        f"the journal has {' and '.join(stored[name])} values in {quoted(name)}, but this file's "
+        f"are stored as {_JSON_TYPES.get(kind, kind)} values; to convert them, add --match-fields"
+    )
 
 
 def _structured(kind: str, text: str) -> Any:

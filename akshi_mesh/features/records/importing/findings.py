@@ -26,7 +26,7 @@ def quoted_all(names: Iterable[str]) -> str:
     return ", ".join(shown[:NAMES_SHOWN] + ["…"] * len(shown[NAMES_SHOWN:]))
 
 
-class Findings:
+class ImportFindings:
     """The first problems of the file `name`, and the first note on each subject."""
 
     def __init__(self, name: str, unit: str = "line") -> None:

@@ -5,7 +5,7 @@ from typing import Final
 
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.records.clean_ids import clean_id
-from akshi_mesh.features.records.importing.findings import Findings, quoted, quoted_all
+from akshi_mesh.features.records.importing.findings import ImportFindings, quoted, quoted_all
 from akshi_mesh.features.records.importing.options import ImportOptions
 from akshi_mesh.features.records.importing.staging import Staging
 from sync.records.changes import check_id
@@ -18,7 +18,7 @@ _EXACT_MAX: Final = 2**53
 class IdReader:
     """Pass all IDs to `observe`, and then each one to `read`."""
 
-    def __init__(self, staging: Staging, options: ImportOptions, findings: Findings) -> None:
+    def __init__(self, staging: Staging, options: ImportOptions, findings: ImportFindings) -> None:
         self._staging = staging
         self._options = options
         self._findings = findings

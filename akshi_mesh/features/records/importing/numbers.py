@@ -18,9 +18,10 @@ from sandbox.reader.cell_types import currency_around
 
 EMPTY_HINT: Final = "if a text stands for an empty cell, name it, as in --empty n/a"
 _MARK_HINT: Final = "add --decimal-mark point or --decimal-mark comma"
-_CHARS_MAX: Final = 300
+_CHARS_MAX: Final = 2_000  # `int` refuses much more
 _SPACES: Final = " \xa0\u202f\u2009'\u2019"  # these only ever separate thousands
 _AS_SPACE: Final = str.maketrans(_SPACES, " " * len(_SPACES))
+_FROM_FULLWIDTH: Final = {0xFEE0 + ord(char): char for char in "0123456789.,+-"}
 _WHOLE: Final = re.compile(r"[+-]?[0-9]+")
 _PLAIN: Final = re.compile(r"[+-]?(?:[0-9]+(?:\.[0-9]+)?|\.[0-9]+)(?:[eE][+-]?[0-9]{1,2})?")
 _GROUPED: Final = re.compile(r"[1-9][0-9]{0,2}(?: [0-9]{3})+|[1-9][0-9]?(?: [0-9]{2})+ [0-9]{3}")
@@ -130,7 +131,7 @@ class NumberColumn:
     def _readings(self, text: str) -> _Readings:
         if len(text) > _CHARS_MAX:
             return _Readings({})
-        sign, digits, currency = _parts(text)
+        sign, digits, currency = _parts(text.translate(_FROM_FULLWIDTH))
         by_mark = {mark: sign + plain for mark in ".," if (plain := _with_point(digits, mark))}
         if self._kind == "integer" and len(by_mark) > 1:
             by_mark = {mark: plain for mark, plain in by_mark.items() if _is_whole(plain)}

@@ -1,11 +1,18 @@
 """Turn JSON objects, and the lines of `records list --json`, into IDs and fields."""
 
+import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.records.importing.columns import FieldNames, find_name
-from akshi_mesh.features.records.importing.findings import Findings, quoted
+from akshi_mesh.features.records.importing.columns import (
+    FieldNames,
+    TableColumn,
+    find_name,
+    kind_like,
+    type_note,
+)
+from akshi_mesh.features.records.importing.findings import ImportFindings, quoted
 from akshi_mesh.features.records.importing.options import ImportOptions
 from akshi_mesh.features.records.importing.sources import JsonSource
 
@@ -21,14 +28,17 @@ class ObjectReader:
         journal: str,
         stored: Mapping[str, Sequence[str]],
         options: ImportOptions,
-        findings: Findings,
+        findings: ImportFindings,
     ) -> None:
         self._source = source
         self._own_journal = journal if stored else None  # an empty one has no files to keep
         self._options = options
         self._findings = findings
+        self._stored = stored
+        self._columns: dict[str, TableColumn] = {}  # of the fields whose text is converted
         self._fields = FieldNames(stored, options, findings)
         self._unused = {
+            *(("--type", name) for name in options.types),
             *(("--rename", name) for name in options.renames),
             *(("--skip-column", name) for name in options.skipped_columns),
             *(("--stock-take", name) for name in options.stock_takes),
@@ -39,7 +49,8 @@ class ObjectReader:
         for line, item in self._source.items:
             if isinstance(item, dict):
                 record_id, fields = self._split(line, item)
-                yield line, record_id, [record_id, self._named(line, fields)]
+                named = self._named(line, fields)
+                yield line, record_id, [record_id, named, self._observed_cells(line, named)]
             else:
                 self._findings.add_problem(line, "expected a JSON object")
         self._findings.check()
@@ -97,8 +108,33 @@ class ObjectReader:
         self._unused.discard((option, wanted))
         return keys[index]
 
-    def read(self, _line: int, data: Any) -> tuple[object, dict[str, Any]] | None:
-        record_id, fields = data
+    def _observed_cells(self, line: int, fields: dict[str, Any]) -> dict[str, tuple[str, str]]:
+        """Return the values to convert, as the cell and the kind that a workbook would have."""
+        options = self._options
+        keys = list(fields)
+        types = {self._key("--type", name, keys): kind for name, kind in options.types.items()}
+        cells = {}
+        for name, value in fields.items():
+            is_text = isinstance(value, str)
+            kind = types.get(name, "")
+            if is_text and not kind and self._stored:
+                if options.match_fields:
+                    kind = kind_like(self._stored, name).removesuffix("text")
+                elif note := type_note(self._stored, name, "text"):
+                    self._findings.add_note(line, f"type {name}", note)
+            if kind and value is not None:
+                if name not in self._columns:
+                    self._columns[name] = TableColumn(0, name, kind, options, ",")
+                letter = "n" if type(value) in {int, float} else "t"
+                cells[name] = (value if is_text else json.dumps(value), letter)
+                self._columns[name].observe(*cells[name])
+        return cells
+
+    def read(self, line: int, data: Any) -> tuple[object, dict[str, Any]]:
+        """Return the ID and the fields of an object."""
+        record_id, fields, cells = data
+        for name, (cell, letter) in cells.items():
+            fields[name] = self._columns[name].read(cell, letter, line, self._findings)
         return record_id, fields
 
     def type_notes(self) -> Iterator[str]:

@@ -3,6 +3,7 @@
 import csv
 import io
 import json
+import re
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
@@ -29,6 +30,7 @@ FORMATS: Final = {
     **dict.fromkeys((".csv", ".tsv", ".txt"), "csv"),
     **dict.fromkeys((".xlsx", ".xlsm", ".xls", ".ods"), "xlsx"),  # the reader explains the last two
 }
+_ANY_DELIMITER: Final = re.compile(r'[,;\t|"]')
 _START_BYTES: Final = 4_096
 
 
@@ -79,10 +81,8 @@ def open_source(
         raise UsageError(f"--sheet does not apply to {file.name}, which is not a workbook")
     if file.format == "csv":
         return _delimited(file, options)
-    if options.types:
-        raise UsageError("--type does not apply to JSON, whose values have their types")
-    if options.header_line or options.empty_texts or options.unescape:
-        raise UsageError("--header-line, --empty and --unescape do not apply to JSON")
+    if options.header_line or options.unescape:
+        raise UsageError("--header-line and --unescape do not apply to JSON")
     return JsonSource(file.name, _json_items(file, start, options))
 
 
@@ -90,6 +90,10 @@ def _delimited(file: InputFile, options: ImportOptions) -> TableSource:
     def lines_above(lines: list[str]) -> int:
         if options.header_line:
             return options.header_line - 1
+        # The first line is split at any delimiter, so that a wrong guess cannot hide its ID.
+        first = next((line for line in lines if line.strip() and line[:4].lower() != "sep="), "")
+        if _names_id(_ANY_DELIMITER.split(first), options):
+            return 0
         index = _header_index(len(lines), partial(_cells_at, lines), options)
         if any(line.strip(",;\t|\r\n ") for line in lines[:index]):
             _note_skipped(file.name, f"line {index + 1}")
@@ -117,20 +121,29 @@ def _header_index(count: int, cells_at: Callable[[int], list[str]], options: Imp
     row has more cells. The header is then the first such row that names the ID column, or else the
     widest row, so that the error can list its columns.
     """
-    id_names = [options.id_column]
-    id_names += [old for old, new in options.renames.items() if new == options.id_column]
+    if any(not name.strip() or name.isdecimal() for name in _id_names(options)):
+        return 0  # the ID column has no name, by which its row could be found
     widths: dict[int, int] = {}
     for index in range(count):
         if names := [name for cell in cells_at(index) if (name := cell.strip())]:
             widths[index] = len(names)
             is_wider = len(names) > next(iter(widths.values()))
-            has_id = any(find_name(name, names) is not None for name in id_names)
-            if has_id and (len(widths) == 1 or is_wider):
+            if _names_id(names, options) and (len(widths) == 1 or is_wider):
                 return index if is_wider else 0
     first = next(iter(widths), 0)
     widest = max(widths, key=widths.__getitem__, default=0)
     # A header may leave a column without a name, as pandas does, but a title leaves most of them.
     return widest if widths and widths[first] <= max(2, widths[widest] // 2) < widths[widest] else 0
+
+
+def _id_names(options: ImportOptions) -> list[str]:
+    renamed = [old for old, new in options.renames.items() if new == options.id_column]
+    return [options.id_column, *renamed]
+
+
+def _names_id(cells: list[str], options: ImportOptions) -> bool:
+    names = [name for cell in cells if (name := cell.strip())]
+    return any(find_name(name, names) is not None for name in _id_names(options))
 
 
 def _note_skipped(name: str, place: str) -> None:
@@ -164,7 +177,10 @@ def _workbook(
         count += 1
         on_row(count)
 
-    sheet = copy_sheet(file.file, file.name, options.sheet, home, add)
+    def is_header(row: str) -> bool:
+        return _names_id(TableRow(*json.loads(row)).cells, options)
+
+    sheet = copy_sheet(file.file, file.name, options.sheet, home, add=add, is_header=is_header)
     name = f"{file.name}, sheet {quoted(sheet)}"
     spool.seek(0)
     every_row = (TableRow(*json.loads(line)) for line in spool)

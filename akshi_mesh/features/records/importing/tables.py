@@ -13,13 +13,14 @@ from akshi_mesh.features.records.importing.columns import (
     TableColumn,
     find_name,
     kind_like,
+    type_note,
 )
-from akshi_mesh.features.records.importing.findings import BadCell, Findings, quoted, quoted_all
+from akshi_mesh.features.records.importing.findings import ImportFindings, quoted, quoted_all
 from akshi_mesh.features.records.importing.options import ImportOptions
 from akshi_mesh.features.records.importing.sources import TableRow, TableSource
 from sync.records.patch import is_field_name
 
-ID_HINT: Final = "name the column that identifies each record with --id"
+_ID_HINT: Final = "name the column that identifies each record with --id"
 _TOTAL_WORDS: Final = (
     r"(?:grand |sub-?)?totals?|sum|(?:zwischen|gesamt)?summe|gesamt(?:ergebnis)?|totale|totaal"
     r"|итого|合计|合計"
@@ -38,7 +39,7 @@ class TableReader:
         source: TableSource,
         stored: Mapping[str, Sequence[str]],
         options: ImportOptions,
-        findings: Findings,
+        findings: ImportFindings,
     ) -> None:
         self._source = source
         self._stored = stored
@@ -107,7 +108,7 @@ class TableReader:
             place = self._findings.place(self._source.header.line)
             why = f"{self._source.name} has no column {quoted(wanted)}"
             why += f"; its header in {place} has {quoted_all(names)}; nothing was written"
-            raise UsageError(why, hint=f"{ID_HINT}, or the header with --header-line")
+            raise UsageError(why, hint=f"{_ID_HINT}, or the header with --header-line")
         return index
 
     def _check_name(self, index: int, name: str, taken: set[str]) -> None:
@@ -121,9 +122,6 @@ class TableReader:
     def _refuse_column(self, index: int, why: str) -> None:
         hint = f"add --rename {index + 1}=NAME or --skip-column {index + 1}"
         self._findings.add_problem(self._source.header.line, f"column {index + 1} {why}", hint)
-
-    def field_names(self) -> list[str]:
-        return [column.name for column in self._columns]
 
     def observed_rows(self) -> Iterator[tuple[int, Any, object]]:
         """Yield the line, the ID's cell and the JSON data of each row that stands for a record."""
@@ -196,46 +194,30 @@ class TableReader:
         is_prose = len(label.split()) >= _FOOTNOTE_WORDS_MIN or ": " in label or label[:1] == "*"
         return f"the remark {quoted(label)}" if is_prose and has_gaps and not others else ""
 
-    def read(self, line: int, data: Any) -> tuple[object, dict[str, Any]] | None:
-        """Return the ID and the fields of a row, or None if it has a problem."""
+    def read(self, line: int, data: Any) -> tuple[object, dict[str, Any]]:
+        """Return the ID and the fields of a row."""
         cells, kinds = data
-        values = []
-        for column in (self._id, *self._columns):
-            note = partial(self._note_cell, line, column)
-            try:
-                values.append(column.read(cells[column.index], kinds[column.index], note))
-            except BadCell as bad:
-                self._findings.add_problem(line, f"column {quoted(column.name)}: {bad}", bad.hint)
-        if len(values) <= len(self._columns):
-            return None
-        return values[0], dict(zip(self.field_names(), values[1:], strict=True))
-
-    def _note_cell(self, line: int, column: TableColumn, subject: str, text: str) -> None:
-        text = f"column {quoted(column.name)}: {text}"
-        self._findings.add_note(line, f"{subject} {column.index}", text)
+        record_id, *values = (
+            column.read(cells[column.index], kinds[column.index], line, self._findings)
+            for column in (self._id, *self._columns)
+        )
+        return record_id, {
+            column.name: value for column, value in zip(self._columns, values, strict=True)
+        }
 
     def type_notes(self) -> Iterator[str]:
         """Yield notes on the columns whose types the user may not have meant."""
-        flags: dict[bool, list[str]] = {True: [], False: []}  # by whether they are for dates
+        date_flags: list[str] = []
+        other_flags: list[str] = []
         for column in self._columns:
-            stored = kind_like(self._stored, column.name)
-            if column.is_guessed and column.has_cells and _differs(stored, column.kind):
-                has = " and ".join(self._stored[column.name])
-                yield (
-                    f"the journal has {has} values in {quoted(column.name)}, and this file's are "
-                    "stored with another type; to convert them, add --match-fields"
-                )
+            is_noted = column.is_guessed and column.has_cells
+            if is_noted and (note := type_note(self._stored, column.name, column.kind)):
+                yield note
             if kind := column.likely_kind:
-                flags[kind == "date"] += ["--type", f"{column.name}={kind}"]
-        if flags[True]:
-            yield f"dates are stored as written; for ISO dates, add {shlex.join(flags[True])}"
-        if flags[False]:
-            repeat = shlex.join(flags[False])
+                flags = date_flags if kind == "date" else other_flags
+                flags += ["--type", f"{column.name}={kind}"]
+        if date_flags:
+            yield f"dates are stored as written; for ISO dates, add {shlex.join(date_flags)}"
+        if other_flags:
+            repeat = shlex.join(other_flags)
             yield f"cells are stored as text; for numbers and booleans, repeat with {repeat}"
-
-
-def _differs(stored: str, kind: str) -> bool:
-    """Return whether cells of this `kind` get another JSON type than the journal's field has."""
-    groups = {"": "text", "date": "text", "datetime": "text", "amount": "number"}
-    groups["written"] = "number"
-    return bool(stored) and groups.get(stored, stored) != groups.get(kind, kind)

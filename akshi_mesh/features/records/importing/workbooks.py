@@ -2,13 +2,16 @@
 
 import json
 import os
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, Final
 
 import structlog
 import trio
 
+from akshi_mesh.cli import output
+from akshi_mesh.client.batch.inputs import SAMPLE_LINES
 from akshi_mesh.errors import Error, UsageError
 from akshi_mesh.features.records.importing.findings import quoted, quoted_all
 from sandbox.agents.readers import Readers
@@ -16,23 +19,42 @@ from sandbox.capabilities.filesystem import FilePiece
 from sandbox.capabilities.reader import DocumentSource
 from sandbox.errors import ActFailed
 
+_SEARCHED_MAX: Final = 20  # sheets; opening each one reads all the texts of the workbook
+
 
 def copy_sheet(
-    file: IO[bytes], name: str, sheet: str | None, home: Path, add: Callable[[str], object]
+    file: IO[bytes],
+    name: str,
+    sheet: str | None,
+    home: Path,
+    *,
+    add: Callable[[str], object],
+    is_header: Callable[[str], bool],
 ) -> str:
     """Pass the JSON of each row of a sheet to `add`, and return the sheet's name.
 
-    Raises UsageError if any part of the sheet cannot be read.
+    Without a `sheet`, this is the only visible one, or else the only one that has a header among
+    its first rows. Raises UsageError if any part of the sheet cannot be read.
     """
-
     readers = Readers(hidden=[str(home.resolve())])
+
+    async def has_header(index: int) -> bool:
+        async with aclosing(_texts(readers, file, name, f"sheet {index}")) as rows:
+            for _ in range(SAMPLE_LINES):
+                row = await anext(rows, None)
+                if row is None or is_header(row):
+                    return row is not None
+        return False
 
     async def copy() -> str | Error:
         async with trio.open_nursery() as nursery:
             await nursery.start(readers.run)
             try:
                 sheets = [json.loads(text) async for text in _texts(readers, file, name, "sheets")]
-                index, title = _chosen(name, sheets, sheet)
+                found = _candidates(sheets, sheet)
+                if sheet is None and 1 < len(found) <= _SEARCHED_MAX:
+                    found = [(index, title) for index, title in found if await has_header(index)]
+                index, title = _only(name, found, sheets, sheet)
                 async for text in _texts(readers, file, name, f"sheet {index}"):
                     add(text)
             except UsageError as failure:  # a nursery would wrap it in a group
@@ -54,7 +76,9 @@ def copy_sheet(
     return outcome
 
 
-async def _texts(readers: Readers, file: IO[bytes], name: str, form: str) -> AsyncIterator[str]:
+async def _texts(
+    readers: Readers, file: IO[bytes], name: str, form: str
+) -> AsyncGenerator[str, None]:
     async def read(offset: int, size_bytes: int) -> FilePiece:
         status = os.fstat(file.fileno())
         data = os.pread(file.fileno(), size_bytes, offset)
@@ -72,15 +96,25 @@ async def _texts(readers: Readers, file: IO[bytes], name: str, form: str) -> Asy
         after = answer["next"]
 
 
-def _chosen(name: str, sheets: list[Any], wanted: str | None) -> tuple[int, str]:
+def _candidates(sheets: list[Any], wanted: str | None) -> list[tuple[int, str]]:
     if wanted is None:
-        found = [(index, title) for index, title, is_hidden in sheets if not is_hidden]
-        why = "has several sheets" if found else "has only hidden sheets"
-    else:
-        titles = {title.casefold().strip(): (index, title) for index, title, _ in sheets}
-        found = [titles[key]] if (key := wanted.casefold().strip()) in titles else []
-        why = f"has no cells in a sheet {quoted(wanted)}"
+        return [(index, title) for index, title, is_hidden in sheets if not is_hidden]
+    key = wanted.casefold().strip()
+    return [(index, title) for index, title, _ in sheets if title.casefold().strip() == key]
+
+
+def _only(
+    name: str, found: list[tuple[int, str]], sheets: list[Any], wanted: str | None
+) -> tuple[int, str]:
+    titles = quoted_all(title for _, title, _ in sheets)
     if len(found) != 1:
-        why = f"{name} {why}; its sheets are {quoted_all(title for _, title, _ in sheets)}"
-        raise UsageError(why, hint="choose one with --sheet NAME")
+        why = "could not tell which sheet has the records"
+        if wanted is not None:
+            why = f"there is no sheet {quoted(wanted)} with cells"
+        hint = "choose one with --sheet NAME"
+        raise UsageError(f"{name}: {why}; its sheets are {titles}", hint=hint)
+    if wanted is None and len(sheets) > 1:
+        output.note(
+            f"{name}: reading only {quoted(found[0][1])} of {titles}; --sheet overrides this"
+        )
     return found[0]

@@ -21,7 +21,7 @@ from akshi_mesh.errors import Error
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.importing.checking import CheckedFile, counting
 from akshi_mesh.features.records.importing.columns import find_name
-from akshi_mesh.features.records.importing.findings import Findings, quoted
+from akshi_mesh.features.records.importing.findings import ImportFindings, quoted
 from akshi_mesh.features.records.importing.options import ImportOptions
 from akshi_mesh.features.records.importing.staging import Staging
 from akshi_mesh.features.records.operations import UPDATES_MAX, ImportObstacle, RecordUpdate
@@ -53,7 +53,7 @@ class ImportWriter:
         # A repeat of an import with a key succeeds whatever has happened to its records since.
         if self.options.idempotency_key is not None:
             return
-        findings = Findings(self.file.findings.name, self.file.findings.unit)
+        findings = ImportFindings(self.file.findings.name, self.file.findings.unit)
         for _ in self._updates("comparing", findings):
             pass
         if (report := findings.report()) and self._refusal:
@@ -85,7 +85,7 @@ class ImportWriter:
             self.written += written
             self.unchanged += len(writes) - written
 
-    def _updates(self, activity: str, findings: Findings) -> Iterator[RecordUpdate]:
+    def _updates(self, activity: str, findings: ImportFindings) -> Iterator[RecordUpdate]:
         rows = self.staging.updates()
         done = 0
         with counting(activity, self.staging.update_count) as count:
@@ -111,7 +111,7 @@ class ImportWriter:
         return {obstacle["id"]: obstacle for obstacle in found}
 
     def _adapt(
-        self, line: int, update: RecordUpdate, obstacle: ImportObstacle, findings: Findings
+        self, line: int, update: RecordUpdate, obstacle: ImportObstacle, findings: ImportFindings
     ) -> bool:
         """Change `update` to suit its record, and return whether to send it."""
         name = quoted(update["id"])
@@ -119,23 +119,19 @@ class ImportWriter:
         if state in {"deleted", "erased"} and self.options.skip_deleted:
             findings.add_note(line, "deleted", f"skipped the record {name}, which was {state}")
             return False
-        edited = [
-            field
-            for field, value in obstacle["contested"].items()
-            if FieldValue.of(update["fields"].get(field, value)) != FieldValue.of(value)
-        ]
+        edited = _contested_edits(update["fields"], obstacle)
         if state == "erased" or (state == "deleted" and not self.options.force):
             findings.add_problem(line, f"the record {name} was {state}", HINTS[state])
             self._refusal = self._refusal or (state, update["id"], ())
         elif edited and not self.options.force:
-            why = f"the record {name} has a conflict in {quoted(edited[0])}"
+            why = f"the record {name} has a conflict, and the row changes {quoted(edited[0])}"
             findings.add_problem(line, why, HINTS["conflict"])
             self._refusal = self._refusal or ("conflict", update["id"], tuple(edited))
         self._adapt_totals(line, update, obstacle, findings)
         return True
 
     def _adapt_totals(
-        self, line: int, update: RecordUpdate, obstacle: ImportObstacle, findings: Findings
+        self, line: int, update: RecordUpdate, obstacle: ImportObstacle, findings: ImportFindings
     ) -> None:
         fields = update["fields"]
         for field in sorted(fields.keys() & obstacle["totals"]):
@@ -152,6 +148,17 @@ class ImportWriter:
                 text = f"skipped {quoted(field)}, which is a counter or a set in this record"
                 text += "; to overwrite it, name it with --stock-take"
                 findings.add_note(line, f"total {field}", text)
+
+
+def _contested_edits(fields: dict[str, Any], obstacle: ImportObstacle) -> list[str]:
+    """Return the fields that would change, although they or the record's delete are in conflict."""
+    contested = obstacle["contested"]
+    names = fields.keys() - obstacle["totals"] if obstacle["state"] == "conflict" else contested
+    return [
+        name
+        for name, value in fields.items()
+        if name in names and FieldValue.of(value) != FieldValue.of(contested.get(name))
+    ]
 
 
 def _is_same(value: object, total: object) -> bool:

@@ -283,3 +283,24 @@ def test_import_with_a_key_is_repeated_after_a_delete(load, records):
     load("id,n\n1,a\n", "--idempotency-key=k")
     records.delete("1")
     assert "0 records written" in load("id,n\n1,a\n", "--idempotency-key=k").out
+
+
+def test_only_sheet_with_the_id_column_is_chosen(load, records):
+    other = f"<worksheet><sheetData>{sheet_rows(['ID'], ['b'])}</sheetData></worksheet>"
+    assert "'S1'" in load(xlsx(sheet_rows(["Notes"], ["a"]), other), name="a.xlsx").err
+    assert list(values(records)) == ["b"]
+
+
+def test_column_without_a_name_can_be_the_id(load, records):
+    load(",name,n\n1,a,2\n2,b,3\n", "--rename=1=id")
+    assert column(records, "name") == ["a", "b"]
+
+
+def test_text_in_json_is_converted_like_a_cell(load, records):
+    lines = '{"id": 1, "qty": "３", "due": "13/03/2027", "zip": 1234}\n{"id": 2, "qty": 4}'
+    load(lines, "--type=qty=integer", "--type=due=date", "--type=zip=text", name="a.jsonl")
+    assert values(records) == {"1": {"qty": 3, "due": "2027-03-13", "zip": "1234"}, "2": {"qty": 4}}
+    load('{"id": 1, "QTY": "5"}', "--tidy", name="a.jsonl")
+    assert column(records, "qty") == [5, 4]
+    assert "--match-fields" in load('{"id": 1, "qty": "6"}', name="a.jsonl").err
+    load('{"id": 1}', "--type=qty=integer", name="a.jsonl", code=2)
