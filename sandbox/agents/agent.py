@@ -48,6 +48,7 @@ from sandbox.ports import (
     Outcome,
     TaskRun,
 )
+from sandbox.postgres.errors import DatabaseFailure
 from sandbox.runtimes.base import (
     CodePort,
     Image,
@@ -78,6 +79,8 @@ class Agent:
     ) -> None:
         self.spec = spec
         self._codes = codes
+        if codes is not None:
+            agent_context.has_earlier_code = codes.is_pinned
         self._agent_context = agent_context
         self._ports = agent_context.host_context.ports
         self._runtime = runtime
@@ -382,6 +385,11 @@ class Agent:
         self._pool.kill_idle_workers()
         self._pool.end_pause()
         self._pauses.changed.notify()
+
+    @property
+    def login_failures(self) -> dict[str, DatabaseFailure]:
+        """The failure of the latest login, for each database whose latest login failed."""
+        return self._agent_context.postgres.failures if self.spec.postgres else {}
 
     @property
     def condition(self) -> Condition:

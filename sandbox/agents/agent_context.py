@@ -9,9 +9,10 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import KW_ONLY, dataclass, field
+from functools import cached_property
 from pathlib import Path
 from secrets import token_hex
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -25,6 +26,9 @@ from sandbox.pacing import alarm
 from sandbox.pacing.rate import LoopShare, TokenBucket, budgets
 from sandbox.ports import Ports, TaskRun
 from sandbox.rules.approvals import RiskTable
+
+if TYPE_CHECKING:
+    from sandbox.agents.postgres_logins import AgentPostgres
 
 # The share of the loop's time that the calls of one agent may use. An agent that floods the node
 # with calls gets less than half a core.
@@ -136,7 +140,16 @@ class AgentContext:
         self.usage = Usage()
         self.module_cid = ""  # the CID of the running component, once it is compiled
         self.threads = trio.CapacityLimiter(THREADS_PER_AGENT)
+        # Returns whether the agent's code was replaced after the task with this ID began.
+        self.has_earlier_code: Callable[[bytes], bool] = lambda _task_id: False
         self.former_rules: dict[str, Rules] = {}  # for waiting calls; see `name_rules`
+
+    @cached_property
+    def postgres(self) -> "AgentPostgres":
+        from sandbox.agents.postgres_logins import AgentPostgres
+
+        node = self.host_context
+        return AgentPostgres(lambda: self.spec, node.ports, lambda: node.stopped)
 
     def name_rules(self, rules: Rules) -> str:
         """Remember a snapshot of the agent's configuration, `rules`, and return a key for it.

@@ -132,7 +132,7 @@ class Attempt:
         self._is_resting = False
         self._is_parked = False
         self.has_staged_sql = False
-        self.check_mounts: Callable[[], Fault | None] | None = None  # set by `MountGuard`
+        self.check_data: Callable[[], Fault | None] | None = None  # set by `MountGuard`
         consumers = self._ports.consumers
         self._report = None if consumers is None else consumers.report_of(task.id)
 
@@ -218,7 +218,7 @@ class Attempt:
         await self.agent_context.share.settle()  # parsing can take 15 ms
         if request.function.effect is not Effect.NONE:
             await self.context.store_earlier_answers()
-        if self.check_mounts and (revoked := self.check_mounts()):
+        if self.check_data and (revoked := self.check_data()):
             return revoked
         if call.number >= CALLS_PER_TASK_MAX or self._answers.size_bytes > KEPT_BYTES_MAX:
             # Refuse the call even if the audit log is unavailable.

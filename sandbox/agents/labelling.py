@@ -127,7 +127,7 @@ class LabelTracker:
         if any(added):
             self._provenance = (*self._provenance, LabelStep(what, *added))
         if self._process is not None:
-            self._process.label |= new
+            self._process.grow(new)
 
     def save(self) -> None:
         """Store the task's data flow label if it has gained sources.
@@ -144,7 +144,7 @@ class LabelTracker:
     def join_process(self, process: ProcessLabel) -> None:
         """Merge the task's data flow label with that of its process, which other tasks share."""
         self._process = process
-        process.label |= self._label
+        process.grow(self._label)
 
     def join_workspace(self, workspace: OpenWorkspace) -> None:
         """Taint the task with its workspace's repository and with what earlier tasks there read.

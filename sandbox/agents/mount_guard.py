@@ -1,4 +1,9 @@
-"""Apply `sandbox.rules.data_folders` to a task of an agent that uses the runner."""
+"""Guard a task whose process reads data without host calls: mounted folders, and databases.
+
+The gate does not see those reads, and the process keeps the data in its memory between tasks. So
+every task needs the permission for all of it, and is killed when it loses one. The rules are in
+`sandbox.rules.data_folders` and `sandbox.rules.postgres_grants`.
+"""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -16,17 +21,19 @@ from sandbox.errors import AuditUnavailable, Fault, FaultCode
 from sandbox.hostcall import AttemptLimits
 from sandbox.pacing import alarm
 from sandbox.ports import AttemptFailed, Outcome, TaskRun
-from sandbox.rules import data_folders
+from sandbox.rules import data_folders, postgres_grants
+from sandbox.rules.postgres_admission import USE_FUNCTION
 
 
 @dataclass(eq=False, repr=False)
 class MountGuard:
-    """Guards one task in a process that has `mounts`."""
+    """Guards one task in a process that has `mounts` and `databases`."""
 
     agent_context: AgentContext
     task: TaskRun
     mounts: Sequence[str]
-    has_earlier_code: bool = False
+    has_earlier_code: bool = False  # only refuses a task with mounts
+    databases: Sequence[str] = ()
     _refused: AttemptFailed | None = None
 
     def refusal(self) -> AttemptFailed | None:
@@ -36,22 +43,33 @@ class MountGuard:
             port = node.ports.permissions
             parties = () if port is None else port.permissions(self.task)
             spec = self.agent_context.spec
-            why = data_folders.why_refused(
-                spec, self.mounts, parties, node.risks, has_earlier_code=self.has_earlier_code
-            )
-            if why:
-                self._refused = AttemptFailed(FaultCode.NOT_ALLOWED.value, why)
-                with suppress(AuditUnavailable):  # the task is refused anyway
-                    self._record(AuditEvent.REFUSED, self._refused.code, why)
+            if self.mounts:
+                why = data_folders.why_refused(
+                    spec, self.mounts, parties, node.risks, has_earlier_code=self.has_earlier_code
+                )
+                self._refuse(data_folders.MOUNT_FUNCTION, why)
+            for name in self.databases:
+                self._refuse(USE_FUNCTION, postgres_grants.why_refused(spec, name, parties))
         return self._refused
+
+    def _refuse(self, function: str, why: str) -> None:
+        if why and self._refused is None:
+            self._refused = AttemptFailed(FaultCode.NOT_ALLOWED.value, why)
+            with suppress(AuditUnavailable):  # the task is refused anyway
+                self._record(function, AuditEvent.REFUSED, self._refused.code, why)
 
     async def outcome(
         self, session: WorkerSession[Attempt], limits: AttemptLimits
     ) -> Outcome | WorkerBroken:
+        """Run the task. Raises PortRefused."""
         context = session.attempt.context
-        if not self.mounts:
+        postgres = context.worker_lease.postgres if context.worker_lease else None
+        self.databases = () if postgres is None else postgres.names
+        if not (self.mounts or self.databases):
             return self._explained(await session.outcome(limits), context)
-        if refused := await self._admit(context):
+        if postgres is not None and (interrupted := postgres.interruption()):
+            return interrupted
+        if refused := await self._admit(context) if self.mounts else self.refusal():
             return refused
 
         def end_if_refused() -> Fault | None:
@@ -66,18 +84,24 @@ class MountGuard:
                     await alarm.wait()
 
         # Progress and questions reach the sender too, so calls cannot wait for the next poll.
-        session.attempt.check_mounts = end_if_refused
+        session.attempt.check_data = end_if_refused
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watch)
+            if postgres is not None:
+                postgres.end_if_refused = end_if_refused
+                nursery.start_soon(postgres.delay_shutdown)
             outcome = await session.outcome(limits)
             nursery.cancel_scope.cancel()
+        if postgres is not None:
+            has_failed_itself = isinstance(outcome, AttemptFailed) and session.is_reusable
+            await postgres.end(has_failed_itself=has_failed_itself and not session.kill_reason)
         return self.refusal() or self._explained(outcome, context)
 
     async def _admit(self, context: TaskContext) -> AttemptFailed | None:
         paths = " ".join(map(data_folders.jail_path, self.mounts))
         try:
             while not self.refusal():
-                if self._record(AuditEvent.ALLOWED, "", paths):
+                if self._record(data_folders.MOUNT_FUNCTION, AuditEvent.ALLOWED, "", paths):
                     break
                 await trio.sleep(1 / RECORDS_PER_S)  # the audit log's rate limit
         except AuditUnavailable as unavailable:
@@ -95,7 +119,8 @@ class MountGuard:
         """Return `outcome` as its sender may see it, and log what only the owner may see."""
         match outcome:
             case AttemptFailed(code, why):
-                whole = why + data_folders.advice(context.agent, why)
+                can_mount = context.agent.uses_runner
+                whole = why + (data_folders.advice(context.agent, why) if can_mount else "")
                 if self._is_from_local_owner():
                     return replace(outcome, why=whole)
             # This text can become the agent's status, which every sender sees.
@@ -104,7 +129,10 @@ class MountGuard:
                 whole = why
             case _:
                 return outcome
-        shown = data_folders.public_failure(self.task.agent, code, why) if self.mounts else why
+        shown = why
+        if self.mounts or self.databases:
+            data = "mounted data" if self.mounts else "a database"
+            shown = data_folders.public_failure(self.task.agent, code, why, data)
         if shown != whole:
             context.log("error", f"withheld from the sender: {whole}")
         return replace(outcome, why=shown)
@@ -115,9 +143,8 @@ class MountGuard:
         is_local = self.task.sender == self.task.originator == node.me
         return is_local and port is not None and port.is_owner(self.task)
 
-    def _record(self, event: AuditEvent, code: str, detail: str) -> bool:
+    def _record(self, function: str, event: AuditEvent, code: str, detail: str) -> bool:
         task = self.task
-        function = data_folders.MOUNT_FUNCTION
         now_ms = self.agent_context.host_context.wall_ms()
         record = AuditRecord(
             now_ms, event, task.agent, task.originator, task.id, -1, function, code, detail, b""

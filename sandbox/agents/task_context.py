@@ -120,7 +120,7 @@ class TaskContext:
     def join_process(self, process: ProcessLabel) -> None:
         """Merge the task's data flow label into that of the native process that runs it."""
         if self._tracker is None:
-            process.label |= Label.unknown("tasks from before its labels")
+            process.grow(Label.unknown("tasks from before its labels"))
         else:
             self._tracker.join_process(process)
 

@@ -31,7 +31,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import KW_ONLY, InitVar, dataclass
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -49,6 +49,9 @@ from sandbox.pacing.signal import Signal
 from sandbox.ports import TaskRun
 from sandbox.runtimes.base import Assignment, Exit, ProgramWorker
 from sandbox.runtimes.wasm.forks import FORKS_MAX
+
+if TYPE_CHECKING:
+    from sandbox.agents.postgres_access import TaskPostgres
 
 LINGER_S = LONG_WAIT_MS / 1_000
 # Above this many worker processes per node, waiting tasks release theirs. They must then be forked
@@ -172,6 +175,11 @@ class WorkerLease:
         self._changed = Signal()
         self._node.processes += 1
         attempt.context.worker_lease = self
+        self.postgres: TaskPostgres | None = None
+        if databases := getattr(lease.image, "databases", ()):
+            from sandbox.agents import postgres_access
+
+            self.postgres = postgres_access.TaskPostgres(attempt.context, databases)
         self._program: ProgramWorker | None = None
         if self._spec.is_native and isinstance(lease.worker, ProgramWorker):
             self._program = lease.worker
@@ -201,6 +209,7 @@ class WorkerLease:
             context.answers.is_lone_prompt,
             delays_new_calls=self._spec.uses_runner,
             unsent=UnsentCalls(context),
+            postgres=self.postgres,
         )
 
     def cancel(self) -> None:

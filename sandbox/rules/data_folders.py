@@ -128,12 +128,12 @@ def error_class(text: str) -> str:
     return found
 
 
-def public_failure(agent: str, code: str, why: str) -> str:
-    """Return what anyone but the local owner learns about the failure of a task with a mount."""
+def public_failure(agent: str, code: str, why: str, data: str = "mounted data") -> str:
+    """Return what anyone but the local owner learns about the failure of a task that had `data`."""
     if code in _PUBLIC_CODES:
         return why
     return (
-        f"{error_class(why)}; the details can quote mounted data, so only the agent's owner can "
+        f"{error_class(why)}; the details can quote {data}, so only the agent's owner can "
         f"read them, with `akshi-node agents logs {agent}`"
     )
 

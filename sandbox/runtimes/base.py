@@ -10,7 +10,7 @@ import signal
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.body_store import BodyStore
@@ -18,12 +18,17 @@ from sandbox.errors import MEMORY_REMEDY, SandboxError
 from sandbox.hostcall import AttemptLimits, Frame
 from sandbox.rules.labels import CLEAN, Label
 
+if TYPE_CHECKING:
+    from sandbox.runtimes.postgres_port import TaskPostgresPort
+
 # A native agent's calls to these functions may differ between attempts.
 UNMATCHED_FUNCTIONS = ("task.progress", "task.write", "task.step")
 # Replaces a call's stored hash if a later attempt need not repeat the call.
 UNMATCHED_HASH = b"akshi: not matched".ljust(32)
 # The start of a retry marker's hash. To produce it, a guest would need a SHA-256 preimage.
 RETRY_MARK = b"akshi: unsafe to retry".ljust(24)
+# The start of the marker of a task that has used a PostgreSQL database.
+DATABASE_MARK = RETRY_MARK + b"pg"
 
 
 class Image(Protocol):
@@ -125,6 +130,14 @@ class ProcessLabel:
     """
 
     label: Label = CLEAN
+    on_growth: Callable[[], None] = lambda: None
+
+    def grow(self, read: Label) -> None:
+        """Add `read`. Call this before the process gets the data, which `on_growth` relies on."""
+        before = self.label
+        self.label |= read
+        if self.label != before:
+            self.on_growth()
 
 
 class UnsentPort(Protocol):
@@ -159,6 +172,7 @@ class Assignment:
         is_lone_prompt: See `AnswerMemory.is_lone_prompt`.
         delays_new_calls: See `TaskCalls`.
         unsent: See `TaskCalls`.
+        postgres: Admits the task to its agent's databases, if it has any.
     """
 
     whose: str
@@ -173,6 +187,7 @@ class Assignment:
     is_lone_prompt: Callable[[int, int | None], bool] = lambda _number, _following: False
     delays_new_calls: bool = False
     unsent: UnsentPort | None = None
+    postgres: "TaskPostgresPort | None" = None
 
 
 @runtime_checkable

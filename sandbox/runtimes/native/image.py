@@ -96,6 +96,11 @@ class NativeImage:
     def contents(self) -> str:
         return f"program {self.argv[0]} in {self.folder.path}, {self.cid}"
 
+    @property
+    def databases(self) -> tuple[str, ...]:
+        """The names of the PostgreSQL databases that its processes can connect to."""
+        return self.endpoints.databases
+
     def close(self) -> None:
         """End the runner's idle processes. The agent's files must be kept."""
         if self.processes is not None:

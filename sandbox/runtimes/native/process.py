@@ -28,7 +28,7 @@ from contextlib import closing, contextmanager
 from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import structlog
 import trio
@@ -67,6 +67,9 @@ from sandbox.runtimes.native.loopback.tasks import ProgramTask, TaskTable, text_
 from sandbox.runtimes.native.output import AgentLines, ProgramLog, ProgramOutput
 from sandbox.runtimes.native.program import Program, running
 from sandbox.runtimes.native.write_hints import write_hint
+
+if TYPE_CHECKING:
+    from sandbox.runtimes.native.loopback.postgres.relay import PostgresRelay
 
 log = structlog.get_logger()
 
@@ -118,17 +121,28 @@ class ProgramProcess:
         self._finder = TaskFinder(self._table, is_runner=self.image.code is not None)
         self._log = ProgramLog(self.jailer.lines, self.image.agent)
         self._share = LoopShare(takes_idle_time=lambda: len(self._table.tasks) > 1)
+        self._postgres = self._new_relay() if self.image.endpoints.has_postgres else None
         self._network = ProgramNetwork(
             self.image.authority,
             ToolCancellations(self._respond).respond,
             self._share,
             is_relayed=self.image.machine is not None,
+            postgres=self._postgres,
+            is_for_postgres=self.image.endpoints.is_for_postgres,
         )
         self._idle = trio.CancelScope()  # has a deadline between two tasks
         self._sockets: JailSockets | None = None
         self._keep_alives = 0
         self._is_read_only = False  # whether the workspace is mounted read-only
         self._has_exited = False  # the program exited on its own
+
+    def _new_relay(self) -> "PostgresRelay":
+        from sandbox.runtimes.native.loopback.postgres.relay import PostgresRelay
+
+        image = self.image
+        relay = PostgresRelay(image.agent, image.databases, self._table, self._label, self.retire)
+        self._label.on_growth = relay.recheck
+        return relay
 
     @property
     def pid(self) -> int:
@@ -237,6 +251,12 @@ class ProgramProcess:
     def cancel(self, task: ProgramTask) -> None:
         """Ask the program to end `task`."""
         self._table.cancel(task)
+        if self._postgres is not None:
+            self._postgres.recheck()
+
+    def retire(self) -> None:
+        """Give the process no further task."""
+        self._finder.is_worn = True
 
     def kill(self) -> None:
         """Kill the program with all its tasks. May be called from any thread."""
@@ -424,6 +444,8 @@ class ProgramProcess:
     def _count_tasks(self) -> None:
         running = self._table.tasks
         self._network.make_room(len(running))
+        if self._postgres is not None:
+            self._postgres.recheck()
         if running:
             self._log.task_id = bytes.fromhex(next(iter(running))) if len(running) == 1 else b""
 

@@ -23,6 +23,7 @@ def test_task_does_not_run_while_the_audit_log_is_unavailable(tmp_path):
     task = Mock(agent="stats", originator="ann", id=bytes(32))
     guard = MountGuard(context, task, context.spec.filesystem_mounted)
     session = Mock(outcome=AsyncMock())
+    session.attempt.context.worker_lease.postgres = None
 
     failure = trio.run(guard.outcome, session, Mock())
     session.outcome.assert_not_called()

@@ -365,14 +365,14 @@ class TaskCalls(HostCalls):
             if slots is not self._quick:
                 other.has_overlapped = opened.has_overlapped = True
 
-    async def mark(self) -> None:
+    async def mark(self, kind: bytes = RETRY_MARK) -> None:
         """Make this task unsafe to retry, by recording a dummy host call in its replay log.
 
         A retried task must repeat every recorded call before it may make a new one. It never
-        repeats the dummy call, so any new call fails the retry.
+        repeats the dummy call, so any new call fails the retry. `kind` starts with RETRY_MARK.
         """
         self._read_earlier()
-        digest = RETRY_MARK + self._next.to_bytes(8, "big")  # differs from every stored marker
+        digest = kind + self._next.to_bytes(32 - len(kind))  # differs from every stored marker
         await (await self._start(Call(0, _RANDOM, (1,), replaced_hash=digest))).answer()
 
     def answered(self, frame: Answer) -> None:

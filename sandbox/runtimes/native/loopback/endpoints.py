@@ -33,6 +33,7 @@ from sandbox.runtimes.native.loopback.dropped_headers import DroppedCredentials,
 from sandbox.runtimes.native.loopback.last_prompt import LastPrompt
 from sandbox.runtimes.native.loopback.models import ask_model
 from sandbox.runtimes.native.loopback.peers import ask_peer, card_of
+from sandbox.runtimes.native.loopback.postgres import urls as postgres_urls
 from sandbox.runtimes.native.loopback.refused_downloads import RefusedDownloads
 from sandbox.runtimes.native.loopback.server import BODY_BYTES_MAX, WebRequest, WebResponse
 from sandbox.runtimes.native.loopback.tasks import HOST
@@ -62,6 +63,7 @@ class Endpoints:
     Attributes:
         ports: the ports that the node listens on in the jail.
         environment: environment variables with the endpoints' URLs.
+        databases: the names of its PostgreSQL databases.
     """
 
     def __init__(
@@ -84,9 +86,14 @@ class Endpoints:
         self._servers = {str(url).removesuffix("/"): name for name, url in urls.items()}
         listed = [rule.port for rule in agent.endpoints] + [url.port for url in urls.values()]
         listed += [grant.endpoint.port for grant in agent.s3]
-        self.ports = tuple(sorted({*_PORTS, *listed}))
+        self._web_ports = {*_PORTS, *listed}
+        self.databases = tuple(grant.name for grant in agent.postgres)
+        self.has_postgres = bool(agent.postgres or agent.url_env)
+        database_ports = {postgres_urls.PORT} if self.has_postgres else set()
+        self.ports = tuple(sorted(self._web_ports | database_ports))
         self.environment = {"AKSHI_MCP_URL": f"{_NODE}/mcp", "AKSHI_A2A_URL": f"{_NODE}/a2a"}
         self.environment |= s3.environment(agent)
+        self.environment |= postgres_urls.variables_of(agent)
         self._serve_tools = serve_tools
         if agent.protocol == "acp":
             self._serve_tools = serve_tools_with_progress
@@ -94,6 +101,11 @@ class Endpoints:
             self.environment["AKSHI_MCP_SERVERS"] = json.dumps(hashes)
         for host in self._model_hosts:
             self.environment |= MODEL_HOSTS[host]
+
+    def is_for_postgres(self, host: str, port: int) -> bool:
+        """Return whether a connection to `host` and `port` speaks PostgreSQL's protocol."""
+        is_named = port == postgres_urls.PORT and bool(postgres_urls.name_at(host))
+        return self.has_postgres and (is_named or port not in self._web_ports)
 
     async def respond(
         self,

@@ -1,8 +1,9 @@
 """Accept DNS queries and TCP connections from a native agent's network namespace."""
 
 import socket
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, NoReturn
+from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
 
@@ -20,6 +21,9 @@ from sandbox.runtimes.native.loopback.server import (
     Respond,
     serve_connection,
 )
+
+if TYPE_CHECKING:
+    from sandbox.runtimes.native.loopback.postgres.relay import PostgresRelay
 
 CONNECTIONS_MAX: Final = 128  # concurrent connections per process; others have to wait
 _SOCKETS_MAX: Final = 64
@@ -48,6 +52,8 @@ class ProgramNetwork:
     respond: Respond
     share: LoopShare
     is_relayed: bool = False  # the program runs in a microVM
+    postgres: "PostgresRelay | None" = None
+    is_for_postgres: Callable[[str, int], bool] = lambda _host, _port: False
 
     def __post_init__(self) -> None:
         self._names = NameServer()
@@ -129,6 +135,9 @@ class ProgramNetwork:
         try:
             address, port = connected.getsockname()
             host = self._names.name_of(address) or address
+            if self.postgres is not None and self.is_for_postgres(host, port):
+                await self.postgres.serve(connected, host)
+                return
             to = Destination(host, port, lambda: self.authority.context(host))
             await serve_connection(
                 connected,

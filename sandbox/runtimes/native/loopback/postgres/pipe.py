@@ -1,0 +1,97 @@
+"""Move the bytes of one connection between a driver and a server, without parsing them.
+
+Each direction holds one chunk, and reads the next only when that one has been written. A slow
+reader therefore slows the other end through TCP, and memory stays flat whatever the result's size.
+
+The pipe looks at one thing: whether the server's latest bytes end with ReadyForQuery. A row could
+end a chunk with the same six bytes, so no permission depends on that. It only tells whether the
+node can add an error message, and whether a statement may have been left without an answer.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+import trio
+
+from sandbox.pacing.rate import settle
+from sandbox.runtimes.postgres_port import DatabaseTraffic
+
+CHUNK_BYTES: Final = 128 << 10  # decrypting and copying this takes about 0.2 ms
+_TERMINATE: Final = b"X\0\0\0\4"
+_READY: Final = b"Z\0\0\0\5"  # followed by the transaction's status
+_TAIL_BYTES: Final = len(_READY) + 1
+
+# Waits until bytes may pass, and returns where to count them. It is told if they go to the server.
+Admit = Callable[[bool], Awaitable[Sequence[DatabaseTraffic]]]
+
+
+@dataclass(eq=False, repr=False)
+class DatabasePipe:
+    """Relays a connection whose login has finished.
+
+    Attributes:
+        has_quit: The driver said goodbye after the server had answered everything.
+        is_between_messages: The driver has not been left with part of a message.
+    """
+
+    driver: trio.abc.Stream
+    server: trio.abc.Stream
+    admit: Admit
+
+    def __post_init__(self) -> None:
+        self.has_quit = False
+        self.is_between_messages = True
+        self.has_server_closed = False
+        self._unanswered: Sequence[DatabaseTraffic] = ()  # of the tasks that may await an answer
+
+    async def run(self) -> None:
+        """Relay until either end closes. An error from `admit` is raised in an exception group."""
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(_until_closed, self._to_server, nursery.cancel_scope)
+                nursery.start_soon(_until_closed, self._to_driver, nursery.cancel_scope)
+        finally:
+            for traffic in self._unanswered:
+                traffic.was_cut = True
+
+    async def _to_server(self) -> None:
+        while data := await self.driver.receive_some(CHUNK_BYTES):
+            # A driver often closes as its task ends. That must not wait for the next task.
+            if data == _TERMINATE and not self._unanswered:
+                self.has_quit = True
+                await self.server.send_all(data)
+                return
+            self._unanswered = await self.admit(True)
+            for traffic in self._unanswered:
+                traffic.sent_bytes += len(data)
+            await self.server.send_all(data)
+            await settle()
+
+    async def _to_driver(self) -> None:
+        tail = b""
+        while data := await self._from_server():
+            for traffic in await self.admit(False):
+                traffic.received_bytes += len(data)
+            tail = (tail + data[-_TAIL_BYTES:])[-_TAIL_BYTES:]
+            is_ready = tail.startswith(_READY)
+            if is_ready:
+                self._unanswered = ()
+            self.is_between_messages = False
+            await self.driver.send_all(data)
+            self.is_between_messages = is_ready
+            await settle()
+        self.has_server_closed = True
+
+    async def _from_server(self) -> bytes | bytearray:
+        try:
+            return await self.server.receive_some(CHUNK_BYTES)
+        except trio.BrokenResourceError:
+            return b""
+
+
+async def _until_closed(direction: Callable[[], Awaitable[None]], both: trio.CancelScope) -> None:
+    with suppress(trio.BrokenResourceError):
+        await direction()
+    both.cancel()

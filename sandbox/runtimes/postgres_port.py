@@ -1,0 +1,79 @@
+"""What the PostgreSQL relay of a native agent's process asks the node.
+
+A pooled connection outlives its task, so there are two ports: one for the agent, which decides
+whether a connection may stay open, and one for each task, which decides whether bytes may pass.
+"""
+
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from sandbox.errors import Fault
+from sandbox.postgres.address import DatabaseAddress
+from sandbox.postgres.errors import DatabaseFailure
+from sandbox.rules.labels import Label
+
+
+@dataclass(frozen=True, slots=True)
+class DatabaseLogin:
+    """Where and how the node logs in. A connection ends when this changes."""
+
+    address: DatabaseAddress
+    password: str = field(repr=False)
+
+
+@dataclass(slots=True)
+class DatabaseTraffic:
+    """What passed between a process and one database while a task ran.
+
+    Attributes:
+        was_cut: A connection ended before the server had answered, so a statement's outcome is
+            unknown.
+    """
+
+    sent_bytes: int = 0
+    received_bytes: int = 0
+    was_cut: bool = False
+
+
+class AgentPostgresPort(Protocol):
+    """An agent's databases, under its current configuration."""
+
+    def counted(self) -> AbstractContextManager[None]:
+        """Count the block as one connection. Raises PortRefused if the agent has too many."""
+
+    async def wait_to_dial(self) -> None:
+        """Wait until the agent's rate limit allows another connection to a server."""
+
+    def login(self, name: str, *, is_sent: bool) -> DatabaseLogin:
+        """Return the login of `name`, and audit its use if it `is_sent`. Raises PortRefused."""
+
+    def why_barred(self, name: str, label: Label) -> str:
+        """Return why a process that has read `label` may not use `name`, or ""."""
+
+    def note_login(self, name: str, failure: DatabaseFailure | None) -> None:
+        """Record how a login ended, for the agent's status."""
+
+
+class TaskPostgresPort(Protocol):
+    """One attempt's use of its agent's databases."""
+
+    @property
+    def agent(self) -> AgentPostgresPort: ...
+
+    @property
+    def admitted(self) -> dict[str, DatabaseTraffic]:
+        """The databases to which `admit` has admitted the task."""
+
+    async def admit(self, name: str, mark: Callable[[], Awaitable[None]]) -> None:
+        """Authorize, audit and label the task's use of `name`. Raises PortRefused.
+
+        `mark` makes the task unsafe to retry. It is called unless the owner allows retries.
+        """
+
+    def note_fault(self, fault: Fault) -> None:
+        """Record that a connection failed, so that a consumer does not blame the task's entries."""
+
+    def check(self) -> None:
+        """Kill the task and raise PortRefused if one of its senders has lost a permission."""
