@@ -11,6 +11,7 @@ from sandbox.postgres.address import DatabaseAddress
 from sandbox.rules.names import NAME_PATTERN
 from sandbox.rules.permissions import Permissions, Use, refusal
 from sandbox.rules.postgres_grants import DATABASES_MAX, PostgresGrant, secret_name, why_refused
+from sandbox.rules.secrets import SecretBinding, check_value, is_scanned_for
 
 URL = "postgresql://quoter@db.example/shop"
 STOCK = PostgresGrant("stock", DatabaseAddress.parse(URL), "password", "DATABASE_URL")
@@ -134,3 +135,14 @@ def test_only_an_agent_with_a_database_gets_a_new_fingerprint():
     assert b"postgres" in fingerprint(QUOTER)
     assert b"postgres" not in fingerprint(replace(QUOTER, postgres=()))
     assert b"url_env" not in fingerprint(replace(QUOTER, postgres=()))
+
+
+def test_value_may_be_short_only_if_databases_alone_get_it():
+    database = SecretBinding.parse("password", STOCK.secret_place)
+    other = SecretBinding.parse("password", "https://postgres.invalid.example/stock")
+
+    check_value("password", "x", [database])
+    for value, bindings in (("", [database]), ("shop", [database, other]), ("shop", [])):
+        with pytest.raises(MalformedInput):
+            check_value("password", value, bindings)
+    assert (is_scanned_for("x" * 15), is_scanned_for("x" * 16)) == (False, True)
