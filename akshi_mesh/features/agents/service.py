@@ -626,7 +626,8 @@ class AgentService(StoppedAgents):
         if spec.filesystem_mounted:
             info["mounted"] = list(spec.filesystem_mounted)
         if spec.postgres:
-            info["databases"] = database_infos(spec, {})
+            failures = self.supervisor.agent(agent.name).login_failures
+            info["databases"] = database_infos(spec, failures)
         if schemas := self.schemas(agent.name):
             info["input_schema"] = schemas["input_schema"]
             info["output_schema"] = schemas["output_schema"]

@@ -17,6 +17,7 @@ from akshi_mesh.features.agents.commands.services import ServiceOptions, note_ne
 from akshi_mesh.features.agents.operations import DatabaseGiven
 from identity.permissions import POSTGRES, CapRight
 from sandbox.postgres.address import DatabaseAddress
+from sandbox.runtimes.native.loopback.postgres.urls import url_of
 
 
 def allow(session: Session, agent: str, text: str, options: ServiceOptions) -> None:
@@ -91,7 +92,7 @@ def _note_tasks(given: DatabaseGiven) -> None:
     if given.url_env:
         output.note(f"{given.agent} gets its URL, without a password, in ${given.url_env}")
     else:
-        url = f"postgresql://{given.name}.postgres.akshi.internal/{given.name}"
+        url = url_of(given.name)
         output.note(f"{given.agent} connects to {url}; to put that in a variable, add --url-env")
     if not given.retry:
         output.note("a task that is interrupted after it has used the database fails")
