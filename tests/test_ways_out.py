@@ -45,7 +45,7 @@ SIGNS = (
 WAYS = {
     "web requests of agents": (
         "akshi_mesh/http/client.py akshi_mesh/http/dial.py akshi_mesh/http/fetcher.py"
-        " akshi_mesh/http/archives.py akshi_mesh/http/cookies.py"
+        " akshi_mesh/http/archives.py akshi_mesh/http/cookies.py akshi_mesh/http/s3.py"
         " akshi_mesh/context/node_context.py akshi_mesh/node_services.py ~agents/running/host.py"
     ),
     "questions to a web agent": "",  # they leave as that agent's web requests

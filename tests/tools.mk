@@ -32,7 +32,7 @@ APT_UPDATE := { find build/.apt-updated -mmin -60 2>/dev/null | grep -q . || \
 
 # These run one at a time, because apt holds a lock.
 tools: ## install the compilers, browser, servers and model that the tests use
-	$(MAKE) --no-print-directory -j1 agents browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy dovecot nftables tesseract ripgrep searx web-servers postgres java model
+	$(MAKE) --no-print-directory -j1 agents browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy dovecot nftables tesseract ripgrep searx web-servers postgres seaweedfs java model
 
 agents: $(AGENTS) rust ## rebuild the example agents, and check that they are unchanged
 	.venv-agents/bin/python -m examples.build --check
@@ -161,6 +161,22 @@ tesseract:
 .PHONY: postgres
 postgres:
 	@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || $(call from_debian,postgresql,database tests)
+
+# For the tests of agents that use S3. Debian has no S3 server that verifies signatures.
+.PHONY: seaweedfs
+WEED := .venv-agents/weed
+seaweedfs: $(WEED)
+
+$(WEED):
+	rm -rf $@.package && mkdir -p $@.package
+	@if conda=$$(command -v micromamba || command -v conda); then \
+		"$$conda" create -q -y -p "$(CURDIR)/$@.package/conda" --override-channels -c conda-forge seaweedfs=4.18 && \
+		cp $@.package/conda/bin/weed $@; \
+	else \
+		echo "the S3 tests need SeaweedFS: install micromamba, or copy the program to $@"; \
+	fi
+	rm -r $@.package
+	@test -x $@ -o -z "$$AKSHI_TOOLCHAINS"
 
 # For the web research tests. The package starts no server.
 searx:

@@ -49,8 +49,8 @@ def why_no_effect(source: str, spec: AgentSpec) -> str:
     """Return a warning if the agent can never read `source`, or an empty string."""
     servers = (f"mcp:{server.name}" for server in spec.mcp_servers)
     own = {*folders_of(spec), *servers, f"journal:{spec.name}", *spec.journal_caps}
-    own.update(spec.postgres_caps)
-    if source in own or not source.startswith(("files:", "mcp:", "journal:", "postgres:")):
+    own.update(spec.postgres_caps, (grant.source for grant in spec.s3))
+    if source in own or not source.startswith(("files:", "mcp:", "journal:", "postgres:", "s3:")):
         return ""
     return f"{source!r} has no effect; this agent's sources are {', '.join(sorted(own))}"
 

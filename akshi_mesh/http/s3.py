@@ -1,18 +1,59 @@
-"""The steps of `Fetcher` that are specific to a signed S3 request."""
+"""The steps of `Fetcher` that are specific to a signed S3 request, and the trial of a new key."""
 
 import hashlib
+import time
+from contextlib import closing
 from typing import Final
+from urllib.parse import quote
 
-from akshi_mesh.http.client import Headers, HttpResponse, StreamedBody, unusable
+import trio
+
+from akshi_mesh.http.client import (
+    Headers,
+    HttpClient,
+    HttpResponse,
+    RequestContext,
+    StreamedBody,
+    unusable,
+)
+from sandbox.errors import ActFailed, FaultCode
 from sandbox.formats import stored_body
 from sandbox.pacing.rate import settle
 from sandbox.rules import s3_responses
+from sandbox.rules.endpoint import Url
+from sandbox.rules.s3_grants import BucketGrant
+from sandbox.rules.s3_signatures import AccessKey, signed_headers
 from sandbox.rules.secrets import Redactor
 
 # S3 sends spaces while it completes a large upload, and then a few hundred bytes of XML.
 RESULT_BYTES_MAX: Final = 256 << 10
+TRIAL_S: Final = 30
 _NOT_MODIFIED: Final = 304
 _WITHHELD: Final = "the S3 server refused the request; only its status and code are passed on"
+
+
+async def try_key(grant: BucketGrant, key: AccessKey) -> str:
+    """List one object under the prefix. Return "" if that works, and otherwise the error's code.
+
+    Raises:
+        PortRefused: the server could not be reached, or did not answer.
+    """
+    query = f"list-type=2&max-keys=1&prefix={quote(grant.prefix, safe='')}"
+    url = Url.parse(f"{grant.url}/{grant.bucket}?{query}")
+    body_hash = hashlib.sha256().hexdigest()
+    with trio.move_on_after(TRIAL_S), closing(HttpClient()) as client, client.share.charged():
+        async with client.connection(url, is_private=True) as connection:
+            headers = signed_headers(
+                key, grant.region, "GET", url, (), body_hash=body_hash, now_s=time.time()
+            )
+            response = await connection.ask(
+                "GET", url, headers, context=RequestContext(), bytes_max=RESULT_BYTES_MAX
+            )
+            body = await response.read()
+        if response.status == 200 and b"<ListBucketResult" in body:
+            return ""
+        return s3_responses.code_of(body) or f"with status {response.status}, and not as S3 does"
+    raise ActFailed(FaultCode.UNAVAILABLE, f"no answer within {TRIAL_S} s")
 
 
 async def hash_of(body: bytes | StreamedBody) -> str:

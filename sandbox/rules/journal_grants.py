@@ -13,8 +13,8 @@ if TYPE_CHECKING:
 def rules_for_unattended(spec: "AgentSpec", journal: str, *, is_shared: bool = True) -> list[str]:
     """Return an allow rule for each destination that needs approval after reading `journal`.
 
-    This covers hosts, other journals and other nodes' agents. The node cannot know which methods
-    the agent uses, so a host counts as allowed once any of its methods is.
+    This covers hosts, buckets, other journals and other nodes' agents. The node cannot know which
+    methods the agent uses, so a host counts as allowed once any of its methods is.
     """
     if (rules := spec.labels) is None:
         return []
@@ -30,6 +30,10 @@ def rules_for_unattended(spec: "AgentSpec", journal: str, *, is_shared: bool = T
             methods = sorted(rule.methods, key=lambda method: (method != "POST", method))
             reach = Reach.LOOKS if {*methods} <= {"GET", "HEAD"} else Reach.SENDS
             exits.append(Egress(reach, origin, tuple(f"{method} {origin}" for method in methods)))
+    for grant in spec.s3:
+        exits.append(Egress(Reach.LOOKS, grant.source, (f"GET {grant.source}",)))
+        if grant.write:
+            exits.append(Egress(Reach.SENDS, grant.source, (f"PUT {grant.source}",)))
     for address in spec.peers_allowed if Capability.A2A in spec.capabilities else ():
         if "*" not in address and not address.startswith("self/"):
             exits.append(Egress(Reach.SENDS, scopes=(f"send {address}",)))

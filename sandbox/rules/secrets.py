@@ -36,6 +36,8 @@ from sandbox.errors import MalformedInput
 from sandbox.rules.endpoint import METHODS, EndpointRule, Url, segments
 from sandbox.rules.multi_search import Matcher, matcher
 from sandbox.rules.names import NAME_PATTERN
+from sandbox.rules.reserved_hosts import S3_KEYS_HOST
+from sandbox.rules.s3_signatures import AccessKey
 
 MARK: Final = b"[redacted]"
 # The minimum batch to scan. Without batching, a server that sends single bytes would cause the
@@ -610,6 +612,8 @@ def check_value(name: str, value: str, bindings: Sequence[SecretBinding] = ()) -
         raise MalformedInput(
             "the value must be one line of printable ASCII", what="secret", text=name
         )
+    if any(binding.endpoint.host == S3_KEYS_HOST for binding in bindings):
+        AccessKey.parse(value)
 
 
 def is_scanned_for(value: str) -> bool:

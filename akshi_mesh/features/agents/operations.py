@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from akshi_mesh.api.operation import Operations
 from akshi_mesh.features.agents.api import (
     assistant,
+    buckets,
     code,
     control,
     databases,
@@ -33,6 +34,7 @@ from akshi_mesh.features.agents.api.assistant import (
     skills,
     web,
 )
+from akshi_mesh.features.agents.api.buckets import BucketGiven, allow_bucket, deny_bucket
 from akshi_mesh.features.agents.api.code import (
     ApprovedAgent,
     PackedAgent,
@@ -132,6 +134,7 @@ __all__ = [
     "ApprovedAgent",
     "AskableAgent",
     "AssistantSettings",
+    "BucketGiven",
     "DatabaseGiven",
     "DoesNotStart",
     "FoundSkill",
@@ -159,6 +162,7 @@ __all__ = [
     "add_file",
     "add_skills",
     "allow",
+    "allow_bucket",
     "allow_database",
     "approve",
     "approved",
@@ -170,6 +174,7 @@ __all__ = [
     "clear_labels",
     "configure",
     "deny",
+    "deny_bucket",
     "develop",
     "download",
     "forget",
@@ -211,6 +216,7 @@ operations.include(assistant.operations)
 operations.include(installing.operations)
 operations.include(permissions.operations)
 operations.include(databases.operations)
+operations.include(buckets.operations)
 operations.include(labeling.operations)
 operations.include(removal.operations)
 

@@ -51,9 +51,9 @@ def _data_flows(spec: "AgentSpec", secret_hosts: Sequence[str]) -> tuple[list[st
     has_files = bool(spec.filesystem_allowed)
     flows = {
         Capability.HTTP_FETCH: (
-            bool(rules),
-            has_secret or any(rule.is_private for rule in rules),
-            bool(rules),
+            bool(rules or spec.s3),
+            has_secret or bool(spec.s3) or any(rule.is_private for rule in rules),
+            bool(rules or spec.s3),
         ),
         Capability.MCP: (
             bool(servers),

@@ -115,7 +115,8 @@ def shown(agents: "StoppedAgents", spec: AgentSpec) -> AgentLabels:
     stores = tuple(LabelledStore(name, _shown(label)) for name, label in labels.items())
     closed = (f"mcp:{server.name}" for server in spec.mcp_servers if server.name not in worlds)
     lists = (rules.trusted, rules.public, rules.allow)
-    sources = (*folders_of(spec), *closed, *spec.journal_caps, *spec.postgres_caps)
+    buckets = dict.fromkeys(grant.source for grant in spec.s3)
+    sources = (*folders_of(spec), *closed, *spec.journal_caps, *spec.postgres_caps, *buckets)
     return AgentLabels(spec.name, is_on, *lists, worlds, stores, sources, rules.ask_less)
 
 

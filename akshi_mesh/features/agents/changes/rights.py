@@ -1,5 +1,6 @@
 """Grant and revoke an agent's capabilities and budget in runtime.toml."""
 
+import shlex
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
@@ -315,6 +316,11 @@ def deny(
         if budget:
             edit.remove((*agent, "spend"))
         spec = edit.check().agent(name)
+        if spec.s3 and Capability.HTTP_FETCH in texts:
+            raise UsageError(
+                f"could not revoke the capability: {name} needs http_fetch for its bucket",
+                hint=f"akshi-node agents deny {name} {shlex.quote(spec.s3[0].path)}",
+            )
         if kept := [text for text in texts if text in spec.capabilities]:
             raise UsageError(
                 f"could not revoke the capability: {name} gets {kept[0]} from another key in "

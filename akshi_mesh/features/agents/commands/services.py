@@ -39,6 +39,7 @@ class ServiceKind:
 
 _KINDS: Final = {  # by the prefix of the permission
     "postgres": ServiceKind(f"{__package__}.postgres", ("url", "url_env", "retry", "ca_file")),
+    "s3:": ServiceKind(f"{__package__}.s3", ("url", "region", "write")),
 }
 
 
