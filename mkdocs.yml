@@ -65,6 +65,7 @@ nav:
           - Shared journals: docs/howto/journals.md
           - Offline records: docs/howto/records.md
           - Queries and counters: docs/howto/record-queries.md
+          - Import a spreadsheet: docs/howto/import-records.md
           - Export records: docs/howto/export-records.md
           - Read-only journals: docs/howto/read-only.md
           - Batches: docs/howto/batches.md
@@ -148,6 +149,7 @@ nav:
           - Mesh: docs/reference/mesh.md
           - Journals: docs/reference/journals.md
           - Records: docs/reference/records.md
+          - Record imports: docs/reference/record-imports.md
           - Files: docs/reference/files.md
           - Fleets: docs/reference/fleets.md
           - Packages: docs/reference/packages.md

@@ -21,12 +21,11 @@ from akshi_mesh.features.records.importing.sources import TableRow, TableSource
 from sync.records.patch import is_field_name
 
 _ID_HINT: Final = "name the column that identifies each record with --id"
-_TOTAL_WORDS: Final = (
-    r"(?:grand |sub-?)?totals?|sum|(?:zwischen|gesamt)?summe|gesamt(?:ergebnis)?|totale|totaal"
-    r"|итого|合计|合計"
+_TOTAL_WORDS: Final = frozenset(
+    {"total", "totals", "subtotal", "subtotals", "sum", "totale", "totaal", "итого", "合计", "合計"}
+    | {"summe", "zwischensumme", "gesamtsumme", "gesamt", "gesamtergebnis"}
 )
-_TOTAL: Final = re.compile(rf"(?:{_TOTAL_WORDS}) ?:?")
-_TOTAL_AMONG_WORDS: Final = re.compile(rf"\b(?:{_TOTAL_WORDS})\b")
+_WORD: Final = re.compile(r"\w+")
 _LABEL_CHARS_MAX: Final = 60
 _FOOTNOTE_WORDS_MIN: Final = 5  # a name or a product has fewer
 
@@ -184,14 +183,15 @@ class TableReader:
             return f"the total {quoted(label)}"
         if id_cell not in {"", label}:
             return ""
-        words = label.casefold()[:_LABEL_CHARS_MAX]
+        words = set(_WORD.findall(label.casefold()[:_LABEL_CHARS_MAX])) - {"grand", "sub"}
         has_only_amounts = all(any(map(str.isdigit, text)) or text == "-" for text in others)
         has_gaps = len(others) + 1 < len(self._headers)
         is_loose = not id_cell or (is_last and has_gaps)
-        is_named = _TOTAL.fullmatch(words) or (is_loose and _TOTAL_AMONG_WORDS.search(words))
+        is_named = words & _TOTAL_WORDS and (len(words) == 1 or (is_loose and " " in label))
         if is_named and has_only_amounts:
             return f"the total {quoted(label)}"
         is_prose = len(label.split()) >= _FOOTNOTE_WORDS_MIN or ": " in label or label[:1] == "*"
+        has_gaps &= len(self._headers) > 2  # a list of sentences may lack its only other cell
         return f"the remark {quoted(label)}" if is_prose and has_gaps and not others else ""
 
     def read(self, line: int, data: Any) -> tuple[object, dict[str, Any]]:

@@ -116,6 +116,12 @@ def test_total_row_is_named_and_skipped_with_the_option(load, records):
     assert "--skip-totals" in load("id,name,n\n1,a,5\n,Sum:,5\n", code=2).err
 
 
+def test_only_rows_that_are_not_records_are_skipped_as_totals(load, records):
+    rows = "id,name,n\nSum,Ada,1\nGrand total,,1\n,North Total,2\nSource: our own count,,\ntotal-a,,3\n"
+    assert "2 more like it" in load(rows, "--tidy").err
+    assert list(values(records)) == ["Sum", "total-a"]
+
+
 def test_mixed_decimal_marks_are_named_as_ambiguous(load, records):
     rows = 'id,n\n1,1.500\n2,"12,5"\n'
     assert "ambiguous" in load(rows, "--type=n=number", "--tidy", code=2).err
