@@ -22,7 +22,7 @@ else:
 _NUMBER_KINDS: Final = ("integer", "number", "amount", "written")  # see `NumberColumn`
 _CLASSES: Final = {"boolean": bool, "array": list, "object": dict}
 # How to read cells, by the types that a field has in the journal. Any other field is text.
-_STORED_KINDS: Final = {
+_STORED_KINDS: Final[Mapping[tuple[str, ...], str]] = {
     ("integer",): "amount",
     ("integer", "number"): "written",
     **{(kind,): kind for kind in ("number", "date", "datetime", *_CLASSES)},

@@ -1,11 +1,14 @@
 """`records update-many` with files as people bring them, against a real node."""
 
 import json
+from contextlib import nullcontext
 from uuid import uuid4
 
 import pytest
 
+from akshi_mesh.cli import output
 from akshi_mesh.client import Add, File, Include
+from akshi_mesh.features.records.importing import checking
 from akshi_mesh.features.records.operations import UPDATES_MAX
 from tests.promises import world
 from tests.sandbox.reader.excel_files import xlsx
@@ -117,7 +120,7 @@ def test_total_row_is_named_and_skipped_with_the_option(load, records):
 
 
 def test_only_rows_that_are_not_records_are_skipped_as_totals(load, records):
-    rows = "id,name,n\nSum,Ada,1\nGrand total,,1\n,North Total,2\nSource: our own count,,\ntotal-a,,3\n"
+    rows = "id,name,n\nSum,Ada,1\nGrand total,,1\n,North Total,2\nSource: us,,\ntotal-a,,3\n"
     assert "2 more like it" in load(rows, "--tidy").err
     assert list(values(records)) == ["Sum", "total-a"]
 
@@ -310,3 +313,14 @@ def test_text_in_json_is_converted_like_a_cell(load, records):
     assert column(records, "qty") == [5, 4]
     assert "--match-fields" in load('{"id": 1, "qty": "6"}', name="a.jsonl").err
     load('{"id": 1}', "--type=qty=integer", name="a.jsonl", code=2)
+
+
+def test_each_pass_shows_its_progress(load, monkeypatch):
+    shown = {}
+    monkeypatch.setattr(checking, "STEP_ROWS", 2)
+    monkeypatch.setattr(
+        output, "progress", lambda what: nullcontext(lambda text: shown.update({what: text}))
+    )
+    load("id\na\nb\n")
+    counted = dict.fromkeys(("checking", "comparing", "writing"), "2 of 2 rows")
+    assert shown == {"reading": "2 rows", **counted}
