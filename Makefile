@@ -15,7 +15,7 @@ GUEST_PACKAGES := busybox cpio e2fsprogs mmdebstrap openssh-client qemu-system-a
 .PHONY: help setup install demo quick test format docs dev lint typecheck reference docs-serve lock clean
 .PHONY: test-all test-ci test-unit test-processes test-stories test-releases test-frameworks test-libraries
 .PHONY: test-recipes test-conformance test-microvm test-nat test-vms test-nightly simulate verify
-.PHONY: test-native-libraries test-services test-month test-photos test-soak test-whisper coverage mutation bench bench-models microvm check-advisories test-engine record-release security-release
+.PHONY: test-native-libraries test-services test-month test-photos test-soak test-whisper test-libreoffice coverage mutation bench bench-models microvm check-advisories test-engine record-release security-release
 
 # Included before the rules, because their prerequisites use its variables.
 include tests/tools.mk
@@ -135,6 +135,9 @@ test-services: $(DEV) postgres seaweedfs ## run unchanged database and S3 client
 # Needs micromamba, downloads about 600 MB, and takes several minutes.
 test-whisper: $(DEV) whisper ## set a reminder by voice, with a speech synthesizer and a real Whisper server
 	$(BIN)/python -m pytest --slow whisper
+
+test-libreoffice: $(DEV) libreoffice ## pass an export of records through a real LibreOffice, and import it again
+	$(BIN)/python -m pytest --slow libreoffice
 
 test-microvm: $(DEV) $(IMAGE) ## run the tests that boot a microVM
 	$(BIN)/python -m pytest --slow microvm

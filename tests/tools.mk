@@ -157,6 +157,10 @@ nftables:
 tesseract:
 	@command -v tesseract >/dev/null || $(call from_debian,tesseract-ocr,OCR tests)
 
+.PHONY: libreoffice
+libreoffice:
+	@command -v soffice >/dev/null || $(call from_debian,libreoffice-calc,spreadsheet tests)
+
 # For the tests of agents that use a database. The package also creates a cluster, which is unused.
 .PHONY: postgres
 postgres:
