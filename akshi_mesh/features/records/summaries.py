@@ -53,8 +53,10 @@ class RecordSummaries:
         if limit.cancelled_caught:
             return None
         state = (index.feed.head(), last_change(index), index.removals())
-        counted_state, tally = self._cached.pop(journal, (None, None))
-        if tally is None or counted_state != state:
+        cached = self._cached.pop(journal, None)
+        if cached is not None and cached[0] == state:
+            tally = cached[1]
+        else:
             tally = await self.records.upkeep.in_snapshot(partial(_count, journal))
         self._cached[journal] = (state, tally)
         self._cached = dict(list(self._cached.items())[-CACHED_MAX:])

@@ -136,8 +136,8 @@ async def _journal_rows(view: View, journals: list[JournalInfo]) -> list[Journal
         ]
         acknowledged = sum(gap.get("is_acknowledged", False) for gap in with_peers)
         # What this node lacks is in both lists, but only the peers' list says what they lack.
-        gaps = summary["gaps"] or [gap for gap in with_peers if not gap.get("is_acknowledged")]
-        rows.append(JournalRow(info, summary, gaps, acknowledged))
+        still_open = [gap for gap in with_peers if not gap.get("is_acknowledged")]
+        rows.append(JournalRow(info, summary, summary["gaps"] or still_open, acknowledged))
     return rows
 
 

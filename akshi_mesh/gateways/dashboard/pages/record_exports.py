@@ -36,7 +36,7 @@ async def export(view: View) -> Response:
         except OSError as failure:
             raise Unavailable(
                 f"could not write the export to a temporary file: {failure.strerror}",
-                hint=f"akshi-node records export {name} --output {file_name}",
+                hint="free some space in the temporary directory, or export from a terminal",
             ) from failure
         size_bytes = file.tell()
         await trio.to_thread.run_sync(file.seek, 0)
