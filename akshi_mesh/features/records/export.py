@@ -26,6 +26,8 @@ from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.cli.output import PROGRAM, plural
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.operations import PAGE_MAX, RecordInfo
+from sandbox.errors import MalformedInput
+from sandbox.formats import guest_json
 from sync.journal.redaction import MARK
 
 # Excel's limits. The first also bounds the memory and the file if each record has its own fields.
@@ -38,6 +40,7 @@ _NEEDS_APOSTROPHE: Final = re.compile(r"[\s'=+@\ufeff\uff1d\uff0b\uff0d\uff20-]"
 _NEGATIVE_DECIMAL: Final = re.compile(r"-[0-9]+(?:\.[0-9]+)?")  # a `Decimal`, and never a formula
 _DATE: Final = re.compile(r"[1-9][0-9]{3}-[0-9]{2}-[0-9]{2}")
 _LIKE_THOUSANDS: Final = re.compile(r"-?[1-9][0-9]{0,2},[0-9]{3}")
+_MANY_DIGITS: Final = re.compile(r"[0-9]{19}")
 _LISTED_KEYS: Final = frozenset({"journal", "version", "conflicts", "value"})
 _encode: Final = json.JSONEncoder(ensure_ascii=False).encode
 
@@ -126,7 +129,7 @@ class RecordExport:
             row = fields
             if fields.keys() >= _LISTED_KEYS:  # an import takes it for a line of `list --json`
                 row = {"journal": "", "version": "", "conflicts": {}, "value": fields}
-            yield _encode({self._id_column: record_id, **row}) + "\n"
+            yield self._json({self._id_column: record_id, **row}) + "\n"
 
     def _csv_lines(self, records: Iterable[Any]) -> Iterator[str]:
         delimiter = ";" if self.format is ExportFormat.SEMICOLONS else ","
@@ -154,11 +157,21 @@ class RecordExport:
             return ""
         if kind in {CellType.TEXT, CellType.DATE}:
             return self._text_cell(value)
-        text = _encode(value)
+        text = self._json(value) if kind is CellType.JSON else _encode(value)
         if kind is CellType.NUMBER and self.format is ExportFormat.SEMICOLONS:
             text = text.replace(".", ",")
             return f"{text}0" if _LIKE_THOUSANDS.fullmatch(text) else text
         return text if isinstance(value, int | float) else self._text_cell(text)
+
+    def _json(self, value: object) -> str:
+        """Encode `value`, and count it if the strict parser of an import would refuse it."""
+        text = _encode(value)
+        if _MANY_DIGITS.search(text):
+            try:
+                guest_json.read(text, chars_max=len(text))
+            except MalformedInput:
+                self._losses["integers"] += 1
+        return text
 
     def _text_cell(self, text: str) -> str:
         """Quote all text, because a spreadsheet may split at more than one delimiter."""
@@ -186,6 +199,9 @@ class RecordExport:
             notes.append(f"Excel will shorten {cells} to {CELL_CHARS_MAX:,} characters")
         if self.format is not ExportFormat.JSON_LINES and self.count >= ROWS_MAX:
             notes.append(f"a spreadsheet opens only the first {ROWS_MAX:,} rows")
+        if count := losses["integers"]:
+            values = plural(count, "JSON value")
+            notes.append(f"an import will refuse {values} with an integer of more than 64 bits")
         return notes
 
     def import_options(self) -> list[str]:

@@ -84,3 +84,10 @@ def test_only_csv_limits_the_number_of_columns(monkeypatch):
     with pytest.raises(BadRequest):
         exported(values)
     assert len(exported(values, ExportFormat.JSON_LINES)[1].splitlines()) == 3
+
+
+@pytest.mark.parametrize("file_format", ExportFormat)
+def test_integer_that_an_import_refuses_is_exact_and_gets_a_note(file_format):
+    result, data = exported({"a": {"x": [10**30]}, "b": {"x": [2**62, "9" * 30]}}, file_format)
+    assert str(10**30).encode() in data
+    assert "refuse 1 " in result.notes()[-1]
