@@ -36,6 +36,7 @@ from sandbox.formats.agent_schemas import ADD_TAG
 from sandbox.jail.launcher import EXIT_MEMORY
 from sandbox.kernel import libc
 from sandbox.pacing.rate import LoopShare
+from sandbox.runtimes.base import ProcessLabel
 from sandbox.runtimes.native.image import NativeImage
 from sandbox.runtimes.native.loopback import tasks
 from sandbox.runtimes.native.loopback.calls import refusal
@@ -156,7 +157,13 @@ class ProgramTrial:
         return await self.run_image(await NativeRuntime(lines=self).prepare(self.spec))
 
     async def run_image(self, image: NativeImage, channel: int = -1) -> TriedProgram:
-        network = ProgramNetwork(image.authority, self._respond, LoopShare())
+        network = ProgramNetwork(
+            image.authority,
+            self._respond,
+            LoopShare(),
+            serve_postgres=self._refuse_database,
+            is_for_postgres=image.endpoints.is_for_postgres,
+        )
         ours, theirs = socket.socketpair()
         with ours, theirs:
             memory_bytes = self.spec.memory_mb << 20
@@ -188,6 +195,15 @@ class ProgramTrial:
             await trio.sleep_forever()
         self._was_refused = True
         return refusal(Fault(FaultCode.UNAVAILABLE, "requests are disabled during the test run"))
+
+    async def _refuse_database(self, connected: trio.socket.SocketType, host: str) -> None:
+        """Answer a driver as a node does before the first task."""
+        from sandbox.runtimes.native.loopback.postgres.relay import PostgresRelay
+
+        self._was_refused = True
+        no_tasks = tasks.TaskTable(lambda *_: None)
+        relay = PostgresRelay(self.spec.name, (), no_tasks, ProcessLabel(), retire=lambda: None)
+        await relay.serve(connected, host)
 
     async def _wait_ended(self, program: Program) -> None:
         async def read(name: str, stream: trio.abc.ReceiveStream) -> None:

@@ -127,7 +127,7 @@ class ProgramProcess:
             ToolCancellations(self._respond).respond,
             self._share,
             is_relayed=self.image.machine is not None,
-            postgres=self._postgres,
+            serve_postgres=self._postgres.serve if self._postgres else None,
             is_for_postgres=self.image.endpoints.is_for_postgres,
         )
         self._idle = trio.CancelScope()  # has a deadline between two tasks

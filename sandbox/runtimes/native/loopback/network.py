@@ -1,9 +1,9 @@
 """Accept DNS queries and TCP connections from a native agent's network namespace."""
 
 import socket
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import Final, NoReturn
 
 import trio
 
@@ -21,9 +21,6 @@ from sandbox.runtimes.native.loopback.server import (
     Respond,
     serve_connection,
 )
-
-if TYPE_CHECKING:
-    from sandbox.runtimes.native.loopback.postgres.relay import PostgresRelay
 
 CONNECTIONS_MAX: Final = 128  # concurrent connections per process; others have to wait
 _SOCKETS_MAX: Final = 64
@@ -46,13 +43,16 @@ class JailSockets:
 
 @dataclass(eq=False, repr=False)
 class ProgramNetwork:
-    """Serves DNS and HTTP for one agent process, and charges the event loop time to `share`."""
+    """Serves DNS and HTTP for one agent process, and charges the event loop time to `share`.
+
+    `serve_postgres` takes over each connection for whose host and port `is_for_postgres` is true.
+    """
 
     authority: Authority
     respond: Respond
     share: LoopShare
     is_relayed: bool = False  # the program runs in a microVM
-    postgres: "PostgresRelay | None" = None
+    serve_postgres: Callable[[trio.socket.SocketType, str], Awaitable[None]] | None = None
     is_for_postgres: Callable[[str, int], bool] = lambda _host, _port: False
 
     def __post_init__(self) -> None:
@@ -135,8 +135,8 @@ class ProgramNetwork:
         try:
             address, port = connected.getsockname()
             host = self._names.name_of(address) or address
-            if self.postgres is not None and self.is_for_postgres(host, port):
-                await self.postgres.serve(connected, host)
+            if self.serve_postgres is not None and self.is_for_postgres(host, port):
+                await self.serve_postgres(connected, host)
                 return
             to = Destination(host, port, lambda: self.authority.context(host))
             await serve_connection(

@@ -3,6 +3,9 @@
 Each direction holds one chunk, and reads the next only when that one has been written. A slow
 reader therefore slows the other end through TCP, and memory stays flat whatever the result's size.
 
+A direction pays for its event loop time between its read and its write. After the write, the answer
+would often be ready, so the loop would look busy, and the pause would delay the next query.
+
 The pipe looks at one thing: whether the server's latest bytes end with ReadyForQuery. A row could
 end a chunk with the same six bytes, so no permission depends on that. It only tells whether the
 node can add an error message, and whether a statement may have been left without an answer.
@@ -58,6 +61,7 @@ class DatabasePipe:
 
     async def _to_server(self) -> None:
         while data := await self.driver.receive_some(CHUNK_BYTES):
+            await settle()
             # A driver often closes as its task ends. That must not wait for the next task.
             if data == _TERMINATE and not self._unanswered:
                 self.has_quit = True
@@ -67,11 +71,11 @@ class DatabasePipe:
             for traffic in self._unanswered:
                 traffic.sent_bytes += len(data)
             await self.server.send_all(data)
-            await settle()
 
     async def _to_driver(self) -> None:
         tail = b""
         while data := await self._from_server():
+            await settle()
             for traffic in await self.admit(False):
                 traffic.received_bytes += len(data)
             tail = (tail + data[-_TAIL_BYTES:])[-_TAIL_BYTES:]
@@ -81,7 +85,6 @@ class DatabasePipe:
             self.is_between_messages = False
             await self.driver.send_all(data)
             self.is_between_messages = is_ready
-            await settle()
         self.has_server_closed = True
 
     async def _from_server(self) -> bytes | bytearray:

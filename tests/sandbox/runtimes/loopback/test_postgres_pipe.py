@@ -1,0 +1,96 @@
+"""The relay of one database connection, between two in-memory streams."""
+
+import random
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import pytest
+import trio
+from trio.testing import lockstep_stream_pair, wait_all_tasks_blocked
+
+from sandbox.runtimes.native.loopback.postgres.pipe import CHUNK_BYTES, DatabasePipe
+from sandbox.runtimes.postgres_port import DatabaseTraffic
+
+QUERY = b"Q\0\0\0\6;\0"
+READY = b"Z\0\0\0\5I"
+TERMINATE = b"X\0\0\0\4"
+
+
+@asynccontextmanager
+async def piped():
+    """Yield both ends of a pipe. Bytes pass while `ends.open` is set."""
+    driver, from_driver = lockstep_stream_pair()
+    server, from_server = lockstep_stream_pair()
+    ends = SimpleNamespace(driver=driver, server=server, traffic=DatabaseTraffic())
+    ends.open = trio.Event()
+    ends.open.set()
+
+    async def admit(_is_sending):
+        await ends.open.wait()
+        return [ends.traffic]
+
+    ends.pipe = DatabasePipe(from_driver, from_server, admit)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(ends.pipe.run)
+        yield ends
+        nursery.cancel_scope.cancel()
+
+
+async def passed(source, target, data):
+    received = bytearray()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(source.send_all, data)
+        while len(received) < len(data):
+            received += await target.receive_some()
+    await wait_all_tasks_blocked()
+    return received
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_bytes_arrive_unchanged_and_are_counted(seed):
+    chance = random.Random(seed)
+    sent, answered = (chance.randbytes(chance.randrange(1, 3 * CHUNK_BYTES)) for _ in range(2))
+    async with piped() as ends:
+        assert await passed(ends.driver, ends.server, sent) == sent
+        assert await passed(ends.server, ends.driver, answered) == answered
+    assert (ends.traffic.sent_bytes, ends.traffic.received_bytes) == (len(sent), len(answered))
+
+
+async def test_pipe_holds_one_chunk_for_a_driver_that_does_not_read(autojump_clock):
+    async with piped() as ends:
+        with trio.move_on_after(1):
+            await ends.server.send_all(bytes(10 * CHUNK_BYTES))
+    assert ends.traffic.received_bytes == CHUNK_BYTES
+
+
+@pytest.mark.parametrize(("source", "target"), [("driver", "server"), ("server", "driver")])
+async def test_no_byte_passes_without_an_admission(autojump_clock, source, target):
+    async with piped() as ends:
+        ends.open = trio.Event()
+        await getattr(ends, source).send_all(QUERY)
+        with trio.move_on_after(1) as waiting:
+            await getattr(ends, target).receive_some()
+        assert waiting.cancelled_caught
+        ends.open.set()
+        assert await getattr(ends, target).receive_some() == QUERY
+
+
+async def test_goodbye_needs_no_admission_once_everything_is_answered():
+    async with piped() as ends:
+        await passed(ends.driver, ends.server, QUERY)
+        await passed(ends.server, ends.driver, READY[:2])
+        assert not ends.pipe.is_between_messages
+        await passed(ends.server, ends.driver, READY[2:])
+        assert ends.pipe.is_between_messages
+        ends.open = trio.Event()
+        assert await passed(ends.driver, ends.server, TERMINATE) == TERMINATE
+    assert ends.pipe.has_quit
+    assert not ends.traffic.was_cut
+
+
+async def test_goodbye_before_the_answer_leaves_the_statement_cut():
+    async with piped() as ends:
+        await passed(ends.driver, ends.server, QUERY)
+        await passed(ends.driver, ends.server, TERMINATE)
+    assert not ends.pipe.has_quit
+    assert ends.traffic.was_cut
