@@ -8,14 +8,29 @@ from akshi_mesh.features.audit.operations import AuditLine
 from sandbox.assistant.calls.routes import GUARDED_FUNCTIONS
 from sandbox.capabilities import DECLARATIONS, FUNCTIONS
 from sandbox.capabilities.base import Effect
+from sandbox.capabilities.database import QueryDatabase
 from sandbox.capabilities.mcp import ALL_SERVERS, ShowTools
 from sandbox.rules.data_folders import MOUNT_FUNCTION
+from sandbox.rules.postgres_admission import USE_FUNCTION
 
 CAPABILITY_NAMES: Final[dict[str, str]] = {
     name: declared.title for name, declared in DECLARATIONS.items()
 }
-# A task with mounts counts as reading those folders.
-_SHOWN: Final = FUNCTIONS | GUARDED_FUNCTIONS | {MOUNT_FUNCTION: FUNCTIONS["filesystem.read-file"]}
+
+
+class _UsePostgres(QueryDatabase):
+    """Describes a task's admission to a PostgreSQL database, which no guest calls by name."""
+
+    past_tense = "used a PostgreSQL database"
+    effect = Effect.OUTSIDE
+
+
+_SHOWN: Final = (
+    FUNCTIONS
+    | GUARDED_FUNCTIONS
+    # A task with mounts counts as reading those folders.
+    | {MOUNT_FUNCTION: FUNCTIONS["filesystem.read-file"], USE_FUNCTION: _UsePostgres}
+)
 DOES: Final = {name: call.past_tense for name, call in _SHOWN.items() if call.past_tense}
 Mark = Literal["call", "effect", "no", "asked"]
 # A call's outcome comes from its latest audit record. Events not listed here are ignored.
@@ -31,9 +46,11 @@ _VERDICTS: Final[dict[str, tuple[str, str]]] = {  # event: (status style, label)
     "asked": ("you", "waiting for you"),
     "approved": ("fine", "allowed by a person"),
 }
-_PURPOSES: Final = {"memory": "use its memory", "schedule": "use schedules"} | {
-    name.replace("_", "-"): declared.purpose for name, declared in DECLARATIONS.items()
-}
+_PURPOSES: Final = {
+    "memory": "use its memory",
+    "postgres": "use a PostgreSQL database",
+    "schedule": "use schedules",
+} | {name.replace("_", "-"): declared.purpose for name, declared in DECLARATIONS.items()}
 _NOTE_WRITES: Final = frozenset(
     name
     for name, call in _SHOWN.items()

@@ -52,8 +52,13 @@ def test_other_events_and_clock_reads_are_not_listed_as_calls() -> None:
     assert host_calls([line("refused", 3, function="task.now")])
 
 
+def test_use_of_a_postgres_database_is_listed_as_an_effect() -> None:
+    (call,) = host_calls([line("allowed", -1, function="postgres.use", detail="postgres:stock")])
+    assert (call.does, call.mark) == ("used a PostgreSQL database", "effect")
+
+
 def test_every_function_with_effect_has_description() -> None:
     functions = (*FUNCTIONS.values(), *GUARDED_FUNCTIONS.values())
-    assert DOES.keys() - {"filesystem.mount"} == {
+    assert DOES.keys() - {"filesystem.mount", "postgres.use"} == {
         function.name for function in functions if function.effect is not Effect.NONE
     }
