@@ -35,6 +35,7 @@ REQUIREMENTS = {
     "celery_embeddings": (CELERY, *EMBEDDING_LIBRARIES),
     "dbos": ("dbos==3.9.0", "httpx", "starlette", "uvicorn==0.54.0"),
     "parquet": ("pyarrow==27.0.0",),
+    "psycopg": ("psycopg[binary]==3.3.11",),
     "uagents": ("uagents==0.26.1",),
 }
 CALLS = 320
