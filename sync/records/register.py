@@ -1,4 +1,14 @@
-"""The multi-value register behind each field: the writes that no other write has replaced."""
+"""The multi-value register behind each field: the writes that no other write has replaced.
+
+A write replaces the earlier writes of its own log, and those of other logs that its patch names in
+`seen`. Two writes that did not see each other therefore both stay *current*. The highest one wins,
+and the others are a conflict if their values differ.
+
+Patches arrive in any order, so a write can be replaced before it arrives. The register therefore
+remembers, for each log, the highest rank that any write has replaced. A write is current exactly if
+its rank is above that mark. A mark is a maximum, so the order of the patches does not change the
+result, and adding a write twice has no effect.
+"""
 
 import heapq
 from collections.abc import Mapping, Sequence
