@@ -45,6 +45,7 @@ _START_S = 120
 _SETTINGS = """
 listen_addresses = '127.0.0.1'
 ssl = on
+password_encryption = 'scram-sha-256'
 fsync = off
 autovacuum = off
 jit = off
@@ -178,7 +179,7 @@ def _create_cluster(cache: Path) -> None:
         (server.data / "pg_hba.conf").write_text(_ACCESS)
         _start(server)
         server.sql("CREATE DATABASE shop", "postgres")
-        server.sql("SET password_encryption = 'scram-sha-256';" + _SHOP)
+        server.sql(_SHOP)
         server.stop()
         shutil.copytree(server.data, cache / "data")
 

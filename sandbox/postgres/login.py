@@ -15,6 +15,7 @@ from sandbox.postgres.authentication import PasswordExchange, ServerChannel
 from sandbox.postgres.errors import (
     INVALID_PASSWORD,
     NOT_PERMITTED,
+    PROTOCOL_VIOLATION,
     TOO_MANY_CONNECTIONS,
     DatabaseFailure,
     DatabaseLoginFailed,
@@ -142,7 +143,7 @@ def _greeting(startup: DriverStartup, statuses: dict[bytes, bytes], key: CancelK
 async def query(server: trio.abc.Stream, sql: str) -> list[tuple[str, ...]]:
     """Run one of the node's own queries about the role, and return its few rows."""
     await server.send_all(message(b"Q", sql.encode() + b"\0"))
-    rows = []
+    rows: list[tuple[str, ...]] = []
     for _ in range(MESSAGES_MAX):
         kind, body = await _receive(server)
         if kind == b"Z":
@@ -187,6 +188,9 @@ def _refusal(sqlstate: str, address: DatabaseAddress, startup: DriverStartup) ->
         kind = DatabaseUnreachable
         why = "has too many connections"
         hint = "use a smaller pool, or raise the connection limit of the role or the server"
+    elif sqlstate == PROTOCOL_VIOLATION:  # PgBouncer has this one code for every refusal
+        why = "rejected the password, the database or a startup parameter"
+        hint = "see the log of the server, or of the connection pooler in front of it"
     elif sqlstate.startswith("57P"):
         kind = DatabaseUnreachable
         why = "is starting or shutting down"

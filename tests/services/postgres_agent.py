@@ -1,7 +1,4 @@
-"""An agent that uses PostgreSQL through ordinary drivers. A task names one of its functions.
-
-Run as a script, it prints the results of the functions that its arguments name.
-"""
+"""An agent that uses PostgreSQL through ordinary drivers. A task names one of its functions."""
 
 import asyncio
 import datetime
@@ -10,7 +7,6 @@ import hashlib
 import io
 import json
 import os
-import sys
 import threading
 import time
 from contextlib import closing, suppress
@@ -331,7 +327,3 @@ def run(name):
 
 def answer(task):
     return json.dumps(run(task.text))
-
-
-if __name__ == "__main__":
-    print(json.dumps({name: run(name) for name in sys.argv[1:]}))

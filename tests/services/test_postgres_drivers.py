@@ -22,6 +22,11 @@ REQUIREMENTS = (
     "django",
     "pandas",
 )
+RUN_ALL = """
+import json, runpy, sys
+run = runpy.run_path(sys.argv[1])["run"]
+print(json.dumps({name: run(name) for name in sys.argv[2:]}))
+"""
 CANCELLED = [["QueryCanceled", "57014"], 1]
 ROLLED_BACK = [["UniqueViolation", "23505"], [["kept"]]]
 RESULTS = {
@@ -79,7 +84,9 @@ def jailed(server):
 def test_drivers_give_these_results_outside_the_jail(server, tmp_path):
     python = installs.install(tmp_path / "venv", *REQUIREMENTS)
     environment = {"DATABASE_URL": server.url(f"clerk:{PASSWORD}", tls=False)}
-    printed = subprocess.check_output([python, "-I", AGENT, *RESULTS], env=environment)
+    printed = subprocess.check_output(
+        [python, "-I", "-c", RUN_ALL, AGENT, *RESULTS], env=environment
+    )
     assert json.loads(printed) == RESULTS
 
 

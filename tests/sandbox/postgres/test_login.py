@@ -134,6 +134,7 @@ async def test_misbehaving_server_is_refused(script, cause):
         ("53300", DatabaseUnreachable, "too many connections"),
         ("57P03", DatabaseUnreachable, "starting"),
         ("22023", StartupRefused, "settings timezone"),
+        ("08P01", DatabaseLoginFailed, "the password, the database or a startup parameter"),
         ("XX000", DatabaseLoginFailed, "error XX000"),
     ],
 )
