@@ -208,12 +208,13 @@ class CapRight:
 
     def __post_init__(self) -> None:
         if self.capability not in (*Capability, POSTGRES):
-            why = f"expected one of {', '.join(sorted(Capability))}, or {POSTGRES}:NAME"
-            raise Malformed("capability", why, text=str(self))
+            known = f"{', '.join(sorted(Capability))}, or {POSTGRES}:NAME"
+            raise Malformed("capability", f"expected one of {known}", text=str(self))
         if self.scope is None:
             if self.names_database:
-                why = f"expected a colon and {_ONE_DATABASE}"
-                raise Malformed("capability", why, text=str(self))
+                raise Malformed(
+                    "capability", f"expected a colon and {_ONE_DATABASE}", text=POSTGRES
+                )
             return
         if len(self.scope) > SCOPE_CHARS_MAX:
             raise Malformed(

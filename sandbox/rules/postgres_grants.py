@@ -8,13 +8,13 @@ Do not rename `PostgresGrant` or its fields: `fingerprint` hashes the names into
 """
 
 import hashlib
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from identity.permissions import POSTGRES, POSTGRES_NAME, CapRight
 from sandbox.errors import MalformedInput
-from sandbox.mcp_server_spec import variable_error
 from sandbox.postgres.address import DatabaseAddress
 from sandbox.rules.names import NAME_PATTERN
 from sandbox.rules.secrets import DATABASE_PLACES
@@ -25,6 +25,11 @@ if TYPE_CHECKING:
 
 DATABASES_MAX: Final = 16  # per agent; each has a secret, and the vault holds 64
 _SECRET_CHARS_MAX: Final = 64  # as in `NAME_PATTERN`
+_VARIABLE: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}")
+# The node, the loader or Python gives these variables a meaning of its own in the jail.
+_RESERVED: Final = re.compile(
+    r"(?:AKSHI_|LD_|PYTHON).*|HOME|PATH|TMPDIR|CREDENTIALS_DIRECTORY|(?i:(?:HTTPS?|ALL|NO)_PROXY)"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,8 +56,8 @@ class PostgresGrant:
             raise MalformedInput(why, what="database", key="name")
         if not NAME_PATTERN.fullmatch(self.secret):
             raise MalformedInput("expected the name of a secret", what="database", key="secret")
-        if self.url_env and (why := url_variable_error(self.url_env)):
-            raise MalformedInput(why, what="database", key="url_env")
+        if self.url_env and (error := url_variable_error(self.url_env)):
+            raise MalformedInput(error, what="database", key="url_env")
 
     @property
     def cap(self) -> str:
@@ -83,11 +88,11 @@ def secret_name(agent: str, name: str) -> str:
 
 def url_variable_error(variable: str) -> str | None:
     """Return why an agent cannot get a database's URL in `variable`, or None if it can."""
-    if "=" in variable or ":" in variable:  # it may be a URL with a password, so do not quote it
+    if not _VARIABLE.fullmatch(variable):  # it may be a URL with a password, so do not quote it
         return "expected only the name of an environment variable, such as DATABASE_URL"
-    if variable.startswith("PYTHON") or variable in {"HOME", "PATH", "TMPDIR"}:
+    if _RESERVED.fullmatch(variable):
         return f"{variable} is reserved and cannot hold a URL"
-    return variable_error(variable, "")
+    return None
 
 
 def why_unsupported(agent: "AgentSpec") -> str:

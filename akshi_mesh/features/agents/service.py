@@ -21,6 +21,7 @@ from akshi_mesh.authoring.limits import NEW_SCRATCH_MB, with_new_limits
 from akshi_mesh.authoring.specs import allowance, spec_of, with_mounts
 from akshi_mesh.compat.kept_defaults import KeptDefaults, old_settings
 from akshi_mesh.features.agents.cid import file_cid
+from akshi_mesh.features.agents.database_status import database_infos
 from akshi_mesh.features.agents.history import erase_history
 from akshi_mesh.features.agents.labels.store import LABELS_SCHEMA, LabelStore
 from akshi_mesh.features.agents.operations import (
@@ -35,7 +36,6 @@ from akshi_mesh.features.agents.packages.files import AgentFiles, files_offline
 from akshi_mesh.features.agents.packages.records import TABLE as RECORDS
 from akshi_mesh.features.agents.packages.records import AgentRecords
 from akshi_mesh.features.agents.rights import read_allowed, refuse_program_folder, with_agent
-from akshi_mesh.features.agents.running.database_status import database_infos
 from akshi_mesh.features.agents.tables import CODE_TABLES, REQUESTS
 from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.home import Home

@@ -88,6 +88,7 @@ def test_secret_names_are_valid_and_distinct_even_for_long_agent_names():
         ("name", "*"),
         ("secret", "a b"),
         *(("url_env", name) for name in ("A B", "PATH", "PYTHONPATH", "LD_PRELOAD", "AKSHI_HOME")),
+        ("url_env", "https_proxy"),
         ("url_env", "URL=hunter2"),
         ("url_env", "postgresql://me:hunter2@host/db"),
     ],

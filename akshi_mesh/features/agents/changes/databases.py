@@ -109,7 +109,7 @@ async def allow(node: EditedNode, agent: str, terms: DatabaseTerms, password: st
         rights = await inspect_role(grant.address, password)
     except DatabaseFailure as failure:
         why = f"could not log in to {grant.address}: {failure}"
-        raise BadRequest(why, hint=failure.hint) from failure
+        raise BadRequest(why, hint=failure.hint or "") from failure
     return await node.run(_store, agent, terms, password, grant=grant, rights=rights)
 
 

@@ -613,7 +613,7 @@ def allow_more(
     """
     from akshi_mesh.features.agents.commands import allow, services
 
-    texts = capabilities or ()
+    texts = capabilities or []
     options = services.ServiceOptions(url, url_env, retry, ca_file, region, write)
     if services.names_service(texts, has_other_changes=mount or budget is not None):
         services.allow_service(session, agent, texts[0], options)

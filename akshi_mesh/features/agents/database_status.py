@@ -16,7 +16,7 @@ def database_infos(spec: AgentSpec, failures: Mapping[str, DatabaseFailure]) -> 
     infos: list[DatabaseInfo] = []
     for grant in spec.postgres:
         failure = failures.get(grant.name)
-        hint = failure.hint if failure else ""
+        hint = (failure.hint or "") if failure else ""
         if isinstance(failure, PasswordRejected):
             hint = f"akshi-node secrets rotate {grant.secret}"
         infos.append(
