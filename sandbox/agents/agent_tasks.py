@@ -275,7 +275,7 @@ class AgentTasks:
         while left:
             if not (await self._take_slot(task.id) and await self._may_run(task)):
                 return AttemptCancelled()
-            if failure := self._mount_refusal(task):
+            if failure := self._data_refusal(task):
                 return failure
             try:
                 lease = await self._lease(task, whose)
@@ -325,22 +325,29 @@ class AgentTasks:
                 return AttemptFailed("worker-fault", outcome.why)
         return AttemptFailed("worker-fault", "the worker process crashed too many times")
 
-    def _mount_refusal(self, task: TaskRun) -> AttemptFailed | None:
-        """Refuse a task without permission for a mount, before it starts or reserves a process."""
-        if not (mounts := self.spec.filesystem_mounted):
+    def _data_refusal(self, task: TaskRun) -> AttemptFailed | None:
+        """Refuse a task without permission for a mount or a database, before it gets a process."""
+        mounts = self.spec.filesystem_mounted
+        databases = [grant.name for grant in self.spec.postgres]
+        if not (mounts or databases):
             return None
-        from sandbox.agents.mount_guard import MountGuard
+        from sandbox.agents.data_guard import DataGuard
 
-        return MountGuard(self._agent_context, task, mounts, self._is_pinned(task)).refusal()
+        is_pinned = self._is_pinned(task)
+        return DataGuard(self._agent_context, task, mounts, is_pinned, databases).refusal()
 
     async def _outcome(
         self, session: WorkerSession[Attempt], lease: Lease, directory: str
     ) -> Outcome | WorkerBroken:
-        # The process may be older than the configuration, so its own mounts count.
-        if processes := getattr(lease.image, "processes", None):
-            from sandbox.agents.mount_guard import MountGuard
+        # The process may be older than the configuration, so its own mounts and databases count.
+        processes = getattr(lease.image, "processes", None)
+        databases = getattr(lease.image, "databases", ())
+        if processes or databases:
+            from sandbox.agents.data_guard import DataGuard
 
-            guard = MountGuard(self._agent_context, session.attempt.task, processes.mounts)
+            task = session.attempt.task
+            mounts = processes.mounts if processes else ()
+            guard = DataGuard(self._agent_context, task, mounts, databases=databases)
             return await guard.outcome(session, self._pool.limits)
         if self.spec.workspace:
             return await outcome_in_workspace(session, self._pool.limits, directory)

@@ -132,7 +132,7 @@ class Attempt:
         self._is_resting = False
         self._is_parked = False
         self.has_staged_sql = False
-        self.check_data: Callable[[], Fault | None] | None = None  # set by `MountGuard`
+        self.check_data: Callable[[], Fault | None] | None = None  # set by `DataGuard`
         consumers = self._ports.consumers
         self._report = None if consumers is None else consumers.report_of(task.id)
 

@@ -34,13 +34,11 @@ class TaskPostgres:
     """Implements `TaskPostgresPort` for one attempt.
 
     Attributes:
-        names: The databases of the task's process, which may be older than the configuration.
         end_if_refused: Kills the task if it has lost a permission, and returns why.
             It refuses everything until the task's guard sets it.
     """
 
-    def __init__(self, context: TaskContext, names: tuple[str, ...]) -> None:
-        self.names = names
+    def __init__(self, context: TaskContext) -> None:
         self.agent = context.agent_context.postgres
         self.admitted: dict[str, DatabaseTraffic] = {}
         self.end_if_refused: Callable[[], Fault | None] = lambda: _ENDED

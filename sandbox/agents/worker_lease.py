@@ -176,10 +176,10 @@ class WorkerLease:
         self._node.processes += 1
         attempt.context.worker_lease = self
         self.postgres: TaskPostgres | None = None
-        if databases := getattr(lease.image, "databases", ()):
+        if getattr(lease.image, "databases", ()):
             from sandbox.agents import postgres_access
 
-            self.postgres = postgres_access.TaskPostgres(attempt.context, databases)
+            self.postgres = postgres_access.TaskPostgres(attempt.context)
         self._program: ProgramWorker | None = None
         if self._spec.is_native and isinstance(lease.worker, ProgramWorker):
             self._program = lease.worker

@@ -1,7 +1,7 @@
 """Which folders a jail may mount, which tasks may use them, and what a sender learns of a failure.
 
 Reads from a mount bypass the gate, so each task is treated as if it read all of every mounted
-folder. `sandbox.agents.mount_guard` applies these rules to tasks, and
+folder. `sandbox.agents.data_guard` applies these rules to tasks, and
 `sandbox.runtimes.native.runner.data_scan` checks a folder's contents.
 """
 

@@ -26,7 +26,7 @@ from sandbox.rules.postgres_admission import USE_FUNCTION
 
 
 @dataclass(eq=False, repr=False)
-class MountGuard:
+class DataGuard:
     """Guards one task in a process that has `mounts` and `databases`."""
 
     agent_context: AgentContext
@@ -64,7 +64,6 @@ class MountGuard:
         """Run the task. Raises PortRefused."""
         context = session.attempt.context
         postgres = context.worker_lease.postgres if context.worker_lease else None
-        self.databases = () if postgres is None else postgres.names
         if not (self.mounts or self.databases):
             return self._explained(await session.outcome(limits), context)
         if postgres is not None and (interrupted := postgres.interruption()):

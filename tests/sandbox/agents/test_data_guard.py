@@ -6,7 +6,7 @@ import trio
 
 from akshi_mesh.authoring.limits import with_new_limits
 from akshi_mesh.authoring.specs import spec_of, with_mounts
-from sandbox.agents.mount_guard import MountGuard
+from sandbox.agents.data_guard import DataGuard
 from sandbox.errors import AuditUnavailable
 
 
@@ -21,7 +21,7 @@ def test_task_does_not_run_while_the_audit_log_is_unavailable(tmp_path):
     context.host_context.risks.judge.return_value.tier = "low"
     context.audit_writer.record.side_effect = [AuditUnavailable(why="disk full"), True]
     task = Mock(agent="stats", originator="ann", id=bytes(32))
-    guard = MountGuard(context, task, context.spec.filesystem_mounted)
+    guard = DataGuard(context, task, context.spec.filesystem_mounted)
     session = Mock(outcome=AsyncMock())
     session.attempt.context.worker_lease.postgres = None
 
