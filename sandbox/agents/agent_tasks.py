@@ -23,6 +23,7 @@ from typing import cast
 
 import trio
 
+from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.agent_audit import AgentAudit
 from sandbox.agents.agent_context import AgentContext
@@ -69,6 +70,7 @@ _KILLED_OFTEN = (
     f"{MEMORY_REMEDY}"
 )
 OVERLAPPING_MAX = 2_048  # tasks per agent that wait in memory; excludes parked tasks
+_DATA_CAPABILITIES = frozenset({Capability.DATABASE, Capability.JOURNAL})
 
 
 class _Intent(Enum):
@@ -110,6 +112,7 @@ class AgentTasks:
         self._worker_leases: dict[bytes, WorkerLease] = {}
         self._admitted: dict[bytes, _Intent] = {}
         self._overlapping: set[bytes] = set()  # accepted tasks that released their slot
+        self._in_conversation: set[bytes] = set()  # accepted tasks that may read earlier answers
         self._unstored: set[bytes] = set()  # tasks inside a `storing` block
         self._waits: dict[bytes, trio.CancelScope] = {}  # tasks waiting for a slot or workspace
         self._reserving: dict[bytes, trio.CancelScope] = {}  # tasks waiting for a runner process
@@ -130,6 +133,9 @@ class AgentTasks:
             raise AgentBusy(self.spec.name, queue=self.spec.queue)
         assert task.id not in self._admitted, "a task has only one attempt at a time"
         self._admitted[task.id] = _Intent.RUN
+        if '"contextId"' in task.message_json:  # a false match only prevents a batch
+            self._in_conversation.add(task.id)
+            self.batches.release_short()
         began_s = trio.current_time()
         try:
             outcome = await self._attempts(task, is_begun=is_begun)
@@ -140,6 +146,9 @@ class AgentTasks:
         finally:
             del self._admitted[task.id]
             self._overlapping.discard(task.id)
+            self._in_conversation.discard(task.id)
+            if len(self._admitted) <= len(self._overlapping) + self.batches.short_count:
+                self.batches.release_short()  # no task is left that they could wait for
             self._slots.give_back(task.id)
             self._conversations.leave(task.id)
             if task.id not in self._unstored:
@@ -169,9 +178,24 @@ class AgentTasks:
         """
         if self._pauses.stop or self.spec.workspace or self._turn.holds(task_id):
             return
-        if task_id in self._overlapping and len(self._overlapping) >= BATCH_TASKS_MIN:
+        if task_id in self._overlapping:
+            if len(self._overlapping) >= BATCH_TASKS_MIN:
+                self._slots.give_back(task_id)
+                await self.batches.join_long(task_id, began_s)
+        elif self._slots.is_wanted and self._may_batch_short():
             self._slots.give_back(task_id)
-            await self.batches.join_long(task_id, began_s)
+            await self.batches.join_short(task_id)
+
+    def _may_batch_short(self) -> bool:
+        """Return whether the queued tasks will end soon, and need no earlier task's commit.
+
+        One would need it to read its conversation, or data that `_turn` does not guard.
+        """
+        spec = self.spec
+        has_data = spec.builtin or spec.used_capabilities & _DATA_CAPABILITIES
+        if self._in_conversation or (has_data and not spec.serializes_data_access):
+            return False
+        return self.run_times.tasks_per_worker > 1
 
     @contextlib.contextmanager
     def storing(self, task_id: bytes) -> Iterator[None]:

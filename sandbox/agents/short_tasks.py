@@ -4,6 +4,12 @@ Each stored result needs a commit, an fsync and a signed receipt, on both nodes.
 ready in the same event loop step share them. Tasks rarely end together by chance, so a completed
 task may wait briefly for others. That is safe because nobody learns of a result before it is
 stored: after a crash, a delayed task is replayed like any other that had not ended.
+
+    long tasks    wait for the next tick of a shared interval, if many are in progress
+    short tasks   wait for the tasks that queue for their slot, which end within moments
+
+A short task's batch ends when a task ends and nothing is queued, or after AHEAD_S if one of the
+queued tasks turns out to be slow. A task with nothing queued behind it is never delayed.
 """
 
 from collections.abc import KeysView
@@ -44,10 +50,15 @@ class ResultBatches:
 
     def __init__(self) -> None:
         self._delays: dict[bytes, trio.CancelScope] = {}
+        self._short: set[bytes] = set()  # the delayed tasks that wait for queued ones
 
     @property
     def delayed(self) -> KeysView[bytes]:
         return self._delays.keys()
+
+    @property
+    def short_count(self) -> int:
+        return len(self._short)
 
     async def join_long(self, task_id: bytes, began_s: float) -> None:
         """Wait for at most a tenth of the task's duration. See `BATCH_INTERVALS_S`."""
@@ -56,6 +67,18 @@ class ResultBatches:
         interval_s = next((each_s for each_s in BATCH_INTERVALS_S if each_s <= delay_s_max), None)
         if interval_s is not None:
             await self._delay(task_id, interval_s - now_s % interval_s)
+
+    async def join_short(self, task_id: bytes) -> None:
+        """Wait until `release_short`, or for at most AHEAD_S."""
+        self._short.add(task_id)
+        try:
+            await self._delay(task_id, AHEAD_S)
+        finally:
+            self._short.discard(task_id)
+
+    def release_short(self) -> None:
+        while self._short:
+            self._delays[self._short.pop()].cancel()
 
     def release(self) -> None:
         """End every delay now."""
