@@ -55,6 +55,7 @@ class Feature(Enum):
     MEMBER_JOURNALS = ("member-journals", "exchange the journal entries of a fleet's members")
     PIECES = ("pieces", "stream a result")
     POOLS = ("pools", "accept pool tasks")
+    POOL_BATCHES = ("pool-batches", "prefetch the tasks of a batch")
     MAIL = ("mail", "exchange tasks by mail")
     FORGET = ("forget", "delete a conversation")
     DEPLOY = ("deploy", "accept agent deployments")

@@ -1,6 +1,6 @@
 """Print the notes and notices of journals and records, without saying anything twice."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -24,8 +24,11 @@ class NotePrinter:
         self._print_all([note for note in notes if note.get("subject") not in self._printed])
 
     @contextmanager
-    def printing_logged(self) -> Iterator[None]:
-        """Print the notices that the Python client logs in this block, as a command's notes."""
+    def printing_logged(self, before: Callable[[], None] = lambda: None) -> Iterator[None]:
+        """Print the notices that the Python client logs in this block, as a command's notes.
+
+        `before` is called first each time, for example to erase a progress bar.
+        """
         import logging
 
         from akshi_mesh.client.notices import LOGGER
@@ -33,6 +36,7 @@ class NotePrinter:
         def divert(record: logging.LogRecord) -> bool:
             notice = vars(record)["notice"]
             self._printed.add(notice["subject"])
+            before()
             self._print_all([notice])
             return False  # no handler gets it
 

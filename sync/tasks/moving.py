@@ -39,13 +39,28 @@ class MovableTable:
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
+        self._has_rows: bool | None = None  # None until it is read
+        database.after_rollback.append(self._forget_size)
+
+    def _forget_size(self) -> None:
+        self._has_rows = None
+
+    @property
+    def has_rows(self) -> bool:
+        """Whether any task may run twice. Most nodes have none, and need no statement for them."""
+        if self._has_rows is None:
+            self._has_rows = self._db.value("SELECT 1 FROM tasks_movable LIMIT 1") is not None
+        return self._has_rows
 
     def add(self, task_id: bytes, body: bytes, *, until_ms: int) -> None:
         sql = "INSERT INTO tasks_movable VALUES (?, ?, x'', ?)"
         self._db.execute(sql, (task_id, until_ms, body))
+        self._has_rows = True
 
     def drop(self, task_id: bytes) -> None:
-        self._db.execute("DELETE FROM tasks_movable WHERE id = ?", (task_id,))
+        if self.has_rows:
+            self._db.execute("DELETE FROM tasks_movable WHERE id = ?", (task_id,))
+            self._forget_size()
 
     def bound(self, only: bytes | None = None) -> list[MovableTask]:
         """Return the tasks that are assigned to a node in a pool and may be reassigned now.
@@ -53,6 +68,8 @@ class MovableTable:
         `only` restricts the result to one task ID. Tasks that were cancelled or have asked a
         question cannot be reassigned.
         """
+        if not self.has_rows:
+            return []
         sql = (
             "SELECT id, pool, agent, peer, former FROM tasks_movable CROSS JOIN tasks_sent"
             " USING (id) WHERE peer != pool AND ended_ms IS NULL AND NOT cancel"

@@ -14,6 +14,8 @@ The caller of `bind` chooses the member. See docs/spec/pools.md and the model in
 import re
 from collections.abc import Collection
 from dataclasses import replace
+from enum import Enum, auto
+from itertools import takewhile
 from typing import Final
 
 from identity.envelope import Kind, own_payload
@@ -33,6 +35,14 @@ from sync.tasks.store import TaskStore
 _TASK_ID: Final = re.compile(r"[0-9a-f]{64}")
 
 
+class MemberAnswer(Enum):
+    """The first news of a task after it was sent to a member."""
+
+    REFUSED = auto()
+    COMPLETED = auto()  # so quickly that the result also acknowledged it
+    TAKEN = auto()  # anything else: it may be running there, or may have failed
+
+
 class Placing:
     """Assigns each task sent to a pool (the nodes with a given tag) to one of those nodes.
 
@@ -40,19 +50,22 @@ class Placing:
 
     Attributes:
         on_change: Called when a task may have become ready to assign.
-        on_answer: Called with an assigned node's key, and whether that node refused the task.
+        on_answer: Called with an assigned node's key, and its first answer to the task.
     """
 
     def __init__(self, store: TaskStore, outbox: Outbox) -> None:
         self.on_change: Hook[[], None] = Hook(lambda: None)
-        self.on_answer: Hook[[bytes, bool], None] = Hook(lambda _member, _is_refusal: None)
+        self.on_answer: Hook[[bytes, MemberAnswer], None] = Hook(lambda _member, _answer: None)
         self.orders = store.orders
         self.movable = MovableTable(store.database)
         self.outcomes = PoolOutcomes()
         self._store = store
         self._outbox = outbox
+        # The orders that may wait at a member. This is not stored: after a restart, the few open
+        # tasks of a batch are placed as ordinary ones, which is only slower.
+        self._prefetched: set[bytes] = set()
 
-    def add(self, task: SentTask, body: bytes, *, until_ms: int) -> None:
+    def add(self, task: SentTask, body: bytes, *, until_ms: int, prefetch: bool) -> None:
         """Queue a new task until a node in its pool is chosen to run it.
 
         Until then, `task.peer` identifies the pool instead of a node.
@@ -64,7 +77,16 @@ class Placing:
         order = Order(task.id, task.peer, task.agent, conversation, until_ms, home, is_behind)
         self.orders.add(order, body)
         self._store.unsent.add(task.id)
+        if prefetch:
+            self._prefetched.add(task.id)
         self.on_change()
+
+    def count_prefetched(self, queue: OrderQueue, count_max: int) -> int:
+        """Count the tasks at the front of `queue` that may wait at a member, up to `count_max`."""
+        if not self._prefetched:
+            return 0
+        task_ids = self.orders.first_ids(queue, count_max)
+        return len(list(takewhile(self._prefetched.__contains__, task_ids)))
 
     def _member_of_first(self, task: SentTask) -> bytes | None:
         """Return the pool member that got the earlier task that `task` follows up on, or None.
@@ -86,18 +108,22 @@ class Placing:
 
         Returns no effects if the node is not eligible or no task is ready.
         """
-        order = self.orders.first(queue)
-        if order is None or queue.tag not in tags or order.home not in {None, member}:
+        if queue.tag not in tags or queue.home not in {None, member}:
             return []
+        found = self.orders.assign_first(queue, member)
+        if found is None:
+            return []
+        order, stored = found
         task = self._store.sent.get(order.id)
         assert task is not None, "a queued pool task has a row in tasks_sent"
         placement = Placement(queue.tag, may_move=order.home is None)
-        body = replace(TaskBody.decode(self.orders.body(order.id)), placement=placement).encode()
+        body = stored  # it was stored as a task that may move
+        if not placement.may_move:
+            body = replace(TaskBody.decode(stored), placement=placement).encode()
         row, effects = self._outbox.put(
             Kind.TASK, body, peer=member, now=now, until_ms=order.until_ms, task_id=task.id
         )
         self._hand_over(task, member, outbox=row.number)
-        self.orders.set_member(order.id, member)
         if not placement.may_move:
             self.settle(task._replace(peer=member))
         return [Changed(task.id), *effects]
@@ -107,12 +133,11 @@ class Placing:
 
         Return False if the task cannot be reassigned.
         """
-        if task.pool is None or task.outbox is None or self.orders.get(task.id) is None:
+        if task.pool is None or task.outbox is None or not self.orders.unassign(task.id):
             return False
         self._outbox.drop(task.peer, task.outbox)
         self._hand_over(task, task.pool, outbox=None)
-        self.orders.set_member(task.id, None)
-        self.on_answer(task.peer, True)
+        self.on_answer(task.peer, MemberAnswer.REFUSED)
         self.on_change()
         return True
 
@@ -152,6 +177,7 @@ class Placing:
             return []
         stored, until_ms = self.movable.leave(found[0])
         self.orders.drop(task.id)
+        self._prefetched.discard(task.id)
         self._outbox.drop(task.peer, task.outbox)
         _, effects = self._outbox.put(
             Kind.CANCEL, CANCEL_BODY, peer=task.peer, now=now, until_ms=until_ms, about=task.id
@@ -168,19 +194,19 @@ class Placing:
         self.on_change()
         return [Changed(task.id), *effects, *sending]
 
-    def settle(self, task: SentTask) -> None:
+    def settle(self, task: SentTask, answer: MemberAnswer = MemberAnswer.TAKEN) -> None:
         """Stop trying to assign `task` to a node in its pool, and unblock its conversation.
 
         Later tasks in the conversation are routed to the same node, if `task` was assigned to one.
         Call this once the task has finished, or once its assigned node may have received it.
         """
-        order = self.orders.get(task.id)
+        order = self.orders.drop(task.id)
         if order is None:
             return
-        self.orders.drop(task.id)
+        self._prefetched.discard(task.id)
         if order.member is not None:
             self.orders.set_home(order.conversation, order.member)
-            self.on_answer(order.member, False)
+            self.on_answer(order.member, answer)
         else:
             self.orders.release_next_in_conversation(order.conversation)
         self.on_change()

@@ -9,6 +9,7 @@ permanently.
 """
 # ruff: noqa: S608 - only this file's constants are interpolated into SQL
 
+from collections import Counter
 from typing import Final, NamedTuple
 
 from identity.keys import Did
@@ -51,6 +52,9 @@ SCHEMA: Final = (
 )
 _NO_NODE: Final = bytes(32)
 _DUE: Final = "member IS NULL AND NOT is_behind"
+_IN_QUEUE: Final = (
+    f"FROM tasks_orders WHERE {_DUE} AND pool = ? AND agent = ? AND home IS ? ORDER BY number"
+)
 
 
 def pool_key(tag: str) -> bytes:
@@ -123,11 +127,24 @@ _COLUMNS: Final = ", ".join(Order._fields)
 class OrderTable:
     """Storage for tasks that were sent to a pool of nodes and are not yet acknowledged.
 
-    It also records which node each conversation is pinned to.
+    It also records which node each conversation is pinned to. The number of tasks that are
+    bound to each member is cached, so only one instance may write.
     """
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
+        self._bound: Counter[tuple[bytes, str]] | None = None  # by member and agent, once read
+        database.after_rollback.append(self._forget_counts)
+
+    def _forget_counts(self) -> None:
+        self._bound = None
+
+    def _count(self, order: Order, change: int) -> None:
+        if self._bound is not None and order.member is not None:
+            key = (order.member, order.agent)
+            self._bound[key] += change
+            if not self._bound[key]:
+                del self._bound[key]
 
     def add(self, order: Order, body: bytes) -> None:
         sql = f"INSERT INTO tasks_orders ({_COLUMNS}, body) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
@@ -136,10 +153,6 @@ class OrderTable:
     def get(self, task_id: bytes) -> Order | None:
         row = self._db.row(f"SELECT {_COLUMNS} FROM tasks_orders WHERE id = ?", (task_id,))
         return None if row is None else Order(*row)
-
-    def body(self, task_id: bytes) -> bytes:
-        body: bytes = self._db.value("SELECT body FROM tasks_orders WHERE id = ?", (task_id,))
-        return body
 
     def queues(self, count_max: int = 1) -> dict[OrderQueue, int]:
         """Return each queue's number of tasks that are ready to be assigned, up to `count_max`.
@@ -161,30 +174,53 @@ class OrderTable:
 
     def first(self, queue: OrderQueue) -> Order | None:
         """Return the queue's oldest task that is ready to be assigned to a node."""
-        row = self._db.row(
-            f"SELECT {_COLUMNS} FROM tasks_orders WHERE {_DUE}"
-            " AND pool = ? AND agent = ? AND home IS ? ORDER BY number LIMIT 1",
-            queue,
-        )
+        row = self._db.row(f"SELECT {_COLUMNS} {_IN_QUEUE} LIMIT 1", queue)
         return None if row is None else Order(*row)
+
+    def first_ids(self, queue: OrderQueue, count_max: int) -> list[bytes]:
+        rows = self._db.rows(f"SELECT id {_IN_QUEUE} LIMIT ?", (*queue, count_max))
+        return [task_id for (task_id,) in rows]
+
+    def assign_first(self, queue: OrderQueue, member: bytes) -> tuple[Order, bytes] | None:
+        """Bind the queue's oldest task to `member`, and return it with its body."""
+        row = self._db.row(f"SELECT body, {_COLUMNS} {_IN_QUEUE} LIMIT 1", queue)
+        if row is None:
+            return None
+        order = Order(*row[1:])._replace(member=member)
+        self._db.execute("UPDATE tasks_orders SET member = ? WHERE id = ?", (member, order.id))
+        self._count(order, 1)
+        return order, row[0]
+
+    def unassign(self, task_id: bytes) -> bool:
+        """Put a bound task back into its queue. Return False if it is no longer an order."""
+        order = self.get(task_id)
+        if order is not None:
+            self._db.execute("UPDATE tasks_orders SET member = NULL WHERE id = ?", (task_id,))
+            self._count(order, -1)
+        return order is not None
 
     def bound_to(self, member: bytes, agent: str) -> int:
         """Count the agent's tasks that were sent to `member` but are not yet acknowledged."""
-        sql = "SELECT count(*) FROM tasks_orders WHERE member = ? AND agent = ?"
-        count: int = self._db.value(sql, (member, agent))
-        return count
+        if self._bound is None:
+            sql = "SELECT member, agent FROM tasks_orders WHERE member IS NOT NULL"
+            self._bound = Counter((row[0], row[1]) for row in self._db.rows(sql))
+        return self._bound[member, agent]
 
     def has_conversation(self, conversation: bytes) -> bool:
         sql = "SELECT 1 FROM tasks_orders WHERE conversation = ? LIMIT 1"
         return self._db.value(sql, (conversation,)) is not None
 
-    def set_member(self, task_id: bytes, member: bytes | None) -> None:
-        self._db.execute("UPDATE tasks_orders SET member = ? WHERE id = ?", (member, task_id))
-
-    def drop(self, task_id: bytes) -> None:
-        self._db.execute("DELETE FROM tasks_orders WHERE id = ?", (task_id,))
+    def drop(self, task_id: bytes) -> Order | None:
+        """Delete an order, and return it if there was one."""
+        sql = f"DELETE FROM tasks_orders WHERE id = ? RETURNING {_COLUMNS}"
+        for row in self._db.rows(sql, (task_id,)):
+            order = Order(*row)
+            self._count(order, -1)
+            return order
+        return None
 
     def drop_all(self) -> list[bytes]:
+        self._forget_counts()
         return [row[0] for row in self._db.rows("DELETE FROM tasks_orders RETURNING id")]
 
     def release_next_in_conversation(self, conversation: bytes) -> None:

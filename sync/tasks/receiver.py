@@ -80,10 +80,10 @@ class TaskReceiver:
         me: bytes,
         cancel_made_by: Callable[[bytes, Moment], list[Effect]],
     ) -> None:
-        # Hooks for pools. `why_not_free` returns why an agent declines a reassignable task, or
-        # None. `on_load` is called inside the transaction when an agent's load may have changed,
-        # and must not write.
-        self.why_not_free: Hook[[str], str | None] = Hook(lambda _agent: None)
+        # Hooks for pools. `why_not_free` returns why an agent declines a peer's reassignable task,
+        # or None. `on_load` is called inside the transaction when an agent's load may have
+        # changed, and must not write.
+        self.why_not_free: Hook[[str, bytes], str | None] = Hook(lambda _agent, _peer: None)
         self.on_load: Hook[[str], None] = Hook(lambda _agent: None)
         self._cancel_made_by = cancel_made_by
         self._store = store
@@ -175,7 +175,7 @@ class TaskReceiver:
         row = offer.row(now)
         reason = self._why_not_allowed(row)
         if reason is None and offer.body.placement is not None and offer.body.placement.may_move:
-            reason = self.why_not_free(agent)
+            reason = self.why_not_free(agent, envelope.author)
         if reason is not None:
             # Store the refusal. A retransmission may arrive after the operator has granted the
             # permission, and must not run a task that the sender believes was refused.

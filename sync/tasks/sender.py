@@ -41,7 +41,7 @@ from sync.tasks.messages import (
     status_text,
 )
 from sync.tasks.outbox import Outbox, TaskClock
-from sync.tasks.placing import Placing, was_forgotten
+from sync.tasks.placing import MemberAnswer, Placing, was_forgotten
 from sync.tasks.pools import OrderQueue, tag_of
 from sync.tasks.previews import IncomingPreviews
 from sync.tasks.progress import ProgressUpdate
@@ -102,6 +102,7 @@ class NewTask(NamedTuple):
         at_least_once: Reassign a pool task if its member is lost.
         builtin: If set, the receiver runs the task only if `agent` is this built-in agent.
         is_attended: The user is looking at a chat that shows the task's confirmations.
+        prefetch: A pool task may wait at a member whose recent tasks were short.
     """
 
     peer: bytes
@@ -124,6 +125,7 @@ class NewTask(NamedTuple):
     at_least_once: bool = False
     builtin: str = ""
     is_attended: bool = False
+    prefetch: bool = False
 
     @property
     def sent_message_id(self) -> str | None:
@@ -232,7 +234,7 @@ class TaskSender:
         self._store.count(order.peer, sent=1, queued=1, queued_bytes=size)
         self._keep_opening(order, task_id, body, now)
         if pool is not None:
-            self.placing.add(task, body, until_ms=until_ms)
+            self.placing.add(task, body, until_ms=until_ms, prefetch=order.prefetch)
         if order.at_least_once:
             self.placing.movable.add(task_id, body, until_ms=until_ms)
         return task_id, effects
@@ -437,7 +439,9 @@ class TaskSender:
         self._outbox.observer.result_received(task, envelope, state)
         if task.answered:
             return []
-        phase = self._transition(task, SenderEvent.ANSWERED)
+        is_completed = state is TaskState.COMPLETED
+        first_answer = MemberAnswer.COMPLETED if is_completed else MemberAnswer.TAKEN
+        phase = self._transition(task, SenderEvent.ANSWERED, first_answer)
         self.placing.outcomes.count(task, state)
         self._store.sent.end(task_id, phase, ended_ms=now.wall_ms, reason="", result=text)
         if task.context_id and (answer := dialogue.as_answer(text, task_id, task.context_id)):
@@ -678,7 +682,9 @@ class TaskSender:
         )
         return [Changed(task.id)]
 
-    def _transition(self, task: SentTask, event: SenderEvent) -> SenderPhase:
+    def _transition(
+        self, task: SentTask, event: SenderEvent, answer: MemberAnswer = MemberAnswer.TAKEN
+    ) -> SenderPhase:
         """Return the task's next phase after `event`. The caller must store it.
 
         This updates the peer's counters and, if the task has finished, removes its envelopes from
@@ -691,7 +697,7 @@ class TaskSender:
                 changes["queued_bytes"] = -task.size_bytes
             self._store.count(task.peer, **changes)
         if task.pool is not None:
-            self.placing.settle(task)
+            self.placing.settle(task, answer)
             if phase.is_ended:
                 self.placing.movable.drop(task.id)
         if phase.is_ended:

@@ -6,6 +6,7 @@ commit on every machine. `python -m bench --only task_commits` counts in real ti
 
 import math
 import time
+from collections import Counter
 from functools import partial
 
 import pytest
@@ -13,8 +14,9 @@ import trio
 import trio.testing
 
 from akshi_mesh.api.operation import OWNER
-from akshi_mesh.features.task.operations import send
+from akshi_mesh.features.task.operations import BulkMessage, send, send_many, wait_many
 from akshi_mesh.node_services import NodeServices
+from akshi_mesh.transport.links import Links
 from bench.task_counts import COMMITS, STATEMENTS, counted, linked_nodes
 from sandbox.agents.worker_session import WorkerSession
 from sandbox.pacing.rate import LoopShare
@@ -75,3 +77,59 @@ async def test_task_uses_exact_number_of_statements_and_commits(
         mock_clock.rate = 1.0
     assert alone == (30, 6)
     assert together == (347, 8)  # 21.7 and 0.5 for each task
+
+
+async def run_batch(a: NodeServices, *, prefetch: bool) -> None:
+    """Run 16 tasks on the pool `@gpu`, as `task map` does."""
+    names = (f"{trio.current_time()} {number}" for number in range(16))
+    messages = [BulkMessage(message_id=name, parts=[{"text": "hello"}]) for name in names]
+    passed = send_many.bind("@gpu/echo", messages, prefetch=prefetch)
+    task_ids = [task["id"] for task in (await send_many.run(a.task, OWNER, passed))["tasks"]]
+    passed = wait_many.bind(task_ids, wait_s=600, count=16, gather_s=600)
+    ended = (await wait_many.run(a.task, OWNER, passed))["ended"]
+    assert [task["outcome"] for task in ended] == ["completed"] * 16
+
+
+async def test_pool_task_uses_fixed_number_of_statements_commits_and_messages(
+    mock_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(LoopShare, "charge", lambda *_: None)
+    monkeypatch.setattr(outbox, "_CLOCK_STEP_MS", math.inf)
+    monkeypatch.setattr(WorkerSession, "deadline_s", 1e9)
+    messages = Counter[int]()  # by type
+    send_message = Links.send
+
+    def count_message(links: Links, peer: bytes, kind: int, *rest, **options):
+        messages[kind] += 1
+        return send_message(links, peer, kind, *rest, **options)
+
+    async def cost_of_batch(*, prefetch: bool) -> tuple[int, int, int]:
+        at_rest = bytes_in_flight(a, b)
+        messages.clear()
+        with counted() as counts:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(partial(run_batch, a, prefetch=prefetch))
+                while nursery.child_tasks or b.tasks.peer(a.me).owed:
+                    await trio.testing.wait_all_tasks_blocked(0.001)
+                    if bytes_in_flight(a, b) <= at_rest and not agent.is_busy:
+                        mock_clock.jump(STEP_S)
+        return counts[STATEMENTS], counts[COMMITS], messages.total()
+
+    monkeypatch.setattr(Links, "send", count_message)
+    mock_clock.rate = 1.0
+    async with linked_nodes() as (a, b):
+        a.trust.add(str(b.did), address=None, allow=(), tags=["gpu"])
+        await ask(a, b, "starts the worker")
+        mock_clock.rate = 0.0
+        agent = b.supervisor.agent("echo")
+        with monkeypatch.context() as patch:
+            for name in ("perf_counter", "thread_time"):
+                patch.setattr(time, name, partial(float, getattr(time, name)()))
+            agent.tasks.run_times.expected_s = 0.0
+            plain = [await cost_of_batch(prefetch=False) for _ in range(ROUNDS)]
+            prefetched = [await cost_of_batch(prefetch=True) for _ in range(ROUNDS)]
+        mock_clock.rate = 1.0
+    # The messages are 16 tasks, 16 results, one query with its response, and one receipt. The
+    # placer's own timers add a few statements to most rounds.
+    assert tuple(map(min, zip(*plain, strict=True))) == (pytest.approx(680, abs=6), 67, 35)
+    assert tuple(map(min, zip(*prefetched, strict=True))) == (pytest.approx(579, abs=6), 16, 35)

@@ -38,7 +38,7 @@ class SenderAndPool:
 
     def _start(self, name):
         engine = self._nodes[name].engine
-        engine.tasks.receiver.why_not_free = lambda _: "drains" if name in self._draining else None
+        engine.tasks.receiver.why_not_free = lambda *_: "drains" if name in self._draining else None
         for other in NAMES if name == "ann" else [self._ann.me]:
             engine.link_up(other)
         self._listen()

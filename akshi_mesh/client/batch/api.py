@@ -65,6 +65,8 @@ class MapOptions(TypedDict, total=False):
         retries: How often to repeat a failure that the agent's node reported, except bad input.
         at_least_once: Reassign a pool task if its member is lost, and let `retry_failed` repeat
             unknown outcomes. An input may then run twice.
+        prefetch: Let a pool member whose recent tasks were short take several at a time. That is
+            faster, but a few inputs can wait behind a slow one while another member is idle.
         retry_failed: Send the failed inputs again. They may have been corrected.
         append: Accept new inputs after the earlier ones, and run them.
         keep_going: Do not stop after 20 failures in a row.
@@ -77,6 +79,7 @@ class MapOptions(TypedDict, total=False):
     jobs: int
     retries: int
     at_least_once: bool
+    prefetch: bool
     retry_failed: bool
     append: bool
     keep_going: bool

@@ -51,6 +51,7 @@ OPEN_BYTES_MAX: Final = 64 << 20  # of open inputs: a quarter of the default blo
 # A receiver remembers each task until it expires, and stalls a sender at 87,500 or 100,000.
 UNEXPIRED_MAX: Final = 80_000
 RECOUNT_S: Final = 60.0
+PREFETCH_NOTE_INPUTS: Final = 1_000  # with fewer left, prefetching would save only seconds
 LARGE_INPUTS: Final = 10_000
 LARGE_EXPIRES_S: Final = 3_600.0
 _FORGOTTEN: Final = "the node has deleted the task or was restored; the task may have run"
@@ -69,6 +70,7 @@ class BatchRunner:
     jobs: int = JOBS
     retries: int = 0
     at_least_once: bool = False
+    prefetch: bool = False
     retry_failed: bool = False
     append: bool = False
     keep_going: bool = False
@@ -388,6 +390,7 @@ class BatchRunner:
             "expires_s": self.expires_s or (LARGE_EXPIRES_S if is_large else None),
             "at_least_once": self.at_least_once and self._binding.target.startswith("@"),
             "only_known": is_lookup,
+            "prefetch": self.prefetch and self._binding.target.startswith("@"),
         }
         # If the reply is lost, the node may run and delete these tasks before they are repeated.
         for index, message in group.items():
@@ -431,6 +434,9 @@ class BatchRunner:
             if attempt.status == "open" and ended["outcome"] != "unsent":
                 self._state.add_unexpired(task["peer"], forgotten_ms(task["expires_ms"]))
             self._end(attempt, *await self._outcome(attempt.index, ended), code=ended["code"])
+        is_long = self._state.counts["pending"] >= PREFETCH_NOTE_INPUTS
+        if found.get("notices") and is_long and not self.prefetch:
+            self.requests.notices.update("read", f"batch {self._binding.id}", found["notices"])
         if explain or not rest:
             self._waiting = (found["for_person"], found["why"], found["hint"])
         if explain:

@@ -65,6 +65,9 @@ class AgentsProvider(Protocol):
     def capacity_of(self, agent: str) -> int:
         """Return how many tasks the agent runs concurrently."""
 
+    def prefetch_capacity_of(self, agent: str) -> int:
+        """Return `capacity_of`, plus the tasks that may wait because recent ones were short."""
+
     async def review(self, agent: str, package: Path, file: str | None, offset: int) -> CodeReview:
         """Compare a verified package with the code that `agent` runs, or read one of its files."""
 

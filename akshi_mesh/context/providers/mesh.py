@@ -129,6 +129,9 @@ class PoolProvider(Protocol):
     def require(self, tag: str) -> None:
         """Raise NotFound if no task for the pool with this tag could ever get a member."""
 
+    def could_prefetch(self, agent: str) -> bool:
+        """Return whether a member would take some of the queued tasks for `agent` ahead."""
+
     def explain(self, view: TaskView) -> tuple[str, str]:
         """Return why a pool task has not been assigned to a member, and a hint."""
 

@@ -1,8 +1,15 @@
 """Track the capacity that pool members report, and choose among them.
 
-    queried ──response──▶ free ──its tasks are answered, or FRESH_S──▶ queried again
-      │                     ▲
-      └──response──▶ full ──┘ the member reports new capacity; queried again after AGAIN_S
+                          ┌── renewed: all of its tasks completed ──┐
+                          ▼                                         │
+    queried ──response──▶ free ──first task is answered──▶ in use ──┴──▶ queried again
+      │                    ▲
+      └──response──▶ full ─┘ the member reports new capacity; queried again after AGAIN_S
+
+A response is used up as a whole: a member gets more tasks only when it has answered for all that it
+was sent, so that one commit refills several slots. If it offered a renewal and each answer was the
+result of a completed task, then the member is as it was, and needs no query. Any other answer may
+mean that it is busy or failing. No response counts for longer than FRESH_S, renewed or not.
 
 Only a recent response to the latest query counts, so a frozen member gets no tasks. This module has
 no I/O, clock or randomness.
@@ -11,10 +18,19 @@ no I/O, clock or randomness.
 import math
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import Final
 
-from akshi_mesh.features.pool.messages import FAILING_LOAD, NUMBER_MAX, Room, RoomMessage, Standing
+from akshi_mesh.features.pool.messages import (
+    FAILING_LOAD,
+    NUMBER_MAX,
+    BatchKind,
+    Room,
+    RoomMessage,
+    Standing,
+)
 from sandbox.pacing.backoff import Backoff
+from sync.tasks.placing import MemberAnswer
 
 FRESH_S: Final = 0.6  # how long a "free" response stays valid
 AGAIN_S: Final = 2.0  # query interval for a full or unresponsive member
@@ -27,19 +43,40 @@ UNACKNOWLEDGED_MAX: Final = 32  # tasks in flight to one member, whatever capaci
 MEMBERS_MAX: Final = 4_096  # members with stored history; above this, it is all cleared
 
 
+class _Use(Enum):
+    """What has become of a response with free slots."""
+
+    OPEN = auto()  # tasks may be sent for it
+    RENEWING = auto()  # some have completed, and it opens again if the rest do
+    SPENT = auto()  # it says nothing about the member any more
+
+
 @dataclass(slots=True)
 class _Query:
     number: int
+    batch: BatchKind | None
     asked_s: float
     earlier: Room | None  # the response to the previous query
-    room: Room | None = None
+    response: RoomMessage | None = None
     answered_s: float = -math.inf
-    is_outdated: bool = False  # the member has accepted or refused a task since it responded
+    use: _Use = _Use.OPEN
+
+    @property
+    def room(self) -> Room | None:
+        return self.response.room if self.response else None
+
+    @property
+    def is_free(self) -> bool:
+        return self.response is not None and self.response.slots(self.batch) > 0
+
+    @property
+    def renews(self) -> bool:
+        terms = self.response.terms if self.response else None
+        return terms is not None and terms.renews and self.use is not _Use.SPENT
 
     @property
     def again_s(self) -> float:
-        is_free = self.room is not None and self.room.is_free
-        return self.answered_s + FRESH_S if is_free else self.asked_s + AGAIN_S
+        return self.answered_s + FRESH_S if self.is_free else self.asked_s + AGAIN_S
 
 
 @dataclass(slots=True)
@@ -63,6 +100,7 @@ class Claims:
         self._questions: dict[str, dict[bytes, _Query]] = {}  # by agent, then by member
         self._history: dict[bytes, _MemberHistory] = {}
         self._number = 0
+        self._short: set[str] = set()  # agents for which a member has offered to take tasks ahead
 
     def deadline(self, now: float) -> float:
         """Return the time of the next timeout, or ``inf`` if there is none."""
@@ -83,31 +121,43 @@ class Claims:
         question = self._questions.get(agent, {}).get(member)
         return question is None or question.again_s <= now
 
-    def ask(self, member: bytes, agent: str, now: float) -> RoomMessage:
+    def ask(
+        self, member: bytes, agent: str, now: float, batch: BatchKind | None = None
+    ) -> RoomMessage:
         """Create a capacity query, superseding the previous query and its response."""
         self._number = (self._number + 1) % NUMBER_MAX
-        question = _Query(self._number, now, self._room_of(member, agent))
+        question = _Query(self._number, batch, now, self._room_of(member, agent))
         self._questions.setdefault(agent, {})[member] = question
-        return RoomMessage(agent, self._number)
+        return RoomMessage(agent, self._number, batch=batch)
 
     def answered(self, member: bytes, answer: RoomMessage, now: float) -> bool:
         """Record a pool member's response to a capacity query. Return False if it was ignored.
 
         Responses to superseded queries are ignored. So is a second response to the same query,
-        unless it reports that a previously full agent now has capacity.
+        unless it reports that a previously full agent now has capacity, or withdraws a renewal.
         """
         question = self._questions.get(answer.agent, {}).get(member)
         if question is None or question.number != answer.number or answer.room is None:
             return False
-        if question.room is not None and (question.room.is_free or not answer.room.is_free):
+        is_free = answer.slots(question.batch) > 0
+        if question.renews and question.is_free and not is_free:
+            self._use_up(member, answer.agent, _Use.SPENT)
+            return True
+        if question.response is not None and (question.is_free or not is_free):
             return False
-        question.room = answer.room
+        if answer.terms is not None and answer.terms.ahead:
+            self._short.add(answer.agent)
+        question.response = answer
         question.answered_s = now
         history = self._of(member)
         history.is_silent = False
         history.open_s = {agent: at for agent, at in history.open_s.items() if now < at + WELL_S}
         history.open_s[answer.agent] = now if answer.room.standing is Standing.OPEN else -math.inf
         return True
+
+    def could_prefetch(self, agent: str) -> bool:
+        """Return whether a member has offered to take tasks ahead since `agent` has had a queue."""
+        return agent in self._short
 
     def standing_of(self, member: bytes, agent: str) -> Standing | None:
         """Return the state that a pool member last reported for `agent`, such as open or draining.
@@ -136,22 +186,29 @@ class Claims:
                 is_awaited |= not history.is_silent
         return is_awaited
 
-    def best(self, members: Collection[bytes], agent: str, now: float) -> tuple[bytes, int] | None:
+    def best(
+        self, members: Collection[bytes], agent: str, now: float, batch: BatchKind | None = None
+    ) -> tuple[bytes, int] | None:
         """Return (key, load) of the least busy pool member with capacity, or None to wait.
 
-        Ties are broken round-robin. A member whose tasks keep failing always seems to have
+        `batch` is the kind of the next task. Ties are broken round-robin.
+
+        A member whose tasks keep failing always seems to have
         capacity, so it is not chosen while a healthy member exists, even a busy one.
         """
         found: list[tuple[int, float, bytes]] = []
         for member in members:
-            room = self._room_of(member, agent)
+            question = self._questions.get(agent, {}).get(member)
+            if question is None or question.response is None or question.room is None:
+                continue
+            if question.use is not _Use.OPEN or question.again_s <= now:
+                continue
             history = self._of(member)
-            if room and room.is_free and not self.is_due(member, agent, now):
-                if self._questions[agent][member].is_outdated:
-                    continue
-                sent = self._on_their_way(member, agent)
-                if sent < min(room.free, UNACKNOWLEDGED_MAX) and history.shunned_until_s <= now:
-                    found.append((room.load + sent, history.chosen_s, member))
+            # Places ahead are held only for a sender that asked for them.
+            slots = min(question.response.slots(batch), question.response.slots(question.batch))
+            sent = self._on_their_way(member, agent)
+            if sent < min(slots, UNACKNOWLEDGED_MAX) and history.shunned_until_s <= now:
+                found.append((question.room.load + sent, history.chosen_s, member))
         if not found:
             return None
         load, _, member = min(found)
@@ -163,22 +220,32 @@ class Claims:
     def chosen(self, member: bytes, now: float) -> None:
         self._of(member).chosen_s = now
 
-    def settled(self, member: bytes, now: float, *, is_refusal: bool) -> None:
-        """Record that a pool member accepted or refused a task.
+    def settled(self, member: bytes, now: float, answer: MemberAnswer) -> None:
+        """Record a pool member's first answer to a task.
 
-        Any free capacity that the member reported is discarded. It is queried again once it has
-        answered for all of its tasks, so that one query and one commit refill several slots. After
-        a refusal, the member is also avoided for a while, with backoff.
+        After a refusal, the member is avoided for a while, with backoff. Tasks that were sent
+        together are refused together, so refusals during that time count as one.
         """
         history = self._of(member)
-        history.refusals = history.refusals + 1 if is_refusal else 0
-        if is_refusal:
+        if answer is not MemberAnswer.REFUSED:
+            history.refusals = 0
+        elif history.shunned_until_s <= now:
+            history.refusals += 1
             history.shunned_until_s = now + _SHUNNING.pause_s(history.refusals)
         for agent, questions in self._questions.items():
-            if (question := questions.get(member)) and question.room and question.room.is_free:
-                question.is_outdated = True
-                if not self._on_their_way(member, agent):
-                    del questions[member]
+            if (question := questions.get(member)) and question.is_free:
+                renews = question.renews and answer is MemberAnswer.COMPLETED
+                self._use_up(member, agent, _Use.RENEWING if renews else _Use.SPENT)
+
+    def _use_up(self, member: bytes, agent: str, use: _Use) -> None:
+        """Send no more tasks for a response. If none is unanswered, renew it or ask again."""
+        questions = self._questions[agent]
+        if self._on_their_way(member, agent):
+            questions[member].use = use
+        elif use is _Use.RENEWING:
+            questions[member].use = _Use.OPEN
+        else:
+            del questions[member]
 
     def forget(self, member: bytes) -> None:
         """Drop the queries to a member that disconnected."""
@@ -193,6 +260,7 @@ class Claims:
         self._questions = {
             name: self._questions[name] for name in agents if name in self._questions
         }
+        self._short.intersection_update(self._questions)
 
     def _of(self, member: bytes) -> _MemberHistory:
         if member not in self._history:

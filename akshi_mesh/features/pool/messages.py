@@ -51,9 +51,32 @@ class Room(Record):
         return Room(nearest.get(self.standing, self.standing), self.free, self.load)
 
 
+class BatchKind(enum.IntEnum):
+    """Tells a member that the sender has more tasks queued. The values are wire format."""
+
+    PLAIN = 1  # each needs a slot that is free at once
+    PREFETCHED = 2  # they may wait at the member
+
+
+@dataclass(frozen=True, slots=True)
+class BatchTerms(Record):
+    """What a member offers to a batch, beyond its `Room`. See `turns.py`.
+
+    Attributes:
+        renews: The response is valid again once the tasks that were sent for it have completed.
+        ahead: How many prefetched tasks may wait for a slot.
+    """
+
+    renews: bool
+    ahead: Annotated[int, Between(0, NUMBER_MAX)]
+
+
 @dataclass(frozen=True, slots=True)
 class RoomMessage(Record):
-    """A capacity query or, if `room` is set, the response to the query with the same `number`."""
+    """A capacity query or, if `room` is set, the response to the query with the same `number`.
+
+    Only a member with `Feature.POOL_BATCHES` gets `batch`, and only such a query gets `terms`.
+    """
 
     BYTES_MAX: ClassVar = 128
     FORMAT: ClassVar = "pool"
@@ -61,7 +84,18 @@ class RoomMessage(Record):
     agent: Annotated[str, 1]
     number: Annotated[int, 2, Between(0, NUMBER_MAX)]
     room: Annotated[Room | None, 3] = None
+    batch: Annotated[BatchKind | None, 4] = None
+    terms: Annotated[BatchTerms | None, 5] = None
+
+    def slots(self, batch: BatchKind | None) -> int:
+        """Return how many tasks of this kind the response allows."""
+        free = self.room.free if self.room and self.room.is_free else 0
+        return free + self.terms.ahead if self.terms and batch is BatchKind.PREFETCHED else free
 
     def check(self) -> None:
         if not NAME_PATTERN.fullmatch(self.agent):
             raise Malformed(self.FORMAT, "invalid agent name")
+        if self.batch is not None and self.room is not None:
+            raise Malformed(self.FORMAT, "only a query may describe a batch")
+        if self.terms is not None and (self.room is None or self.room.standing != Standing.OPEN):
+            raise Malformed(self.FORMAT, "only an open agent may offer terms")

@@ -20,13 +20,14 @@ import trio
 from akshi_mesh.features.pool import explanations
 from akshi_mesh.features.pool.claims import Claims
 from akshi_mesh.features.pool.failover import Failover
-from akshi_mesh.features.pool.messages import NUMBER_MAX, RoomMessage, Standing
+from akshi_mesh.features.pool.messages import NUMBER_MAX, BatchKind, RoomMessage, Standing
 from akshi_mesh.features.pool.search import MemberSearch
 from akshi_mesh.process.containment import contained
 from sandbox.pacing.signal import Signal
 from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.support import Feature
+from sync.tasks.placing import MemberAnswer
 from sync.tasks.pools import OrderQueue
 
 ASKED_MIN: Final = 16  # members queried, or two per queued task if that is more
@@ -142,6 +143,9 @@ class Placer:
                 found[key] = explanations.NoResponseReason.DEPLOYING
         return found
 
+    def could_prefetch(self, agent: str) -> bool:
+        return self._claims.could_prefetch(agent)
+
     def has_searched(self, queue: OrderQueue) -> bool:
         return self._searches.get(queue, _Search()).member_list is not None
 
@@ -154,8 +158,8 @@ class Placer:
     def _wake(self) -> None:
         self._changed.notify()
 
-    def _settled(self, member: bytes, is_refusal: bool) -> None:
-        self._claims.settled(member, trio.current_time(), is_refusal=is_refusal)
+    def _settled(self, member: bytes, answer: MemberAnswer) -> None:
+        self._claims.settled(member, trio.current_time(), answer)
 
     def _members(self, queue: OrderQueue) -> list[bytes]:
         return [key for key in (self.me, *self.linked) if queue.tag in self.tags_of(key)]
@@ -200,26 +204,42 @@ class Placer:
                 tags = self.tags_of(member)
                 effects = self.mesh.tasks.move(task_ids.pop(0), member, tags, self.clock())
                 self.mesh.after_commit(effects)
-            self._claims.settled(member, now, is_refusal=False)  # its capacity is now stale
+            self._claims.settled(member, now, MemberAnswer.TAKEN)  # its capacity is now stale
             self._wake()
 
     def _place(self, queue: OrderQueue, count: int) -> None:
         """Fill the members' free slots from the `count` tasks in `queue`, in one transaction."""
         members = self._members(queue)
-        self._ask(members, queue.agent, count)
-        if member := self._choose(queue, members, count):
-            with self.mesh.transaction():
+        limit = min(count, BOUND_AT_ONCE)
+        prefetched = self._placing.count_prefetched(queue, limit)
+        # A round places tasks of one kind, so that no ordinary task waits at a member.
+        limit = prefetched or limit
+        batch = BatchKind.PLAIN if count > 1 else None
+        if prefetched:
+            batch = BatchKind.PREFETCHED
+        self._ask(members, queue.agent, count, batch)
+        member = self._choose(queue, members, count, batch)
+        if member is None:
+            return
+        bound = 0
+        with self.mesh.transaction():
+            while member is not None:
                 self._bind(queue, member)
-                for bound in range(1, min(count, BOUND_AT_ONCE)):
-                    if not (member := self._choose(queue, members, count - bound)):
-                        break
-                    self._bind(queue, member)
+                bound += 1
+                is_last = bound == limit
+                member = None if is_last else self._choose(queue, members, count - bound, batch)
+        # Usually the members are now full, and their answers start the next round. But more slots
+        # may be free, and `failover` has to learn of the tasks that it must watch.
+        if bound == limit or self._placing.movable.has_rows:
+            self._wake()
 
-    def _choose(self, queue: OrderQueue, members: list[bytes], count: int) -> bytes | None:
+    def _choose(
+        self, queue: OrderQueue, members: list[bytes], count: int, batch: BatchKind | None = None
+    ) -> bytes | None:
         """Pick the member for a queue's next task, or return None if it is better to wait."""
         agent = queue.agent
         now = trio.current_time()
-        best = self._claims.best(members, agent, now)
+        best = self._claims.best(members, agent, now, batch)
         # `best[1]` is the load. With a backlog, use an idle member without waiting for the rest.
         if self._claims.is_awaiting_reports(members, agent, now) and (
             count == 1 or not best or best[1]
@@ -231,7 +251,9 @@ class Placer:
                 return None
         return best[0]
 
-    def _ask(self, members: list[bytes], agent: str, count: int) -> None:
+    def _ask(
+        self, members: list[bytes], agent: str, count: int, batch: BatchKind | None = None
+    ) -> None:
         """Ask a random sample of pool `members` how much capacity their `agent` has.
 
         The sample is sized so that about two members have been asked for each of `count` waiting
@@ -242,7 +264,9 @@ class Placer:
         due = [key for key in members if self._claims.is_due(key, agent, now)]
         wanted = max(ASKED_MIN, 2 * count) - (len(members) - len(due))
         for key in random.sample(due, max(0, min(wanted, len(due)))):
-            if support.supports(key, Feature.POOLS):
+            if batch is not None and support.supports(key, Feature.POOL_BATCHES):
+                self.ask(key, self._claims.ask(key, agent, now, batch))
+            elif support.supports(key, Feature.POOLS):
                 self.ask(key, self._claims.ask(key, agent, now))
             elif not support.lacks(key, Feature.POOLS):  # its first hello is on its way
                 self._wake_at = min(self._wake_at, now + HELLO_S)
@@ -251,7 +275,6 @@ class Placer:
         self._claims.chosen(member, trio.current_time())
         tags = self.tags_of(member)
         self.mesh.after_commit(self._placing.bind(queue, member, tags, self.clock()))
-        self._wake()
 
     def _send_home(self, queue: OrderQueue, home: bytes) -> None:
         """Assign a conversation's follow-up tasks to `home`, the pool member that holds it.
@@ -262,6 +285,7 @@ class Placer:
             with self.mesh.transaction():
                 for _ in range(BOUND_AT_ONCE):
                     self._bind(queue, home)
+            self._wake()
         elif home == self.me or home in self.linked or not self.may_dial(home):
             self._give_up(queue, explanations.home_is_gone(queue, self.name_of(home)))
         else:  # our copy of its membership expired; a handshake may bring a new one

@@ -13,7 +13,7 @@ from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee, hint_for_
 from akshi_mesh.features.pool import explanations
 from akshi_mesh.features.pool.departures import Departures
 from akshi_mesh.features.pool.member import DRAINED, PoolMember
-from akshi_mesh.features.pool.messages import POOL, RoomMessage
+from akshi_mesh.features.pool.messages import POOL, RoomMessage, Standing
 from akshi_mesh.features.pool.offers import Offers
 from akshi_mesh.features.pool.operations import DrainState
 from akshi_mesh.features.pool.placer import Placer
@@ -106,6 +106,9 @@ class PoolService:
         how = "" if self.trust.store.fleets else "tag each node, with self as PEER for this one: "
         return how + hint_for_tag(self.trust, tag)
 
+    def could_prefetch(self, agent: str) -> bool:
+        return self.placer.could_prefetch(agent)
+
     def explain(self, view: TaskView) -> tuple[str, str]:
         """Return why a pool task is still unassigned, and a hint."""
         order = self.orders.get(view.id)
@@ -137,7 +140,8 @@ def build(node: NodeContext) -> PoolService:
         if peer == node.me:
             take(peer, message)
         elif peer in node.router.is_linked:
-            if message.room and not node.mesh.support.supports(peer, Feature.READINESS):
+            is_new = message.room and message.room.standing >= Standing.UNABLE
+            if message.room and is_new and not node.mesh.support.supports(peer, Feature.READINESS):
                 message = replace(message, room=message.room.for_release_0_2())
             node.links.send(peer, POOL, message.encode())
 
@@ -156,6 +160,7 @@ def build(node: NodeContext) -> PoolService:
         node.tasks.received,
         agents=node.agents,
         capacity=node.agent_host.capacity_of,
+        prefetch_capacity=node.agent_host.prefetch_capacity_of,
         may_ask=lambda peer, agent: peer == node.me or node.trust.covers(peer, "a2a", agent),
         answer=send,
         on_change=offers.room_changed,

@@ -42,6 +42,12 @@ _TASK_ID: Final = re.compile(r"[0-9a-f]{64}")
 _FORGOTTEN: Final = (
     "this node has deleted recent tasks or was restored from a backup; the task may have been done"
 )
+_PREFETCH_NOTICE: Final = {
+    "subject": "prefetch",
+    "text": "these tasks are short, so a batch of them is faster with --prefetch (in Python, "
+    "prefetch=True); a few inputs can then wait behind a slow one",
+    "hint": "",
+}
 
 
 @dataclass(eq=False, repr=False)
@@ -160,6 +166,8 @@ class BulkTasks:
 
     def _explain(self, view: TaskView, found: CollectedTasks) -> None:
         """Count an open task if it waits for a person, and keep the most useful reason."""
+        if view.is_placing and self.node.pool.could_prefetch(view.agent):
+            found["notices"] = [_PREFETCH_NOTICE]
         if view.is_placing and found["why"]:
             return
         info = self.info(view)

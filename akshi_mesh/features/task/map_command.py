@@ -4,13 +4,15 @@ import os
 import sys
 import time
 from collections import deque
-from contextlib import ExitStack, closing
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Annotated, Any, Final, Literal
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.arguments import span_s
+from akshi_mesh.cli.note_printer import NotePrinter
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.shortened import same_command
@@ -59,6 +61,9 @@ Retries = Annotated[int, Option(min=0, help="Repeat a failed task, unless its in
 AtLeastOnce = Annotated[
     bool, Option(help="Let an input run twice if its pool member is lost or its outcome unknown.")
 ]
+Prefetch = Annotated[
+    bool, Option(help="Let pool members queue short tasks. Some may wait behind a slow one.")
+]
 Expires = Annotated[
     str | None, Option(metavar="TIME", help="Task lifetime. Default: 24h, or 1h in a large batch.")
 ]
@@ -76,6 +81,7 @@ def map_inputs(
     jobs: Jobs = JOBS,
     retries: Retries = 0,
     at_least_once: AtLeastOnce = False,
+    prefetch: Prefetch = False,
     expires: Expires = None,
     keep_going: Annotated[bool, Option(help="Do not stop after 20 failures in a row.")] = False,
     retry_failed: Annotated[bool, Option(help="Resend failed inputs, corrected or not.")] = False,
@@ -101,7 +107,7 @@ def map_inputs(
     session.node()  # waits for a node that is starting
     try:
         with ExitStack() as stack:
-            report = stack.enter_context(closing(_Report(path)))
+            report = stack.enter_context(_reporting(path))
             open_inputs = partial(_open_inputs, stack, file, path, file_format, encoding)
             inputs = [] if cancel else open_inputs(keep_quotes=keep_quotes)
             if not isinstance(inputs, list):
@@ -114,6 +120,7 @@ def map_inputs(
                 jobs=jobs,
                 retries=retries,
                 at_least_once=at_least_once,
+                prefetch=prefetch,
                 retry_failed=retry_failed,
                 append=append,
                 keep_going=keep_going,
@@ -313,6 +320,13 @@ class _Report:
         )
         why = describe_failure(self._failure) if self._failure else "the batch was cancelled"
         return CommandFailed(f"not all inputs completed; {why}", hint=retry)
+
+
+@contextmanager
+def _reporting(path: Path) -> Iterator[_Report]:
+    erase_bar = partial(_draw, "")
+    with closing(_Report(path)) as report, NotePrinter().printing_logged(before=erase_bar):
+        yield report
 
 
 def progress_line(progress: MapProgress, rate: float, width: int) -> str:

@@ -386,6 +386,7 @@ class CollectedTasks(TypedDict):
     for_person: int
     why: str
     hint: str
+    notices: NotRequired[list[dict[str, str]]]
 
 
 class UnexpiredTasks(TypedDict):
@@ -490,6 +491,7 @@ async def send_many(
     expires_s: float | None = None,
     at_least_once: bool = False,
     only_known: bool = False,
+    prefetch: bool = False,
 ) -> SentTasks:
     """Store up to 2,000 tasks for one target, as `send` does, and report on each in order.
 
@@ -497,9 +499,11 @@ async def send_many(
     you received before you first sent it. The node then returns the task with that message ID. If
     it has none, it stores the task, or answers "unknown" if it may have lost the first one.
     With `only_known`, it stores nothing.
+
+    With `prefetch`, a pool member whose recent tasks were short takes several of these at a time.
     """
     template = await tasks.addressed(caller, target, scope=None, expires_s=expires_s)
-    template = template._replace(at_least_once=at_least_once)
+    template = template._replace(at_least_once=at_least_once, prefetch=prefetch)
     return await tasks.bulk.send(template, messages, only_known=only_known)
 
 
@@ -520,6 +524,7 @@ async def wait_many(
     the first ended, and none of the others is still waiting for a pool member.
 
     With `explain`, also count the open tasks that wait for a person, and say why one task waits.
+    `notices` then suggests `prefetch` if the members of their pool would use it.
     """
     return await tasks.bulk.collect(
         task_ids, caller.client, wait_s=wait_s, count=count, gather_s=gather_s, explain=explain

@@ -274,7 +274,7 @@ def test_pool_task_is_reassigned_after_mailed_refusal_despite_old_mail() -> None
     task_id = bound(pair)
     first = pair.post(pair.ann)
     assert pair.delivery(task_id) == "posted"
-    pair.bob.engine.tasks.receiver.why_not_free = lambda _: "it is draining"
+    pair.bob.engine.tasks.receiver.why_not_free = lambda *_: "it is draining"
     pair.read(pair.bob, first)
     refusal = pair.post(pair.bob)
     pair.restart(pair.ann)
@@ -282,7 +282,7 @@ def test_pool_task_is_reassigned_after_mailed_refusal_despite_old_mail() -> None
     views = pair.ann.engine.tasks.views
     assert (views.get(task_id).is_placing, pair.post(pair.ann)) == (True, [])
 
-    pair.bob.engine.tasks.receiver.why_not_free = lambda _: None
+    pair.bob.engine.tasks.receiver.why_not_free = lambda *_: None
     pair.read(pair.bob, first)
     assert pair.bob.started == []
     second = pair.post(pair.ann) if bound(pair, task_id) else []

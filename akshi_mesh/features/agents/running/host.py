@@ -201,6 +201,9 @@ class AgentHost:
     def capacity_of(self, agent: str) -> int:
         return self.supervisor.capacity(agent)
 
+    def prefetch_capacity_of(self, agent: str) -> int:
+        return self.supervisor.task_slots(agent)
+
     def has_records(self, agent: str) -> bool:
         return self._records.has(agent)
 

@@ -6,8 +6,10 @@ import time
 from collections import Counter
 from dataclasses import dataclass
 
+from akshi_mesh.api.notices import with_notices
 from akshi_mesh.api.server import BODY_BYTES_MAX
 from akshi_mesh.client import Client, NoNode
+from akshi_mesh.client.notices import NoticeLog
 from identity.blobs import BlobRef
 from identity.cid import wasm_cid
 
@@ -48,6 +50,8 @@ class ModelNode:
         self.unexpired = []
         self.now_s = self.deleted = self.most_open = 0
         self.outbox_max = 10_000
+        self.notices = NoticeLog()
+        self.wait_notices = []
 
     def results(self, inputs, target="@pool/clerk", **options):
         client = Client.__new__(Client)
@@ -123,7 +127,8 @@ class ModelNode:
     def task_unexpired(self, target):
         return self.unexpired
 
-    def task_send_many(self, target, messages, at_least_once=False, **options):
+    def task_send_many(self, target, messages, at_least_once=False, prefetch=False, **options):
+        self.is_prefetched = prefetch
         assert target.startswith("@") or not at_least_once
         self.is_movable = at_least_once
         statuses = {item["message_id"]: self._store(**item, **options) for item in messages}
@@ -156,7 +161,8 @@ class ModelNode:
         known = [key for key in task_ids if key in self.tasks]
         ended = [self._ended(key) for key in known if self.tasks[key].end_s <= self.now_s]
         missing = [key for key in task_ids if key not in known]
-        return {"ended": ended[:50], "missing": missing, "for_person": 0, "why": "", "hint": ""}
+        found = {"ended": ended[:50], "missing": missing, "for_person": 0, "why": "", "hint": ""}
+        return with_notices(found, self.wait_notices)
 
     def _ended(self, task_id):
         task = self.tasks[task_id]

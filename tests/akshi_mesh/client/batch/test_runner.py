@@ -1,5 +1,6 @@
 """The rules of a batch, with a real state file and a model of the node."""
 
+import logging
 import os
 import random
 import tracemalloc
@@ -12,6 +13,7 @@ import pytest
 
 from akshi_mesh.client import BatchStopped, NoNode
 from akshi_mesh.client.batch import runner
+from akshi_mesh.client.notices import LOGGER
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.task import map_command
 from sync.tasks.events import SHARE_OF_AGENTS, TaskLimits
@@ -506,3 +508,19 @@ def test_append_runs_only_new_inputs_and_checks_the_earlier_ones(node):
     interrupt(node, ["a", "broken", "b"], append=True)
     assert shown(node.map(["a", "broken", "b"])) == ["a", "guest-error", "b"]
     assert node.runs == Counter(["a", "broken", "b"])
+
+
+@pytest.mark.parametrize(
+    ("size", "prefetch", "notes"), [(40, False, 1), (40, True, 0), (9, False, 0)]
+)
+def test_long_batch_without_prefetch_logs_the_suggestion_once(
+    new_node, monkeypatch, size, prefetch, notes
+):
+    monkeypatch.setattr(runner, "PREFETCH_NOTE_INPUTS", 10)
+    node = new_node()
+    logged = []
+    monkeypatch.setattr(logging.getLogger(LOGGER), "filters", [logged.append])
+    node.wait_notices = [{"subject": "prefetch", "text": "try it", "hint": ""}]
+    node.map(["ok"] * size, jobs=2, prefetch=prefetch)
+    assert [record.getMessage() for record in logged] == ["try it"] * notes
+    assert node.is_prefetched == prefetch

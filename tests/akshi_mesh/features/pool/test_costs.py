@@ -33,7 +33,7 @@ async def test_short_tasks_share_commits_queries_and_receipts(autojump_clock, mo
         await ann.wait_ended(*(ann.submit(str(number)) for number in range(TASKS)))
         assert world.where() == {"m0": TASKS}
         assert len(binding_commits) <= TASKS // 4 + 1  # the first search holds some tasks back
-        assert ann.told[member.me] == TASKS // 4
+        assert ann.told[member.me] <= 2  # results free their slots
         assert ann.me not in receipts  # the results were enough, and no task was refused
         assert len(receipts) <= 3
         await trio.sleep(0.05)

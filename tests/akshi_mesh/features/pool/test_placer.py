@@ -297,7 +297,7 @@ async def test_false_claim_flood_causes_few_dials_and_hides_no_member(autojump_c
 async def test_member_that_claims_capacity_but_refuses_is_backed_off(autojump_clock):
     async with open_world() as world:
         ann, (liar, _) = await world.pool(2)
-        liar.engine.tasks.receiver.why_not_free = lambda _agent: "no"
+        liar.engine.tasks.receiver.why_not_free = lambda *_: "no"
         await ann.wait_ended(*[ann.submit() for _ in range(10)])
         assert world.where() == {"m1": 10}
         assert 0 < len(liar.refusals) < 12

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from akshi_mesh.features.pool.claims import Claims
-from akshi_mesh.features.pool.messages import Room, RoomMessage, Standing
+from akshi_mesh.features.pool.messages import BatchKind, BatchTerms, Room, RoomMessage, Standing
 from identity.errors import Malformed
 from identity.trust import CapRight
 from sandbox.capabilities.a2a import AgentAddress, SendTask
@@ -34,6 +34,25 @@ def test_room_messages_match_spec_vectors():
     assert RoomMessage("clerk", 7, Room(Standing.OPEN, 1, 3)).encode() == vector("answer")
 
 
+def test_batch_messages_match_spec_vectors():
+    assert RoomMessage("clerk", 7, batch=BatchKind.PREFETCHED).encode() == vector("batch")
+    response = RoomMessage("clerk", 7, Room(Standing.OPEN, 1, 0), terms=BatchTerms(True, 7))
+    assert response.encode() == vector("terms")
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"terms": BatchTerms(True, 7)},
+        {"terms": BatchTerms(True, 7), "room": Room(Standing.DRAINING)},
+        {"batch": BatchKind.PLAIN, "room": Room(Standing.OPEN)},
+    ],
+)
+def test_batch_field_in_the_wrong_message_is_malformed(fields):
+    with pytest.raises(Malformed):
+        RoomMessage.decode(RoomMessage("clerk", 7, **fields).encode())
+
+
 def test_pool_task_id_matches_spec_and_depends_on_author():
     body, author = TaskBody.decode(vector("task")), vector("author")
     assert body.placement == Placement("gpu", may_move=True)
@@ -43,9 +62,10 @@ def test_pool_task_id_matches_spec_and_depends_on_author():
     assert replace(body, placement=Placement("gpu", False)).pool_task_id(author) == vector("id")
 
 
-@given(st.integers(0, 14), st.binary(max_size=4))
-def test_mutated_room_message_round_trips_or_is_malformed(at, noise):
-    data = vector("answer")[:at] + noise + vector("answer")[at + 1 :]
+@pytest.mark.parametrize("name", ["answer", "batch", "terms"])
+@given(st.integers(0, 18), st.binary(max_size=4))
+def test_mutated_room_message_round_trips_or_is_malformed(name, at, noise):
+    data = vector(name)[:at] + noise + vector(name)[at + 1 :]
     with suppress(Malformed):
         assert RoomMessage.decode(data).encode() == data
 

@@ -54,6 +54,8 @@ class Site(Heard, Everything):
         self.is_frozen, self.told = False, Counter()
         self.revoked, self.removed, self.deploying = set(), set(), set()
         self.scope, self.held = trio.CancelScope(), []
+        self.ahead = 0  # tasks that may wait for a slot, as if the agent's tasks were short
+        self.delay_s = ONE_WAY_S  # of the messages that this node sends
 
     async def run(self, *, task_status):
         self.store, self.changed_event = TaskStore(self.database), trio.Event()
@@ -97,6 +99,7 @@ class Site(Heard, Everything):
             self.store.received,
             agents=self.agents,
             capacity=self.slots,
+            prefetch_capacity=lambda _agent: self.capacity + self.ahead,
             may_ask=lambda _peer, _agent: self.gives_right,
             answer=self.tell,
             lacks=lambda _agent: self.lacks,
@@ -159,7 +162,7 @@ class Site(Heard, Everything):
 
     def send(self, peer, kind, body):
         if peer == self.me or peer in self.linked:
-            at = trio.current_time() + ONE_WAY_S
+            at = trio.current_time() + self.delay_s
             self.world.sites[peer].inbox.send_nowait((at, self.me, kind, body))
         return True
 
