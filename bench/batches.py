@@ -8,6 +8,7 @@ import json
 import os
 import re
 import shutil
+import statistics
 import subprocess
 import sys
 import time
@@ -31,6 +32,8 @@ TASKS: Final = 2_000
 WARM_UP_TASKS: Final = 32
 WORKERS: Final = ("one", "two")
 WAITING_AT_ONCE: Final = 64
+WAITING_TASKS: Final = 320  # for the comparison with the previous release: five full windows
+SINGLE_TASKS: Final = 200
 POLL_S: Final = 0.02
 REAPED_S: Final = 0.3  # a child's CPU time is added to its parent's only once it is reaped
 REDIS: Final = "redis-server=8.8.0"
@@ -73,10 +76,10 @@ def running_pool(
 
 
 @contextmanager
-def _with_map(folder: Path, agent: str) -> Iterator[ClientCommand]:
+def _with_map(folder: Path, agent: str, akshi: Sequence[str] = COMMAND) -> Iterator[ClientCommand]:
     jobs = ["--jobs", str(WAITING_AT_ONCE)] if agent == "prompter" else []
-    with running_pool(folder, agent) as (sender, *_):
-        command = [*COMMAND, "--home", str(sender.home.path), "task", "map", f"@workers/{agent}"]
+    with running_pool(folder, agent, akshi) as (sender, *_):
+        command = [*akshi, "--home", str(sender.home.path), "task", "map", f"@workers/{agent}"]
         yield lambda inputs: [*command, inputs, "--output", inputs.with_suffix(".jsonl"), *jobs]
     for inputs in folder.glob("*.txt"):
         results = inputs.with_suffix(".jsonl").read_text().splitlines()
@@ -165,6 +168,33 @@ def _run(command: Sequence[str | Path]) -> float:
     return peak_mb
 
 
+@cache
+def _latencies(count: int) -> dict[str, Sample]:
+    """Return a single task's median latency in ms by target, with the previous release's.
+
+    Both releases run at the same time and take turns, so that background load affects them equally.
+    """
+    commands = {"now": COMMAND, "before": command_at(RELEASE, contest.ENVIRONMENTS)}
+    with temporary_directory() as folder, model_server() as url, ExitStack() as running:
+        os.environ[model.URL_VARIABLE] = url
+        senders = []
+        for name, command in commands.items():
+            (folder / name).mkdir()
+            senders.append(running.enter_context(running_pool(folder / name, "plain", command))[0])
+
+        def took_ms(sender: NodeProcess, target: str) -> float:
+            time.sleep(POLL_S)  # the other release finishes its commits
+            began_s = time.perf_counter()
+            sender.client.ask(f"{target}/plain", TEXT)
+            return 1e3 * (time.perf_counter() - began_s)
+
+        samples = {}
+        for target in (WORKERS[0], "@workers"):
+            rounds = [[took_ms(sender, target) for sender in senders] for _ in range(count)]
+            samples[target] = Sample(*map(statistics.median, zip(*rounds, strict=True)))
+        return samples
+
+
 def promises(scale: float, rounds: int) -> tuple[Promise, ...]:
     """Return the batch benchmarks. Each reports the median of `rounds` pairs of measurements."""
     count = round(TASKS * scale)
@@ -174,6 +204,16 @@ def promises(scale: float, rounds: int) -> tuple[Promise, ...]:
     celery_small = partial(measure, with_celery, "plain", count)
     waiting = partial(measure, _with_map, "prompter", count)
     celery_waiting = partial(measure, with_celery, "prompter", count)
+
+    few = round(WAITING_TASKS * scale)
+    few_waiting = partial(measure, _with_map, "prompter", few)
+
+    def few_waiting_before() -> BatchCost:
+        release = command_at(RELEASE, contest.ENVIRONMENTS)
+        return measure(partial(_with_map, akshi=release), "prompter", few)
+
+    def latency(target: str) -> Sample:
+        return _latencies(round(SINGLE_TASKS * scale))[target]
 
     @cache
     def pairs(
@@ -189,6 +229,7 @@ def promises(scale: float, rounds: int) -> tuple[Promise, ...]:
         )
         return sorted(samples, key=lambda sample: sample.ratio)[rounds // 2]
 
+    waiting_vs_release = partial(median, "elapsed_s", few_waiting, few_waiting_before)
     return (
         Promise("map_cpu_vs_ask", "ms", 0.9, 0.5, partial(median, "cpu_ms", small, with_ask)),
         Promise(
@@ -201,6 +242,9 @@ def promises(scale: float, rounds: int) -> tuple[Promise, ...]:
             1,
             partial(median, "elapsed_s", waiting, celery_waiting),
         ),
+        Promise("map_waiting_vs_release", "s", 1.05, 1, waiting_vs_release),
+        Promise("task_latency_vs_release", "ms", 1.05, 1, partial(latency, WORKERS[0])),
+        Promise("pool_latency_vs_release", "ms", 1.05, 1, partial(latency, "@workers")),
         Promise("map_cpu_growth", "ms", 1.2, 1, partial(median, "cpu_ms", large, small)),
         Promise("map_memory_growth", "MiB", 1.2, 1, partial(median, "peak_mb", large, small)),
     )

@@ -10,7 +10,7 @@ import shutil
 import statistics
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -21,7 +21,7 @@ from urllib.request import urlopen
 from akshi_mesh.features.trust import operations as trust
 from bench import batches
 from bench.batches import WARM_UP_TASKS, WORKERS, ClientCommand, cost_of
-from bench.figure import NO_GOAL, Promise, Sample
+from bench.figure import Promise, Sample
 from bench.local_node import temporary_directory
 from bench.node_commands import run_command
 from bench.peers import contest
@@ -48,7 +48,9 @@ for _ in sys.stdin:
 
 
 @contextmanager
-def _pool(folder: Path, source: Path, *flags: str) -> Iterator[ClientCommand]:
+def _pool(
+    folder: Path, source: Path, *flags: str, map_flags: Sequence[str] = ()
+) -> Iterator[ClientCommand]:
     """Add `source` to two workers, and yield the command that runs a batch on them."""
     sender, *workers = (NodeProcess.create(name, folder / name, "") for name in ("desk", *WORKERS))
     for worker in workers:
@@ -57,6 +59,7 @@ def _pool(folder: Path, source: Path, *flags: str) -> Iterator[ClientCommand]:
         for worker in workers:
             sender.client.call(trust.add, worker.did, tags=["workers"])
         command = [*COMMAND, "--home", str(sender.home.path), "task", "map", "@workers/agent"]
+        command += map_flags
         yield lambda inputs: [*command, inputs, "--output", inputs.with_suffix(".akshi.jsonl")]
 
 
@@ -106,17 +109,17 @@ def _measure_embeddings(tasks: int) -> Sample:
         return Sample(ours.elapsed_s, baseline.elapsed_s)
 
 
-def _in_tier(tier: int) -> batches.Contestant:
+def _in_tier(tier: int, *map_flags: str) -> batches.Contestant:
     def contestant(folder: Path, agent: str) -> Iterator[ClientCommand]:
         source = Path(shutil.copy(AGENTS / f"{agent}.py", folder))
-        with _pool(folder, source, "--tier", str(tier)) as client:
+        with _pool(folder, source, "--tier", str(tier), map_flags=map_flags) as client:
             yield client
 
     return contextmanager(contestant)
 
 
-def _measure_instant(baseline: batches.Contestant, tasks: int) -> Sample:
-    ours = batches.measure(_in_tier(2), "plain", tasks)
+def _measure_instant(baseline: batches.Contestant, tasks: int, *map_flags: str) -> Sample:
+    ours = batches.measure(_in_tier(2, *map_flags), "plain", tasks)
     return Sample(ours.cpu_ms, batches.measure(baseline, "plain", tasks).cpu_ms)
 
 
@@ -182,14 +185,21 @@ def _measure_mount() -> Sample:
 def promises(scale: float, rounds: int) -> tuple[Promise, ...]:
     """Return these benchmarks. Each reports the median of `rounds` pairs of measurements."""
 
-    def instant(baseline: batches.Contestant) -> Callable[[], Sample]:
-        return partial(_measure_instant, baseline, round(batches.TASKS * scale))
+    def instant(baseline: batches.Contestant, *map_flags: str) -> Callable[[], Sample]:
+        return partial(_measure_instant, baseline, round(batches.TASKS * scale), *map_flags)
 
     embeddings = partial(_measure_embeddings, round(EMBEDDING_TASKS * scale))
     single = (
         Promise("embeddings_vs_celery", "s", 1.15, 1, embeddings),
         Promise("tier2_cpu_vs_wasm", "ms", 0.85, 0.5, instant(_in_tier(1))),
-        Promise("tier2_cpu_vs_celery", "ms", NO_GOAL, 2, instant(batches.with_celery)),
+        Promise("tier2_cpu_vs_celery", "ms", 2.6, 2, instant(batches.with_celery)),
+        Promise(
+            "tier2_prefetch_cpu_vs_celery",
+            "ms",
+            2.1,
+            1.5,
+            instant(batches.with_celery, "--prefetch"),
+        ),
         Promise("start_with_libraries", "s", 1.2, 1, _measure_start),
         Promise("mounted_parquet_vs_python", "s", 1.2, 1, _measure_mount),
     )
