@@ -200,7 +200,8 @@ class Fetcher:
         if request.compression and not await self._scan_decompressed(request, body, limit):
             headers = tuple(pair for pair in headers if pair[0].lower() != "content-encoding")
         body_hash = await s3.hash_of(body) if request.s3 else ""
-        sending = _Sending(request.url, request.method, headers, body, rule, body_hash=body_hash)
+        url = s3.url_to_send(request, self._secrets)
+        sending = _Sending(url, request.method, headers, body, rule, body_hash=body_hash)
         cookies = CookieJar()
         for _ in range(HOPS_MAX + 1):
             sent = replace(sending, headers=sending.headers + cookies.headers_for(sending.url))
@@ -311,7 +312,7 @@ class Fetcher:
                 requests_gzip=asks_gzip,
                 keeps_encoding=request.s3 is not None,
             )
-            if request.s3 and (short := await s3.short_answer(response, sending.method)):
+            if request.s3 and (short := await s3.short_answer(response, request, self._secrets)):
                 return _Answer(response.status, *short)
             status = response.status
             raw = response.headers

@@ -16,17 +16,22 @@ from akshi_mesh.http.client import (
     StreamedBody,
     unusable,
 )
+from sandbox.capabilities.http_fetch import OutboundRequest
+from sandbox.capabilities.s3_fetch import access_key
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.formats import stored_body
 from sandbox.pacing.rate import settle
-from sandbox.rules import s3_responses
+from sandbox.ports import SecretsPort
+from sandbox.rules import s3_responses, s3_tokens
 from sandbox.rules.endpoint import Url
 from sandbox.rules.s3_grants import BucketGrant
+from sandbox.rules.s3_requests import S3Operation
 from sandbox.rules.s3_signatures import AccessKey, signed_headers
 from sandbox.rules.secrets import Redactor
 
 # S3 sends spaces while it completes a large upload, and then a few hundred bytes of XML.
 RESULT_BYTES_MAX: Final = 256 << 10
+LIST_BYTES_MAX: Final = 8 << 20  # a page has 1,000 keys of up to 3 KiB, or 10,000 on SeaweedFS
 TRIAL_S: Final = 30
 _NOT_MODIFIED: Final = 304
 _WITHHELD: Final = "the S3 server refused the request; only its status and code are passed on"
@@ -65,22 +70,38 @@ async def hash_of(body: bytes | StreamedBody) -> str:
     return digest.hexdigest()
 
 
-async def short_answer(response: HttpResponse, method: str) -> tuple[Headers, bytes] | None:
-    """Read an error or the result of a write, and return the headers and body for the agent.
+def url_to_send(request: OutboundRequest, secrets: SecretsPort) -> Url:
+    """Return the URL that the server gets. Raises PortRefused for a forged continuation token."""
+    if request.s3 is None:
+        return request.url
+    key = access_key(secrets, request.agent, request.s3.grant, is_used=False)
+    return s3_tokens.url_for_server(request.s3, key)
 
-    Return None for an object or a list, which the caller reads like any other response.
+
+async def short_answer(
+    response: HttpResponse, request: OutboundRequest, secrets: SecretsPort
+) -> tuple[Headers, bytes] | None:
+    """Read an error, a list or the result of a write, and return the agent's headers and body.
+
+    Return None for an object, which the caller reads like any other response.
     """
+    assert request.s3 is not None, "this is an S3 request"
+    method = request.method
+    is_list = request.s3.operation is S3Operation.LIST
     has_failed = response.status >= 300 and response.status != _NOT_MODIFIED
-    if not has_failed and method in ("GET", "HEAD"):
+    if not (has_failed or is_list) and method in ("GET", "HEAD"):
         response.headers = s3_responses.object_headers(response.headers)
         if method == "GET":
             _refuse_declared_size(response.headers)
         return None
-    response.bytes_max = RESULT_BYTES_MAX
+    response.bytes_max = LIST_BYTES_MAX if is_list else RESULT_BYTES_MAX
     body = await response.read()
     if has_failed or s3_responses.is_error(body):
         code = s3_responses.code_of(body) or str(response.status)
         return s3_responses.XML_HEADERS, s3_responses.error_body(code, _WITHHELD)
+    if is_list:
+        key = access_key(secrets, request.agent, request.s3.grant, is_used=False)
+        body = s3_tokens.with_sealed_token(body, request.s3, key)
     return s3_responses.object_headers(response.headers), body
 
 

@@ -32,8 +32,10 @@ def completed(call: HostCall, context: CallContext) -> HostCall:
         return call.completed(context)
     if not is_for_s3(agent.s3, agent.endpoints, call.request.url, call.request.method):
         return call.completed(context)
+    # An object keeps its Content-Encoding for good, so it must not be stored without it.
+    encoding = call.encoding and replace(call.encoding, is_optional=False)
     try:
-        return S3Fetch(call.request, call.encoding, s3=_recognized(agent, call.request))
+        return S3Fetch(call.request, encoding, s3=_recognized(agent, call.request))
     except S3Refusal as refusal:
         return RefusedS3Fetch(call.request, call.encoding, why=str(refusal))
 

@@ -122,8 +122,8 @@ def check_path(path: str) -> None:
     bucket, prefix = _split(path)
     if not (path.startswith(SCHEME) and BUCKET.fullmatch(bucket)):
         why = "expected s3://BUCKET/, with 3 to 63 lowercase letters, digits, dots or hyphens"
-    elif "*" in prefix or not is_plain_key(prefix):
-        why = "a prefix cannot contain *, //, a backslash, a %-escape, or a segment of dots"
+    elif "*" in prefix or not prefix.isprintable() or not is_plain_key(prefix):
+        why = "a prefix must be printable, without *, //, \\, a %-escape, or a segment of dots"
     elif len(prefix) > PREFIX_CHARS_MAX:
         why = f"the prefix exceeds {PREFIX_CHARS_MAX} characters"
     elif not path.endswith("/"):

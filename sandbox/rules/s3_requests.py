@@ -39,10 +39,6 @@ class S3Operation(Enum):
     ABORT_UPLOAD = auto()
 
 
-_CHECKSUMS: Final = (
-    r"content-md5|x-amz-sdk-checksum-algorithm"
-    r"|x-amz-checksum-(?:algorithm|type|crc32|crc32c|crc64nvme|sha1|sha256)"
-)
 _READ_HEADERS: Final = re.compile(
     r"accept|content-type|range|if-(?:none-)?match|if-(?:un)?modified-since|x-amz-checksum-mode"
 )
@@ -50,7 +46,8 @@ _READ_HEADERS: Final = re.compile(
 _WRITE_HEADERS: Final = re.compile(
     r"accept|cache-control|content-(?:disposition|language|type)|expires|if-(?:none-)?match"
     r"|x-amz-meta-(?!snowball-|minio-).+|x-amz-mp-object-size|x-amz-storage-class"
-    rf"|x-amz-server-side-encryption|{_CHECKSUMS}"
+    r"|x-amz-server-side-encryption|content-md5|x-amz-sdk-checksum-algorithm"
+    r"|x-amz-checksum-(?:algorithm|type|crc32|crc32c|crc64nvme|sha1|sha256)"
 )
 _UPLOAD_ID: Final = re.compile(r"[A-Za-z0-9_+=~-][A-Za-z0-9_+=~./-]*")
 _NUMBER: Final = re.compile(r"[0-9]{1,9}")
@@ -131,7 +128,7 @@ class S3Request:
         therefore counts as its prefix up to the last slash.
         """
         if self.operation is S3Operation.LIST:
-            key = self.key[: self.key.rfind("/") + 1]
+            key = _folder_of(self.key)
         else:
             key = self.key or self.grant.prefix
         return replace(self.url, path=f"/{self.grant.bucket}/{quote(key)}", query="")
@@ -161,8 +158,9 @@ def recognize(
             "segment of dots"
         )
     in_bucket = [grant for grant in grants if (grant.url, grant.bucket) == (url.origin, bucket)]
-    names = [name, *filter(None, map(parameters.get, _POSITIONS))]
-    covering = [grant for grant in in_bucket if _covers(grant, shape, names)]
+    _check_positions(name, parameters)
+    is_for_bucket = shape.operation is S3Operation.HEAD_BUCKET  # only shows that the bucket exists
+    covering = [grant for grant in in_bucket if is_for_bucket or name.startswith(grant.prefix)]
     if not covering and method == "HEAD":
         covering = [grant for grant in in_bucket if grant.prefix == f"{key}/"]
     if not covering:
@@ -189,10 +187,15 @@ def scope_of_target(target: str, url: Url, method: str) -> str:
     return f"{shape.verb} {SCHEME}{bucket}"
 
 
-def _covers(grant: BucketGrant, shape: _Shape, names: Iterable[str]) -> bool:
-    if shape.operation is S3Operation.HEAD_BUCKET:
-        return True  # it only shows that the granted bucket exists
-    return all(name.startswith(grant.prefix) for name in names)
+def _folder_of(prefix: str) -> str:
+    return prefix[: prefix.rfind("/") + 1]
+
+
+def _check_positions(prefix: str, parameters: Mapping[str, str]) -> None:
+    """Refuse a list that starts in another folder, which some servers would list instead."""
+    for position in filter(None, map(parameters.get, _POSITIONS)):
+        if not (position.startswith(_folder_of(prefix)) and is_plain_key(position)):
+            raise S3Refusal("the list's marker or start-after is outside the folder of its prefix")
 
 
 def _parameters_of(query: str) -> dict[str, str]:

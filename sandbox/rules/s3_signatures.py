@@ -8,9 +8,9 @@ import base64
 import hashlib
 import hmac
 import re
-import time
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from typing import Final, Self
 
 from sandbox.errors import MalformedInput
@@ -59,7 +59,7 @@ def signed_headers(
 
     `url` must be canonical, as `S3Request.url` is. `body_hash` is a SHA-256 in hexadecimal.
     """
-    moment = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(now_s))
+    moment = datetime.fromtimestamp(now_s, UTC).strftime("%Y%m%dT%H%M%SZ")
     sent = [*headers, ("x-amz-content-sha256", body_hash), ("x-amz-date", moment)]
     signed = {name.lower(): " ".join(value.split()) for name, value in sent}
     signed["host"] = url.origin.partition("://")[2]

@@ -210,6 +210,15 @@ async def test_only_the_rebuilt_url_is_sent_and_no_redirect_is_followed():
     assert (url, hop, list(map(str, rules))) == ("/prices/2027/a%2Bb", None, ["private s3.example"])
 
 
+def test_encoding_of_an_object_is_never_optional():
+    assert not call("PUT /prices/2027/a", body="x", content_encoding="br").encoding.is_optional
+
+
+def test_always_for_an_ordinary_request_names_the_origin():
+    shown = arguments("GET /prices/2027/a")
+    assert Fetch.scope_of_shown([shown], shown["url"]) == "GET https://s3.example"
+
+
 def test_buckets_are_shown_among_the_endpoints():
     agent = replace(QUOTER, endpoints=(), s3=(GRANT, replace(GRANT, path="s3://abc/", write=False)))
     assert covers(agent) == ("s3://prices/2027/ (read and write)", "s3://abc/")

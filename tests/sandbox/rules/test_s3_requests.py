@@ -77,6 +77,8 @@ def test_write_is_recognized_only_with_write(line, operation):
         "GET /prices?list-type=2&prefix=2027",
         "GET /prices?prefix=",
         "GET /prices?prefix=2027/&marker=2026/",
+        "GET /prices?prefix=2027/tea/&marker=2027/pay/",
+        "GET /prices?prefix=2027/&marker=2027//2026/",
         "GET /prices?prefix=2027/&start-after=2027-private/",
     ],
 )

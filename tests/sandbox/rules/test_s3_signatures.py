@@ -3,18 +3,22 @@
 import base64
 import hashlib
 from dataclasses import replace
+from xml.etree import ElementTree
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from sandbox.agent_spec import AgentSpec
 from sandbox.errors import MalformedInput
 from sandbox.rules import s3_responses
 from sandbox.rules.endpoint import EndpointRule, Url
+from sandbox.rules.journal_grants import rules_for_unattended
+from sandbox.rules.labels import LabelRules
 from sandbox.rules.reserved_hosts import RESERVED_HOSTS
 from sandbox.rules.s3_grants import BucketGrant, check_grants, is_for_s3
 from sandbox.rules.s3_signatures import AccessKey, signed_headers
-from sandbox.rules.secrets import texts_of
+from sandbox.rules.secrets import check_value, texts_of
 
 # The key, time and signatures of the examples in Amazon's S3 API reference.
 KEY = AccessKey("AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY")
@@ -84,7 +88,10 @@ def test_key_is_bound_to_its_agent_at_a_place_that_no_request_can_reach():
     ("key", "value"),
     [
         *(("path", path) for path in ("prices/", "s3://prices", "s3://prices/2027", "s3://P/")),
-        *(("path", f"s3://prices/{prefix}/") for prefix in ("", "..", "a//b", "*", "a%41")),
+        *(
+            ("path", f"s3://prices/{prefix}/")
+            for prefix in ("", "..", "a//b", "*", "a%41", "\udcff")
+        ),
         ("path", f"s3://prices/{'a' * 256}/"),
         *(("url", url) for url in ("s3.example", "https://s3.example/a", "https://s3.example?a")),
         ("url", "https://blobs.akshi.internal"),
@@ -155,6 +162,11 @@ def test_error_is_found_in_a_successful_response(start, expected):
     assert s3_responses.is_error(start) is expected
 
 
+def test_error_body_escapes_its_message():
+    expected = b"<Error><Code>Denied</Code><Message>akshi: &lt;a's&gt;</Message></Error>"
+    assert s3_responses.error_body("Denied", "<a's>\0") == expected
+
+
 def test_only_the_headers_of_an_object_are_returned():
     kept = [("ETag", "1"), ("x-amz-meta-by", "a"), ("Content-Length", "2")]
     echoed = [("Authorization", "AWS4"), ("x-amz-error-message", "AKIA"), ("Location", "/a")]
@@ -163,8 +175,21 @@ def test_only_the_headers_of_an_object_are_returned():
 
 @given(st.binary(), st.text())
 def test_any_error_becomes_well_formed_xml(body, message):
-    from xml.etree import ElementTree
-
     code = s3_responses.code_of(b"<Code>" + body + b"</Code>")
     root = ElementTree.fromstring(s3_responses.error_body(code, message))
     assert root.findtext("Code") == code
+
+
+def test_rotation_refuses_a_secret_key_without_its_id():
+    check_value("key", f"{KEY.id}:{KEY.secret}", [GRANT.binding("quoter")])
+    with pytest.raises(MalformedInput, match="ACCESS_KEY_ID"):
+        check_value("key", KEY.secret, [GRANT.binding("quoter")])
+
+
+@pytest.mark.parametrize(
+    ("write", "rules"),
+    [(False, ["GET s3://prices"]), (True, ["GET s3://prices", "PUT s3://prices"])],
+)
+def test_agent_that_reads_a_journal_is_told_the_rules_for_its_bucket(write, rules):
+    agent = AgentSpec("a", "a.wasm", labels=LabelRules(), s3=(replace(GRANT, write=write),))
+    assert rules_for_unattended(agent, "notes") == rules

@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from sandbox.agent_spec import AgentSpec
+from sandbox.capabilities.http_fetch import HEADER_CHARS_MAX
 from sandbox.errors import STATUS_OF, ActFailed, Fault, FaultCode, MalformedInput
 from sandbox.formats import stored_body
 from sandbox.formats.aws_chunked import AwsChunkedDecoder
@@ -65,6 +66,7 @@ async def respond(
     """Send `request` through the gate, and return a refusal as an S3 error."""
     try:
         _refuse_oversized(request)
+        _refuse_lost_metadata(request)
         plain, trailer = await _decoded(request)
         return await web(plain, calls, trailer=trailer)
     except MalformedInput as malformed:
@@ -82,6 +84,15 @@ def _refuse_oversized(request: WebRequest) -> None:
     length = headers.get(_DECODED_LENGTH, headers.get("content-length", ""))[:20]
     if length.isdecimal() and int(length) > stored_body.BYTES_MAX:
         raise MalformedInput(f"the object is {stored_body.TOO_LARGE}, as boto3's upload_file does")
+
+
+def _refuse_lost_metadata(request: WebRequest) -> None:
+    """Raise MalformedInput for metadata that `web` would silently drop from the request."""
+    for name, value in request.headers:
+        is_dropped = "_" in name or not value.isascii() or not 0 < len(value) <= HEADER_CHARS_MAX
+        if name.startswith("x-amz-meta-") and is_dropped:
+            why = "needs a name without underscores, and a short ASCII value that is not empty"
+            raise MalformedInput(f"the metadata {name[:64]} {why}")
 
 
 async def _decoded(request: WebRequest) -> tuple[WebRequest, Callable[[], dict[str, str]]]:

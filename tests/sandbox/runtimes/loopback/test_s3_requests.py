@@ -5,6 +5,8 @@ import gzip
 import http.client
 import re
 from contextlib import asynccontextmanager, closing
+from urllib.parse import quote
+from xml.etree import ElementTree
 
 import pytest
 import trio
@@ -91,6 +93,17 @@ async def test_refusal_is_an_s3_error_and_nothing_is_sent(line):
     assert server.connections == 0
 
 
+async def test_list_continues_only_with_the_token_that_the_server_issued():
+    page = answer(b"<R><NextContinuationToken>2027/a&amp;b</NextContinuationToken></R>")
+    line = "GET /prices?prefix=2027/&continuation-token="
+    async with serving(saying(page)) as server, bucket_at(server) as proxy:
+        token = ElementTree.fromstring((await ask(proxy, line)).body)[0].text
+        assert (await ask(proxy, line + quote(token))).status == 200
+        assert (await ask(proxy, f"{line}2026/")).status == 403
+    assert len(server.requests) == 2
+    assert "?continuation-token=2027%2Fa%26b&prefix=2027%2F " in server.lines[0]
+
+
 async def test_refused_head_is_explained_in_the_log():
     async with serving(saying(OK)) as server, bucket_at(server) as proxy:
         assert (await ask(proxy, "HEAD /prices/2026/a")).status == 403
@@ -167,6 +180,13 @@ async def test_secret_that_is_split_between_chunks_is_found():
 async def test_incomplete_chunked_body_is_not_sent():
     async with serving(saying(OK)) as server, bucket_at(server) as proxy:
         response = await ask(proxy, "PUT /prices/2027/a", b"5\r\nhel", CHUNKED)
+    assert (response.status, server.connections) == (400, 0)
+
+
+@pytest.mark.parametrize("header", [{"x-amz-meta-made_by": "a"}, {"Content-Encoding": "br"}])
+async def test_object_is_not_stored_without_a_header_that_describes_it(header):
+    async with serving(saying(OK)) as server, bucket_at(server) as proxy:
+        response = await ask(proxy, "PUT /prices/2027/a", b"tea", header)
     assert (response.status, server.connections) == (400, 0)
 
 
