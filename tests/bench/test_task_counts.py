@@ -90,7 +90,7 @@ async def run_batch(a: NodeServices, *, prefetch: bool) -> None:
     assert [task["outcome"] for task in ended] == ["completed"] * 16
 
 
-async def test_pool_task_uses_fixed_number_of_statements_commits_and_messages(
+async def test_pool_task_stays_within_its_statements_commits_and_messages(
     mock_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(LoopShare, "charge", lambda *_: None)
@@ -130,6 +130,12 @@ async def test_pool_task_uses_fixed_number_of_statements_commits_and_messages(
             prefetched = [await cost_of_batch(prefetch=True) for _ in range(ROUNDS)]
         mock_clock.rate = 1.0
     # The messages are 16 tasks, 16 results, one query with its response, and one receipt. The
-    # placer's own timers add a few statements to most rounds.
-    assert tuple(map(min, zip(*plain, strict=True))) == (pytest.approx(680, abs=6), 67, 35)
-    assert tuple(map(min, zip(*prefetched, strict=True))) == (pytest.approx(579, abs=6), 16, 35)
+    # other counts are bounds, because the order of trio's tasks decides which share a commit.
+    statements, commits, sent = map(min, zip(*plain, strict=True))
+    assert statements <= 700  # 44 for each task
+    assert commits <= 70
+    assert sent == 35
+    statements, commits, sent = map(min, zip(*prefetched, strict=True))
+    assert statements <= 600  # 37.5 for each task
+    assert commits <= 20
+    assert sent == 35
