@@ -102,7 +102,7 @@ def promises(scale: float, rounds: int) -> tuple[Promise, ...]:
 
     def median(cost: str) -> Callable[[], Sample]:
         def measure() -> Sample:
-            samples = (getattr(costs, cost) for costs in runs())
+            samples: list[Sample] = [getattr(costs, cost) for costs in runs()]
             return sorted(samples, key=lambda sample: sample.ratio)[rounds // 2]
 
         return measure
