@@ -2,6 +2,7 @@
 
 import os
 import signal
+from contextlib import suppress
 
 import pytest
 
@@ -41,7 +42,8 @@ def kill_node(shop):
 
 def kill_agent(shop):
     for pid in jailed_under(shop.node.pid):
-        os.kill(pid, signal.SIGKILL)
+        with suppress(ProcessLookupError):  # it has ended with its parent
+            os.kill(pid, signal.SIGKILL)
 
 
 @pytest.mark.parametrize("kill", [kill_node, kill_agent])

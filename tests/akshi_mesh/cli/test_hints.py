@@ -308,6 +308,7 @@ ELSEWHERE = {  # other tests run these as printed
     "approvals prompt X": "tests/akshi_mesh/features/approvals/test_long_prompts.py",
     "approvals show X --file PATH": "tests/stories/test_dashboard.py",
     "agents allow AGENT postgres:NAME --url URL": "tests/promises/test_database_commands.py",
+    "agents allow X postgres:NAME --url URL --url-env VARIABLE": "tests/stories/shop.py",
     "agents allow X postgres:NAME --url postgresql://ROLE@HOST/DATABASE --url-env X": (
         "docs/howto/databases.md"
     ),
