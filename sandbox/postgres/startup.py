@@ -9,7 +9,6 @@ Protocol 3.2 differs from 3.0 only in its longer cancel keys. The node issues it
 speaks 3.2 to a driver that asks for it, and 3.0 to every server.
 """
 
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
@@ -41,8 +40,6 @@ ALLOWED_SETTINGS: Final = (
 )
 _IGNORED: Final = ("user", "database")
 _EXTENSION_PREFIX: Final = b"_pq_."
-_OPTION_WORD: Final = re.compile(rb"(?:\\.|[^\\\s])+", re.DOTALL)
-_ESCAPE: Final = re.compile(rb"\\(.)", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,7 +140,7 @@ def parse_opening(body: bytes) -> DriverStartup | CancelKey:
 
 def _options(line: bytes) -> Iterator[tuple[str, bytes]]:
     """Yield the settings of a command line with `-c NAME=VALUE` and `--NAME=VALUE`."""
-    words = (_ESCAPE.sub(rb"\1", word) for word in _OPTION_WORD.findall(line))
+    words = filter(None, _split(line))
     for word in words:
         assignment = next(words, b"") if word == b"-c" else word[2:]
         name, equals, value = assignment.partition(b"=")
@@ -153,6 +150,19 @@ def _options(line: bytes) -> Iterator[tuple[str, bytes]]:
                 sqlstate=NOT_PERMITTED,
             )
         yield _allowed(name.replace(b"-", b"_")), value
+
+
+def _split(line: bytes) -> Iterator[bytes]:
+    """Split at each space, unless a backslash escapes it."""
+    word = bytearray()
+    chars = (bytes([byte]) for byte in line)
+    for char in chars:
+        if char.isspace():
+            yield bytes(word)
+            word.clear()
+        else:
+            word += next(chars, b"") if char == b"\\" else char
+    yield bytes(word)
 
 
 def _allowed(name: bytes) -> str:
