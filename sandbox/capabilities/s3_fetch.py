@@ -55,7 +55,7 @@ def access_key(
     # Without its own key, a prefix would get that of a shorter prefix.
     value = next((secret.value for secret in stored if secret.name == grant.secret), None)
     if value is None:
-        why = f"no key is stored for {grant.path}; repeat its `akshi-node agents allow`"
+        why = f"no key is stored for {grant.path}; run `akshi-node secrets set {grant.secret}`"
         raise ActFailed(FaultCode.NOT_ALLOWED, why)
     try:
         return AccessKey.from_vault(value)

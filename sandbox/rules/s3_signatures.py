@@ -18,7 +18,7 @@ from sandbox.rules.endpoint import Url
 
 _ALGORITHM: Final = "AWS4-HMAC-SHA256"
 # A slash, a comma or a space in the ID would change the meaning of the Authorization header.
-_KEY: Final = re.compile(r"([A-Za-z0-9_.@+=-]+):([\x21-\x7e]+)")
+_ACCESS_KEY: Final = re.compile(r"([A-Za-z0-9_.@+=-]+):([\x21-\x7e]+)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class AccessKey:
     @classmethod
     def parse(cls, text: str) -> Self:
         """Parse `ID:SECRET`. Raises MalformedInput, which never quotes `text`."""
-        found = _KEY.fullmatch(text)
+        found = _ACCESS_KEY.fullmatch(text)
         if found is None:
             raise MalformedInput("expected an S3 key as ACCESS_KEY_ID:SECRET_ACCESS_KEY")
         return cls(*found.groups())

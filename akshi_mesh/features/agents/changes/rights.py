@@ -1,6 +1,5 @@
 """Grant and revoke an agent's capabilities and budget in runtime.toml."""
 
-import shlex
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
@@ -319,7 +318,7 @@ def deny(
         if spec.s3 and Capability.HTTP_FETCH in texts:
             raise UsageError(
                 f"could not revoke the capability: {name} needs http_fetch for its bucket",
-                hint=f"akshi-node agents deny {name} {shlex.quote(spec.s3[0].path)}",
+                hint=f"deny {spec.s3[0].path} first",
             )
         if kept := [text for text in texts if text in spec.capabilities]:
             raise UsageError(

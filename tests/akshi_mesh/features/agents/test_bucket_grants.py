@@ -70,7 +70,7 @@ def test_prefixes_are_added_narrowed_and_removed_with_their_keys(node, server):
         ("s3://prices/a/", True, "quoter.s3.prices"),
     ]
     assert "also allows" in node.type("agents", "deny", "quoter", "s3://prices/a/").err
-    assert "deny quoter s3://" in node.type("agents", "deny", "quoter", "http_fetch").err
+    assert "deny s3://" in node.type("agents", "deny", "quoter", "http_fetch").err
     assert (
         "ACCESS_KEY_ID:" in node.type("secrets", "rotate", "quoter.s3.prices", stdin=b"a" * 20).err
     )
