@@ -50,7 +50,7 @@ class ImportFindings:
     def add_note(self, line: int, subject: str, text: str) -> None:
         """Add a note about a line, or about the whole file if `line` is 0."""
         if subject not in self._notes:
-            if len(self._notes) == NOTES_MAX:
+            if len(self._notes) >= NOTES_MAX:
                 subject, text = "", "further notes are not shown"
             where = f"{self.name}, {self.place(line)}" if line else self.name
             self._notes.setdefault(subject, f"{where}: {text}")

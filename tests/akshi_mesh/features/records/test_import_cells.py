@@ -11,7 +11,7 @@ import pytest
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.records.importing import json_arrays
 from akshi_mesh.features.records.importing.dates import DateColumn
-from akshi_mesh.features.records.importing.findings import BadCell
+from akshi_mesh.features.records.importing.findings import NOTES_MAX, BadCell, ImportFindings
 from akshi_mesh.features.records.importing.numbers import NumberColumn
 from sandbox.sdk.python.akshi_schema.cells import row_to_json
 from sandbox.sdk.python.akshi_schema.plain import Mismatch
@@ -127,3 +127,12 @@ def test_array_is_read_like_json_loads_in_chunks_of_any_size(monkeypatch):
         with suppress(UsageError):
             found = [item for _, item in json_arrays.items_of(io.StringIO(changed), "a.json")]
         assert found == expected, changed
+
+
+def test_notes_are_limited_although_each_row_has_a_new_subject():
+    findings = ImportFindings("a.jsonl")
+    for line in range(1, NOTES_MAX + 11):
+        findings.add_note(line, f"system _{line}", "skipped")
+    *shown, rest = findings.notes()
+    assert len(shown) == NOTES_MAX
+    assert "9 more" in rest
