@@ -55,6 +55,14 @@ class ExportFormat(Enum):
         return "jsonl" if self is ExportFormat.JSON_LINES else "csv"
 
 
+# Quotes count only at the start of a cell. So a spreadsheet that expects the other delimiter ignores
+# most of them, and starts a cell at that delimiter or at a line break within a text.
+_INNER_FORMULA: Final = {
+    ExportFormat.CSV: re.compile(r'[;\r\n]"*[=+@-]'),
+    ExportFormat.SEMICOLONS: re.compile(r'[,\r\n]"*[=+@-]'),
+}
+
+
 class CellType(StrEnum):
     """How a CSV column is written. Except for TEXT, these are the values of `--type`."""
 
@@ -180,6 +188,8 @@ class RecordExport:
         if "\0" in text:
             self._losses["nul"] += 1
             text = text.replace("\0", "\ufffd")
+        if _INNER_FORMULA[self.format].search(text):
+            self._losses["formulas"] += 1
         if len(text) > CELL_CHARS_MAX:
             self._losses["long"] += 1
         return '"' + text.replace('"', '""') + '"'
@@ -202,6 +212,12 @@ class RecordExport:
         if count := losses["integers"]:
             values = plural(count, "JSON value")
             notes.append(f"an import will refuse {values} with an integer of more than 64 bits")
+        if count := losses["formulas"]:
+            delimiter = "semicolons" if self.format is ExportFormat.SEMICOLONS else "commas"
+            notes.append(
+                f"open the file only with {delimiter} as the delimiter, because another "
+                f"could expose a formula in {plural(count, 'cell')}"
+            )
         return notes
 
     def import_options(self) -> list[str]:

@@ -47,6 +47,17 @@ def test_other_text_is_unchanged(text):
     assert rows_of(exported({"a": {"x": text}})[1])[1] == ["a", text]
 
 
+@pytest.mark.parametrize("text", ["a{}=1+1", "a\n@SUM(A1)", 'a{}"=1+1'])
+@pytest.mark.parametrize(
+    ("file_format", "other"), [(ExportFormat.CSV, ";"), (ExportFormat.SEMICOLONS, ",")]
+)
+def test_formula_that_the_other_delimiter_would_expose_gets_a_note(file_format, other, text):
+    result, data = exported({"a": {"x": text.format(other)}}, file_format)
+    assert any(cell.startswith(("=", "@")) for row in rows_of(data, other) for cell in row)
+    assert "formula in 1 cell" in result.notes()[-1]
+    assert len(exported({"a": {"x": f"a{other} b=1\nc"}}, file_format)[0].notes()) == 1
+
+
 def test_import_options_name_the_type_of_each_column_that_is_not_text():
     first = {"i": 1, "f": 0.5, "b": True, "l": [1], "t": "01", "d": "2030-01-31", "m": "5", "-": 1}
     result, _ = exported({"a": first, "b": {"m": 5, "t": None}})
