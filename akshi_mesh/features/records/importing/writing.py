@@ -13,7 +13,7 @@ from decimal import Decimal, InvalidOperation
 from itertools import islice
 from typing import Any, Final, cast
 
-from akshi_mesh.api.errors import RecordConflict
+from akshi_mesh.api.errors import BadRequest, RecordConflict
 from akshi_mesh.client import Client
 from akshi_mesh.client.errors import PartlyWritten
 from akshi_mesh.client.record_batches import REQUEST_BYTES_MAX, batch_key, batches_of
@@ -33,6 +33,11 @@ HINTS: Final = {
     "erased": "remove its row from the file, or add --skip-deleted",
     "conflict": "remove its row, or add --force",
 }
+# The node's own hint asks for a new key, with which a stock take would undo all later changes.
+_REPEAT_HINT: Final = (
+    "if this is the same file, these rows were imported already, and their records have changed "
+    "since; for another file, use a new key"
+)
 
 
 @dataclass(eq=False)
@@ -47,10 +52,11 @@ class ImportWriter:
     written: int = 0
     unchanged: int = 0
     _refusal: tuple[str, str, tuple[str, ...]] | None = None  # the first reason, ID and fields
+    _has_adapted: bool = False  # then a repeat of the file may send other updates
 
     def check(self) -> None:
         """Raise RecordConflict if the node would refuse any row."""
-        # A repeat of an import with a key succeeds whatever has happened to its records since.
+        # A repeat of an import with a key succeeds although its records have been deleted since.
         if self.options.idempotency_key is not None:
             return
         findings = ImportFindings(self.file.findings.name, self.file.findings.unit)
@@ -77,6 +83,9 @@ class ImportWriter:
                 )
             except Error as error:
                 error.hint = HINTS.get(getattr(error, "reason", ""), error.hint)
+                is_reuse = isinstance(error, BadRequest) and "idempotency key was" in str(error)
+                if is_reuse and self._has_adapted:
+                    error.hint = _REPEAT_HINT
                 if not number:
                     raise
                 earlier = range(self.written + self.unchanged)  # only their number is kept
@@ -114,6 +123,7 @@ class ImportWriter:
         self, line: int, update: RecordUpdate, obstacle: ImportObstacle, findings: ImportFindings
     ) -> bool:
         """Change `update` to suit its record, and return whether to send it."""
+        self._has_adapted = True
         name = quoted(update["id"])
         state = obstacle["state"]
         if state in {"deleted", "erased"} and self.options.skip_deleted:

@@ -294,6 +294,15 @@ def test_import_with_a_key_is_repeated_after_a_delete(load, records):
     assert "0 records written" in load("id,n\n1,a\n", "--idempotency-key=k").out
 
 
+def test_repeated_stock_take_with_a_key_keeps_later_changes_and_says_why(load, records):
+    records.update("1", {"qty": Add(3)})
+    options = "--stock-take=qty", "--idempotency-key=k"
+    load("id,qty\n1,8\n", *options)
+    records.update("1", {"qty": Add(-1)})
+    assert "imported already" in load("id,qty\n1,8\n", *options, code=2).err
+    assert column(records, "qty") == [7]
+
+
 def test_only_sheet_with_the_id_column_is_chosen(load, records):
     other = f"<worksheet><sheetData>{sheet_rows(['ID'], ['b'])}</sheetData></worksheet>"
     assert "'S1'" in load(xlsx(sheet_rows(["Notes"], ["a"]), other), name="a.xlsx").err
