@@ -55,8 +55,8 @@ class ExportFormat(Enum):
         return "jsonl" if self is ExportFormat.JSON_LINES else "csv"
 
 
-# Quotes count only at the start of a cell. So a spreadsheet that expects the other delimiter ignores
-# most of them, and starts a cell at that delimiter or at a line break within a text.
+# Quotes count only at the start of a cell. So a spreadsheet that expects the other delimiter
+# ignores most of them, and starts a cell at that delimiter or at a line break within a text.
 _INNER_FORMULA: Final = {
     ExportFormat.CSV: re.compile(r'[;\r\n]"*[=+@-]'),
     ExportFormat.SEMICOLONS: re.compile(r'[,\r\n]"*[=+@-]'),

@@ -126,6 +126,17 @@ async def test_postponed_build_stores_no_key_once_a_value_is_a_secret(desk, back
     assert count_indexes(desk) == 0
 
 
+async def test_build_does_not_start_if_the_secrets_change_during_its_delay(
+    desk, backlog, mock_clock, monkeypatch
+):
+    await desk.count([["n", ">", 3]])
+    await trio.testing.wait_all_tasks_blocked()  # the sweep before the build is over
+    set_secrets(desk.journals, SECRET)
+    monkeypatch.setattr(key_store.KeyStore, "_write", write := Mock())
+    await backlog()
+    assert not write.called
+
+
 @pytest.mark.parametrize("error", [StoreFull("node.db", "the disk is full"), Denied("keep")])
 async def test_failed_build_does_not_stop_the_node(desk, backlog, mock_clock, monkeypatch, error):
     await desk.count([["n", ">", 3]])

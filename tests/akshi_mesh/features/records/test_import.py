@@ -213,6 +213,10 @@ def test_system_columns_are_skipped_unless_they_are_used(load, records):
     assert values(records) == {"u1": {"created": "today", "name": "Ada"}, "u2": {"name": "Bob"}}
 
 
+def test_mark_of_a_deleted_record_is_not_skipped_as_a_system_column(load):
+    assert "_deleted" in load('{"id": 1, "_deleted": true}', name="rows.jsonl", code=2).err
+
+
 @pytest.mark.parametrize("header", ["x" * 65, '"two\nlines"', "", "b"])
 def test_unusable_header_can_be_renamed_or_skipped(load, records, header):
     rows = f"id,b,{header},c\n1,2,3,4\n"
