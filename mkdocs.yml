@@ -65,6 +65,7 @@ nav:
           - Shared journals: docs/howto/journals.md
           - Offline records: docs/howto/records.md
           - Queries and counters: docs/howto/record-queries.md
+          - Attach files: docs/howto/files.md
           - Import a spreadsheet: docs/howto/import-records.md
           - Export records: docs/howto/export-records.md
           - Read-only journals: docs/howto/read-only.md
