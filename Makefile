@@ -32,7 +32,8 @@ quick: lint ## check style and types, and run the tests that your change affects
 	$(BIN)/mypy
 	$(BIN)/python -m tests.quick
 
-test: lint ## run all static checks and the unit tests (a few minutes)
+test: lint ## run all static checks and the unit tests (5 to 7 minutes on two cores)
+	@echo "Checking types and running the unit tests. This takes about 5 to 7 minutes on two cores."
 	$(MAKE) --no-print-directory -j2 typecheck test-unit
 
 format: $(DEV) ## format the code, and apply ruff's automatic fixes
