@@ -70,6 +70,7 @@ class CellType(StrEnum):
     DATE = "date"
     INTEGER = "integer"
     NUMBER = "number"
+    NUMERIC = "numeric"  # integers and floats, which keeps 2 apart from 2.0
     BOOLEAN = "boolean"
     JSON = "json"
 
@@ -156,8 +157,8 @@ class RecordExport:
             return next(iter(types))
         if types <= {CellType.TEXT, CellType.DATE}:
             return CellType.TEXT
-        if self.format is ExportFormat.SEMICOLONS and types == {CellType.INTEGER, CellType.NUMBER}:
-            return CellType.NUMBER  # JSON would keep 2 apart from 2.0, but has no decimal comma
+        if types == {CellType.INTEGER, CellType.NUMBER}:
+            return CellType.NUMERIC  # unlike JSON, it may be saved with decimal commas
         return CellType.JSON
 
     def _cell(self, value: Any, kind: CellType) -> str:
@@ -166,7 +167,7 @@ class RecordExport:
         if kind in {CellType.TEXT, CellType.DATE}:
             return self._text_cell(value)
         text = self._json(value) if kind is CellType.JSON else _encode(value)
-        if kind is CellType.NUMBER and self.format is ExportFormat.SEMICOLONS:
+        if kind in {CellType.NUMBER, CellType.NUMERIC} and self.format is ExportFormat.SEMICOLONS:
             text = text.replace(".", ",")
             return f"{text}0" if _LIKE_THOUSANDS.fullmatch(text) else text
         return text if isinstance(value, int | float) else self._text_cell(text)

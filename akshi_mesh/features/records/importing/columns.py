@@ -19,15 +19,15 @@ else:
     from sandbox.sdk.python.akshi_schema.cells import cell_to_json
     from sandbox.sdk.python.akshi_schema.convert import Mismatch, folded
 
-_NUMBER_KINDS: Final = ("integer", "number", "amount", "written")  # see `NumberColumn`
+_NUMBER_KINDS: Final = ("integer", "number", "amount", "numeric")  # see `NumberColumn`
 _CLASSES: Final = {"boolean": bool, "array": list, "object": dict}
 # How to read cells, by the types that a field has in the journal. Any other field is text.
 _STORED_KINDS: Final[Mapping[tuple[str, ...], str]] = {
     ("integer",): "amount",
-    ("integer", "number"): "written",
+    ("integer", "number"): "numeric",
     **{(kind,): kind for kind in ("number", "date", "datetime", *_CLASSES)},
 }
-_NATIVE_KINDS: Final = {"n": "written", "s": "written", "ns": "written", "b": "boolean"}
+_NATIVE_KINDS: Final = {"n": "numeric", "s": "numeric", "ns": "numeric", "b": "boolean"}
 _JSON_TYPES: Final = {
     **dict.fromkeys(("", "date", "datetime"), "text"),
     **dict.fromkeys(_NUMBER_KINDS, "number"),

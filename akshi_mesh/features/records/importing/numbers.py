@@ -43,7 +43,7 @@ class NumberColumn:
     """Pass all cells to `observe`, and then each one to `read`.
 
     `kind` is "integer", "number" for floats, "amount" for an integer wherever the value is whole,
-    or "written" for an integer wherever the cell has no decimal mark. `is_strict` also refuses the
+    or "numeric" for an integer wherever the cell has no decimal mark. `is_strict` also refuses the
     mixed decimal marks that release 0.10 accepted.
     """
 
@@ -82,7 +82,7 @@ class NumberColumn:
             raise BadCell(f"{quoted(text)} is not a valid integer", hint="use the type number")
         if text[0] == "0" and text[1:2].isdigit():
             note("zero", f"{quoted(text)} loses its leading zero; a code needs the type text")
-        if is_whole and self._kind != "number" and not (self._kind == "written" and "." in plain):
+        if is_whole and self._kind != "number" and not (self._kind == "numeric" and "." in plain):
             return int(exact)
         value = float(plain)
         if abs(value) == float("inf"):

@@ -11,6 +11,7 @@ TYPES: Final = (
     "text",
     "integer",
     "number",
+    "numeric",
     "boolean",
     "date",
     "datetime",

@@ -91,3 +91,18 @@ def test_export_and_import_give_equal_records(node, tmp_path, seed, form):
     copied = {record.id: record.value for record in node.process.client.records(copy).list()}
     dropped = [] if name == "a.jsonl" else [None, ""]
     assert comparable(copied, dropped) == comparable(records, dropped)
+
+
+@pytest.mark.parametrize("options", [[], ["--semicolons"]])
+def test_prices_with_and_without_fractions_return_unchanged(node, tmp_path, options):
+    """A workbook gives such columns. Its user may also save the export with decimal commas."""
+    journal, path = f"prices{len(options)}", tmp_path / "a.csv"
+    prices = [4, 4.0, 2.5, -1.125, 1200, 0, 1e22, 1e-7, 2**62]
+    records = {f"p{at}": {"price": price} for at, price in enumerate(prices)}
+    node.process.client.records(journal).update_many(records)
+    done = node.must("records", "export", journal, f"--output={path}", *options, "--json")
+    words = shlex.split(done.objects[0]["import_command"])[1:]
+    assert "0 records written" in node.must(*words).out
+    if not options:
+        path.write_bytes(path.read_bytes().replace(b",", b";").replace(b".", b","))
+        assert "0 records written" in node.must(*words).out

@@ -17,7 +17,7 @@ ITEMS = {
     "'d": {"name": " +49 30", "qty": None, "kg": None, "due": "1999-01-02", "ok": True},
 }
 for number, item in enumerate(ITEMS.values()):
-    item |= {"tags": ["cold", number], "zip": f"0123{number}"}
+    item |= {"tags": ["cold", number], "zip": f"0123{number}", "price": [4, 2.5][number % 2]}
 # A filter's options are the delimiter, the quote, the encoding (UTF-8), the first line, the types
 # of columns, and the locale: 1033 is US English, and 1031 is German.
 OPENING = {False: "CSV:44,34,76,1,,1033", True: "CSV:59,34,76,1,,1031"}
@@ -51,7 +51,7 @@ def test_export_that_libreoffice_saved_is_imported_again(node, tmp_path, extensi
     )
     saved = tmp_path / "saved" / f"items.{extension}"
     if extension == "csv":
-        assert len(next(csv.reader(saved.read_text().splitlines(), delimiter=";"))) == 8
+        assert len(next(csv.reader(saved.read_text().splitlines(), delimiter=";"))) == 9
     journal = f"{extension}-{has_semicolons}".lower()
     node.must("records", "update-many", journal, str(saved), *options)
     found = {record.id: record.value for record in node.process.client.records(journal).list()}
