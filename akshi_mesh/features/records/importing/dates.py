@@ -28,7 +28,7 @@ _CLOCK: Final = re.compile(
     re.IGNORECASE,
 )
 _ORDINAL: Final = re.compile(r"(?<=[0-9])(?:st|nd|rd|th)\b")
-_SEPARATOR: Final = re.compile(r"[-/., ]")
+_DATE_GAP: Final = re.compile(r"[-/., ]")
 
 
 class DateColumn:
@@ -116,7 +116,7 @@ def _clock(found: re.Match[str]) -> str:
 
 
 def _days(text: str) -> dict[str, date]:
-    parts = list(filter(None, _SEPARATOR.split(_ORDINAL.sub("", text.lower()))))
+    parts = list(filter(None, _DATE_GAP.split(_ORDINAL.sub("", text.lower()))))
     if len(parts) == 4 and parts[0].isalpha() and parts[0][:3] in _WEEKDAYS:
         del parts[0]
     if len(parts) == 1 and len(parts[0]) == 8:
