@@ -69,3 +69,10 @@ def test_vault_has_format_2_only_while_it_holds_a_short_password(world):
     assert format_of(world) == 2
     world.service.rotate("password", VALUE)
     assert format_of(world) == 1
+
+
+def test_one_short_password_among_other_secrets_decides_the_format(world):
+    world.set()
+    assert format_of(world) == 2
+    world.service.remove("password")
+    assert format_of(world) == 1
