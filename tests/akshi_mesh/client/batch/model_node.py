@@ -127,8 +127,8 @@ class ModelNode:
     def task_unexpired(self, target):
         return self.unexpired
 
-    def task_send_many(self, target, messages, at_least_once=False, prefetch=False, **options):
-        self.is_prefetched = prefetch
+    def task_send_many(self, target, messages, at_least_once=False, prefetch=None, **options):
+        self.passed_prefetch = prefetch
         assert target.startswith("@") or not at_least_once
         self.is_movable = at_least_once
         statuses = {item["message_id"]: self._store(**item, **options) for item in messages}
