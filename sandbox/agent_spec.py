@@ -336,6 +336,11 @@ class AgentSpec:
         return tuple(grant.cap for grant in self.postgres)
 
     @property
+    def bucket_caps(self) -> tuple[str, ...]:
+        """The `http_fetch:ENDPOINT` permissions that a deploy rule needs for the S3 prefixes."""
+        return tuple(f"{Capability.HTTP_FETCH}:{grant.endpoint}" for grant in self.s3)
+
+    @property
     def listed_caps(self) -> list[str]:
         """The agent's capabilities, named journals and databases, in alphabetical order."""
         return sorted([*self.capabilities, *self.journal_caps, *self.postgres_caps])

@@ -355,6 +355,7 @@ class OrderInstaller:
             ],
             callers=await self._callers(agent),
             has_mounts=self._has_mounts(agent),
+            buckets=node.agents[agent].bucket_caps if agent in node.agents else (),
             databases=self._databases(agent),
             is_held=any(
                 (info["name"], info["why"]) == (agent, agents.HELD)

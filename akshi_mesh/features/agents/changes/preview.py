@@ -23,7 +23,6 @@ from akshi_mesh.features.agents.rights import left_behind
 from akshi_mesh.process.uploads import Uploads
 from identity.errors import Malformed
 from identity.files import load_trust
-from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.runtimes.python.source import LIBRARIES
 
@@ -113,10 +112,9 @@ def requested_permissions(manifest: Manifest) -> AgentWishes:
 def settings_of(node: EditedNode, spec: AgentSpec) -> AgentWishes:
     """Return an agent's current permissions and settings, for comparison with a package's."""
     written = node.written(spec.name)
-    # A deploy rule must cover a bucket as it would cover the bucket's URL.
-    buckets = (f"{Capability.HTTP_FETCH}:{grant.endpoint}" for grant in spec.s3)
+    named = (*spec.journal_caps, *spec.postgres_caps, *spec.bucket_caps)
     return AgentWishes(
-        tuple(sorted({*rights_of(spec), *spec.journal_caps, *spec.postgres_caps, *buckets})),
+        tuple(sorted({*rights_of(spec), *named})),
         str(spec.spend.daily) if spec.spend else "",
         {key: math.ceil(value) for key, value in written.get("limits", {}).items()},
         written.get("schedule", {}),

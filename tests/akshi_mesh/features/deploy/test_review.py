@@ -172,3 +172,12 @@ def test_removal_of_an_agent_with_a_database_needs_approval_under_any_rule():
 
     assert (found.needs_approval, found.told) == (True, [])
     assert not review_removal("clerk", widest).needs_approval
+
+
+def test_package_that_stops_requesting_the_url_of_a_bucket_still_needs_a_rule_for_it():
+    bucket = AgentWishes(("http_fetch:GET,HEAD s3.example/prices/2027",))
+    found = review(update(bucket, NOTHING), replace(AROUND, buckets=bucket.rights))
+
+    assert found.beyond == [f"{bucket.rights[0]} is beyond the ceiling"]
+    assert (found.taken, found.told) == ([], [])
+    assert not review(update(bucket, NOTHING), AROUND).needs_approval  # an ordinary endpoint goes
