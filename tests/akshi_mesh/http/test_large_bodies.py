@@ -1,5 +1,6 @@
 """Large and compressed HTTP bodies, between real sockets and the real blob store."""
 
+import base64
 import gzip
 import tracemalloc
 from contextlib import closing, suppress
@@ -18,7 +19,10 @@ from sandbox.capabilities.body_store import chunks_of
 from sandbox.capabilities.http_fetch import Fetch
 from sandbox.errors import FaultCode, MalformedInput, PortRefused
 from sandbox.formats.stored_body import BYTES_MAX, StoredBody
-from sandbox.rules.endpoint import EndpointRule
+from sandbox.rules.endpoint import EndpointRule, Url
+from sandbox.rules.s3_grants import BucketGrant
+from sandbox.rules.s3_requests import recognize
+from sandbox.rules.secrets import Injection
 from tests.akshi_mesh.features.blob.local_world import CID, ME, World
 from tests.akshi_mesh.http.world import (
     OneSecret,
@@ -75,6 +79,19 @@ async def test_a_binary_response_is_stored_whole(size, node, fetcher_for):
     async with serving(saying(answer(body))) as server:
         response = await told(fetcher_for(), order_for(server.url, bodies=bodies))
     assert content(bodies, response) == body
+
+
+async def test_large_s3_object_with_a_secret_is_refused_instead_of_altered(node, fetcher_for):
+    async with serving(saying(answer(bytes(2 << 20) + TOKEN.encode()))) as server:
+        grant = BucketGrant("s3://prices/", server.url, "eu-north-1", "key")
+        secrets = OneSecret(TOKEN, grant.key_url.origin)
+        key = Injection("key", "Authorization", base64.b64encode(b"id:secret").decode())
+        secrets.injections = lambda *_, **__: (key,)
+        url = f"{server.url}/prices/a"
+        s3 = recognize([grant], Url.parse(url), "GET", (), has_body=False)
+        order = order_for(url, bodies=bodies_of(node), s3=s3)
+        failure = await refused(fetcher_for(secrets), order)
+    assert "contains one of the node's secrets" in failure.why
 
 
 async def test_secret_split_across_chunks_of_large_gzip_response_is_redacted(node, fetcher_for):

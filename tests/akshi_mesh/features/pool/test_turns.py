@@ -6,7 +6,8 @@ import pytest
 import trio
 
 from akshi_mesh.features.pool.claims import FRESH_S
-from akshi_mesh.features.pool.messages import RoomMessage
+from akshi_mesh.features.pool.messages import BatchKind, Room, RoomMessage, Standing
+from akshi_mesh.features.pool.turns import PLAIN_S, Turns
 from sync.messages import Hello
 from sync.support import FEATURE_NAMES
 from tests.akshi_mesh.features.pool import world as pools
@@ -176,3 +177,17 @@ async def test_prefetched_batch_survives_a_restart(autojump_clock, victim):
         await world.restart(bob if victim == "member" else ann)
         await ann.wait_ended(*ids)
         assert world.where() == {"m0": 40}
+
+
+@pytest.mark.parametrize("other", [None, BatchKind.PLAIN, BatchKind.PREFETCHED])
+def test_nothing_is_prefetched_while_another_sender_needs_a_free_slot(other):
+    turns = Turns()
+    query = RoomMessage("clerk", 1, batch=BatchKind.PREFETCHED)
+
+    def ahead(now, *waiting):
+        room = Room(Standing.OPEN, busy=1)
+        return turns.respond(b"ann", query, room, now, ahead=AHEAD, waiting={*waiting}).terms.ahead
+
+    turns.asked(b"eve", other, 0)
+    expected = AHEAD if other is BatchKind.PREFETCHED else 0
+    assert (ahead(0), ahead(PLAIN_S, other), ahead(PLAIN_S)) == (expected, expected, AHEAD)
