@@ -147,6 +147,11 @@ class ImportWriter:
         for field in sorted(fields.keys() & obstacle["totals"]):
             is_counted = find_name(field, self.options.stock_takes) is not None
             is_same = _is_same(fields[field], obstacle["totals"][field])
+            if is_counted and fields[field] is None:
+                del fields[field]
+                text = f"skipped {quoted(field)}, because an empty cell means it was not counted"
+                findings.add_note(line, f"uncounted {field}", text)
+                continue
             if is_counted and not is_same:
                 # A version would also resolve a conflict with a delete, unnoticed.
                 if not (self.options.force or obstacle["state"]):

@@ -285,6 +285,12 @@ def test_counters_and_sets_are_written_only_as_a_stock_take(load, records, force
     load(rows, "--stock-take=qyt", code=2)
 
 
+def test_stock_take_leaves_a_counter_whose_cell_is_empty(load, records):
+    records.update_many({"1": {"qty": Add(3)}, "2": {"qty": Add(4)}})
+    assert "not counted" in load("id,qty\n1,\n2,0\n", "--stock-take=qty").err
+    assert column(records, "qty") == [3, 0]
+
+
 def test_unescape_removes_one_apostrophe(load, records):
     rows = "id,'=a,b\n'-1,'=1+1,''tis\n"
     load(rows, "--unescape")
