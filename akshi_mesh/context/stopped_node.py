@@ -144,7 +144,10 @@ def reading_offline(
         def call(operation: Operation[..., ResultT], /, *args: Any, **kwargs: Any) -> ResultT:
             assert operation.offline, f"{operation.name} needs a running node"
             service = node.service(operation.feature)
-            return trio.run(operation.run, service, OWNER, operation.bind(*args, **kwargs))
+            result: ResultT = trio.run(
+                operation.run, service, OWNER, operation.bind(*args, **kwargs)
+            )
+            return result
 
         yield call
 
