@@ -88,6 +88,7 @@ def assert_two_node_example_works(directory, environment=None, **identity):
         script = script.replace("4821", str(port.getsockname()[1])).replace("sleep 1\n", ARRIVED)
         output = run_script(script, directory, environment, on_failure=stop, **identity)
     assert re.search(r'city +"Oslo"\s+status +"packed"', output)
+    assert re.search(r"^17 .*Oslo", output, flags=re.M), "the query finds the record"
 
 
 def assert_testnet_example_works(directory, environment, **identity):
