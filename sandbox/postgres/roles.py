@@ -120,7 +120,7 @@ def check_role(address: DatabaseAddress, rows: Sequence[tuple[str, ...]]) -> Non
             revoke = "" if is_own else f"revoke its membership in {holders[0][:63]!r}, or "
             raise RoleTooPowerful(
                 f"the database role {address.user!r} {relation}{power}, which is not allowed",
-                hint=f"{revoke}use a narrow role, such as:\n{narrow_role_sql(address)}",
+                hint=f"{revoke}use a narrow role, such as: {narrow_role_sql(address)}",
             )
     if list(rows) != [_END]:
         raise protocol_violation("an invalid answer to the role check")
@@ -130,9 +130,9 @@ def narrow_role_sql(address: DatabaseAddress) -> str:
     """Return statements that create a role which can only read this database's tables."""
     role = _identifier(f"{address.database}_agent")
     return (
-        f"CREATE ROLE {role} LOGIN PASSWORD '...';\n"
-        f"GRANT CONNECT ON DATABASE {_identifier(address.database)} TO {role};\n"
-        f"GRANT USAGE ON SCHEMA public TO {role};\n"
+        f"CREATE ROLE {role} LOGIN PASSWORD '...'; "
+        f"GRANT CONNECT ON DATABASE {_identifier(address.database)} TO {role}; "
+        f"GRANT USAGE ON SCHEMA public TO {role}; "
         f"GRANT SELECT ON ALL TABLES IN SCHEMA public TO {role};"
     )
 

@@ -175,7 +175,7 @@ async def test_powerful_role_gets_no_greeting():
         await start(
             ACCEPTED + READY + row(b"lo_import", b"x") + row(b"rolsuper", b"quoter") + NARROW
         )
-    assert raised.value.hint == f"use a narrow role, such as:\n{narrow_role_sql(ADDRESS)}"
+    assert raised.value.hint == f"use a narrow role, such as: {narrow_role_sql(ADDRESS)}"
     assert raised.value.sqlstate == "42501"
 
 
