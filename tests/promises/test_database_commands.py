@@ -140,6 +140,7 @@ def test_bad_grant_changes_nothing(stopped, server):
         assert attempt.code == 2, attempt
         assert words in attempt.err, attempt
         assert "hunter2" not in attempt.err
+        assert "\\n" not in attempt.err  # a hint is one line, so that it can be copied
     assert stopped.process.config.read_text() == before
     assert secrets_of(stopped, "quoter") == []
 
@@ -161,6 +162,15 @@ def test_rules_come_and_go_with_their_database(stopped, server):
     stopped.must("agents", "deny", "quoter", "postgres:stock")
     assert table_of(stopped, "quoter")["labels"]["allow"] == ["use postgres:orders"]
     assert secrets_of(stopped, "quoter") == ["postgres.quoter.orders"]
+
+
+def test_turning_labels_on_names_the_rule_that_a_second_source_needs(stopped, server):
+    allow(stopped, "quoter", server.url())
+    stopped.must("agents", "allow", "quoter", "journal:notes")
+    turn_on = ("agents", "labels", "quoter", "--on")
+
+    assert "agents labels quoter --allow 'use postgres:stock to *'" in stopped.must(*turn_on).err
+    assert "hint" not in stopped.must(*turn_on, "--allow", "use postgres:stock to *").err
 
 
 def test_retry_stays_unless_the_url_is_given_again(stopped, server):

@@ -54,6 +54,18 @@ def note_repeated_calls(session: Session, name: str) -> None:
             output.hint(f"akshi-node agents labels {name} --allow {shlex.quote(rule)}")
 
 
+def note_barred_databases(session: Session, name: str) -> None:
+    """Warn that labels keep an agent from combining a database with its other private sources."""
+    from akshi_mesh.features.agents.changes.grant_warnings import database_warnings
+    from akshi_mesh.features.agents.changes.private_sources import needed_rules
+
+    config = session.last_config()
+    bindings = [source.binding for source in config.secrets]
+    for spec in config.agents:
+        if spec.name == name:
+            note_warnings(database_warnings(name, needed_rules(spec, bindings)))
+
+
 def note_writable(given: operations.RightsGiven) -> None:
     """Say what a writable folder means, and what the agent still needs in order to write."""
     spec = ConfigEdit(Path(given.file)).check().agent(given.agent)

@@ -77,9 +77,13 @@ def labels(
     if not (found.is_on or off):
         output.hint(f"akshi-node agents labels {agent} --on")
     if on:
-        from akshi_mesh.features.agents.grant_notes import note_repeated_calls
+        from akshi_mesh.features.agents.grant_notes import (
+            note_barred_databases,
+            note_repeated_calls,
+        )
 
         note_repeated_calls(session, agent)
+        note_barred_databases(session, agent)
     if ask_less:
         output.note(operations.ASK_LESS_COST)
     _note_stored(found, trust or ())
