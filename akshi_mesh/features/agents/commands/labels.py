@@ -77,13 +77,7 @@ def labels(
     if not (found.is_on or off):
         output.hint(f"akshi-node agents labels {agent} --on")
     if on:
-        from akshi_mesh.features.agents.grant_notes import (
-            note_barred_databases,
-            note_repeated_calls,
-        )
-
-        note_repeated_calls(session, agent)
-        note_barred_databases(session, agent)
+        _note_missing_rules(session, agent)
     if ask_less:
         output.note(operations.ASK_LESS_COST)
     _note_stored(found, trust or ())
@@ -106,6 +100,13 @@ def _show(session: Session, found: AgentLabels, added: Sequence[str]) -> None:
     # The change is saved, so a failed check must not fail the command.
     with suppress(OperatorError):
         _note_unknown(session, found, added)
+
+
+def _note_missing_rules(session: Session, agent: str) -> None:
+    from akshi_mesh.features.agents.grant_notes import note_barred_databases, note_repeated_calls
+
+    note_repeated_calls(session, agent)
+    note_barred_databases(session, agent)
 
 
 def _note_stored(found: AgentLabels, trusted: Sequence[str]) -> None:
