@@ -222,8 +222,14 @@ def _read_agent(
         granted = granted | {Capability.HTTP_FETCH}
         endpoints = (server, *endpoints)
     has_buckets = bool(section.peek("s3"))
-    if has_buckets:  # like `url`, a bucket brings the capability that it needs
+    fetches_only_buckets = has_buckets and (
+        Capability.HTTP_FETCH not in granted or "endpoints" not in section
+    )
+    if has_buckets and Capability.HTTP_FETCH not in granted:
+        # Like `url`, a bucket brings the capability that it needs. That must not open the
+        # endpoints for which the owner has left the capability off.
         granted = granted | {Capability.HTTP_FETCH}
+        endpoints = ()
     section.table("peers").get("allowed", tuple[AgentPattern, ...])  # reports invalid patterns
     named = {Capability.JOURNAL} if section.table("journals").peek("allowed") else set()
     spec = section.read(
@@ -251,9 +257,8 @@ def _read_agent(
         },
     )
     if server is None:
-        has_only_buckets = has_buckets and "endpoints" not in section
         _note_missing_sections(
-            section, granted - {Capability.HTTP_FETCH} if has_only_buckets else granted
+            section, granted - {Capability.HTTP_FETCH} if fetches_only_buckets else granted
         )
     if spec is not None:
         secrets += _secrets_of_servers(spec)

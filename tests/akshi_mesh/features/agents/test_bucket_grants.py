@@ -134,3 +134,12 @@ def test_deploy_rule_must_cover_the_bucket(cap, is_covered):
     has = settings_of(Mock(written=lambda _: {}), read(AGENT + BUCKET).agents[0])
     rule = DeployCeiling(b"k", "", frozenset({"*"}), frozenset({cap}))
     assert all(map(rule.covers, has.rights)) is is_covered
+
+
+@pytest.mark.parametrize(
+    ("capabilities", "count"), [("", 0), ("http_fetch = false", 0), ("http_fetch = true", 1)]
+)
+def test_bucket_does_not_open_the_endpoints_of_an_agent_without_http_fetch(capabilities, count):
+    endpoints = '[agents.endpoints]\nallowed = ["api.example"]\n'
+    (agent,) = read(f"{AGENT}[agents.capabilities]\n{capabilities}\n{endpoints}{BUCKET}").agents
+    assert len(agent.endpoints) == count
