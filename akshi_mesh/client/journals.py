@@ -6,7 +6,7 @@ Every command loads this module, so each method imports the operations only when
 import math
 import warnings
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, Self
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
         ErasureReport,
         FeedBatch,
         FeedEntry,
+        FileSource,
         Note,
     )
 
@@ -46,8 +47,16 @@ class JournalMixin:
         on_progress: OnProgress | None = None,
     ) -> "AppendedEntry":
         """Write an entry to a journal, and return it. See `AsyncClient.append`."""
-        passed = {"journal": journal, "text": text, "tag": tag, "idempotency_key": idempotency_key}
-        return run_blocking(_append(self._requests, passed, files, on_progress))
+        appending = _append(
+            self._requests,
+            journal,
+            text,
+            tag=tag,
+            idempotency_key=idempotency_key,
+            files=files,
+            on_progress=on_progress,
+        )
+        return run_blocking(appending)
 
     def open(
         self,
@@ -155,8 +164,15 @@ class AsyncJournalMixin:
             Denied: This node may only read the journal, which has ``writes = "shared"``.
             NoNode: The node could not be reached. The entry may have been written anyway.
         """
-        passed = {"journal": journal, "text": text, "tag": tag, "idempotency_key": idempotency_key}
-        return await _append(self._requests, passed, files, on_progress)
+        return await _append(
+            self._requests,
+            journal,
+            text,
+            tag=tag,
+            idempotency_key=idempotency_key,
+            files=files,
+            on_progress=on_progress,
+        )
 
     async def open(
         self,
@@ -279,21 +295,31 @@ class AsyncJournalMixin:
 
 
 async def _append(
-    requests: RequestSender, passed: dict[str, Any], files: object, on_progress: OnProgress | None
+    requests: RequestSender,
+    journal: str,
+    text: str,
+    *,
+    tag: str,
+    idempotency_key: str | None,
+    files: object,
+    on_progress: OnProgress | None,
 ) -> "AppendedEntry":
     from akshi_mesh.features.journal import operations
 
-    async def write(**more: object) -> "AppendedEntry":
-        entry: AppendedEntry = await requests.call(operations.append, passed | more)
-        requests.notices.update("write", passed["journal"], entry.pop("notices", ()))
+    async def write(sources: "Sequence[FileSource]" = ()) -> "AppendedEntry":
+        arguments = operations.append.bind(
+            journal, text, tag=tag, idempotency_key=idempotency_key, files=sources
+        )
+        entry: AppendedEntry = await requests.call(operations.append, arguments)
+        requests.notices.update("write", journal, entry.pop("notices", ()))
         return entry
 
     if not files:
         return await write()
     from akshi_mesh.client.uploads import files_in, uploaded
 
-    async with uploaded(requests, passed["journal"], files_in(files), on_progress) as sources:
-        return await write(files=sources)
+    async with uploaded(requests, journal, files_in(files), on_progress) as sources:
+        return await write(sources)
 
 
 class _Batches(Protocol):

@@ -146,8 +146,7 @@ class AsyncRecords(Generic[T]):
         with _converting(f"could not list {self.journal!r}"):
             conditions, matches = self._codec.where(where or {})
             order_by = self._codec.stored_name(order_by)
-        query: dict[str, Any] = {"order_by": order_by, "conflicts": conflicts, "unsynced": unsynced}
-        query["limit"] = min(limit or operations.PAGE_MAX, operations.PAGE_MAX)
+        page_size = min(limit or operations.PAGE_MAX, operations.PAGE_MAX)
 
         def convert(info: RecordInfo) -> Record[T] | None:
             record = fitting(self._codec, info)
@@ -156,11 +155,20 @@ class AsyncRecords(Generic[T]):
         records = RecordList[T]()
         listed = PagedList(convert, order_by, limit)
         while not listed.is_complete:
-            page = await self._call(operations.list_, self.journal, where=conditions, **query)
+            page = await self._call(
+                operations.list_,
+                self.journal,
+                where=conditions,
+                order_by=order_by,
+                conflicts=conflicts,
+                unsynced=unsynced,
+                after=listed.after,
+                limit=page_size,
+            )
             records.position = records.position or page["position"]
             self._report_read(page)
             listed.add(page)
-            query |= {"after": listed.after, "limit": operations.PAGE_MAX}
+            page_size = operations.PAGE_MAX  # the first page had too few records that fit
         records += listed.records()
         return records
 
@@ -191,11 +199,19 @@ class AsyncRecords(Generic[T]):
             raise UsageError(f"invalid limit {limit!r}: expected the size of a page, at least 1")
         with _converting(f"could not query {self.journal!r}"):
             query = TypedQuery(self._codec, conditions)
-            options = {"order_by": query.sorted_by(order_by), **query.options()}
+            stored_order = query.sorted_by(order_by)
+            defaults = query.options()
         found = ResultPage[T]()
         while True:
-            options |= {"limit": min(limit - len(found), operations.PAGE_MAX), "after": after}
-            page = await self._call(operations.find, self.journal, query.conditions, **options)
+            page = await self._call(
+                operations.find,
+                self.journal,
+                query.conditions,
+                order_by=stored_order,
+                limit=min(limit - len(found), operations.PAGE_MAX),
+                after=after,
+                **defaults,
+            )
             self._report_read(page)
             found += filter(None, (fitting(self._codec, info) for info in page["records"]))
             found.position = found.position or page["position"]

@@ -2,7 +2,7 @@
 
 import secrets
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Annotated, Any, Final
 
@@ -14,7 +14,7 @@ from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.cli.shortened import note_shortened, same_command
 from akshi_mesh.cli.transfers import Destination, save_file, write_with_files
-from akshi_mesh.client import NoNode
+from akshi_mesh.client import Client, NoNode
 from akshi_mesh.client.record_pages import PagedList
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.journal.operations import FileSource
@@ -88,13 +88,20 @@ def list_(
 
     Example: akshi-node records list orders --where status=open --order-by due
     """
-    query: dict[str, Any] = {"order_by": order_by, "conflicts": conflicts, "unsynced": unsynced}
-    query["where"] = parse_fields(where)
+    wanted = parse_fields(where)
     # One more than the limit shows whether the list was shortened.
     listed = PagedList[RecordInfo](lambda record: record, order_by, limit and limit + 1)
     notes: list[Mapping[str, Any]] = []
     while not listed.is_complete:
-        page = session.call(operations.list_, journal, after=listed.after, **query)
+        page = session.call(
+            operations.list_,
+            journal,
+            where=wanted,
+            order_by=order_by,
+            conflicts=conflicts,
+            unsynced=unsynced,
+            after=listed.after,
+        )
         listed.add(page)
         notes.append({"notes": page["notes"], "notices": page.get("notices", [])})
     records = listed.records()
@@ -223,16 +230,29 @@ def update(
     if not (fields or files or apply or force):
         raise UsageError("no fields were given", hint="add one as NAME=TEXT or NAME:=JSON")
     values = parse_fields(fields)
-    options: dict[str, Any] = {"version": version, "idempotency_key": idempotency_key}
-    options |= {"apply": apply or None, "force": force, "replace": replace}
+
+    def update_with(
+        call: Callable[..., WriteInfo], files: dict[str, FileSource] | None, key: str | None
+    ) -> WriteInfo:
+        return call(
+            operations.update,
+            journal,
+            record_id,
+            values,
+            files=files,
+            version=version,
+            force=force,
+            apply=apply or None,
+            replace=replace,
+            idempotency_key=key,
+        )
 
     def send(files: dict[str, FileSource] | None = None) -> WriteInfo:
-        if additions:
-            return _add_once(session, journal, record_id, values, files=files, **options)
-        written: WriteInfo = session.call(
-            operations.update, journal, record_id, values, files=files, **options
-        )
-        return written
+        if not additions:
+            return update_with(session.call, files, idempotency_key)
+        node = session.node()
+        with _adding_once(node, idempotency_key) as key:
+            return update_with(node.call, files, key)
 
     with _hinting(conflict=_OVERWRITING):
         if files:
@@ -243,23 +263,20 @@ def update(
     _print_write(session, write, f"wrote {', '.join(write['fields']) or 'the record'}")
 
 
-def _add_once(
-    session: Session, *arguments: Any, idempotency_key: str | None, **options: Any
-) -> WriteInfo:
-    """Send an update with additions, which count once even if it has to be sent again.
+@contextmanager
+def _adding_once(node: Client, idempotency_key: str | None) -> Iterator[str]:
+    """Yield the key for an update with additions, so that they count once if it is sent again.
 
     With a key, the client retries while the node restarts. If it gives up, the user gets the key.
     """
     key = secrets.token_hex(16) if idempotency_key is None else idempotency_key
-    node = session.node()
     # If this fails, nothing was written. Besides, a client only waits for a node that has answered.
     node.call(node_operations.whoami)
     try:
-        write: WriteInfo = node.call(operations.update, *arguments, idempotency_key=key, **options)
+        yield key
     except NoNode as silent:
         hint = f"to add only once, repeat the command with --idempotency-key={shlex.quote(key)}"
         raise NoNode(f"the update may have been written: {silent}", hint=hint) from silent
-    return write
 
 
 def delete(
