@@ -16,12 +16,15 @@ from pathlib import Path
 from anyio.from_thread import start_blocking_portal
 
 from testnet.processes import ended_by_signals
+from tests.postgres import running_postgres
 from tests.soak.activity import work_done
 from tests.soak.checks import Checks, has_converged
-from tests.soak.faults import disturb_broker, disturb_links, disturb_nodes
+from tests.soak.faults import disturb_broker, disturb_database, disturb_links, disturb_nodes
 from tests.soak.mesh import Mesh, wait_until
 from tests.soak.order_work import OrderUser
 from tests.soak.record import Record, Witness
+from tests.soak.removal import remove_visitor
+from tests.soak.stock_work import StockUser
 from tests.soak.work import User
 
 
@@ -47,6 +50,11 @@ def _work_under_faults(mesh: Mesh, seed: int, duration_s: float) -> None:
         for job in (OrderUser.edit_orders, OrderUser.erase_orders):
             jobs.append(partial(job, OrderUser(mesh, next(seeds), stopping), node))
     jobs.append(partial(disturb_broker, mesh, next(seeds), stopping))
+    jobs.append(partial(disturb_database, mesh, next(seeds), stopping))
+    jobs.append(partial(remove_visitor, mesh, next(seeds), stopping, duration_s))
+    for node in (*mesh.nodes.values(), mesh.visitor):
+        for job in (StockUser.move_stock, StockUser.query_stock):
+            jobs.append(partial(job, StockUser(mesh, next(seeds), stopping), node))
     threads = [threading.Thread(target=guarded, args=(job,), daemon=True) for job in jobs]
     for thread in threads:
         thread.start()
@@ -58,9 +66,13 @@ def _work_under_faults(mesh: Mesh, seed: int, duration_s: float) -> None:
 
 
 def _soak(folder: Path, record: Record, seed: int, duration_s: float) -> None:
-    with Witness(record) as witness, start_blocking_portal("trio") as portal:
+    with (
+        Witness(record) as witness,
+        start_blocking_portal("trio") as portal,
+        running_postgres() as postgres,
+    ):
         threading.Thread(target=witness.serve_forever, daemon=True).start()
-        mesh = Mesh(folder, record, portal)
+        mesh = Mesh(folder, record, portal, postgres)
         with mesh.running(witness.url):
             print("the nodes are set up", flush=True)
             began_s = time.monotonic()

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from tests.soak.record import ANALYST, Record
+from tests.soak.record import ANALYST, CASHIER, VISITOR, Record
 
 
 def work_done(record: Record) -> dict[str, int]:
@@ -18,6 +18,14 @@ def work_done(record: Record) -> dict[str, int]:
         "files erased": erased_files,
         "runs with a library": len(runs),
         "kills of the broker": record.events.count("broker killed"),
+        "rows in PostgreSQL": sum(
+            key.startswith(CASHIER) for key in record.runs if record.runs[key]
+        ),
+        "stops of PostgreSQL": record.events.count("database stopped"),
+        "movements confirmed": sum(bool(item.confirmed_ms) for item in record.movements.values()),
+        f"movements accepted from the {VISITOR}": len(record.visitors_accepted),
+        "pages checked during the faults": record.queries,
+        "hints followed": record.events.count("hint followed"),
         "tasks seen posted as mail": len(record.posted),
     }
     for restore in record.restores:

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 from akshi_mesh.features.schedule import operations as schedule
 from testnet.processes import NodeProcess
+from tests.soak import database, stock
 from tests.soak.activity import idle_features
 from tests.soak.mesh import (
     ECHOED_CHARS,
@@ -20,8 +21,9 @@ from tests.soak.mesh import (
     tasks_of,
 )
 from tests.soak.order_checks import OrderChecks
-from tests.soak.orders import files_in, orders_of, read_files
-from tests.soak.record import ANALYST, Batch, Item, Restore, key_of
+from tests.soak.orders import client_of, files_in, orders_of, read_files
+from tests.soak.record import ANALYST, CASHIER, Batch, Item, Restore, key_of
+from tests.soak.removal import follow_hints, stock_differences
 from tests.soak.work import BATCH_JOBS
 
 SEARCHED_ENTRIES = 50
@@ -32,7 +34,8 @@ FORGOTTEN = "tasks that completed, but that their sender's copy is too old to li
 UNSENT = "tasks lost with a disk, stored after its copy and before any delivery"
 UNSYNCED = "entries lost with a disk, written after its copy and before any sync"
 UNKNOWN = "batch inputs that ended as unknown, being open when their sender was restored"
-INTERRUPTED = "POSTs that a kill prevented, and that the agent saw as unknown"
+INTERRUPTED = "POSTs and INSERTs that a fault prevented, and that the agent saw as unknown"
+IN_DOUBT = "tasks that failed with an unknown outcome, being interrupted after using PostgreSQL"
 
 
 def has_converged(mesh: Mesh) -> bool:
@@ -41,7 +44,7 @@ def has_converged(mesh: Mesh) -> bool:
         return False
     if len({frozenset(entry["id"] for entry in entries_of(node)) for node in nodes}) > 1:
         return False
-    if any(_order_differences(mesh)):
+    if any(_order_differences(mesh)) or any(stock_differences(mesh)):
         return False
     return not any(node.client.call(schedule.consumers, JOURNAL)[0].backlog for node in nodes)
 
@@ -59,6 +62,11 @@ def _order_differences(mesh: Mesh) -> Iterator[str]:
             yield f"{problem} on {name}"
 
 
+def _is_in_doubt(task: dict) -> bool:
+    metadata = (task["result"] or {}).get("metadata") or {}
+    return task["state"] == "TASK_STATE_FAILED" and bool(metadata.get("inDoubt"))
+
+
 class Checks:
     """`problems` runs the checks, stops the nodes, and fills in `allowed`."""
 
@@ -66,7 +74,18 @@ class Checks:
         self._mesh = mesh
         self._record = mesh.record
         self.allowed = dict.fromkeys(
-            (REPEATED, REMAILED, RECONSUMED, FORGOTTEN, UNSENT, UNSYNCED, UNKNOWN, INTERRUPTED), 0
+            (
+                REPEATED,
+                REMAILED,
+                RECONSUMED,
+                FORGOTTEN,
+                UNSENT,
+                UNSYNCED,
+                UNKNOWN,
+                INTERRUPTED,
+                IN_DOUBT,
+            ),
+            0,
         )
 
     def problems(self) -> Iterator[str]:
@@ -80,6 +99,8 @@ class Checks:
                 yield f"the journals of {name} and hub differ"
             yield from self._searches(node, texts)
         yield from self._orders()
+        yield from self._stock()
+        database.record_rows(self._mesh.postgres, self._record)
         yield from idle_features(self._record)
         yield from self._tasks()
         for key in list(self._record.runs):
@@ -100,6 +121,19 @@ class Checks:
             for problem in checks.content_problems(read_files(node, views)):
                 yield f"{problem} on {name}"
         self.allowed |= checks.allowed
+
+    def _stock(self) -> Iterator[str]:
+        yield from stock_differences(self._mesh)
+        follow_hints(self._mesh)
+        shown = stock.stock_of(self._mesh.nodes["hub"])
+        yield from stock.counter_problems(self._record, shown)
+        explained, unexplained = stock.lost_movements(self._record, shown)
+        self.allowed[stock.UNSYNCED_MOVEMENTS] = len(explained)
+        yield from (f"{key} is lost" for key in unexplained)
+        for name, node in self._mesh.nodes.items():
+            with client_of(node) as client:
+                for problem in stock.query_problems(client.records(stock.STOCK), shown):
+                    yield f"{problem} on {name}"
 
     def _restores_after(self, item: Item) -> list[Restore]:
         """Return the restores whose copy was made before `item`, on the node that confirmed it."""
@@ -194,6 +228,9 @@ class Checks:
 
     def _result(self, text: str, result: dict) -> Iterator[str]:
         key = key_of(text)
+        if key.startswith(CASHIER) and _is_in_doubt(result):
+            self.allowed[IN_DOUBT] += 1  # `_repeats` still allows it only one row.
+            return
         outcome, _, echo = result.get("text", "").partition(" ")
         if key.startswith(ANALYST):
             echo = echo[::-1]

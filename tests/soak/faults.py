@@ -1,4 +1,4 @@
-"""Kill, restart and restore nodes, cut or slow down their links, and kill the broker."""
+"""Kill, restart and restore nodes, cut or slow down their links, and stop the servers."""
 
 import json
 import random
@@ -22,7 +22,8 @@ from tests.soak.mesh import (
     wait_until,
 )
 from tests.soak.orders import files_in, orders_of
-from tests.soak.record import ANALYST, Restore, deletion_key, key_of, now_ms
+from tests.soak.record import ANALYST, CASHIER, Restore, deletion_key, key_of, now_ms
+from tests.soak.stock import movements_in, stock_of
 from tests.soak.work import User
 
 
@@ -58,6 +59,15 @@ def disturb_broker(mesh: Mesh, seed: int, stopping: threading.Event) -> None:
             mesh.portal.call(mesh.broker.start)  # The portal's thread outlives this one.
 
 
+def disturb_database(mesh: Mesh, seed: int, stopping: threading.Event) -> None:
+    choices = random.Random(seed)
+    while not stopping.wait(choices.uniform(30, 120)):
+        mesh.postgres.stop()
+        mesh.record.note("database stopped", f"port {mesh.postgres.port}")
+        stopping.wait(choices.uniform(0, 5))
+        mesh.postgres.start()
+
+
 def disturb_nodes(mesh: Mesh, seed: int, stopping: threading.Event, duration_s: float) -> None:
     """Apply each fault to each node in turn, and restore each device once, for `duration_s`."""
     choices = random.Random(seed)
@@ -70,7 +80,8 @@ def disturb_nodes(mesh: Mesh, seed: int, stopping: threading.Event, duration_s: 
             name = unrestored.pop()
             _restore(mesh, mesh.nodes[name], copy_age_s=choices.uniform(5, 20))
             user = User(mesh, seed, stopping)
-            user.send_task(mesh.nodes["hub"], f"{name}/{ANALYST}", f"{ANALYST}restored{name}")
+            for agent in (ANALYST, CASHIER):
+                user.send_task(mesh.nodes["hub"], f"{name}/{agent}", f"{agent}restored{name}")
             continue
         if progress >= 1:
             return
@@ -110,7 +121,8 @@ def _has_erased(mesh: Mesh, node: NodeProcess) -> bool:
 
 def _stored_keys(node: NodeProcess) -> set[str]:
     edits = {key for view in orders_of(node).values() for key in view.history}
-    return edits | {key_of(entry["text"]) for entry in entries_of(node)}
+    entries = {key_of(entry["text"]) for entry in entries_of(node)}
+    return edits | entries | movements_in(stock_of(node))
 
 
 def _restore(mesh: Mesh, node: NodeProcess, *, copy_age_s: float) -> None:

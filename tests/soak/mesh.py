@@ -1,8 +1,9 @@
-"""Set up a hub and three devices of one owner. Each has two worker agents and a consumer.
+"""Set up a hub and three devices of one owner. Each has three worker agents and a consumer.
 
 Devices tell each other where they listen, and would bypass a proxy. So only the hub listens, and it
 is not in their group. Two devices dial it, and reach each other through it. The third has only the
-broker, which all nodes use. All connections of a device take its `SlowPath`.
+broker, which all nodes use. All connections of a device take its `SlowPath`. A visitor also
+dials the hub. It is not among `Mesh.nodes`, and suffers no faults of its own.
 """
 
 import contextlib
@@ -29,18 +30,22 @@ from testnet.processes import COMMAND, NodeProcess, mesh_journal
 from testnet.slow_path import SlowPath
 from testnet.workload import FASTEST_KBIT_PER_S, LinkShape
 from tests.environments import pip_variables, real_wheels
+from tests.postgres import PASSWORD, PostgresServer
+from tests.soak import database
 from tests.soak.broker import SoakBroker
 from tests.soak.orders import ORDERS
-from tests.soak.record import ANALYST, Record, key_of
+from tests.soak.record import ANALYST, CASHIER, VISITOR, Record, key_of
+from tests.soak.stock import STOCK
 
 DEVICES = ("desk", "laptop", "server")
 BROKERED = "server"
 JOURNAL = "log"
-SHARED = (f"journal:{JOURNAL}", f"journal:{ORDERS}", f"eraser:{ORDERS}")
+SHARED = (f"journal:{JOURNAL}", f"journal:{ORDERS}", f"eraser:{ORDERS}", f"journal:{STOCK}")
+WORKERS = ("clerk", ANALYST, CASHIER)
 FAST = LinkShape(FASTEST_KBIT_PER_S, round_trip_s=0.001)
 TIMEOUT_S = 300.0
 ECHOED_CHARS = 40_000  # a longer result would be a file
-CONFIG = '[telemetry]\nlog_format = "json"\n' + mesh_journal(JOURNAL) + mesh_journal(ORDERS)
+CONFIG = '[telemetry]\nlog_format = "json"\n' + "".join(map(mesh_journal, (JOURNAL, ORDERS, STOCK)))
 CLERK = """
 import {modules}
 
@@ -94,7 +99,7 @@ def entries_of(node: NodeProcess) -> Iterator[journal.EntryInfo]:
 
 
 def tasks_of(node: NodeProcess, state: str | None = None) -> Iterator[tasks.TaskInfo]:
-    for agent in ("clerk", ANALYST):
+    for agent in WORKERS:
         before = ""
         while page := node.client.call(
             tasks.list_, state=state, agent=agent, before=before, limit=100
@@ -118,13 +123,17 @@ def linked_peers(node: NodeProcess) -> set[str]:
 class Mesh:
     """The nodes and their paths. Only the main thread may start a node, which dies with it."""
 
-    def __init__(self, folder: Path, record: Record, portal: BlockingPortal) -> None:
+    def __init__(
+        self, folder: Path, record: Record, portal: BlockingPortal, postgres: PostgresServer
+    ) -> None:
         self.folder = folder
         self.record = record
         self.portal = portal
         self.nodes = {
             name: NodeProcess.create(name, folder / name, CONFIG) for name in ("hub", *DEVICES)
         }
+        self.visitor = NodeProcess.create(VISITOR, folder / VISITOR, CONFIG)
+        self.postgres = postgres
         self.paths = {name: SlowPath(FAST) for name in DEVICES}
         self.broker = SoakBroker(folder / "broker")
         self.restore_lock = threading.Lock()
@@ -135,7 +144,7 @@ class Mesh:
 
     def start(self, node: NodeProcess) -> None:
         node.on_log = partial(self._log, node.name)
-        node.launch(listen="off" if node.name in DEVICES else self._hub_address)
+        node.launch(listen=self._hub_address if node.name == "hub" else "off")
         node.wait_ready()
         self._hub_address = self.nodes["hub"].address
 
@@ -149,7 +158,9 @@ class Mesh:
                 proxy = self.paths[name].proxy(address)
                 return stack.enter_context(self.portal.wrap_async_context_manager(proxy))
 
-            stack.enter_context(mock.patch.dict(os.environ, pip_variables(real_wheels())))
+            only_wheels = pip_variables(real_wheels(), database.driver_wheels())
+            stack.enter_context(mock.patch.dict(os.environ, only_wheels))
+            database.create_table(self.postgres)
             stack.callback(self.broker.kill)
             self.broker.start()
             brokers = {name: f"nats://{reach(name, self.broker.address)}" for name in self.nodes}
@@ -166,6 +177,8 @@ class Mesh:
             self._form_group()
             for name in ("laptop", "server"):
                 _keep_only_broker(self.nodes[name], brokers[name])
+            stack.callback(self.visitor.stop)
+            self._admit_visitor()
             yield
 
     def _add_agents(self, node: NodeProcess, witness_url: str) -> None:
@@ -181,14 +194,36 @@ class Mesh:
         analyst.write_text(source(modules="akshi, numpy", echo=REVERSED))
         analyst.with_name("requirements.txt").write_text("numpy\n")
         run(node, "agents", "add", str(analyst), "--tier", "2", *may_post)
+        self._add_cashier(node)
         ledger = code / "ledger.py"
         ledger.write_text(LEDGER)
         run(node, "agents", "add", str(ledger), "--cap", "database", "--cap", f"journal:{JOURNAL}")
         run(node, "schedule", "add", "ledger", "--on-journal", JOURNAL, "--entries")
 
+    def _add_cashier(self, node: NodeProcess) -> None:
+        cashier = self.folder / f"{node.name}-database-code" / f"{CASHIER}.py"
+        cashier.parent.mkdir()
+        cashier.write_text(database.CASHIER_CODE.format(node=node.name, chars=ECHOED_CHARS))
+        cashier.with_name("requirements.txt").write_text("\n".join(database.DRIVER))
+        run(node, "agents", "add", str(cashier), "--tier", "2", "--url-env", "DATABASE_URL")
+        url = self.postgres.url("clerk")
+        run(node, "agents", "allow", CASHIER, database.PERMISSION, "--url", url, typed=PASSWORD)
+
+    def _admit_visitor(self) -> None:
+        hub = self.nodes["hub"]
+        allow = [f"journal:{STOCK}"]
+        self.start(self.visitor)
+        for node in self.nodes.values():
+            node.client.call(trust.add, self.visitor.did, name=VISITOR, allow=allow)
+        self.visitor.client.call(trust.add, hub.did, name="hub", address=hub.address, allow=allow)
+        wait_until(lambda: linked_peers(self.visitor), "the visitor to reach the hub")
+
     def _link_to_hub(self, device: NodeProcess, address: str | None) -> None:
         hub = self.nodes["hub"]
-        rights = {"allow": ["a2a:clerk", f"a2a:{ANALYST}", *SHARED], "caps": ["http_fetch"]}
+        rights = {
+            "allow": [*(f"a2a:{agent}" for agent in WORKERS), *SHARED],
+            "caps": ["http_fetch", database.PERMISSION],
+        }
         hub.client.call(trust.add, device.did, name=device.name, **rights)
         device.client.call(trust.add, hub.did, name="hub", address=address, **rights)
         wait_until(lambda: linked_peers(device), f"{device.name} to reach the hub")
@@ -206,7 +241,8 @@ class Mesh:
             node = self.nodes[name]
             wait_until(lambda node=node: len(linked_peers(node)) == len(DEVICES), "all links")
             for other in sorted(set(DEVICES) - {name}):
-                run(node, "trust", "add", other, *(f"--allow={right}" for right in SHARED))
+                allow = [f"--allow={right}" for right in SHARED]
+                run(node, "trust", "add", other, *allow, "--cap", database.PERMISSION)
             run(node, "backup", "--automatic", "--yes", typed=self.recovery_code)
 
     def _log(self, name: str, line: str) -> None:

@@ -9,6 +9,8 @@ from pathlib import Path
 
 RESPONSE_DELAY_S_MAX = 0.6  # so that most faults hit tasks that are running
 ANALYST = "analyst"  # the agent with a library; the keys of its tasks start with its name
+CASHIER = "cashier"  # the agent that uses PostgreSQL, whose keys do too
+VISITOR = "visitor"  # the writer that some nodes remove
 
 
 def now_ms() -> int:
@@ -44,6 +46,15 @@ class Edit:
     is_refused: bool = False
 
 
+@dataclass(slots=True)
+class Movement:
+    """An addition to a counter of the stock."""
+
+    node: str
+    amount: int
+    confirmed_ms: int | None = None
+
+
 @dataclass(frozen=True, slots=True)
 class Batch:
     inputs: list[str]
@@ -57,7 +68,7 @@ class Restore:
     """A node that lost its disk at `lost_ms`, and was restored from the copy of `copied_ms`.
 
     Attributes:
-        surviving: The entries and edits that any other node had while this node was down.
+        surviving: The entries, edits and movements that another node had while this one was down.
         unfinished: The tasks that a sender still waited for, or that the restore paused.
         lost_files: The files that were only on the lost disk.
         unread: The tasks in its mailbox, which a link may have delivered too.
@@ -77,7 +88,12 @@ class Restore:
 
 @dataclass(slots=True)
 class Record:
-    """Tasks, entries, edits and batch inputs have a key: the first word of their text."""
+    """Tasks, entries, edits and batch inputs have a key: the first word of their text.
+
+    Attributes:
+        visitors_accepted: The visitor's movements that a node had when it removed the visitor.
+        queries: The number of pages with a result that were checked during the faults.
+    """
 
     tasks: dict[str, Item] = field(default_factory=dict)
     entries: dict[str, Item] = field(default_factory=dict)
@@ -85,6 +101,9 @@ class Record:
     orders: list[str] = field(default_factory=list)
     edits: dict[str, Edit] = field(default_factory=dict)
     erased_orders: set[str] = field(default_factory=set)
+    movements: dict[str, Movement] = field(default_factory=dict)
+    visitors_accepted: set[str] = field(default_factory=set)
+    queries: int = 0
     posted: set[str] = field(default_factory=set)
     batches: list[Batch] = field(default_factory=list)
     restores: list[Restore] = field(default_factory=list)

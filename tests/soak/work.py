@@ -16,7 +16,7 @@ from akshi_mesh.features.task import operations as tasks
 from testnet.processes import COMMAND, NodeProcess, leash
 from testnet.workload import Workload
 from tests.soak.mesh import DEVICES, JOURNAL, Mesh, search, wait_until
-from tests.soak.record import ANALYST, Batch, Item, now_ms
+from tests.soak.record import ANALYST, CASHIER, Batch, Item, now_ms
 
 BATCH_JOBS = 4
 ERASURES_MAX = 90  # peers apply only 100 erasures a day from one node without approval
@@ -42,7 +42,7 @@ class User:
     def send_tasks(self, node: NodeProcess) -> None:
         others = [name for name in self._mesh.nodes if name != node.name]
         for number in self._turns(3):
-            agent = self._random.choice(["clerk", "clerk", ANALYST])
+            agent = self._random.choice(["clerk", "clerk", ANALYST, CASHIER])
             target = f"{self._random.choice(others)}/{agent}"
             self.send_task(node, target, f"{agent}{node.name}{number}")
 

@@ -9,7 +9,9 @@ from tests.soak.activity import idle_features
 from tests.soak.checks import REMAILED, Checks
 from tests.soak.order_checks import UNSYNCED_EDITS, UNSYNCED_FILES, OrderChecks
 from tests.soak.orders import OrderView, files_in
-from tests.soak.record import Edit, Record, Restore
+from tests.soak.record import Edit, Movement, Record, Restore
+from tests.soak.removal import false_reports
+from tests.soak.stock import StockItem, counter_problems, lost_movements
 
 HISTORY = ["new", "left", "right", "roof"]
 FIELDS = {"status": ["right", "left"], "photo": ["roof"]}
@@ -103,13 +105,19 @@ def test_remains_of_erased_order_are_reported(record, tmp_path):
     assert list(problems) == ["the erased file roof remains"]
 
 
-@pytest.mark.parametrize("part", ["edits", "erased_orders", "runs", "events", "posted"])
+@pytest.mark.parametrize(
+    "part", ["edits", "erased_orders", "runs", "events", "posted", "movements", "visitors_accepted"]
+)
 def test_feature_without_work_is_reported(record, part):
     record.edits["door"] = edit(50, "photo", ["a", "b"], "cd", order="18")
     record.edits["delete-18"] = edit(60, None, order="18")
     record.erased_orders.add("18")
     record.runs["analysthub1"].append(("desk", 40))
-    record.events.append("broker killed")
+    record.runs["cashierhub1"].append(("desk", 40))
+    record.events += ["broker killed", "database stopped", "hint followed"]
+    record.movements["movementhub1"] = Movement("hub", 2, confirmed_ms=40)
+    record.visitors_accepted.add("movementvisitor1")
+    record.queries = 1
     record.posted.add("clerkhub2")
     assert not list(idle_features(record))
     getattr(record, part).clear()
@@ -139,3 +147,37 @@ def test_library_agent_must_run_after_a_restore():
     assert problem in idle_features(record)
     record.runs["analysthub2"] = [("desk", 50)]
     assert problem not in idle_features(record)
+
+
+@pytest.mark.parametrize(("qty", "problem_count"), [(-1, 0), (2, 1), (-4, 1)])
+def test_counter_must_be_the_total_of_its_movements(qty, problem_count):
+    record = Record(movements={"a": Movement("desk", 2), "b": Movement("hub", -3)})
+    stock = {"tea": StockItem(qty, frozenset("ab"))}
+    assert len(list(counter_problems(record, stock))) == problem_count
+
+
+def test_missing_movement_is_excused_only_by_a_restore_or_a_removal():
+    nodes = {"unsynced": "desk", "lost": "hub", "refused": "visitor", "accepted": "visitor"}
+    record = Record(restores=[RESTORE], visitors_accepted={"accepted"})
+    record.movements = {key: Movement(node, 1, confirmed_ms=40) for key, node in nodes.items()}
+    record.movements["unconfirmed"] = Movement("hub", 1)
+    assert lost_movements(record, {}) == (["unsynced"], ["lost", "accepted"])
+
+
+@pytest.mark.parametrize(
+    ("qty", "journals", "condition", "is_true"),
+    [
+        (1, [], "up_to_date", True),
+        (1, ["stock"], "behind", False),
+        (2, ["stock"], "behind", True),
+        (2, ["stock"], "up_to_date", False),
+        (2, ["orders"], "behind", False),
+    ],
+)
+def test_stock_must_be_reported_exactly_if_it_differs(qty, journals, condition, is_true):
+    stocks = {
+        "hub": {"tea": StockItem(1, frozenset())},
+        "desk": {"tea": StockItem(qty, frozenset())},
+    }
+    peer = {"condition": condition, "gaps": [{"journal": journal} for journal in journals]}
+    assert any(false_reports(stocks, {"hub": {"desk": peer}})) != is_true
