@@ -10,6 +10,7 @@ import trio
 
 from sandbox.agents.agent import Condition
 from sandbox.ports import AttemptCancelled, AttemptCompleted
+from sandbox.runtimes.native.loopback import task_finder
 from sandbox.runtimes.native.program import COMMAND
 from sandbox.runtimes.native.warm import pool, process, worker
 from tests.sandbox.fakes import FRIEND, ME
@@ -272,6 +273,16 @@ async def test_memory_error_ends_the_process_but_its_name_does_not(world, statem
     first = await world.ask(1)
     assert "MemoryError" in (await world.run("fail", 2, sender=FRIEND)).why
     assert (await world.ask(3) != first) is ends_process
+
+
+async def test_process_ends_with_the_last_cancellation_that_it_can_remember(world, monkeypatch):
+    monkeypatch.setattr(task_finder, "CANCELLED_MAX", 1)
+    await world.admit(ASYNC)
+    first = await world.ask(1)
+    await world.block(2)
+    world.agent.cancel((2).to_bytes(32))
+    await until(lambda: 2 in world.outcomes)
+    assert await world.ask(3) != first
 
 
 async def test_node_that_requires_microvms_starts_no_runner(world):

@@ -19,10 +19,14 @@ killed as soon as it has neither a task nor a reservation. That happens when:
 - A task fails with a `MemoryError`. The globals may still hold the memory, and fail the next task.
 - A task that it ran is erased, or entries of a journal that it may read are erased or removed. It
   may still have that data in memory (`RunnerPool.forget_task` and `forget_journal`).
-- The agent is stopped, held or restarted, or gets new code or settings (`RunnerGroup.retire`).
+- The agent gets new code or settings (`RunnerGroup.retire`). If it is stopped, held or restarted,
+  the process is retired too, but its tasks are aborted first.
 - A mounted folder is replaced or gains a file that the jail must hide, or the agent's code or
   environment is deleted. A running jail's mounts cannot be changed.
-- It only imported an agent with mounts in order to publish its schemas (see `pool.py`).
+- It only imported an agent with mounts in order to publish its schemas (see `pool.py`), or it ran
+  a trial task (`worker.py`).
+- The node has closed one of its PostgreSQL connections, or its label bars a database
+  (`PostgresRelay`).
 - It has had too many cancelled tasks to remember them (`TaskFinder.is_worn`).
 
 It is *killed* immediately when:
@@ -33,8 +37,12 @@ It is *killed* immediately when:
 - The node has aborted all of its remaining tasks, for example at their time limit. A thread cannot
   be stopped from outside, but the other tasks of the process may finish first.
 
-It *exits* without the node's decision if it crashes, makes a forbidden system call, or exceeds
-`memory_mb` so that the jail kills it. That ends all of its tasks; see `_outcome`.
+It *exits* without the node's decision in these cases, which `_outcome` tells apart:
+
+- It crashes, or exceeds `memory_mb` so that the jail kills it. The tasks that it had started fail,
+  and the others get another process.
+- Something outside kills it, such as the host's OOM killer. Its tasks are attempted again.
+- It makes a forbidden system call. Its tasks fail, and the agent is stopped.
 
 An ordinary exception in a task does not end the process.
 """
@@ -109,7 +117,9 @@ class RunnerProcess(ProgramProcess):
     def suits(self, request: ProcessRequest) -> bool:
         """Return whether the task that made `request` may start here now."""
         state = self.state
-        if self._is_retired or state in (RunnerState.IMPORTING, RunnerState.RESERVED):
+        if self._is_retired or self._finder.is_worn:
+            return False
+        if state in (RunnerState.IMPORTING, RunnerState.RESERVED):
             return False
         if self.request is None:
             return True
@@ -228,10 +238,10 @@ class RunnerProcess(ProgramProcess):
         return GuestReturned(ok=False, text=why, fuel_used=0)
 
     def _finish(self, task: ProgramTask, outcome: GuestReturned) -> None:
-        if self._finder.is_worn:
-            self._is_retired = True
         self.used_s = trio.current_time()
         super()._finish(task, outcome)
+        if self._finder.is_worn:  # which this task's cancellation may just have caused
+            self._is_retired = True
         self._end_if_retired()
 
 
