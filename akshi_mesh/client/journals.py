@@ -197,15 +197,19 @@ class AsyncJournalMixin:
     ) -> bool:
         """Return whether this node's write is stored durably on a direct peer.
 
+        False only means that the peer has not confirmed it within `wait_s`.
+
         Args:
-            subject: A write, an entry or a record.
+            subject: A write, an entry or a record. A record stands for this node's own changes to
+                it, so the result is True if there are none.
             peer: A node's name or DID, or ``@TAG`` for any of the journal's keepers.
             wait_s: How long to wait, even if the peer is offline. 0 only asks.
             files: Whether the attached files must have arrived too.
 
         Raises:
-            Denied: The journal is not shared with the peer, the peer refuses this node, or it has
-                discarded the write because it had erased the record.
+            Denied: The journal is not shared with the peer, the peer has not accepted it or
+                refuses this node, or it has discarded the write because it had erased the record.
+                With `files`, also if the peer fetches files only on demand or is too old for them.
         """
         from akshi_mesh.client.delivery import wait_synced
 

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 if TYPE_CHECKING:
+    from akshi_mesh.api.errors import Denied
     from akshi_mesh.api.shapes import PeerFiles, PeerGap, PoolInfo
     from akshi_mesh.context.providers.agents import Encoder
     from akshi_mesh.transport.broker_session import BrokerSession
@@ -155,8 +156,11 @@ class FilesProvider(Protocol):
     def forget_acknowledgments(self, journal: str) -> None:
         """Warn about the journal's missing files again."""
 
-    def has_files(self, journal: str, places: Sequence[EntryPlace], peer: bytes) -> bool:
-        """Return whether `peer` has the files of these entries. Raises Denied if it never will."""
+    def missing_files(self, places: Sequence[EntryPlace], peer: bytes) -> set[EntryPlace]:
+        """Return those of these entries that have a file which `peer` lacks."""
+
+    def refusal_of_files(self, journal: str, peer: bytes) -> Denied | None:
+        """Return the error for a peer that will not fetch a journal's files by itself."""
 
     def awaiting_files(self, journal: str, peer: bytes) -> set[EntryPlace]:
         """Return the entries whose files were attached here, and that `peer` has yet to fetch."""

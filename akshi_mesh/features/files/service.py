@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
 
-from akshi_mesh.api.errors import NotFound
+from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.features.files.state import FileState, owner_of
 from akshi_mesh.features.journal.config import QuotaConfig
 from akshi_mesh.features.journal.service import JournalService
@@ -124,8 +124,11 @@ class FileService:
         if self._used.is_set():
             self.exchange.gaps.forget_acknowledgments(journal)
 
-    def has_files(self, journal: str, places: Sequence[EntryPlace], peer: bytes) -> bool:
-        return not self._has_any() or self.exchange.reports.has_files(journal, places, peer)
+    def missing_files(self, places: Sequence[EntryPlace], peer: bytes) -> set[EntryPlace]:
+        return self.exchange.reports.missing_files(places, peer) if self._has_any() else set()
+
+    def refusal_of_files(self, journal: str, peer: bytes) -> Denied | None:
+        return self.exchange.reports.refusal_of_files(journal, peer)
 
     def awaiting_files(self, journal: str, peer: bytes) -> set[EntryPlace]:
         return self.exchange.reports.awaiting_files(journal, peer) if self._has_any() else set()

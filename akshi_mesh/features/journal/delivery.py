@@ -8,7 +8,8 @@ An entry has reached a peer if all of these hold:
 1. The peer has confirmed its index, and the confirmation is not in doubt. Confirmations are stored
    (`sync/journal/delivered.py`), so an offline peer can count too.
 2. The peer has not discarded the entry because of an erasure (`discarded_writes.py`). An entry that
-   the peer stored first and erased later did arrive.
+   the peer stored first and erased later did arrive. A peer on release 0.10 does not say which
+   came first, so there all patches of the erased record count as discarded.
 3. The peer has the entry's files, unless the caller passed ``files=False``.
 
 `wait` checks this again whenever a confirmation, a refusal or the trust changes. Each round ends in
@@ -16,6 +17,7 @@ the first of these results that applies:
 
 - Denied, if the journal is not shared with the peer.
 - True, if every entry has arrived. A peer that refuses new entries can still have the old ones.
+  A record of which this node stores no patch of its own has nothing left to deliver.
 - Denied, if waiting cannot help: the peer has discarded one of the entries, has not accepted the
   journal, refuses this node's entries, or will never fetch the files.
 - False, if the time is up. That only means "not yet", and says nothing about the peer's disk.
@@ -149,11 +151,11 @@ class JournalDelivery:
             missing = places
             refused = {key: self._refusal(journal, key) for key in keys}
             for key in keys:  # each peer removes the entries that it has from `missing`
-                try:
-                    if not files or self._files.has_files(journal, missing, key):
-                        missing = self._missing(key, journal, missing)
-                except Denied as refusal:  # another keeper may fetch the files
-                    refused[key] = refused[key] or refusal
+                unconfirmed = set(self._missing(key, journal, missing))
+                awaited = self._files.missing_files(missing, key) if files else set()
+                if awaited:  # even if this peer will never fetch them, another keeper may
+                    refused[key] = refused[key] or self._files.refusal_of_files(journal, key)
+                missing = [place for place in missing if place in unconfirmed or place in awaited]
             if not missing:
                 return True
             self._check_discards(journal, missing, keys)

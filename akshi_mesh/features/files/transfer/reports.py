@@ -90,19 +90,21 @@ class FileReports:
                 found["to_fetch_bytes"] -= progress.offset
         return found
 
-    def has_files(self, journal: str, places: Sequence[EntryPlace], peer: bytes) -> bool:
-        """Return whether `peer` has the files of these entries. Raises Denied if it never will."""
+    def missing_files(self, places: Sequence[EntryPlace], peer: bytes) -> set[EntryPlace]:
+        """Return those of these entries that have a file which `peer` lacks."""
         condition = f"log = ? AND seq = ? AND NOT {HELD_BY} LIMIT 1"
-        if not any(self.peers.table.select(condition, (*place, peer)) for place in places):
-            return True
+        return {place for place in places if self.peers.table.select(condition, (*place, peer))}
+
+    def refusal_of_files(self, journal: str, peer: bytes) -> Denied | None:
+        """Return the error for a peer that will not fetch a journal's files by itself."""
         node = self.peers.node
         if node.mesh.support.lacks(peer, Feature.FILES):
             why = str(node.mesh.support.too_old(peer, Feature.FILES, name=node.name_of(peer)))
         elif FileMode.FETCHES_ALL not in self.holders.mode_of(peer, journal):
             why = f"{node.name_of(peer)} fetches the files of {journal!r} only on demand"
         else:
-            return False
-        raise Denied(why, hint="to wait only for the entries, pass files=False")
+            return None
+        return Denied(why, hint="to wait only for the entries, pass files=False")
 
     def awaiting_files(self, journal: str, peer: bytes) -> set[EntryPlace]:
         """Return the entries whose files were attached here, and that `peer` has yet to fetch."""

@@ -296,6 +296,18 @@ async def test_wait_synced_includes_files_and_refuses_an_on_demand_peer(tmp_path
         assert bob.has(place)
 
 
+async def test_wait_synced_adds_up_the_files_of_several_keepers(tmp_path, monkeypatch):
+    async with nodes(tmp_path, ann="", bob=ON_DEMAND, eve=ON_DEMAND) as (ann, bob, eve):
+        places = [await ann.attach(photo(size_bytes)) for size_bytes in (1_000, 2_000)]
+        delivery = ann.node.journal.delivery
+        for keeper, place in zip((bob, eve), places, strict=True):
+            await keeper.link(ann)
+            await keeper.read(place)
+        await until(lambda: len(ann.node.database.rows("SELECT * FROM journal_file_holders")) == 2)
+        monkeypatch.setattr(delivery, "_peers", lambda *_: [bob.key, eve.key])
+        assert await delivery.wait(JOURNAL, places, "@keeper", wait_s=WAIT_S)
+
+
 async def test_entry_is_undelivered_until_a_peer_that_fetches_files_has_them(tmp_path):
     async with nodes(tmp_path, ann="", bob="", eve=ON_DEMAND) as (ann, bob, eve):
         place = await ann.attach(LARGE)
