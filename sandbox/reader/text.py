@@ -166,7 +166,8 @@ def _underlined(lines: list[str]) -> Iterator[Block]:
 
 def csv_blocks(text: str) -> Iterator[Block]:
     """Parse CSV text as a table, detecting a comma, semicolon, tab or pipe delimiter."""
-    csv.field_size_limit(len(text) + 1)
+    # The limit applies to the whole process, so lowering it would break other readers.
+    csv.field_size_limit(max(csv.field_size_limit(), len(text) + 1))
     if text[:4].lower() == "sep=":  # Excel's hint
         text = text.partition("\n")[2]
     lines = io.StringIO(text, newline=None).readlines()

@@ -242,7 +242,7 @@ async def test_withdrawal_of_a_question_need_not_be_repeated(retried, autojump_c
 
 async def test_webassembly_task_must_call_in_order_after_a_move_to_tier_2():
     attempt = Attempt(FakeNode().host_context().agent_context(RUNNER), task())
-    lease = SimpleNamespace(worker=object())  # not a native program
+    lease = SimpleNamespace(worker=object(), image=object())  # not a native program
     WorkerLease(
         attempt, lease, Mock(), slots=Mock(), turn=Mock(), lease_again=Mock(), on_overlap=Mock()
     )

@@ -87,7 +87,7 @@ def update_many(
         str | None, Option(metavar="KEY", help="Write only once, if this is repeated.")
     ] = None,
 ) -> None:
-    """Create or update one record for each row of a spreadsheet or a JSON file.
+    """Write one record for each row of a spreadsheet or JSON file.
 
     CSV cells are text unless --type names their column, and an empty cell clears its field. The
     whole file is checked first, and then written in order, up to 500 records per transaction.
