@@ -1,6 +1,7 @@
 """Run the soak, and exit with code 1 if a check fails. The homes and logs are then kept."""
 
 import argparse
+import logging
 import shutil
 import sys
 import tempfile
@@ -15,6 +16,7 @@ from pathlib import Path
 
 from anyio.from_thread import start_blocking_portal
 
+from akshi_mesh.client import notices
 from testnet.processes import ended_by_signals
 from tests.postgres import running_postgres
 from tests.soak.activity import work_done
@@ -114,6 +116,9 @@ def main() -> int:
     folder = Path(tempfile.mkdtemp(prefix="akshi-soak-"))
     print(f"seed {options.seed}, homes and logs in {folder}", flush=True)
     record = Record()
+    # The visitor is removed on purpose, and the checks read what the nodes report about it.
+    logging.getLogger(notices.LOGGER).setLevel(logging.ERROR)
+    warnings.filterwarnings("ignore", ".* not trusted here", RuntimeWarning)
     try:
         with ended_by_signals():
             _soak(folder, record, options.seed, 60 * options.minutes)

@@ -61,7 +61,7 @@ def false_reports(stocks: dict[str, Stock], reports: Reports) -> Iterator[str]:
             if stocks[name] == stocks[other]:
                 if is_reported:
                     yield f"{name} reports a difference from {other}, but their stock is equal"
-            elif not is_reported or peers[other]["condition"] == "up_to_date":
+            elif not is_reported or peers[other].get("comparison") != "different":
                 yield f"the stock of {name} and {other} differs, and {name} does not report it"
 
 

@@ -165,19 +165,20 @@ def test_missing_movement_is_excused_only_by_a_restore_or_a_removal():
 
 
 @pytest.mark.parametrize(
-    ("qty", "journals", "condition", "is_true"),
+    ("qty", "journals", "comparison", "is_true"),
     [
-        (1, [], "up_to_date", True),
-        (1, ["stock"], "behind", False),
-        (2, ["stock"], "behind", True),
-        (2, ["stock"], "up_to_date", False),
-        (2, ["orders"], "behind", False),
+        (1, [], "same", True),
+        (1, ["stock"], "different", False),
+        (2, ["stock"], "different", True),
+        (2, ["stock"], "same", False),
+        (2, ["stock"], "pending", False),
+        (2, ["orders"], "different", False),
     ],
 )
-def test_stock_must_be_reported_exactly_if_it_differs(qty, journals, condition, is_true):
+def test_stock_must_be_reported_exactly_if_it_differs(qty, journals, comparison, is_true):
     stocks = {
         "hub": {"tea": StockItem(1, frozenset())},
         "desk": {"tea": StockItem(qty, frozenset())},
     }
-    peer = {"condition": condition, "gaps": [{"journal": journal} for journal in journals]}
+    peer = {"comparison": comparison, "gaps": [{"journal": journal} for journal in journals]}
     assert any(false_reports(stocks, {"hub": {"desk": peer}})) != is_true
