@@ -230,8 +230,11 @@ async def test_closing_one_connection_leaves_the_other_requests(shop):
 
 async def test_closing_the_connection_removes_a_queued_request(shop):
     async with shop.attempt() as program:
-        for number in range(PENDING_PER_AGENT_MAX + 1):
-            client = await program.order(str(number))
+        for number in range(PENDING_PER_AGENT_MAX):
+            await program.order(str(number))
+        # Connections are read in any order, so the last request must not race with the others.
+        await shop.wait_states(*["pending"] * PENDING_PER_AGENT_MAX)
+        client = await program.order("queued")
         await until(lambda: shop.approvals.queue.has_task(task().id))
         await settle()
         client.socket.close()
