@@ -279,17 +279,20 @@ class TaskEngine:
 
     # --- requests from users and agents ---------------------------------------------------------
 
-    def submit(self, order: NewTask, now: Moment) -> tuple[bytes, list[Effect]]:
+    def submit(
+        self, order: NewTask, now: Moment, *, prefetch: bool = False
+    ) -> tuple[bytes, list[Effect]]:
         """Queue the task `order` for delivery. Return its ID and the side effects to perform.
 
         This is idempotent. If an agent replays the same call, or a caller repeats the same message
-        ID and content, the existing task is returned.
+        ID and content, the existing task is returned. With `prefetch`, a pool task may wait at a
+        member whose recent tasks were short.
 
         Raises:
             SubmitRefused: The task is too large, its message ID is in use, or the queue is full.
             MalformedTask: The parts or IDs are not valid A2A 1.0.
         """
-        task_id, effects = self._sender.submit(order, now)
+        task_id, effects = self._sender.submit(order, now, prefetch=prefetch)
         expires_ms = order.expires_ms or now.wall_ms + self._limits.life_ms
         self._note_task(expires_ms, now)
         return task_id, effects

@@ -102,7 +102,6 @@ class NewTask(NamedTuple):
         at_least_once: Reassign a pool task if its member is lost.
         builtin: If set, the receiver runs the task only if `agent` is this built-in agent.
         is_attended: The user is looking at a chat that shows the task's confirmations.
-        prefetch: A pool task may wait at a member whose recent tasks were short.
     """
 
     peer: bytes
@@ -125,7 +124,6 @@ class NewTask(NamedTuple):
     at_least_once: bool = False
     builtin: str = ""
     is_attended: bool = False
-    prefetch: bool = False
 
     @property
     def sent_message_id(self) -> str | None:
@@ -177,7 +175,9 @@ class TaskSender:
                 self._store.outbox.requeue_acknowledged(peer)
             self._offered_at = commits
 
-    def submit(self, order: NewTask, now: Moment) -> tuple[bytes, list[Effect]]:
+    def submit(
+        self, order: NewTask, now: Moment, *, prefetch: bool = False
+    ) -> tuple[bytes, list[Effect]]:
         """Queue a task, and send it now if the peer is connected. Return its ID and the effects."""
         origin = order.origin
         message_id = order.sent_message_id or self._author.nonce().hex()
@@ -234,7 +234,7 @@ class TaskSender:
         self._store.count(order.peer, sent=1, queued=1, queued_bytes=size)
         self._keep_opening(order, task_id, body, now)
         if pool is not None:
-            self.placing.add(task, body, until_ms=until_ms, prefetch=order.prefetch)
+            self.placing.add(task, body, until_ms=until_ms, prefetch=prefetch)
         if order.at_least_once:
             self.placing.movable.add(task_id, body, until_ms=until_ms)
         return task_id, effects

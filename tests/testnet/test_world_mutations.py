@@ -151,8 +151,8 @@ def subtask_origin_not_stored(patch: pytest.MonkeyPatch) -> None:
     """A subtask does not record which call created it."""
     submit = TaskSender.submit
 
-    def anonymous(self: Any, order: Any, now: Any) -> Any:
-        return submit(self, order._replace(origin=None), now)
+    def anonymous(self: Any, order: Any, now: Any, **options: Any) -> Any:
+        return submit(self, order._replace(origin=None), now, **options)
 
     patch.setattr(TaskSender, "submit", anonymous)
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from operator import countOf
-from typing import Final
+from typing import Final, Protocol
 
 import trio
 
@@ -50,18 +50,29 @@ _PREFETCH_NOTICE: Final = {
 }
 
 
+class Submit(Protocol):
+    """Stores a task, and returns its ID or the refusal."""
+
+    def __call__(self, new_task: NewTask, now: Moment, *, prefetch: bool) -> bytes | Exception: ...
+
+
 @dataclass(eq=False, repr=False)
 class BulkTasks:
     """Implements `task_send_many` and `task_wait_many`."""
 
     node: NodeContext
     _: KW_ONLY
-    submit: Callable[[NewTask, Moment], bytes | Exception]  # returns the task's ID, or a refusal
+    submit: Submit
     info: Callable[[TaskView], TaskInfo]
     approvals: Callable[[bytes], Sequence[object]]  # those that a local task waits for
 
     async def send(
-        self, template: NewTask, messages: Sequence[BulkMessage], *, only_known: bool
+        self,
+        template: NewTask,
+        messages: Sequence[BulkMessage],
+        *,
+        only_known: bool,
+        prefetch: bool = False,
     ) -> SentTasks:
         """Store a copy of `template` for each message, in one transaction per event loop step."""
         _require_bounded(messages)
@@ -75,7 +86,9 @@ class BulkTasks:
                 # If a task left before the fsync, a power cut could erase it without a trace.
                 self.node.database.require_flush()
                 for message in messages[len(submissions) :]:
-                    submissions.append(self._store(template, message, only_known=only_known))
+                    submissions.append(
+                        self._store(template, message, only_known=only_known, prefetch=prefetch)
+                    )
                     if time.perf_counter() >= until_s:
                         break
             await trio.lowlevel.checkpoint()
@@ -87,7 +100,9 @@ class BulkTasks:
             "target": f"{node_of(template.peer)}/{template.agent}",
         }
 
-    def _store(self, template: NewTask, message: BulkMessage, *, only_known: bool) -> Submission:
+    def _store(
+        self, template: NewTask, message: BulkMessage, *, only_known: bool, prefetch: bool
+    ) -> Submission:
         new_task = template._replace(message_id=message.message_id, parts=compact(message.parts))
         if message.since or only_known:
             address = (new_task.peer, new_task.agent, new_task.client)
@@ -98,7 +113,7 @@ class BulkTasks:
                 return Submission(status="unknown", id="", why=_FORGOTTEN, hint="")
             if only_known:
                 return Submission(status="refused", id="", why="the task was never sent", hint="")
-        stored = self.submit(new_task, now())
+        stored = self.submit(new_task, now(), prefetch=prefetch)
         if isinstance(stored, bytes):
             return Submission(status="stored", id=stored.hex(), why="", hint="")
         return Submission(

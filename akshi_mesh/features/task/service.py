@@ -256,7 +256,9 @@ class TaskService:
             if not self.view(caller, task_id).is_ended:
                 self.cancel(caller, task_id)
 
-    def submit(self, new_task: NewTask, now: Moment) -> bytes | Exception:
+    def submit(
+        self, new_task: NewTask, now: Moment, *, prefetch: bool = False
+    ) -> bytes | Exception:
         """Store a new task and return its id, or return the exception if it is refused.
 
         Raising would roll back the other changes in the shared transaction.
@@ -265,7 +267,7 @@ class TaskService:
         try:
             if blobs is not None:
                 blobs.check(uploader(new_task.client), new_task.parts)
-            task_id, effects = self.mesh.tasks.submit(new_task, now)
+            task_id, effects = self.mesh.tasks.submit(new_task, now, prefetch=prefetch)
         except (SubmitRefused, MalformedTask, PortRefused) as refusal:
             return refusal
         if blobs is not None:

@@ -185,10 +185,10 @@ class Site(Heard, Everything):
 
         self.nursery.start_soon(work)
 
-    def submit(self, text="hello", *, peer=GPU, **fields):
+    def submit(self, text="hello", *, peer=GPU, prefetch=False, **fields):
         order = NewTask(peer, "clerk", text_parts(text), **fields)
         with self.engine.transaction():
-            task_id, effects = self.engine.tasks.submit(order, now())
+            task_id, effects = self.engine.tasks.submit(order, now(), prefetch=prefetch)
             self.engine.after_commit(effects)
         return task_id
 
