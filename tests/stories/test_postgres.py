@@ -4,11 +4,13 @@ import os
 import re
 import subprocess
 import sys
+import time
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from sandbox.audit import FOLD_MS
 from tests.postgres import PASSWORD, needs_postgres
 from tests.sandbox.runtimes.native_world import needs_jail
 from tests.stories.shop import AGENT, CAP, PID, TEA, ended, insert, jailed_under, running_shop
@@ -120,6 +122,7 @@ def test_sender_without_the_permission_gets_nothing_from_a_pooled_connection(sho
     pid = shop.own(PID, agent)
     assert shop.peer.ask(f"shop/{agent}", PID)["text"] == pid  # they share the process
     shop.node.must("trust", "remove", "peer", "--cap", CAP)
+    time.sleep(FOLD_MS / 1000)  # or the audit log merges this refusal with another test's
     task = shop.peer.ask(f"shop/{agent}", f"pool().sql({insert('stolen')})")
     assert shop.has_backend(f"pid = {pid}")
     assert shop.orders("stolen") == 0

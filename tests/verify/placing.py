@@ -170,7 +170,7 @@ MODEL = Model(
         CodeFault("the tag is not checked", Placing.bind, "queue.tag not in tags", "False"),
         CodeFault("a refusal moves nothing", Placing.take_back, "task.pool is None", "True"),
         CodeFault(
-            "a conversation moves", Placing.bind, "order.home not in {None, member}", "False"
+            "a conversation moves", Placing.bind, "queue.home not in {None, member}", "False"
         ),
         CodeFault(
             "a refusal is for all envelopes of a task",

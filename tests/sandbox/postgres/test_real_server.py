@@ -226,7 +226,7 @@ async def test_objects_in_the_search_path_do_not_change_the_role_check(server):
 
 async def test_sql_in_the_refusal_creates_a_role_that_is_accepted(server):
     failure = await failure_of(server.url(new_role(server, "ALTER ROLE ROLE_ SUPERUSER")))
-    sql = failure.hint.partition("\n")[2]
+    sql = failure.hint.partition("such as: ")[2]
     server.sql(sql.replace("'...'", f"'{PASSWORD}'"))
     url = server.url(sql.split()[2].strip('"'))
     assert await rows(url, "SELECT quantity FROM stock WHERE item = 'tea'") == [("7",)]

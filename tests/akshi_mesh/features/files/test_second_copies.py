@@ -70,6 +70,8 @@ async def test_only_an_upgraded_peer_is_a_second_copy_of_a_former_writers_files(
         await desktop.attach(b"desktop")
         await server.attach(b"server")
         await until(lambda: holders(server) == 6)
+        sightings = "SELECT count(*) FROM directory_sightings"  # stored within a second of a link
+        await until(lambda: server.node.database.value(sightings) == 2)
         path = await server.path(lost)
         assert needed(server) == await backup_warnings(server, "none") == []
 
