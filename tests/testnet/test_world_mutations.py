@@ -203,7 +203,7 @@ CASES: list[tuple[Break, list[int]]] = [
     (sent_before_commit, [3, 4]),
     (intents_forgotten, [0, 5]),
     (acknowledged_without_a_row, [0]),
-    (epoch_reused, [1, 4]),
+    (epoch_reused, [7, 19]),
     (lost_tasks_not_offered_again, [10, 4]),
     (results_not_retried, [3, 0, 1, 2]),
     (effects_after_the_result, [0]),
