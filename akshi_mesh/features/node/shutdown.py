@@ -78,6 +78,9 @@ class NodeShutdown:
         if not self._has_killed:
             self._kill(by_owner=False)
         done = await self._wait_killed()
+        # The event loop still responds. On a busy machine, the two waits would otherwise leave too
+        # little of the watchdog's second for the last flush, and the node would end by SIGKILL.
+        self._stopping(SETTLED_S)
         with trio.move_on_after(SETTLED_S):  # so that unsent prompts are not charged to a budget
             await self._acts.wait_none()
         return done

@@ -46,3 +46,16 @@ async def test_shutdown_reports_job_and_waits_until_it_ends_or_idles(autojump_cl
             set_idle(is_idle)
             await trio.sleep(5)
     assert int(killed[0]) == (5 if is_idle else 10)
+
+
+async def test_slow_agents_do_not_use_up_the_time_for_the_last_flush(autojump_clock):
+    deadlines = []
+    supervisor = Mock(acts=OpenActs(), wait_stopped=trio.sleep_forever)
+
+    def stopping(after_s):
+        deadlines.append(trio.current_time() + after_s)
+
+    ending = NodeShutdown(supervisor, interrupt_tasks=Mock(), stopping=stopping, stopped_s=0.5)
+    with supervisor.acts.act("clerk", "prompt m"):  # it never records its outcome
+        await ending.stop_gracefully()
+    assert deadlines[-1] == pytest.approx(trio.current_time())  # the watchdog's grace starts here
