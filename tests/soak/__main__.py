@@ -118,7 +118,7 @@ def main() -> int:
     record = Record()
     # The visitor is removed on purpose, and the checks read what the nodes report about it.
     logging.getLogger(notices.LOGGER).setLevel(logging.ERROR)
-    warnings.filterwarnings("ignore", ".* not trusted here", RuntimeWarning)
+    warnings.filterwarnings("ignore", ".*(not trusted here|decide who writes)", RuntimeWarning)
     try:
         with ended_by_signals():
             _soak(folder, record, options.seed, 60 * options.minutes)

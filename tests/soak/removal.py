@@ -10,7 +10,7 @@ import shlex
 import threading
 from collections.abc import Iterator
 
-from akshi_mesh.api.errors import NotFound
+from akshi_mesh.api.errors import Denied
 from akshi_mesh.api.shapes import PeerGap, PeerInfo
 from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.trust import operations as trust
@@ -37,7 +37,7 @@ def remove_visitor(mesh: Mesh, seed: int, stopping: threading.Event, duration_s:
 
 def _has_removed(mesh: Mesh, node: NodeProcess) -> bool:
     with contextlib.suppress(*NODE_DOWN):
-        with contextlib.suppress(NotFound):
+        with contextlib.suppress(Denied):  # it is already removed
             node.client.call(trust.remove, mesh.visitor.did)
         stored = movements_in(stock_of(node))
         mesh.record.visitors_accepted |= {key for key in stored if VISITOR in key}

@@ -99,6 +99,7 @@ def test_orderly_restart_lets_a_task_finish_its_statement(shop):
     shop.node.process.terminate()
     wait_until(lambda: "uses a database" in "".join(shop.node.process.stderr_lines), "drain")
     shop.server.sql("INSERT INTO orders (item) VALUES ('go')")
+    wait_until(lambda: shop.node.process.has_ended, "exit")  # a second signal would end the drain
     shop.node.start(listen=shop.node.address)
     assert task.result(wait_s=WAIT_S) == "1"
 
