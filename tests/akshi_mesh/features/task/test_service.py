@@ -47,7 +47,7 @@ async def test_api_client_is_not_presented_to_agent_as_owner() -> None:
     class Sent(Exception):
         """Carries the task that would have been stored."""
 
-    def submit(order: NewTask, _: object) -> NoReturn:
+    def submit(order: NewTask, _: object, prefetch) -> NoReturn:
         raise Sent(task_run(StartAttempt(bytes(32), "a", ME.public_key, order.chain, "{}", 0), me))
 
     me = ME.public_key
@@ -70,7 +70,7 @@ async def test_resent_message_creates_one_span(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(TaskService, "_info", lambda *_: {"question": None})
     sent, ended = list[NewTask](), list[Span]()
 
-    def submit(order: NewTask, _: object) -> tuple[bytes, list[object]]:
+    def submit(order: NewTask, _: object, prefetch) -> tuple[bytes, list[object]]:
         sent.append(order)
         return bytes(32), []
 
