@@ -209,7 +209,7 @@ class AsyncJournalMixin:
         Raises:
             Denied: The journal is not shared with the peer, the peer has not accepted it or
                 refuses this node, or it has discarded the write because it had erased the record.
-                With `files`, also if the peer fetches files only on demand or is too old for them.
+                With `files`, the peer must also support files and fetch them automatically.
         """
         from akshi_mesh.client.delivery import wait_synced
 

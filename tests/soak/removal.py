@@ -72,7 +72,7 @@ def follow_hints(mesh: Mesh) -> None:
         for name, peers in _reports(mesh).items():
             gaps = [gap for peer in peers.values() for gap in _stock_gaps(peer)]
             for gap in [gap for gap in gaps if gap["is_warning"]][:1]:
-                # A hint names the commands to look with first, and ends with the remedy.
+                # A hint lists diagnostic commands first, and ends with the fix.
                 command = gap["hint"].rpartition("akshi-node ")[2]
                 run(mesh.nodes[name], *shlex.split(command))
                 mesh.record.note("hint followed", f"on {name}, {command}")

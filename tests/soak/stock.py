@@ -69,7 +69,7 @@ def lost_movements(record: Record, stock: Stock) -> tuple[list[str], list[str]]:
 
 
 def query_problems(items: Records, stock: Stock) -> Iterator[str]:
-    """Compare `find`, `count` and `sum` with `stock`. Nobody may write meanwhile."""
+    """Compare `find`, `count` and `sum` with `stock`. All writers must be stopped."""
     quantities = sorted(item.qty for item in stock.values())
     for bound in {0, *quantities[:: len(quantities) // 4 + 1]}:
         condition = ("qty", "<=", bound)

@@ -10,7 +10,7 @@ from tests.soak.stock import PAGE_SIZE, STOCK, as_stock, counter_problems
 from tests.soak.work import NODE_DOWN, User
 
 ITEMS = 100
-BUSY_ITEMS = 3  # Half of the movements go to these, so that they meet those of other nodes.
+BUSY_ITEMS = 3  # Half of the movements go to these, so that nodes change them concurrently.
 
 
 class StockUser(User):

@@ -157,10 +157,10 @@ class FilesProvider(Protocol):
         """Warn about the journal's missing files again."""
 
     def missing_files(self, places: Sequence[EntryPlace], peer: bytes) -> set[EntryPlace]:
-        """Return those of these entries that have a file which `peer` lacks."""
+        """Return the entries in `places` whose files are not all stored on `peer`."""
 
     def refusal_of_files(self, journal: str, peer: bytes) -> Denied | None:
-        """Return the error for a peer that will not fetch a journal's files by itself."""
+        """Return the error for a peer that will not fetch a journal's files automatically."""
 
     def awaiting_files(self, journal: str, peer: bytes) -> set[EntryPlace]:
         """Return the entries whose files were attached here, and that `peer` has yet to fetch."""

@@ -91,12 +91,12 @@ class FileReports:
         return found
 
     def missing_files(self, places: Sequence[EntryPlace], peer: bytes) -> set[EntryPlace]:
-        """Return those of these entries that have a file which `peer` lacks."""
+        """Return the entries in `places` whose files are not all stored on `peer`."""
         condition = f"log = ? AND seq = ? AND NOT {HELD_BY} LIMIT 1"
         return {place for place in places if self.peers.table.select(condition, (*place, peer))}
 
     def refusal_of_files(self, journal: str, peer: bytes) -> Denied | None:
-        """Return the error for a peer that will not fetch a journal's files by itself."""
+        """Return the error for a peer that will not fetch a journal's files automatically."""
         node = self.peers.node
         if node.mesh.support.lacks(peer, Feature.FILES):
             why = str(node.mesh.support.too_old(peer, Feature.FILES, name=node.name_of(peer)))
