@@ -1,7 +1,7 @@
 """Measure `records update-many` and `records export` on a CSV file, and on ten times as many rows.
 
 Times are per row, and include the start of the command. Memory is the peak of the command's own
-process, and that of the node over both commands.
+process, and the node's peak over both commands.
 """
 
 import csv

@@ -1,4 +1,4 @@
-"""Compare the costs of journal sync with those of the previous release, which had no tallies.
+"""Compare the costs of journal sync with the previous release, which had no tallies.
 
 The commit that is checked out and the release run each workload of `sync_workloads.py` at the same
 time, on one core. On a shared machine, consecutive runs of one release differ by up to a third.

@@ -17,7 +17,7 @@ DIMENSION: Final = 512
 _WORD: Final = re.compile(r"\w+")
 _PIECES = (3, 4, 5)
 _PAIR = 0.5
-_FULL_CHARS = 6  # words of this length have the full weight
+_FULL_CHARS = 6  # a word this long has the full weight
 _FACTOR = 0x9E3779B1  # golden ratio: spreads consecutive values of crc32
 # Hashing a word's n-grams is the largest cost of an embedding, and most words in a text are common.
 _WORDS_CACHED = 8_192  # about 4 MB

@@ -20,7 +20,7 @@ def with_notices(result: ResultT, notices: Sequence[Mapping[str, Any]]) -> Resul
 
 
 def notes_to_show(result: Mapping[str, Any]) -> list[Any]:
-    """Return the notices of `result`, and then those of its notes that say something else."""
+    """Return the notices of `result`, and then its notes, unless they repeat a notice."""
     notices = result.get(NOTICES, ())
     subjects = {notice["subject"] for notice in notices}
     notes = result.get("notes", ())

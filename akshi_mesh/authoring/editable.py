@@ -17,7 +17,7 @@ from sandbox.errors import InvalidAgent
 
 
 def why_not_importable(folder: Path, failure: str) -> str:
-    """Return the remedy if such a library may have caused the program's `failure`, or else ""."""
+    """Return a hint if such a library may have caused the program's `failure`, or else ""."""
     linked = sorted(_linked_outside(folder)) if "No module named" in failure else []
     if not linked:
         return ""

@@ -126,7 +126,7 @@ def _dependencies(folder: Path) -> Iterator[ForeignLibrary]:
 
 
 def _sourced(names: Collection[str], folder: Path) -> Iterator[ForeignLibrary]:
-    """Yield those of `names` that have a foreign source in `folder` or its workspace's root."""
+    """Yield the `names` that have a foreign source in `folder` or its workspace's root."""
     remaining = {name for name in names if not is_ours(name)}
     for place in (folder, find_workspace(folder)[0]):
         with suppress(*_INVALID):

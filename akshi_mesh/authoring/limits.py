@@ -31,7 +31,7 @@ def write_new_limits(
 ) -> None:
     """Set the default limits of a newly added Python agent in `edit`.
 
-    A deployed agent gets no more scratch space than the default, because nobody approves that.
+    A deployed agent gets no more scratch space than the default, because no owner approves it.
     """
     limits = RUNNER_LIMITS if tier == 2 else NEW_LIMITS
     if tier == 2 and not is_deployed:

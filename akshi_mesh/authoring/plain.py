@@ -2,7 +2,7 @@
 
 The agent is a child of the command, and never of the node. It listens on nothing, and its only task
 is a file that the command wrote, so no peer or API client can reach it. It has a process of its own
-because its libraries may not be in the node's environment, and so that each save is imported anew.
+because its libraries may not be in the node's environment, and so that each save is imported again.
 `plain_guest.py` is the child's side.
 """
 

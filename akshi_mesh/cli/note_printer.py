@@ -12,7 +12,7 @@ class NotePrinter:
     """Prints the notes of one command, whose pages or batches may repeat them."""
 
     def __init__(self) -> None:
-        self._printed: set[str] = set()  # subjects, and the texts of notes without one
+        self._printed: set[str] = set()  # subjects, or the text of a note without one
 
     def print(self, *results: Mapping[str, Any]) -> None:
         """Print the `notices` and `notes` of `results` that are new."""
@@ -57,6 +57,6 @@ class NotePrinter:
     def _print_all(notes: Sequence[Mapping[str, Any]]) -> None:
         for note, following in zip(notes, [*notes[1:], None], strict=False):
             output.note(note["text"])
-            # Consecutive notes with one remedy share its line.
+            # Consecutive notes with the same hint print it once.
             if note["hint"] and (following is None or following["hint"] != note["hint"]):
                 output.hint(note["hint"])

@@ -47,7 +47,7 @@ class Pauses:
     """The hold and the stop of one agent. The agent writes them, and its tasks read them.
 
     Attributes:
-        retry_at_s: When the agent tries to start by itself, after a start could not be audited.
+        retry_at_s: When the agent retries automatically, after a start could not be audited.
             Any other reason to pause cancels that retry.
         changed: Tells the agent and its waiting tasks to check their conditions again.
     """

@@ -25,7 +25,7 @@ from sandbox.rules.labels import CLEAN, LabelRules
 from sandbox.runtimes.base import DATABASE_MARK
 from sandbox.runtimes.postgres_port import DatabaseTraffic
 
-POLL_S: Final = 0.5  # how long a shutdown may wait for a task that has begun to wait for a person
+POLL_S: Final = 0.5  # how long a shutdown may wait for a task that is now waiting for the user
 _NO_CALL: Final = -1  # stands for the number of a host call, in the audit log and in doubts
 _ENDED: Final = Fault(FaultCode.CANCELLED, "the task has ended")
 

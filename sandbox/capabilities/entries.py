@@ -74,7 +74,7 @@ class ReadBatch(JournalRead):
         return checked_result(context, self.journal, page)
 
     def legacy_read(self) -> Self | None:
-        """Try the page of release 0.9, and then that of 0.10. Neither redacted secrets."""
+        """Try release 0.9's page, and then 0.10's. Neither redacted secrets."""
         if self.is_redacted:
             return replace(self, is_legacy=True, is_redacted=False)
         return replace(self, is_legacy=False) if self.is_legacy else None

@@ -459,7 +459,7 @@ class Fetch(HostCall):
             return self  # the web rule never sends a secret
         try:
             injections = secrets.injections(agent.name, request.url, request.method, are_sent=False)
-        except PortRefused as refused:  # the request would fail, so nobody needs to approve it
+        except PortRefused as refused:  # the request would fail, so it needs no approval
             return replace(self, secret_problem=refused.fault)
         replaced = {injection.header.lower() for injection in injections}
         kept = tuple(pair for pair in request.headers if pair[0].lower() not in replaced)

@@ -52,7 +52,7 @@ def access_key(
 ) -> AccessKey:
     """Return the current key for `grant`, and audit that if it `is_used`. Raises PortRefused."""
     stored = secrets.injections(agent, grant.key_url, "GET", are_sent=is_used) if secrets else ()
-    # Without its own key, a prefix would get that of a shorter prefix.
+    # Without its own key, a prefix would get a shorter prefix's key.
     value = next((secret.value for secret in stored if secret.name == grant.secret), None)
     if value is None:
         why = f"no key is stored for {grant.path}; run `akshi-node secrets set {grant.secret}`"
@@ -79,7 +79,7 @@ class RefusedS3Fetch(Fetch):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class S3Fetch(Fetch):
-    """A request that was recognized as `s3` under the rules with which its task began."""
+    """A request that was recognized as `s3` under the rules at the start of its task."""
 
     s3: S3Request
 
@@ -125,7 +125,7 @@ class S3Fetch(Fetch):
         preview = CallPreview(fields=("http_fetch.secret",), secrets=(self.s3.grant.secret,))
         try:
             access_key(ports.secrets, agent, self.s3.grant, is_used=False)
-        except PortRefused as refused:  # the request would fail, so nobody needs to approve it
+        except PortRefused as refused:  # the request would fail, so it needs no approval
             return replace(preview, problem=refused.fault)
         return preview
 

@@ -40,7 +40,7 @@ def for_saving(name: str, punctuation: str) -> str:
 
 
 def _is_in_word(name: str, at: int) -> bool:
-    # Unlike `\w`, this includes combining marks, with which many scripts write their vowels.
+    # Unlike `\w`, this includes combining marks, which many scripts use for vowels.
     return unicodedata.category(name[at])[0] in "LMN" or bool(JOINER.match(name, at))
 
 

@@ -123,7 +123,7 @@ class TreeMemory:
         return (processes_kb << 10) + files_bytes
 
     def _scratch(self, root: int) -> set[str]:
-        """Return those of /tmp and /dev/shm that are a private tmpfs of process `root`.
+        """Return /tmp and /dev/shm, each only if it is a private tmpfs of process `root`.
 
         A WebAssembly worker sees the host's directories, as does a launcher while it starts, and a
         coding agent's /tmp is on disk. `statvfs` would report those file systems' whole usage.

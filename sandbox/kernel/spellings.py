@@ -54,12 +54,12 @@ def is_within(path: str, top: str) -> bool:
 
 
 def is_unlisted(path: Path) -> bool:
-    """Return whether `path` exists only as another spelling of an entry of its directory."""
+    """Return whether `path` exists only as another spelling of a name in its directory."""
     return os.path.lexists(path) and not _are_listed(str(path.parent), {path.name})
 
 
 def entries_to(path: Path, top: Path) -> Iterator[Path]:
-    """Yield `path` and those of its parents that are below `top`."""
+    """Yield `path` and its parents below `top`."""
     return (entry for entry in (path, *path.parents) if top in entry.parents)
 
 

@@ -26,7 +26,7 @@ _PARAMETER_WITH_AT: Final = re.compile(r"[?&](?:user|sslrootcert)=")
 
 
 class DatabaseTls(StrEnum):
-    """How the server is authenticated. The values are those of libpq's `sslmode`."""
+    """How the server is authenticated. The values match libpq's `sslmode`."""
 
     OFF = "disable"
     VERIFY_CA = "verify-ca"  # for a private CA whose certificates do not name the host

@@ -55,7 +55,7 @@ async def receive_exactly(stream: trio.abc.ReceiveStream, size_bytes: int) -> by
 
 
 async def read_opening(driver: trio.abc.Stream) -> DriverStartup | CancelKey:
-    """Read what a driver wants, after declining encryption, which a jail's loopback does not need.
+    """Read a driver's request, after declining encryption, which a jail's loopback does not need.
 
     Raises:
         StartupRefused: The request is invalid, not allowed, or did not arrive.

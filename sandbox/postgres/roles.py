@@ -143,7 +143,7 @@ def _identifier(name: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class RoleRights:
-    """What a role may do, including as any role that it can switch to.
+    """A role's privileges, including any that it gains by switching to another role.
 
     This informs the owner, and promises nothing: a function can write with its owner's rights.
 

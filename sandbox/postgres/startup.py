@@ -1,4 +1,4 @@
-"""The first packet of a connection: what a driver may ask for, and what the server is told.
+"""The first packet of a connection: the options that a driver may set, and the forwarded packet.
 
 A startup packet can set any of the server's settings, choose the user and the database, and open a
 replication connection. So it is never forwarded. The node parses it, keeps the settings on an

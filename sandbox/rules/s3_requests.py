@@ -27,7 +27,7 @@ class S3Refusal(MalformedInput):
 
 
 class S3Operation(Enum):
-    GET = auto()  # also with the method HEAD
+    GET = auto()  # includes the HEAD method
     LIST = auto()
     HEAD_BUCKET = auto()
     PUT = auto()

@@ -1,4 +1,4 @@
-"""Reduce an S3 server's response to what an agent may see.
+"""Reduce an S3 server's response to the parts that an agent may see.
 
 An error often quotes the signed request: the key's ID, the signature, and the signed text as
 spaced hexadecimal bytes. With a signature, an agent could have the request repeated without the

@@ -27,7 +27,7 @@ UNMATCHED_FUNCTIONS = ("task.progress", "task.write", "task.step")
 UNMATCHED_HASH = b"akshi: not matched".ljust(32)
 # The start of a retry marker's hash. To produce it, a guest would need a SHA-256 preimage.
 RETRY_MARK = b"akshi: unsafe to retry".ljust(24)
-# The start of the marker of a task that has used a PostgreSQL database.
+# The marker prefix for a task that used a PostgreSQL database.
 DATABASE_MARK = RETRY_MARK + b"pg"
 
 

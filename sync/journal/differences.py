@@ -44,7 +44,7 @@ class Difference:
 
     Attributes:
         lacking: An estimate of the entries that the peer shows and this node has never stored. It
-            is 0 if only an erasure, a fork or the peer's own lack explains the difference.
+            is 0 if only an erasure, a fork or the peer's own gap explains the difference.
     """
 
     peer: bytes

@@ -56,7 +56,7 @@ class TallyState:
     reminded_at: float = -math.inf  # when `Names` was last repeated because of a permit
 
     def note_new_terms(self) -> None:
-        """Compare anew, because one side may have changed whom it accepts."""
+        """Compare again, because one side may have changed whom it accepts."""
         self.verdict = TallyVerdict.PENDING
         self.repeats = 0
 

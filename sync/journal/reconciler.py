@@ -144,7 +144,7 @@ class JournalReconciler:
         link.skips.clear()
         self.ranges.end(link.peer)
         link.progress.confirm_all(rows, now.wall_ms)
-        if len(rows) <= KNOWN_MAX:  # any more would be evicted immediately
+        if len(rows) <= KNOWN_MAX:  # additional rows would be evicted immediately
             for row in rows:
                 link.note_size(row.log, row.size)
         before = link.tally.verdict

@@ -100,5 +100,5 @@ NO_REDACTION: Final = Redaction()
 
 
 def _sorted_json(value: object) -> str:
-    """Return a text by which to compare values, because 1 == True in Python."""
+    """Return a string key for comparing values, because 1 == True in Python."""
     return json.dumps(value, sort_keys=True)

@@ -324,7 +324,7 @@ class JournalTallies:
         return self._current(self._store.differences.in_journal(journal, IN_JOURNAL_MAX))
 
     def _current(self, differences: Iterable[Difference]) -> list[Difference]:
-        """Drop what has ended since the comparison: a share, or a lack that another peer filled."""
+        """Drop what has ended since the comparison: a share, or a gap that another peer filled."""
         self._sharing.logs.refresh()
         current = []
         for found in differences:

@@ -116,7 +116,7 @@ class Accumulator:
         self._below_bytes = sum(size_of(write.value) for write in register.current)
 
     def add(self, name: str, write: FieldWrite, patch: Patch, every: MergedField) -> bool:
-        """Merge a new write, which `every`, the register of all the field's writes, lacks so far.
+        """Merge a write that is not yet in `every`, the register of all the field's writes.
 
         Return False if the record must be merged again. Only `cut` and `operations` stay valid.
         """

@@ -174,7 +174,7 @@ def _edits(
     *,
     has_version: bool,
 ) -> dict[str, FieldValue]:
-    """Return those of `values` that differ from `base`."""
+    """Return the `values` that differ from `base`."""
 
     def is_edited(name: str, value: FieldValue) -> bool:
         if name in cleared and name not in base.fields:
@@ -252,7 +252,7 @@ def plan_delete(record_id: str, record: MergedRecord, version: str | None) -> Fi
 def _unredacted(
     record: MergedRecord, name: str, value: FieldValue, redaction: Redaction
 ) -> FieldValue:
-    """Put back the secrets that `value` lacks only because the caller was not shown them."""
+    """Restore the secrets that are missing from `value` only because they were redacted."""
     if value.is_file or MARK not in value.text:
         return value
     stored = [json.loads(shown.text) for shown in _shown_values(record, name)]

@@ -1,6 +1,6 @@
 """Create, advance and drop the indexes of queries, whose keys are rows of one table.
 
-Nobody declares an index: a query creates those that it needs. Each one *follows* the journal's
+Indexes are not declared: a query creates those that it needs. Each one *follows* the journal's
 changes, which `journal_records.change` numbers, and only a query that uses it advances it. So
 building an index and updating it are the same loop, which can stop anywhere. `planner.py` scans the
 records that an index has not reached, so an answer never depends on how far that loop came.
@@ -31,7 +31,7 @@ IDLE_MS: Final = 3_600_000
 USE_PRECISION_MS: Final = 600_000  # most queries then write nothing, and wait for no flush
 STEP_RECORDS: Final = 128
 STEP_CHARS: Final = 64 << 10  # of values, plus one record
-STEP_KEYS: Final = 512  # plus those of one record
+STEP_KEYS: Final = 512  # plus one record's keys
 
 
 class StoredIndex(NamedTuple):
@@ -59,7 +59,7 @@ class KeyStore:
         self._redaction = redaction
 
     def stored(self, indexes: Iterable[FieldIndex]) -> dict[FieldIndex, StoredIndex]:
-        """Return those of `indexes` that exist."""
+        """Return the `indexes` that exist."""
         rows = self._db.rows(
             "SELECT digest, number, followed, used_ms FROM journal_record_indexes"
             " WHERE journal = ? AND secrets = ?",
@@ -71,7 +71,7 @@ class KeyStore:
     def prepare(
         self, indexes: Sequence[FieldIndex], now_ms: int, room_bytes: Callable[[], float]
     ) -> int:
-        """Create `indexes` if the journal may have them, and return how many changes they lack.
+        """Create `indexes` if the journal may have them, and return how far behind they are.
 
         `room_bytes` returns the disk's free space beyond its reserve. All indexes of the node grow
         only while they are smaller than that, so they take at most half of the space.

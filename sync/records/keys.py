@@ -17,7 +17,7 @@ from sync.records.conditions import FieldCondition, Query
 from sync.records.order import NULL, order_key, text_key
 
 ITEMS_MAX: Final = 100  # keys of one list; this bounds a record's rows, and the time to write them
-# Three keys are not those of a value. A trigger in `schema.py` writes the first.
+# Three keys do not stand for a value. A trigger in `schema.py` writes the first.
 OUTDATED: Final = b""  # the record needs new keys, although its `change` is the same
 MANY_ITEMS: Final = b"\xfe"  # stands for all items of a longer list
 PRESENT: Final = b"\xff"  # the record has the field, and no other key shows that

@@ -117,7 +117,7 @@ class QueryPlanner:
                 yield row
 
     def _scanned(self, *, with_conflicts: bool = False) -> Iterator[ShownRecord]:
-        """Yield the records that the indexes do not cover, and those of the overlay."""
+        """Yield the records that the indexes do not cover, and the overlay's records."""
         select = f"SELECT {COLUMNS} FROM journal_records r WHERE value NOT NULL"  # noqa: S608
         changed = self._db.execute(
             f"{select} AND journal = ? AND change > ?", (self._query.journal, self._followed)

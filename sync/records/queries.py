@@ -133,7 +133,7 @@ class RecordQuery:
     def _matches(
         self, database: SqlConnection, after: SortKey | None, *, has_secret_id: bool
     ) -> Iterator[Match]:
-        """Yield the matches whose stored IDs follow that of `after`, in the order of these IDs."""
+        """Yield the matches whose stored IDs follow `after`'s stored ID, in stored ID order."""
         beyond, direction = ("<", "DESC") if self.is_descending else (">", "ASC")
         start = f"id {beyond} ?4" if after else "?4 IS NULL"
         names = {*self._wanted, *filter(None, [self.order_by])}

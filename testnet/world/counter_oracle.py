@@ -103,7 +103,7 @@ def _run(value: Any, operations: list[Intent]) -> tuple[Any, int]:
 
 
 def _is_contested(early: list[Intent]) -> bool:
-    """Return whether a write up to the last plain one was lost without anybody's knowledge."""
+    """Return whether a write up to the last plain one was lost without any node noticing."""
     known: set[Order] = set().union(*(intent.past for intent in early))
     heads = {(i.verb, json.dumps(i.value)) for i in early if i.order not in known}
     deciding = [intent.verb for intent in early if intent.verb != "set" or intent.is_informed]

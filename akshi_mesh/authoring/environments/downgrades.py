@@ -77,7 +77,7 @@ def refuse_downgrades(
 
 
 def build_hint(failure: SourceOnly, compiler: UvCompiler, wheels: OwnWheels) -> str:
-    """Return the remedy for a project that cannot be resolved at all without a build."""
+    """Return the hint for a project that cannot be resolved at all without a build."""
     pins = [f"{name}=={new}" for name, new in _unbuilt_versions(compiler, failure.errors).items()]
     return f"require another version or, {wheels.remedy(*pins or [failure.requirement])}"
 

@@ -232,7 +232,7 @@ def _with_uv_lock(inputs: LockInputs, exported: UvExport | None) -> Requirements
 
 
 def _is_complete(exported: UvExport, needs: Requirements) -> bool:
-    """Return whether the export is current and has hashes, which it lacks for a folder's wheels."""
+    """Return whether the export is current and has hashes. A folder's wheels have none."""
     has_limits = needs.constraints or any(library.hashes for library in needs.wanted)
     has_hashes = all(pin.digests or not pin.version for pin in exported.pins)
     return not exported.staleness and not has_limits and has_hashes

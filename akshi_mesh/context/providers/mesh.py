@@ -148,7 +148,7 @@ class FilesProvider(Protocol):
         """Describe the missing files that no peer lists. An acknowledged gap has no hint."""
 
     def remarks_on(self, peer: bytes) -> list[str]:
-        """Name the journals that `peer` shares, and whose files this node lacks on purpose."""
+        """List the journals shared with `peer` whose files this node deliberately omits."""
 
     def acknowledge(self, journal: str) -> int:
         """Stop warning about a journal's missing files that no peer lists, and count them."""
@@ -184,7 +184,7 @@ class JournalProvider(Protocol):
         """Write the setting `writes = "shared"` of `journal` to runtime.toml, and apply it."""
 
     def read_only_note(self, journal: str) -> str:
-        """Return a note that names that setting if `journal` is read-only and lacks it, or ""."""
+        """Return a note that suggests that setting if a read-only `journal` needs it, or ""."""
 
     def check_write(self, journal: str) -> None:
         """Raise Denied if that setting forbids writing to `journal` now."""

@@ -1,4 +1,4 @@
-"""Describe an agent's databases for its owner, with the remedy for a failed login."""
+"""Describe an agent's databases for its owner, with a hint for a failed login."""
 
 from collections.abc import Mapping
 

@@ -1,7 +1,7 @@
 """Let the peer that first reports a lost device supply that device's journal entries.
 
 A node that was off during a removal, or that joins after it, never trusts the device again, and so
-would lack its entries for good. The *informant* stopped accepting them before it sent the roster,
+would never receive its entries. The *informant* stopped accepting them before it sent the roster,
 so what it has predates this node's knowledge. It gets a permit (`sync/journal/tables/permits.py`).
 
 A thief who holds a member can send any record that the group's rules allow, so only two events

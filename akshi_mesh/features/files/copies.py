@@ -35,7 +35,7 @@ class StoredCopies:
         self._db = database
 
     def for_fetching(self) -> Holders:
-        """Return the peers from which this node can fetch each file that it lacks."""
+        """Return the peers from which this node can fetch each missing file."""
         return self._holders("sponsor IS NULL")
 
     def for_backup(self) -> Holders:
@@ -65,7 +65,7 @@ class StoredCopies:
         return {}
 
     def absent(self, holders: Holders) -> list[str]:
-        """Describe those of `holders` that have not linked to this node for a long time."""
+        """Describe the `holders` that have not linked to this node for a long time."""
         if not (holders and self._db.has_table("directory_sightings")):
             return []
         # A peer's row is written when it links, and deleted after a year of absence.

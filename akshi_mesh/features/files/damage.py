@@ -84,8 +84,8 @@ class DamagedFiles:
     def check_resumption(self, position: DownloadPosition) -> None:
         """Raise Damaged once for each download that was cut off at `position`.
 
-        A response that has begun cannot report an error, so its client asks for the rest. If the
-        node had fetched the file again by then, a sound end would complete the damaged beginning.
+        A partly sent response cannot report an error, so its client asks for the rest. If the
+        node had fetched the file again by then, the client would add good data to a corrupt start.
         """
         for cut, name in self._cuts:
             if cut == position:

@@ -132,7 +132,7 @@ class FileSweeper:
     def _is_deleted(self, name: str) -> bool:
         if (place := _place_of(name)) is None:
             return False
-        if self._table.named(name.removesuffix(DAMAGED)):  # such as that of a set-aside entry
+        if self._table.named(name.removesuffix(DAMAGED)):  # such as a set-aside entry's file
             return False
         sql = (
             "SELECT 1 FROM journal_logs WHERE key = ?1 AND (removed > ?2 OR EXISTS"

@@ -66,7 +66,7 @@ class TaskFiles:
 
     async def read(self, context: CallContext, call: ReadFilePiece) -> bytes:
         async with await self._open(context, call.journal, call.place, call.index) as opened:
-            # Each piece opens the file anew, so the task keeps the hash. An agent caches pieces,
+            # Each piece reopens the file, so the task keeps the hash. An agent caches pieces,
             # and may read the last one first, so that one always needs the whole file's hash.
             hashes = self._hashes.setdefault(context.task.id, {})
             key = (call.place, call.index)

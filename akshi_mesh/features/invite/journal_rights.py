@@ -71,7 +71,7 @@ class LearnedRights(NamedTuple):
 
 
 class JoinedJournals:
-    """Learns this node's real permissions after a join, and applies those of a reader."""
+    """Learns this node's real permissions after a join, and applies them if it is a reader."""
 
     def __init__(self, node: "NodeContext") -> None:
         self._node = node
@@ -116,7 +116,7 @@ class JoinedJournals:
         links = self._node.mesh.journals.sharing.links
         if old_link := links.get(peer):
             # A link from before the join may survive it. The peer has queued its new terms by now,
-            # so they precede the digest with which it answers a repeat of this node's names.
+            # so they precede the digest that it sends when this node repeats its names.
             old_link.are_marks_stored = False
             self._node.mesh.handle_journal_event(PolicyChanged())
         with trio.move_on_after(NAMES_WAIT_S):

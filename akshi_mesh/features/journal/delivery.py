@@ -190,7 +190,7 @@ class JournalDelivery:
                 raise self._discarded.refusal(self._trust.name_of(key), journal, min(discarded))
 
     def _missing(self, key: bytes, journal: str, places: Sequence[EntryPlace]) -> list[EntryPlace]:
-        """Return those of `places` that the peer `key` has discarded, or has not confirmed."""
+        """Return the `places` that the peer `key` has discarded, or has not confirmed."""
         discarded = self._discarded.among(key, journal, places)
         copies = {log: self._logs.copy_of(key, log) for log in {place.log for place in places}}
         return [

@@ -89,7 +89,7 @@ class DifferenceGroup:
 
 @dataclass(eq=False, repr=False)
 class DifferenceReports:
-    """Describes how the entries of a running node differ from those of its peers."""
+    """Describes how the entries of a running node differ from its peers' entries."""
 
     database: Database
     engine: JournalEngine

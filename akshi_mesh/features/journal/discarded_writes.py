@@ -28,7 +28,7 @@ class DiscardedWrites:
         self._logs = mesh.journals.delivered
 
     def among(self, peer: bytes, journal: str, places: Sequence[EntryPlace]) -> set[EntryPlace]:
-        """Return those of `places` that `peer` has discarded."""
+        """Return the `places` that `peer` has discarded."""
         if self._erases_silently(peer, journal):
             sql = "SELECT 1 FROM retired_records WHERE (journal, record, eraser) = (?, ?, ?)"
             return {

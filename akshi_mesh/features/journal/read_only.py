@@ -78,7 +78,7 @@ class ReadOnlyJournals:
             )
 
     def note(self, journal: str) -> str:
-        """Return a note that names the setting if `journal` is read-only and lacks it, or ""."""
+        """Return a note that suggests the setting if a read-only `journal` needs it, or ""."""
         if self._has_setting(journal) or not (sharers := self.sharers(journal)):
             return ""
         return (

@@ -1,4 +1,4 @@
-"""Turn the node's current secrets into the `Redaction` with which journals are queried."""
+"""Turn the node's current secrets into the `Redaction` that journal queries apply."""
 
 import hmac
 from collections.abc import Callable

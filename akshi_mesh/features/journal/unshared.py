@@ -35,7 +35,7 @@ _HAS_ENTRIES: Final = f"SELECT 1 FROM journal_entries WHERE journal = {JOURNAL_I
 
 @dataclass(eq=False, repr=False)
 class UnsharedJournals:
-    """Remembers the journals that a write has created, and that nobody has decided about."""
+    """Remembers the journals that a write created, until the owner decides about them."""
 
     database: Database
     _: KW_ONLY

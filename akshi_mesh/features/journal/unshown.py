@@ -184,5 +184,5 @@ class RefusedAuthors:
                 self._engine.store.differences.acknowledge(self._lack_of(node))
 
     def _lack_of(self, node: bytes) -> Difference:
-        """Return a difference that stands for any lack of `node`'s entries, with any peer."""
+        """Return a difference that matches any of `node`'s missing entries, with any peer."""
         return Difference(b"", JournalNode(self._journal, node), Holding(), Holding(1), lacking=1)

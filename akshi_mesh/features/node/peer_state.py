@@ -24,7 +24,7 @@ from sync.journal.terms import Mark
 from sync.support import WriteFailure
 
 CHECK_MACHINE: Final = "check that the machine is on; for other causes: akshi-node peers ping NAME"
-# A remedy names no peer, so that `status` prints it once for all the peers that it applies to.
+# A hint mentions no peer, so that `status` prints it once for all the peers that it applies to.
 IF_MOVED: Final = "if it has moved: akshi-node trust add NAME --address HOST:PORT"
 
 

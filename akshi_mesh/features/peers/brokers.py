@@ -46,7 +46,7 @@ def use_brokers(node: NodeContext) -> None:
 
 
 def _follow_logins(node: NodeContext) -> None:
-    """Reconnect to a broker or relay when its stored login, or that of its proxy, changes.
+    """Reconnect to a broker or relay when its stored credentials, or its proxy's, change.
 
     A server checks a login only once, so the connection would outlive a revoked secret.
     """

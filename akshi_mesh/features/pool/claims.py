@@ -48,7 +48,7 @@ class _Use(Enum):
 
     OPEN = auto()  # tasks may be sent for it
     RENEWING = auto()  # some have completed, and it opens again if the rest do
-    SPENT = auto()  # it says nothing about the member any more
+    SPENT = auto()  # it no longer says anything about the member
 
 
 @dataclass(slots=True)

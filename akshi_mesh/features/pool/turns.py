@@ -28,7 +28,7 @@ from typing import Final, NamedTuple
 from akshi_mesh.features.pool.messages import BatchKind, BatchTerms, Room, RoomMessage, Standing
 
 ALONE_S: Final = 1.0  # without another sender's query, before a sender gets a renewal
-PLAIN_S: Final = 0.5  # how long a query without prefetching stops that of other senders
+PLAIN_S: Final = 0.5  # how long a query without prefetching stops other senders' prefetching
 IN_ROW_S: Final = 1.0  # the longest time between two refusals "in a row"
 PROMISE_S: Final = 0.5  # covers the sender's backoff, a query and a task
 # How long terms are honored. A sender uses them for `FRESH_S`, and its tasks then have to arrive.
@@ -49,7 +49,7 @@ class _Mark(NamedTuple):
 
 
 class Renewal(NamedTuple):
-    """A response that its sender may use again. `number` is that of the query."""
+    """A response that its sender may use again. `number` identifies the query."""
 
     peer: bytes
     number: int

@@ -1,6 +1,6 @@
 """Parse a condition on the command line, such as ``qty < 5``.
 
-A shell removes quotes, so nobody wants to quote text twice. A value is therefore JSON if it parses,
+A shell removes quotes, and quoting text twice is tedious. A value is therefore JSON if it parses,
 and text otherwise. That guess is wrong for text that looks like JSON, such as a postal code, so
 each condition remembers the other reading, and the command can point it out.
 """

@@ -214,7 +214,7 @@ class RecordEraser:
         return list(peers.values())
 
     def _may_keep_more(self, key: bytes) -> bool:
-        """Return whether a peer has entries that this node lacks, and cannot check them itself.
+        """Return whether a peer has entries that are missing here, and cannot check them itself.
 
         Release 0.10 does not look for other patches, and no peer knows which field was erased.
         """

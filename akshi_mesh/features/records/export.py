@@ -56,7 +56,7 @@ class ExportFormat(Enum):
 
 
 # Quotes count only at the start of a cell. So a spreadsheet that expects the other delimiter
-# ignores most of them, and starts a cell at that delimiter or at a line break within a text.
+# ignores most of them, and starts a cell at that delimiter or at a line break within a value.
 _INNER_FORMULA: Final = {
     ExportFormat.CSV: re.compile(r'[;\r\n]"*[=+@-]'),
     ExportFormat.SEMICOLONS: re.compile(r'[,\r\n]"*[=+@-]'),
@@ -196,7 +196,7 @@ class RecordExport:
         return '"' + text.replace('"', '""') + '"'
 
     def notes(self) -> list[str]:
-        """Say what the written file lacks."""
+        """Report what is missing from the written file."""
         losses = self._losses
         files = plural(losses["files"], "file") if losses["files"] else "files"
         where = f" in {plural(losses['conflicts'], 'record')}" if losses["conflicts"] else ""
@@ -222,7 +222,7 @@ class RecordExport:
         return notes
 
     def import_options(self) -> list[str]:
-        """Return the options with which `records update-many` reads the same values back."""
+        """Return the options that make `records update-many` read the same values back."""
         options = [] if self._id_column == "id" else ["--id", self._id_column]
         if self.format is not ExportFormat.JSON_LINES:
             options.append("--unescape")

@@ -28,7 +28,7 @@ _RETIRED: Final = (
     "SELECT record FROM retired_records WHERE journal = ? AND record > ? AND eraser = ?"
     " ORDER BY record LIMIT ?"
 )
-# The signer's own patches are left out. It lacks one only after a restore, and then gets it back.
+# The signer's own patches are left out. Only a restore can lose one, and sync returns it.
 _UNNAMED_PATCHES: Final = """
 SELECT e.data FROM journal_records r CROSS JOIN journal_patches p ON p.record = number
 CROSS JOIN journal_logs l ON l.id = p.log LEFT JOIN journal_attestations USING (author)

@@ -17,7 +17,7 @@ from sync.records.queries import RecordQuery
 from sync.sql import SqlConnection
 
 _USE_FIND: Final = 'to compare, use `find` with a condition such as ("qty", "<", 5)'
-# The operators of MongoDB in a value, and those of Django after a name.
+# MongoDB's operators in a value, and Django's operators after a name.
 _OPERATOR: Final = re.compile(r"\$(?:[gl]te?|eq|ne|n?in|regex|exists|all|not|elemMatch)")
 _SUFFIX: Final = re.compile(r"__(?:[gl]te?|ne|in|range|isnull|i?(?:exact|contains|startswith))$")
 
@@ -33,7 +33,7 @@ def unseen_fields(query: RecordQuery, listed: Sequence[RecordInfo]) -> list[str]
 
 
 def unknown_fields(query: RecordQuery, names: Sequence[str], database: SqlConnection) -> list[str]:
-    """Return those of `names` that no record has, if there are records. Call it in a thread."""
+    """Return the `names` that no record has, if there are records. Call it in a thread."""
     visible = "WHERE journal = ? AND r.value NOT NULL"
     if not database.value(f"SELECT 1 FROM journal_records r {visible} LIMIT 1", (query.journal,)):  # noqa: S608
         return []

@@ -51,7 +51,7 @@ class ListedRecord(NamedTuple):
 
 @dataclass(slots=True)
 class ListedPage:
-    """A `RecordPage` that still has the stored IDs. `outdated` maps them to those of the keys."""
+    """A `RecordPage` that still has the stored IDs. `outdated` maps them to the IDs in the keys."""
 
     records: list[ListedRecord]
     position: str
@@ -163,7 +163,7 @@ class RecordLists:
         return page
 
     async def _misread(self, query: RecordQuery, first: ListedPage) -> list[Note]:
-        """Return the notices about `query`. Only a field that the page lacks costs a scan."""
+        """Return the notices about `query`. Only a field missing from the page costs a scan."""
         names = unseen_fields(query, [listed.info for listed in first.records])
         unknown = await self._ask(partial(unknown_fields, query, names)) if names else []
         return list(list_notices(query, unknown, is_empty=not first.records))

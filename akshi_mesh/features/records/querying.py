@@ -6,7 +6,7 @@ A query has three stages:
 2. Likewise, it creates its indexes and brings them up to date (`sync/records/key_store.py`).
 3. In a thread, it reads its answer from a snapshot of the database (`sync/records/planner.py`).
 
-The planner scans the records that the indexes lack, so stage 2 affects only the speed. Scanning a
+The planner scans any records that are not indexed, so stage 2 affects only the speed. Scanning a
 record is several times faster than indexing it. So if the indexes are far behind, as after an
 import, the query scans, and they catch up in the background afterwards. A second query that needs
 them meanwhile waits for them, because repeated scans would cost more than the build.
@@ -171,7 +171,7 @@ class RecordQueries:
             frozenset((query.journal, redaction, index.digest) for index in indexes),
             lambda: self.records.drive(query.journal, store.advance(indexes, room_bytes)),
         )
-        with suppress(StorageUnavailable):  # the planner scans what the indexes lack
+        with suppress(StorageUnavailable):  # the planner scans the unindexed records
             if len(store.stored(indexes)) < len(indexes):  # as it is after the secrets changed
                 upkeep.drop_obsolete()
             with database.transaction():

@@ -77,7 +77,7 @@ class ProgramFolder:
         return tuple(sorted(str(path) for path in real if path.is_relative_to(root)))
 
     def exposed(self) -> list[str]:
-        """Return those of `credentials` that the jail cannot hide. Raises the same errors."""
+        """Return the `credentials` that the jail cannot hide. Raises the same errors."""
         return exposed_among(self.credentials(), self.path.resolve())
 
     def program(self, name: str) -> str:

@@ -165,7 +165,7 @@ class NativeRuntime:
             why = (
                 f"tier {image.tier} needs namespaces, landlock and seccomp; here: {self._jail.why}"
             )
-            # A task's failure has only the message, so that names the remedy too.
+            # A task's failure has only the message, so the message includes the hint.
             missing = JailMissing(why="; ".join(filter(None, (why, self._jail.remedy))))
             missing.hint = self._jail.hint
             raise missing

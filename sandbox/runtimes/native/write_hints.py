@@ -1,4 +1,4 @@
-"""Name the remedy when an agent fails because it could not write a file in its jail.
+"""Suggest a fix when an agent fails because it could not write a file in its jail.
 
 Native libraries raise their own exceptions, so only the text of an error is common to them. The
 runner has a copy of this module.

@@ -2,7 +2,7 @@
 
 Such an entry is *discarded*. The usual case is a late patch of a record that the node has erased.
 Its tombstone makes the log as long as the writer's, so a size would confirm it as delivered. An
-entry that its own writer erased is not discarded, because nobody expects it to arrive.
+entry that its own writer erased is not discarded, because it is not expected to arrive.
 
 Spec: docs/spec/journal.md, "Confirming delivery".
 """

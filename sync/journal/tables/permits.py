@@ -1,6 +1,6 @@
 """Store permits. A *permit* lets one peer supply the logs of one author that is not admitted.
 
-No rule can merge a revoked key's entries by itself, because nobody can tell from a signature
+No rule can merge a revoked key's entries automatically, because a signature does not show
 whether the key's owner or its thief made it. So a permit has only two sources:
 
 - The **owner** has looked at a report, and permits that number of entries for a limited time. A

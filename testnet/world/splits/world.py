@@ -110,7 +110,7 @@ class SplitWorld(World):
         raise PromiseBroken(problem)
 
     def _run_status(self) -> None:
-        """Ask for the details, as `status` does. Unasked, a node may refresh them only hourly."""
+        """Ask for the details, as `status` does. Otherwise a node may refresh them only hourly."""
         waiting = [end for link in self.open_links() for end in permutations(link)]
         ends = list(waiting)
         for _ in range(STATUS_POLLS):

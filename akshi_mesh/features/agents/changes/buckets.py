@@ -25,7 +25,7 @@ from sandbox.rules.s3_grants import SCHEME, BucketGrant
 from sandbox.rules.s3_signatures import AccessKey
 from sandbox.rules.secrets import check_value
 
-_NAME_CHARS_MAX: Final = 60  # leaves room for a number in a secret's name of 64
+_NAME_CHARS_MAX: Final = 60  # a secret's name is limited to 64, including a number
 _CANNOT_LIST: Final = "AccessDenied"
 _WRONG_REGION: Final = "check that --region and --url are those of the bucket"
 _HINTS: Final = {

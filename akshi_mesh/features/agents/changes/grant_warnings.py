@@ -43,7 +43,7 @@ def warnings_for(
 
 
 def database_warnings(name: str, rules: Sequence[str]) -> tuple[GrantWarning, ...]:
-    """Return a warning for each label rule that `name` lacks to combine its private sources."""
+    """Return a warning for each label rule that `name` needs to combine its private sources."""
     return tuple(
         GrantWarning(
             f"once a task of {name} has read another private source, it cannot use "

@@ -16,7 +16,7 @@ from sandbox.rules.secrets import SecretBinding
 def needed_rules(spec: AgentSpec, bindings: Iterable[SecretBinding] = ()) -> tuple[str, ...]:
     """Return the missing rule for each database that another private source of `spec` would bar.
 
-    This is advice, based on the agent's settings. The node enforces what a task has really read.
+    This is advice, based on the agent's settings. Enforcement depends on a task's actual reads.
     An endpoint is private if one of the secrets' `bindings` has its host.
     """
     rules = spec.labels

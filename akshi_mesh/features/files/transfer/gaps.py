@@ -80,7 +80,7 @@ class FileGaps:
         return count, self._on_link(peer, journal, unlisted.awaited_bytes)
 
     def remarks(self, peer: bytes) -> list[str]:
-        """Name the journals that `peer` shares, and whose files this node lacks on purpose."""
+        """List the journals shared with `peer` whose files this node deliberately omits."""
         return [
             f"files on demand in {journal!r}"
             for journal in sorted(self._engine.peers.shared_with(peer))

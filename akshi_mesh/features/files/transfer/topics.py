@@ -7,7 +7,7 @@ So a log is a *topic* on a link only if the peer probably stores it:
 - The link syncs the log's entries.
 - The peer *watches* the log: it has asked about the log, although the link does not sync it.
 
-A node that leaves out a stored log, such as that of a removed writer, asks about it once, in order
+A node that leaves out a stored log, such as a removed writer's, asks about it once, in order
 to watch it. A peer that stores the log too, now or later, then asks in turn and announces its
 changes. Any other peer stays silent. A station never stores the logs that it refuses, so it never
 asks, and its hub never mentions them.
@@ -126,7 +126,7 @@ class FileTopics:
         """Return whether this node has to ask first, because the peer may be waiting for that."""
         author = JournalNode(name.journal, self._store.authors.node_of(name.author))
         if author.node != link.peer and link.their_terms.is_stranger(author):
-            return False  # the peer has said that it stores no log of that author
+            return False  # the peer reported that it stores no log of that author
         writer = (name.journal, name.author)
         return writer in link.refusals_sent or not self._sharing.offers(link, *writer)
 

@@ -125,7 +125,7 @@ class TableColumn:
             self._is_iso &= len(text) == 10 and text[4] == "-"
 
     def settle(self) -> None:
-        """Take the type from a workbook's cells, if nothing else has given one.
+        """Take the type from a workbook's cells, if the column has none yet.
 
         An export names the type of every column but text, so its postal codes stay text.
         """
@@ -141,7 +141,7 @@ class TableColumn:
 
     @property
     def likely_kind(self) -> str:
-        """The type that all cells would fit, if they are stored as text for lack of one."""
+        """The type that all cells would fit, if the column has none and stores them as text."""
         is_open = self.has_cells and not (self.kind or self.is_id)
         kind = next(iter(self._candidates), "") if is_open else ""
         return "" if kind == "date" and self._is_iso else kind

@@ -40,7 +40,7 @@ def items_of(text: IO[str], name: str) -> Iterator[tuple[int, Any]]:
 
 
 class _Scanner:
-    """A window on a text, with the `line` of its position."""
+    """A sliding window on the input, with the `line` of its position."""
 
     def __init__(self, text: IO[str]) -> None:
         self.line = 1

@@ -1,4 +1,4 @@
-"""What the user has said about the file of an import."""
+"""The user's options for reading an imported file."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -122,7 +122,7 @@ def _header_index(count: int, cells_at: Callable[[int], list[str]], options: Imp
     widest row, so that the error can list its columns.
     """
     if any(not name.strip() or name.isdecimal() for name in _id_names(options)):
-        return 0  # the ID column has no name, by which its row could be found
+        return 0  # the header row cannot be found without the ID column's name
     widths: dict[int, int] = {}
     for index in range(count):
         if names := [name for cell in cells_at(index) if (name := cell.strip())]:

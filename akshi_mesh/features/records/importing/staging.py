@@ -58,7 +58,7 @@ class Staging:
         return earlier
 
     def add_unclean(self, key: str, record_id: str, *, has_twin: bool) -> None:
-        """Add an ID of the journal. `has_twin` says that `key` itself is one, too."""
+        """Add an ID of the journal. `has_twin` means that `key` itself is also an ID there."""
         row = (key, record_id, has_twin)
         self._db.execute("INSERT OR IGNORE INTO unclean VALUES (?, ?, ?)", row)
 

@@ -19,7 +19,7 @@ from sandbox.capabilities.filesystem import FilePiece
 from sandbox.capabilities.reader import DocumentSource
 from sandbox.errors import ActFailed
 
-_SEARCHED_MAX: Final = 20  # sheets; opening each one reads all the texts of the workbook
+_SEARCHED_MAX: Final = 20  # sheets; opening each one reads all the workbook's strings
 
 
 def copy_sheet(

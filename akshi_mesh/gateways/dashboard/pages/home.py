@@ -135,7 +135,7 @@ async def _journal_rows(view: View, journals: list[JournalInfo]) -> list[Journal
             if gap.get("journal") == info["name"]
         ]
         acknowledged = sum(gap.get("is_acknowledged", False) for gap in with_peers)
-        # What this node lacks is in both lists, but only the peers' list says what they lack.
+        # This node's gaps are in both lists, but the peers' gaps are only in the peers' list.
         still_open = [gap for gap in with_peers if not gap.get("is_acknowledged")]
         rows.append(JournalRow(info, summary, summary["gaps"] or still_open, acknowledged))
     return rows

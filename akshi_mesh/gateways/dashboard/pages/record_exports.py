@@ -1,7 +1,7 @@
 """Download the records of a journal, or those that a search has found.
 
 The file is built in a temporary file first. A failure therefore shows an error page, and the
-response has a length, by which the browser recognizes an incomplete download.
+response has a length, so the browser can detect an incomplete download.
 """
 
 import tempfile

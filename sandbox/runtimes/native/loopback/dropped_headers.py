@@ -20,7 +20,7 @@ _TRACING: Final = frozenset(
 )
 _BOTO_CLIENTS: Final = ("Boto3/", "Botocore/")
 _BOTO_FEATURES: Final = "m/"  # starts a word of the User-Agent, as in m/Z,D,b
-# The further options of `secrets set` for each credential header.
+# The additional options of `secrets set` for each credential header.
 _OPTIONS: Final = {"Authorization": "", "Cookie": " --header Cookie --format '{}'"}
 
 

@@ -11,7 +11,7 @@ from typing import Any
 
 
 class OwnProject:
-    """A finder for the end of `sys.meta_path`. It finds no modules, and lists nothing unasked."""
+    """A finder for the end of `sys.meta_path`. It finds no modules, and lists only on request."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
