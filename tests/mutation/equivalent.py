@@ -4,6 +4,18 @@ By file, function and kind of change: how many there are, and why no test can no
 """
 
 EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
+    ("sandbox/capabilities/http_fetch.py", "Fetch.completed", "operand dropped"): (
+        1,
+        "without headers there is nothing to remove, and the preview finds a secret's problem",
+    ),
+    ("sandbox/capabilities/http_fetch.py", "Fetch._shown_with_copy", "operand dropped"): (
+        1,
+        "a longer body does not fit the approval request either; the operand only saves time",
+    ),
+    ("sandbox/capabilities/http_fetch.py", "Fetch._shown_with_copy", "bound moved"): (
+        1,
+        "a body of exactly that length does not fit the approval request either",
+    ),
     ("sandbox/gate.py", "read_request", "constant changed"): (
         1,
         "the lengths that `zip` would check have just been compared",

@@ -111,6 +111,43 @@ async def test_encoding_header_is_refused_if_its_approval_cannot_show_the_conten
     assert gate.owner.questions == gate.web.requests == []
 
 
+@pytest.mark.parametrize(("excess", "is_shown"), [(0, True), (1, False)])
+async def test_content_is_shown_only_if_the_whole_approval_request_fits(excess, is_shown):
+    async def approved(padding):
+        gate = Gate(when="always")
+        encoding = {**OPTIONAL_GZIP, "headers": {"X-Pad": "a" * padding}}
+        await gate.fetch(upload(gzip.compress(b" " * (SHOWN_BYTES_MAX - 1000)), encoding))
+        return gate
+
+    (short,) = (await approved(1)).owner.questions
+    gate = await approved(1 + SHOWN_BYTES_MAX - len(short.request) + excess)
+    assert ("decompressed" in gate.owner.shown) == ("Content-Encoding" in gate.headers) == is_shown
+
+
+async def test_upload_that_needs_no_approval_keeps_its_encoding_at_any_length():
+    gate = Gate()
+    await gate.fetch(upload(gzip.compress(b" " * 2 * SHOWN_BYTES_MAX), GZIP))
+    assert (gate.headers["Content-Encoding"], gate.owner.questions) == ("gzip", [])
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        upload(gzip.compress(b"tea"), {"content_encoding": "br"}),
+        {"url": URL, "method": "POST", "stored_body": f"bafkrei{'a' * 52}/9", **OPTIONAL_GZIP},
+    ],
+    ids=["unknown encoding", "stored body"],
+)
+def test_approval_shows_no_copy_of_a_body_that_was_not_decompressed(request_):
+    (shown,) = Fetch.read(request_).shown_arguments
+    assert "decompressed" not in json.loads(shown)
+
+
+def test_other_header_with_the_name_of_an_encoding_is_kept():
+    call = Fetch.read(upload(b"tea", {"headers": {"X-Format": "gzip"}}))
+    assert (call.encoding, call.request.headers) == (None, (("X-Format", "gzip"),))
+
+
 async def test_label_of_a_task_makes_its_upload_need_approval_with_the_content():
     gate = Gate(when="never", labels=LabelRules())
     await gate.fetch(upload(gzip.compress(b"my rent"), OPTIONAL_GZIP))
@@ -166,6 +203,24 @@ async def test_placeholder_is_removed_without_approval():
     gate = Gate(secrets=KEY, drop_unneeded_headers=True)
     await gate.fetch(PLACEHOLDER)
     assert (gate.headers, gate.owner.questions) == ({}, [])
+
+
+def test_only_the_placeholder_is_removed_and_its_secret_does_not_count_as_used():
+    secrets = Mock(wraps=KEY)
+    agent = spec(endpoints=(EndpointRule.parse("a.org"),), drop_unneeded_headers=True)
+    call = Fetch.read({"url": URL, "headers": {"X-Api-Key": "unused", "X-Shop": "north"}})
+
+    completed = call.completed(Mock(agent=agent, ports=Mock(secrets=secrets)))
+
+    assert completed.request.headers == (("X-Shop", "north"),)
+    assert completed.dropped_headers == ("x-api-key",)
+    assert secrets.injections.call_args.kwargs == {"are_sent": False}
+
+
+async def test_placeholder_is_rated_without_the_setting():
+    gate = Gate(secrets=KEY)
+    await gate.fetch(PLACEHOLDER)
+    assert (gate.headers, len(gate.owner.questions)) == (PLACEHOLDER["headers"], 1)
 
 
 @pytest.mark.parametrize("settings", [{"secrets": None}, {"secrets": KEY, **WEB_AGENT}])

@@ -12,6 +12,7 @@ from sandbox.capabilities import journal, records
 from sandbox.capabilities.base import Allow, Deny, Unreadable
 from sandbox.capabilities.blobs import CALL_MS
 from sandbox.errors import ActFailed, FaultCode
+from sandbox.formats import json_cbor
 from sandbox.gate import keep
 from tests.sandbox.capabilities.journal_calls import (
     BARE,
@@ -206,6 +207,20 @@ def test_list_leaves_out_ignored_conditions_and_replay_compares_everything_else(
     assert call.hash == request("record-list", where=where).hash
     assert call.hash != request("record-list", where={"a": 1}, ignored=["a"]).hash
     assert request("record-get", ignored=[]).hash != request("record-get").hash
+
+
+@pytest.mark.parametrize(("excess", "is_parsed"), [(0, True), (1, False)])
+def test_list_over_the_size_limit_is_hashed_without_being_parsed(excess, is_parsed):
+    def argument(padding):
+        body = json.dumps({"ignored": [], "after": "a" * padding})
+        url = f"{records.ORIGIN.decode()}record-list"
+        return json_cbor.dumps({"url": url, "method": "POST", "body": body})
+
+    size = records.ListRecords.json_bytes_max + excess
+    padding = size // 2
+    whole = argument(padding + size - len(argument(padding)))
+    assert len(whole) == size
+    assert (records.ListRecords.compared_part(whole) != whole) == is_parsed
 
 
 @pytest.mark.parametrize("body", ['"ignored"', '{"ignored": ', '{"a": "ignored"}', ['"ignored"']])

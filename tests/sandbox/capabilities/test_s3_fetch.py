@@ -46,16 +46,18 @@ def test_other_calls_are_unchanged():
 
 
 @pytest.mark.parametrize(
-    "made",
+    ("line", "more"),
     [
-        call("GET /other/a"),
-        call("GET /prices/2027/a", payment="p"),
-        call("GET /prices/2027/a", as_page=True),
-        call("DELETE /prices/2027/a", body="x"),
-        call("DELETE /prices/2027/a", stored_body=f"bafkrei{'a' * 52}/9"),
+        ("GET /other/a", {}),
+        ("GET /prices/2027/a", {"payment": "p"}),
+        ("GET /prices/2027/a", {"as_page": True}),
+        ("DELETE /prices/2027/a", {"body": "x"}),
+        ("DELETE /prices/2027/a", {"stored_body": f"bafkrei{'a' * 52}/9"}),
     ],
 )
-def test_request_that_is_not_recognized_is_denied(made):
+def test_request_that_is_not_recognized_is_denied(line, more):
+    made = call(line, **more)
+    assert isinstance(made, s3_fetch.RefusedS3Fetch)
     assert isinstance(verdict(made, QUOTER, label=CLEAN), Deny)
 
 
@@ -74,6 +76,7 @@ def test_vault_url_of_the_key_is_denied_even_with_an_endpoint():
             "medium",
             "url method.GET s3_headers",
         ),
+        ("HEAD /prices/2027/a", {}, "medium", "url method.HEAD"),
         ("PUT /prices/2027/a", {"body": "x"}, "medium", "url method.PUT body"),
         (
             "PUT /prices/2027/a",

@@ -73,6 +73,10 @@ def test_password_is_bound_to_its_server_role_and_database(url):
     assert replace(STOCK, address=DatabaseAddress.parse(url)).secret_place != STOCK.secret_place
 
 
+def test_stored_password_keeps_its_place_in_the_vault():
+    assert STOCK.secret_place == "https://postgres.invalid/stock/810297fd1c04dc930118c312cbc59703"
+
+
 def test_secret_names_are_valid_and_distinct_even_for_long_agent_names():
     names = {secret_name("a" * length, "b" * 32) for length in range(1, 65)}
 

@@ -15,6 +15,7 @@ from sandbox.rules.approvals import (
     RiskRatedField,
     RiskTable,
     Tier,
+    UnsentField,
     legible,
 )
 from tests.sandbox.rules.risk_helpers import recomputed
@@ -37,6 +38,11 @@ def test_exact_entry_overrides_wildcard() -> None:
     assert TABLE.judge("web.other") == RiskRatedField("web.other", Tier.MEDIUM, 10)
     assert TABLE.judge("web.other.below") == RiskRatedField("web.other.below", Tier.MEDIUM, 10)
     assert TABLE.judge("web.method.POST") == RiskRatedField("web.method.POST", Tier.HIGH, 70)
+
+
+def test_unsent_field_is_rated_only_by_an_exact_entry() -> None:
+    risk = TABLE.assess([UnsentField("web.url"), UnsentField("web.other")])
+    assert [rated.field for rated in risk.fields] == ["web.url"]
 
 
 def test_longest_matching_wildcard_wins() -> None:

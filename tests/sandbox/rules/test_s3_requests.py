@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from sandbox.errors import MalformedInput
 from sandbox.rules.endpoint import METHODS, Url
-from sandbox.rules.s3_grants import BucketGrant
+from sandbox.rules.s3_grants import PREFIX_CHARS_MAX, BucketGrant, check_path
 from sandbox.rules.s3_requests import S3Operation, S3Refusal, recognize
 
 ORIGIN = "https://s3.example"
@@ -85,6 +85,36 @@ def test_write_is_recognized_only_with_write(line, operation):
 def test_request_outside_the_prefix_is_refused(line):
     with pytest.raises(S3Refusal, match="outside"):
         recognized(line)
+
+
+@pytest.mark.parametrize(
+    ("line", "grants", "reason"),
+    [
+        ("GET /other/a", [READ], "it may use s3://prices/2027/"),
+        ("GET /other/a", [], "it may use nothing"),
+        ("PUT /prices", [WRITE], "does not sign PUT of a bucket;"),
+        ("PUT /prices/2027/a?acl", [WRITE], r"does not sign PUT of an object with \?acl;"),
+    ],
+)
+def test_refusal_explains_itself(line, grants, reason):
+    with pytest.raises(S3Refusal, match=reason):
+        recognized(line, grants)
+
+
+@pytest.mark.parametrize("query", ["?prefix=2027/&max-keys=-1", "/2027/a?partNumber=first"])
+def test_number_must_be_digits(query):
+    with pytest.raises(S3Refusal, match="this value"):
+        recognized(f"GET /prices{query}")
+
+
+def test_prefix_has_a_length_limit():
+    check_path(f"s3://prices/{'a' * (PREFIX_CHARS_MAX - 1)}/")
+    with pytest.raises(MalformedInput, match="exceeds"):
+        check_path(f"s3://prices/{'a' * PREFIX_CHARS_MAX}/")
+
+
+def test_stored_key_keeps_its_place_in_the_vault():
+    assert str(READ.key_url) == "https://s3.akshi.internal/https/s3.example/prices/2027"
 
 
 @pytest.mark.parametrize(

@@ -22,11 +22,15 @@ def listing(token="", prefix="2027/"):
     return recognize([GRANT], Url.parse(f"{GRANT.url}/prices?{query}"), "GET", (), has_body=False)
 
 
-SEALED = ElementTree.fromstring(with_sealed_token(PAGE, listing(), KEY))[0].text
+def sealed_token():
+    return ElementTree.fromstring(with_sealed_token(PAGE, listing(), KEY))[0].text
+
+
+SEALED = sealed_token()
 
 
 def test_server_gets_its_own_token_back():
-    assert url_for_server(listing(SEALED), KEY) == listing('2027/é"a.csv').url
+    assert url_for_server(listing(sealed_token()), KEY) == listing('2027/é"a.csv').url
 
 
 def test_list_without_a_token_is_unchanged():
