@@ -69,17 +69,34 @@ def follow_hints(mesh: Mesh) -> None:
     """Run the commands that the nodes print, as their owner would, until the stock is equal."""
 
     def has_ended() -> bool:
-        for name, peers in _reports(mesh).items():
-            gaps = [gap for peer in peers.values() for gap in _stock_gaps(peer)]
-            for gap in [gap for gap in gaps if gap["is_warning"]][:1]:
-                # A hint lists diagnostic commands first, and ends with the fix.
-                command = gap["hint"].rpartition("akshi-node ")[2]
-                run(mesh.nodes[name], *shlex.split(command))
-                mesh.record.note("hint followed", f"on {name}, {command}")
+        for name in mesh.nodes:
+            follow_first_hint(mesh, name)
         first, *others = map(stock_of, mesh.nodes.values())
         return all(stock == first for stock in others) and not any(stock_differences(mesh))
 
     wait_until(has_ended, "the printed commands to end the differences")
+
+
+def follow_first_hint(mesh: Mesh, name: str) -> None:
+    """Run the first command that a node prints. It must succeed, unless its gap has ended.
+
+    The entries that one node refetches also reach the others, which can end their gaps at any time.
+    """
+    for command in _printed_commands(mesh, name)[:1]:
+        try:
+            run(mesh.nodes[name], *shlex.split(command))
+        except AssertionError:
+            if command in _printed_commands(mesh, name):
+                raise
+            mesh.record.note("hint obsolete", f"on {name}, {command}")
+        else:
+            mesh.record.note("hint followed", f"on {name}, {command}")
+
+
+def _printed_commands(mesh: Mesh, name: str) -> list[str]:
+    gaps = [gap for peer in _reports(mesh)[name].values() for gap in _stock_gaps(peer)]
+    # A hint lists diagnostic commands first, and ends with the fix.
+    return [gap["hint"].rpartition("akshi-node ")[2] for gap in gaps if gap["is_warning"]]
 
 
 def _reports(mesh: Mesh) -> Reports:

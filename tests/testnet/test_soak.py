@@ -1,10 +1,12 @@
 """The soak's checks notice a planted loss, and excuse only what a restore explains."""
 
+from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
+from tests.soak import removal
 from tests.soak.activity import idle_features
 from tests.soak.checks import REMAILED, Checks
 from tests.soak.order_checks import UNSYNCED_EDITS, UNSYNCED_FILES, OrderChecks
@@ -182,3 +184,21 @@ def test_stock_must_be_reported_exactly_if_it_differs(qty, journals, comparison,
     }
     peer = {"comparison": comparison, "gaps": [{"journal": journal} for journal in journals]}
     assert any(false_reports(stocks, {"hub": {"desk": peer}})) != is_true
+
+
+@pytest.mark.parametrize("has_gap_ended", [True, False])
+def test_printed_command_may_fail_only_if_its_gap_has_ended(monkeypatch, has_gap_ended):
+    gaps = [{"journal": "stock", "is_warning": True, "hint": "run akshi-node journal refetch"}]
+
+    def failing_run(node, *words):
+        assert words == ("journal", "refetch")
+        if has_gap_ended:
+            gaps.clear()
+        raise AssertionError("nothing to refetch")
+
+    monkeypatch.setattr(removal, "_reports", lambda _: {"desk": {"hub": {"gaps": gaps}}})
+    monkeypatch.setattr(removal, "run", failing_run)
+    mesh = SimpleNamespace(nodes={"desk": None}, record=Record())
+    with nullcontext() if has_gap_ended else pytest.raises(AssertionError, match="nothing"):
+        removal.follow_first_hint(mesh, "desk")
+    assert mesh.record.events == (["hint obsolete"] if has_gap_ended else [])
