@@ -1,12 +1,15 @@
 """A tier 2 lock can come from anyone, and holds only names, versions, markers and hashes."""
 
+import hashlib
 import random
+import sysconfig
 from contextlib import suppress
 from dataclasses import replace
 
 import pytest
 
 from akshi_mesh.authoring.environments.install import environment_key, libraries_here
+from akshi_mesh.authoring.environments.layout import base_interpreter
 from akshi_mesh.authoring.environments.lock import (
     LIBRARIES_MAX,
     InvalidLock,
@@ -28,6 +31,13 @@ def test_digest_and_key_depend_only_on_the_pins():
     other_hash = Lock((OLD, replace(NEW, hashes=("d" * 64,))))
     locks = (LOCK, Lock(), other_hash, replace(LOCK, python=">=3.12"))
     assert len(set(map(environment_key, locks))) == len(locks)
+
+
+def test_key_is_the_released_one_even_while_another_thread_loads_sysconfig(monkeypatch):
+    abi = sysconfig.get_config_var("SOABI")
+    facts = (LOCK.digest, sysconfig.get_platform(), abi, str(base_interpreter()))
+    monkeypatch.setattr(sysconfig, "get_config_vars", dict)  # Python 3.11 fills it without a lock
+    assert environment_key(LOCK) == hashlib.sha256(repr(facts).encode()).hexdigest()[:32]
 
 
 def test_lock_is_read_beside_the_main_file_after_a_windows_checkout(tmp_path):
