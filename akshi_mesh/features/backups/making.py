@@ -17,6 +17,7 @@ from akshi_mesh.features.backups import sealed
 from akshi_mesh.features.backups.disk_space import keep_reserve
 from akshi_mesh.features.backups.progress import PART_FILE, MadePart, own_folder
 from akshi_mesh.features.backups.settings import CopyPermit
+from akshi_mesh.process.children import kill_child
 from akshi_mesh.process.home import did_of
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.cbor import NULLABLE, Record
@@ -141,7 +142,12 @@ def _pin(database: Database, reader: Database) -> int | None:
 async def _run_packer(order: PackOrder) -> PackResult:
     with trio.move_on_after(PACK_TIMEOUT_S):
         done = await trio.run_process(
-            _PACKER, stdin=order.encode(), capture_stdout=True, capture_stderr=True, check=False
+            _PACKER,
+            stdin=order.encode(),
+            capture_stdout=True,
+            capture_stderr=True,
+            check=False,
+            deliver_cancel=kill_child,
         )
         if done.returncode == 0:
             return PackResult.decode(done.stdout)

@@ -35,6 +35,7 @@ from akshi_mesh.features.notify.posts import READ_WAIT_S, PostAnnouncer
 from akshi_mesh.features.notify.tasks import TaskEventPoller, has_private_data
 from akshi_mesh.features.notify.unattended import UnattendedPoller
 from akshi_mesh.http.client import post
+from akshi_mesh.process.children import kill_child
 from akshi_mesh.process.config_change import config_file, set_in_node
 from akshi_mesh.process.containment import contained
 from sandbox.errors import MalformedInput, RequestFailed, SandboxError
@@ -444,7 +445,9 @@ async def _show_on_desktop(message: Notice) -> None:
     argv = ["notify-send", "--app-name=Akshi", title, command]
     try:
         with trio.fail_after(ANSWER_S):
-            done = await trio.run_process(argv, check=False, capture_stderr=True)
+            done = await trio.run_process(
+                argv, check=False, capture_stderr=True, deliver_cancel=kill_child
+            )
     except trio.TooSlowError:
         raise Unreachable(f"notify-send did not respond in {ANSWER_S:g} s") from None
     except OSError as failure:
