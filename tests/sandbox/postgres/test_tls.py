@@ -21,6 +21,7 @@ async def pair(tmp_path):
     near, far = socket.socketpair()
     with near, trio.socket.from_stdlib_socket(far) as far_socket:
         context = ssl.create_default_context(cafile=tmp_path / "ca.pem")
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # like the node, on Python 3.13 and later
         ours = DatabaseTlsStream(FastSocketStream(near), context, "127.0.0.1")
         theirs = trio.SSLStream(
             trio.SocketStream(far_socket), serving, server_side=True, https_compatible=True

@@ -9,6 +9,8 @@ from collections.abc import Collection
 from itertools import pairwise
 from typing import Any
 
+_LOAD_CONSTANT = ("LOAD_CONST", "LOAD_COMMON_CONSTANT")  # Python 3.15 loads None with the second
+
 
 def only_checks(method: Any, field_names: Collection[str]) -> bool:
     """Return whether `method` does nothing with `self` but read its fields and return it.
@@ -29,7 +31,7 @@ def only_checks(method: Any, field_names: Collection[str]) -> bool:
             return False
         is_own = own in names
         if following.opname == "RETURN_VALUE":
-            if not (is_own or (step.opname == "LOAD_CONST" and step.argval is None)):
+            if not (is_own or (step.opname in _LOAD_CONSTANT and step.argval is None)):
                 return False
         elif is_own and not (following.opname == "LOAD_ATTR" and following.argval in field_names):
             return False
