@@ -19,6 +19,7 @@ OPERATORS: Final = ("==", "<", "<=", ">", ">=", "in", "prefix", "has")
 _OPERATOR: Final = re.compile(r"[!<=>~]{1,3}|(?<=\s)(?:in|prefix|has)(?=\s)")
 # Python or SQL that is not JSON: single quotes, a constant, or a second condition.
 _FOREIGN: Final = re.compile(r"^(?:'.*'|True|False|None)$|\s(?i:and|or)\s+\w+\s*[<=>]")
+_SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 _SYNTAX: Final = (
     "write FIELD OPERATOR VALUE in quotes, as in 'qty < 5'; "
     f"the operators are {' '.join(OPERATORS)}"
@@ -37,6 +38,9 @@ class TypedCondition:
     @classmethod
     def parse(cls, word: str) -> "TypedCondition":
         """Raise UsageError unless `word` is a field, an operator and a value."""
+        if _SURROGATE.search(word):  # Python decodes an argument's invalid bytes as these
+            why = f"could not read the condition {word[:60]!r}: it is not valid UTF-8"
+            raise UsageError(why, hint="set your terminal's encoding to UTF-8")
         field, operator, text = _split(word.strip())
         try:
             value = guest_json.read(text)

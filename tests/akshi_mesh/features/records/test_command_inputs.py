@@ -56,6 +56,11 @@ def test_malformed_condition_is_refused_with_a_hint(word):
     assert refusal.value.hint
 
 
+def test_condition_with_invalid_bytes_is_refused():
+    with pytest.raises(UsageError, match="not valid UTF-8"):
+        TypedCondition.parse("name == caf\udce9")
+
+
 @given(words)
 def test_any_word_is_refused_or_means_the_same_once_it_is_printed(word):
     try:
