@@ -1,6 +1,6 @@
 """Cancel a child process of the node.
 
-The node blocks SIGTERM for its watchdog, and children inherit that. `trio.run_process` would send
+The node blocks SIGTERM for its watchdog, and children inherit that. By default, trio would send
 SIGTERM and then wait five seconds, which is longer than the node may take to shut down.
 """
 
@@ -8,5 +8,5 @@ import trio
 
 
 async def kill_child(process: trio.Process) -> None:
-    """Kill `process`. Pass this to `trio.run_process` as `deliver_cancel`."""
+    """Kill `process`. Pass this to `run_process` as `deliver_cancel`."""
     process.kill()
