@@ -136,6 +136,7 @@ class Database:
         self._log: int | None = None  # descriptor of the write-ahead log, if it is open for writing
         self._checkpoint_lock = threading.Lock()
         self._is_checkpointing = False  # our own checkpoint is blocking writers
+        self._checkpoints_ended = 0  # counts those that blocked writers
         self.stops: Callable[[], bool] = bool
         self.migrated: Path | None = None  # the backup of a database that was migrated
         self.commits = 0  # outermost commits since the start
@@ -539,6 +540,7 @@ class Database:
         except apsw.BusyError:
             return False
         finally:
+            self._checkpoints_ended += 1
             self._is_checkpointing = False
         return True
 
@@ -618,13 +620,17 @@ class Database:
     def _busy_handler(self, timeout_s: float) -> Callable[[int], bool]:
         """Return SQLite's busy handler, which waits at most `timeout_s` for a lock."""
         began_s = 0.0
+        ended = 0
 
         def should_retry(times: int) -> bool:
-            nonlocal began_s
+            nonlocal began_s, ended
             now_s = time.monotonic()
             began_s = now_s if times == 0 else began_s
             # Our own checkpoints finish within milliseconds, so wait for them instead of failing.
-            if now_s - began_s >= (BUSY_TIMEOUT_S if self._is_checkpointing else timeout_s):
+            # One that ended since the last call may still be the reason why the last try failed.
+            is_ours = self._is_checkpointing or ended != self._checkpoints_ended
+            ended = self._checkpoints_ended
+            if now_s - began_s >= (BUSY_TIMEOUT_S if is_ours else timeout_s):
                 return False
             time.sleep(_BUSY_PAUSE_S)
             return True
