@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from sync.storage import database as module
-from sync.storage.database import LOOP_TIMEOUT_S, Database
+from sync.storage.database import BUSY_TIMEOUT_S, LOOP_TIMEOUT_S, Database
 
 
 @pytest.fixture
@@ -36,3 +36,17 @@ def test_write_is_tried_once_more_if_our_checkpoint_has_just_ended(waiting):
     database._without_writers(connection, 0)
 
     assert [*answers, should_retry(2), should_retry(3)] == [True, True, False]
+
+
+def test_write_gives_up_on_our_checkpoint_if_that_hangs(waiting):
+    database, should_retry = waiting
+    answers = []
+
+    def hang(*_):
+        for now_s in (BUSY_TIMEOUT_S / 2, BUSY_TIMEOUT_S):
+            module.time.now_s = now_s
+            answers.append(should_retry(len(answers) + 1))
+
+    database._without_writers(SimpleNamespace(wal_checkpoint=hang), 0)
+
+    assert answers == [True, False]
