@@ -275,6 +275,14 @@ async def test_memory_error_ends_the_process_but_its_name_does_not(world, statem
     assert (await world.ask(3) != first) is ends_process
 
 
+async def test_memory_error_in_a_coroutine_ends_the_process(world):
+    failing = "    if task.text == 'fail':\n        raise MemoryError\n    return name"
+    await world.admit(ASYNC.replace("    return name", failing))
+    first = await world.ask(1)
+    assert "MemoryError" in (await world.run("fail", 2, sender=FRIEND)).why
+    assert await world.ask(3) != first
+
+
 async def test_process_ends_with_the_last_cancellation_that_it_can_remember(world, monkeypatch):
     monkeypatch.setattr(task_finder, "CANCELLED_MAX", 1)
     await world.admit(ASYNC)
