@@ -77,6 +77,15 @@ async def test_agent_does_not_start_while_the_node_stops(start: ...) -> None:
     assert world.status("echo").condition is Condition.STOPPED
 
 
+async def test_late_failure_does_not_let_an_agent_start_while_the_node_stops(start: ...) -> None:
+    world = await start(echo())
+    agent = world.supervisor.agent("echo")
+    world.supervisor.stop_now("the node is stopping")
+    agent.stop("its worker could not start")
+    agent.start()
+    assert world.status("echo").condition is Condition.STOPPED
+
+
 async def test_restart_runs_the_current_tasks_again(start: ...) -> None:
     world = await start(hostile())
     await ready(world)
