@@ -18,7 +18,7 @@ from akshi_mesh.features.backups.disk_space import keep_reserve
 from akshi_mesh.features.backups.progress import PART_FILE, MadePart, own_folder
 from akshi_mesh.features.backups.settings import CopyPermit
 from akshi_mesh.process.children import kill_child
-from akshi_mesh.process.home import did_of
+from akshi_mesh.process.home import SECRETS_KEY_FILE, did_of
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.cbor import NULLABLE, Record
 from identity.files import make_private_directory
@@ -141,17 +141,30 @@ def _pin(database: Database, reader: Database) -> int | None:
 
 async def _run_packer(order: PackOrder) -> PackResult:
     with trio.move_on_after(PACK_TIMEOUT_S):
-        done = await trio.run_process(
-            _PACKER,
-            stdin=order.encode(),
-            capture_stdout=True,
-            capture_stderr=True,
-            check=False,
-            deliver_cancel=kill_child,
-        )
+        try:
+            done = await trio.run_process(
+                _PACKER,
+                stdin=order.encode(),
+                capture_stdout=True,
+                capture_stderr=True,
+                check=False,
+                deliver_cancel=kill_child,
+            )
+        finally:
+            _delete_vault_key(Path(order.folder))
         if done.returncode == 0:
             return PackResult.decode(done.stdout)
         lines = done.stderr.decode(errors="replace").splitlines()
         error = NodeDamaged if done.returncode == EXIT_DAMAGED else CommandFailed
         raise error(lines[-1] if lines else f"the packer exited with {done.returncode}")
     raise CommandFailed(f"packing took more than {PACK_TIMEOUT_S / 60:g} minutes")
+
+
+def _delete_vault_key(folder: Path) -> None:
+    """Delete the vault's key from the scratch folder of a packer that was killed.
+
+    The packer writes it there if a keyring or systemd holds it. The other leftovers can wait for
+    `CopyProgress.delete_other_parts`, because they may be too large to delete during a shutdown.
+    """
+    for path in folder.glob(f"*/{SECRETS_KEY_FILE}"):
+        path.unlink(missing_ok=True)

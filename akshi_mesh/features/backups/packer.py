@@ -103,6 +103,7 @@ def main() -> None:
     os.nice(NICENESS)
     os.umask(0o077)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that the scratch files are deleted
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])  # the node blocks it
     try:
         result = pack(PackOrder.decode(sys.stdin.buffer.read()))
     except DatabaseDamaged as damage:

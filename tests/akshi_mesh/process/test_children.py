@@ -21,11 +21,11 @@ time.sleep(60)
 """
 
 
-def pack():
-    return making._run_packer(Mock(encode=bytes))
+def pack(folder):
+    return making._run_packer(Mock(encode=bytes, folder=folder))
 
 
-def show_notice():
+def show_notice(_folder):
     return notify._show_on_desktop(Mock(ids=["request"]))
 
 
@@ -39,7 +39,7 @@ async def test_cancelled_child_is_killed_without_a_wait(run_child, tmp_path, mon
     pid_file = program.with_suffix(".pid")
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(run_child)
+        nursery.start_soon(run_child, tmp_path)
         while not pid_file.exists():
             await trio.sleep(0.01)
         nursery.cancel_scope.cancel()

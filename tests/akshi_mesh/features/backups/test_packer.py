@@ -3,17 +3,20 @@
 import os
 import random
 import shutil
+import signal
 import subprocess
 import sys
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from itertools import count
 from types import SimpleNamespace
 
 import apsw
 import pytest
+import trio
 
 from akshi_mesh.cli.session import Session
+from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.backups import (
     choosing,
     folders,
@@ -27,7 +30,7 @@ from akshi_mesh.features.backups import (
     snapshot,
 )
 from akshi_mesh.features.backups.contents import SavedFolder
-from akshi_mesh.features.backups.progress import MadePart, own_folder
+from akshi_mesh.features.backups.progress import PART_FILE, MadePart, own_folder
 from akshi_mesh.features.backups.settings import CopyPermit, CopySettings
 from akshi_mesh.features.backups.withheld import WithheldKey
 from akshi_mesh.program import footprint
@@ -51,6 +54,17 @@ db.executemany("INSERT INTO t VALUES (2, zeroblob(3000))", [()] * 400)
 for _ in sys.stdin:
     db.execute("UPDATE t SET n = n + 1")
     print(flush=True)
+"""
+# The packer of a home whose vault key is in a keyring. It hangs once it has taken its snapshot.
+STUCK_PACKER = """
+import os, signal, time
+from akshi_mesh.features.backups import packer, sealed
+from akshi_mesh.features.secrets import vault
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])  # as in a child of the node
+vault.with_key_file = lambda *_: (b"vault", b"key")
+sealed.write_part = lambda path, *_, **__: (path.write_text(str(os.getpid())), time.sleep(99))
+packer.check_security_files = lambda home: None
+packer.main()
 """
 
 
@@ -304,3 +318,30 @@ def test_any_inventory_file_is_read_or_ignored(tmp_path):
         data[draw.randrange(len(data))] = draw.randrange(256)
         (tmp_path / "file").write_bytes(data)
         assert len(inventory.Inventory.read(tmp_path / "file").missing) <= 1
+
+
+@pytest.mark.parametrize("number", [None, signal.SIGTERM, signal.SIGKILL])
+async def test_interrupted_packer_leaves_no_vault_key_on_the_disk(machine, monkeypatch, number):
+    monkeypatch.setattr(making, "_PACKER", (sys.executable, "-c", STUCK_PACKER))
+    write(machine.old.security / "secrets.box", "vault")
+    folder = own_folder(machine.old) / "new"
+    write(folder / PART_FILE, "")
+    permit = CopyPermit.sign(RECOVERY, DEVICE.public_key, "server")
+    order = making.PackOrder(RELEASE, str(machine.old.path), None, permit, str(folder), None, None)
+
+    async def pack():
+        with suppress(CommandFailed):
+            await making._run_packer(order)
+
+    with trio.fail_after(60):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(pack)
+            while not (pid := (folder / PART_FILE).read_text()):
+                await trio.sleep(0.01)
+            assert list(folder.rglob("secrets.key"))
+            if number:
+                os.kill(int(pid), number)
+            else:
+                nursery.cancel_scope.cancel()
+
+    assert not list(folder.rglob("secrets.key"))
