@@ -498,6 +498,16 @@ def test_option_refuses_a_value_that_the_node_could_not_find():
         ("other = self; other.a = 1", False),
         ("(lambda: setattr(self, 'a', 1))()", False),
         ("return Other(self.a)", False),
+        ("return ALIASES.get(self.a) or self", False),
+        ("return Other() if self.a else self", False),
+        ("assert len(self.a) < 3 and self.a[0].startswith(self.b)", True),
+        ("self.a[:] = sorted(self.a)", False),
+        ("self.a['key'] = 1", False),
+        ("del self.a[0]", False),
+        ("self.a.city = 'Oslo'", False),
+        ("self.a.append(1)", False),
+        ("tags = self.a; tags.sort()", False),
+        ("[row.pop('key') for row in self.a]", False),
     ],
 )
 def test_only_a_method_that_cannot_assign_counts_as_a_check(body, expected):
