@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from akshi_mesh.errors import UsageError
+from akshi_mesh.features.records.inputs import check_utf8
 from sandbox.errors import MalformedInput
 from sandbox.formats import guest_json
 
@@ -19,7 +20,6 @@ OPERATORS: Final = ("==", "<", "<=", ">", ">=", "in", "prefix", "has")
 _OPERATOR: Final = re.compile(r"[!<=>~]{1,3}|(?<=\s)(?:in|prefix|has)(?=\s)")
 # Python or SQL that is not JSON: single quotes, a constant, or a second condition.
 _FOREIGN: Final = re.compile(r"^(?:'.*'|True|False|None)$|\s(?i:and|or)\s+\w+\s*[<=>]")
-_SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 _SYNTAX: Final = (
     "write FIELD OPERATOR VALUE in quotes, as in 'qty < 5'; "
     f"the operators are {' '.join(OPERATORS)}"
@@ -38,9 +38,7 @@ class TypedCondition:
     @classmethod
     def parse(cls, word: str) -> "TypedCondition":
         """Raise UsageError unless `word` is a field, an operator and a value."""
-        if _SURROGATE.search(word):  # Python decodes an argument's invalid bytes as these
-            why = f"could not read the condition {word[:60]!r}: it is not valid UTF-8"
-            raise UsageError(why, hint="set your terminal's encoding to UTF-8")
+        check_utf8(word)
         field, operator, text = _split(word.strip())
         try:
             value = guest_json.read(text)

@@ -20,13 +20,22 @@ else:
 
 IDS_BYTES_MAX: Final = 16 << 20  # about 500,000 random IDs
 _AMOUNT: Final = re.compile(r"[+-]?[0-9]{1,40}(\.[0-9]{1,40})?")  # the node has the exact limits
+_SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 _SYNTAX: Final = "write text as status=done, and other values as JSON, as in hours:=2.5"
+
+
+def check_utf8(word: str) -> None:
+    """Raise UsageError if an argument has invalid bytes, which Python decodes as surrogates."""
+    if _SURROGATE.search(word):
+        why = f"could not read {word[:60]!r}: it is not valid UTF-8"
+        raise UsageError(why, hint="set your terminal's encoding to UTF-8")
 
 
 def parse_fields(words: Sequence[str] | None) -> Json:
     """Parse words such as ``status=done``, ``hours:=2.5`` and ``{"due": null}``."""
     fields: Json = {}
     for word in words or ():
+        check_utf8(word)
         name, equals, text = word.partition("=")
         found = None
         if word == "-" or word.lstrip().startswith("{"):

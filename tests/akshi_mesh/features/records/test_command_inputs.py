@@ -14,7 +14,7 @@ from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.journal import erase_prompt
 from akshi_mesh.features.records import erase_command, operations
 from akshi_mesh.features.records.conditions import OPERATORS, TypedCondition
-from akshi_mesh.features.records.inputs import parse_operations, read_ids
+from akshi_mesh.features.records.inputs import parse_fields, parse_operations, read_ids
 
 PIECES = [*OPERATORS, *' "\\[]{},=!\n', " ", "qty", "5", "1e999", "null", "é", "\udc80"]
 words = st.lists(st.sampled_from(PIECES) | st.text(max_size=3), max_size=9).map("".join)
@@ -59,6 +59,11 @@ def test_malformed_condition_is_refused_with_a_hint(word):
 def test_condition_with_invalid_bytes_is_refused():
     with pytest.raises(UsageError, match="not valid UTF-8"):
         TypedCondition.parse("name == caf\udce9")
+
+
+def test_field_with_invalid_bytes_is_refused():
+    with pytest.raises(UsageError, match="not valid UTF-8"):
+        parse_fields(["name=caf\udce9"])
 
 
 @given(words)
