@@ -10,6 +10,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from sync.errors import JournalError
+
 MARK: Final = "[redacted]"
 _encode: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
@@ -61,6 +63,9 @@ class Redaction:
 
         `stored` has the values that the reader was shown for this place. If `given` is an edited
         object or array, the first of them supplies its untouched members.
+
+        Raises:
+            JournalError: An edited item of an array has a secret, and its origin is unknown.
         """
         if not stored or MARK not in _encode(given):
             return given
@@ -69,13 +74,22 @@ class Redaction:
                 return value
         before = stored[0]
         if isinstance(given, dict) and isinstance(before, dict):
-            return {
-                name: self.restored(value, [before[name]] if name in before else [])
-                for name, value in given.items()
-            }
+            return self._restored_members(given, before)
         if isinstance(given, list) and isinstance(before, list):
             return self._restored_items(given, before)
         return given
+
+    def _restored_members(self, given: dict[str, Any], before: dict[str, Any]) -> dict[str, Any]:
+        """Match members by their shown names. Of several that look alike, the last was shown."""
+        origins: dict[str, list[str]] = {}
+        for name in sorted(before, key=self.finds):  # a redacted name hides a literal `MARK`
+            origins.setdefault(self.data(name), []).append(name)
+        members = {}
+        for name, value in given.items():
+            *unseen, origin = origins.get(name, [name])
+            members |= {other: before[other] for other in unseen}
+            members[origin] = self.restored(value, [before[origin]] if origin in before else [])
+        return members
 
     def _restored_items(self, given: list[Any], before: list[Any]) -> list[Any]:
         """Match untouched items by how they look, because they may have moved."""
@@ -87,7 +101,19 @@ class Redaction:
             for item in given
         ]
         # An edited item is known only by its index, and only if no item was added or removed.
-        edited = set(range(len(before))) - set(origins) if len(given) == len(before) else set()
+        unmatched = set(range(len(before))) - set(origins)
+        edited = unmatched if len(given) == len(before) else set()
+        unknown = [
+            item
+            for index, item in enumerate(given)
+            if origins[index] is None and index not in edited
+        ]
+        has_mark = any(isinstance(item, dict | list) and MARK in _encode(item) for item in unknown)
+        if has_mark and any(self.finds(before[index]) for index in unmatched):
+            raise JournalError(
+                f"could not tell which secret an edited item's {MARK} stands for",
+                hint="edit the item first, and add, remove or move items in a separate update",
+            )
         return [
             before[origin]
             if origin is not None

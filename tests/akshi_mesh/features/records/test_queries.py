@@ -12,7 +12,7 @@ from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import OWNER
 from akshi_mesh.client.record_pages import PagedList
 from akshi_mesh.features.records import listing, operations
-from sync.errors import RecordRefused
+from sync.errors import JournalError, RecordRefused
 from sync.records import queries
 from tests.akshi_mesh.features.journal.redacting import OTHER_SECRET, PASSWORD, SECRET, set_secrets
 from tests.akshi_mesh.features.journal.world import APP
@@ -288,6 +288,10 @@ async def test_redacted_field_is_not_stale_after_another_edit(desk):
         ([[1, SECRET], [2, OTHER_SECRET]], [[2, MARK]], [[2, OTHER_SECRET]]),
         ([SECRET, OTHER_SECRET], ["a", MARK, MARK], ["a", SECRET, OTHER_SECRET]),
         ({"key": SECRET}, {"other": MARK}, {"other": MARK}),
+        ({"n": 1, SECRET: 1}, {"n": 2, MARK: 3}, {"n": 2, SECRET: 3}),
+        ({"n": 1, SECRET: 1}, {"n": MARK}, {"n": MARK}),
+        ({SECRET: 1, OTHER_SECRET: 1}, {MARK: 1, "n": 2}, {SECRET: 1, OTHER_SECRET: 1, "n": 2}),
+        ([{"n": 1}], [{"key": MARK}, 2], [{"key": MARK}, 2]),
         (SECRET, OTHER_SECRET, OTHER_SECRET),
         (SECRET, f"{MARK}!", f"{MARK}!"),
         ("plain", MARK, MARK),
@@ -297,7 +301,16 @@ async def test_edited_value_keeps_the_secrets_in_its_untouched_parts(desk, befor
     set_secrets(desk.journals, SECRET, OTHER_SECRET)
     await desk.update("r", {"field": before})
     await as_token(desk, "update", "r", {"field": given})
-    assert json.dumps((await stored(desk))["field"]) == json.dumps(after)
+    assert json.dumps((await stored(desk))["field"]) == json.dumps(after, sort_keys=True)
+
+
+@pytest.mark.parametrize("rest", [[], ["b"], ["b", "c"]])
+async def test_edit_that_would_lose_an_items_secret_is_refused(desk, rest):
+    before = ["b", {"key": SECRET, "n": 1}]
+    await desk.update("r", {"field": before})
+    with pytest.raises(JournalError, match="could not tell which secret"):
+        await as_token(desk, "update", "r", {"field": [{"key": MARK, "n": 2}, *rest]})
+    assert await stored(desk) == {"field": before}
 
 
 async def test_redacted_value_of_a_conflict_can_be_chosen(desk):
