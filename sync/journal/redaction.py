@@ -84,7 +84,7 @@ class Redaction:
         origins: dict[str, list[str]] = {}
         for name in sorted(before, key=self.finds):  # a redacted name hides a literal `MARK`
             origins.setdefault(self.data(name), []).append(name)
-        members = {}
+        members: dict[str, Any] = {}
         for name, value in given.items():
             *unseen, origin = origins.get(name, [name])
             members |= {other: before[other] for other in unseen}
