@@ -76,7 +76,7 @@ def test_peer_that_keeps_an_edit_does_not_confirm(nodes):
     with connect(home=office.home) as here, connect(home=laptop.home) as there:
         records, copies = here.records("kept"), there.records("kept")
         records.update_many({"17": {"name": "Ada"}, "18": {"name": "Bob"}})
-        guest.must("records", "update", "kept", "17", "phone=555")  # the office refuses it
+        guest.must("records", "update", "kept", "17", "city=Oslo")  # the office refuses it
         world.wait_until(lambda: len(copies.history("17")) == 2, "both edits")
         records.update("18", {"photo": File(b"roof", name="roof.jpg")})
         records.erase("17")
@@ -94,7 +94,7 @@ def test_peer_that_keeps_an_edit_does_not_confirm(nodes):
 
         laptop.must(*shlex.split(keeping["reason"].rpartition("akshi-node ")[2]), "--yes")
         world.wait_until(lambda: records.erase("17")["confirmed"] == ["laptop"], "the answer")
-        assert "555" not in laptop.must("journal", "read", "kept").out
+        assert "Oslo" not in laptop.must("journal", "read", "kept").out
 
 
 def test_wait_for_a_peer_that_has_removed_its_trust_logs_why(nodes, monkeypatch):

@@ -1,6 +1,7 @@
 """A library that names its index comes from that index only, although a namesake is newer."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -282,7 +283,7 @@ def test_receiver_without_the_index_is_not_advised_to_use_the_namesake(
     use_indexes(monkeypatch, public.url)
     with pytest.raises(NoWheel, match=r"corp 1\.0") as refusal:
         install(received, tmp_path / "environment")
-    assert "99" not in refusal.value.hint
+    assert not re.search(r"\b99\b", refusal.value.hint)  # a port may contain these digits
     assert "private index" in refusal.value.hint
 
 

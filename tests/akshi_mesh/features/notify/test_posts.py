@@ -74,9 +74,9 @@ async def test_post_that_an_open_chat_shows_is_not_announced(posts, autojump_clo
 async def test_post_without_a_label_is_not_quoted(posts, reason, autojump_clock):
     sent = []
     async with notifying(posts, sent.append):
-        posts.add(reminder(ME, "The PIN is 4711", label=None, reason=reason))
+        posts.add(reminder(ME, "The word is SESAME", label=None, reason=reason))
     (text,) = sent
-    assert "4711" not in text
+    assert "SESAME" not in text
 
 
 @pytest.mark.parametrize("details", [False, True])
