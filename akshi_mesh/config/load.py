@@ -15,8 +15,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from akshi_mesh.config.agents import AGENTS_MAX, read_agents, read_secrets
-from akshi_mesh.config.idle_settings import remove_idle_settings
 from akshi_mesh.config.model import ApprovalConfig, Config
+from akshi_mesh.config.retired import remove_retired_keys
 from akshi_mesh.config.section import ConfigFiles, ProblemReport, Section
 from akshi_mesh.config.toml_text import CONFIG_CHARS_MAX, ConfigError, decode_text, parse_toml
 from akshi_mesh.errors import UsageError
@@ -41,7 +41,7 @@ def read_config(text: str, *, file: str, files: ConfigFiles, source: str | None 
     values, lines = parse_toml(text, file=file)
     report = ProblemReport(file, lines, files)
     root = Section(report, (), values)
-    for path, why in remove_idle_settings(values):
+    for path, why in remove_retired_keys(values):
         root.note(*path, why=why)
     approval = root.get("approval", ApprovalConfig, ApprovalConfig())
     agents, named = read_agents(root, voters=1 + len(approval.operators))
