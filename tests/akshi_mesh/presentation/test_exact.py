@@ -84,6 +84,7 @@ def test_value_is_not_escaped_again_with_its_line(text):
     assert revealed(line) == line
 
 
+@pytest.mark.job("long")  # the work is in C, where only CPU time can measure it
 @pytest.mark.parametrize("unit", ["\u0316\u0301", "\U0001d165", "👨\u200d", "بِ\u200c", " ", "\\"])
 def test_time_is_linear(unit):
     def seconds(count):

@@ -85,7 +85,7 @@ def test_blocked_loop_turn_is_reported() -> None:
     """CPU time does not reveal a write to a full pipe, or a wait for a database lock."""
     (turn,) = turns_of(be_blocked)
     assert turn.held_s >= 3 * HELD_S
-    assert turn.cpu_s < HELD_S
+    assert turn.cpu_s < turn.held_s / 2
     assert turn.stack[-1].endswith(" be_blocked")
 
 

@@ -159,6 +159,7 @@ def test_no_text_is_lost_or_added(pieces):
     assert set(after) == set(before)
 
 
+@pytest.mark.job("long")  # the work is in lxml, where only CPU time can measure it
 @pytest.mark.parametrize(
     "unit",
     [

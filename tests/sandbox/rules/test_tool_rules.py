@@ -2,7 +2,7 @@
 
 import posixpath
 import random
-import time
+import sys
 
 import pytest
 
@@ -139,12 +139,17 @@ def test_rules_for_different_ancestor_folders_apply_independently():
 def test_checking_many_paths_does_not_slow_down_with_many_rules(line):
     arguments = {"path": [*(f"/n0/{number}" for number in range(2_000)), "/etc/a"]}
 
-    def cpu_s(count):
-        began = time.thread_time()
-        assert not is_free([line.format(number) for number in range(count)], arguments)
-        return time.thread_time() - began
+    def calls_made(count):
+        events = []
+        before = sys.getprofile()
+        sys.setprofile(lambda *_: events.append(None))
+        try:
+            assert not is_free([line.format(number) for number in range(count)], arguments)
+        finally:
+            sys.setprofile(before)
+        return len(events)
 
-    assert min(cpu_s(255) for _ in range(3)) < 4 * cpu_s(1)
+    assert calls_made(255) < 2 * calls_made(1)
 
 
 def test_free_argument_exempts_its_own_keys_but_not_siblings():

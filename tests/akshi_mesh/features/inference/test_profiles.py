@@ -88,15 +88,18 @@ async def test_model_that_is_removed_and_added_again_starts_without_its_failures
     assert chosen(router) == ("small", "preferred")
 
 
-async def test_slow_model_is_skipped_for_fallback() -> None:
-    async with serving(saying(HELLO)) as server:
-        router = router_of(replace(PROFILE, max_latency_ms=60_000), server)
+async def test_slow_model_is_skipped_for_fallback(mock_clock) -> None:
+    async def answer_in_two_seconds(stream, request):
+        mock_clock.jump(2)
+        return await saying(HELLO)(stream, request)
+
+    async with serving(answer_in_two_seconds) as server:
+        router = router_of(replace(PROFILE, max_latency_ms=2_001), server)
         await ask(router)
         assert chosen(router) == ("small", "preferred")
-        router.change(RouterSpec((SMALL, BIG), "big"), {"ann": replace(PROFILE, max_latency_ms=1)})
-        name, why = chosen(router)
-        assert name == "big"
-        assert why.startswith("small took ")
+        impatient = replace(PROFILE, max_latency_ms=1_999)
+        router.change(RouterSpec((SMALL, BIG), "big"), {"ann": impatient})
+        assert chosen(router) == ("big", "small took 2.0 s")
 
 
 async def test_an_expensive_prompt_goes_to_the_fallback() -> None:

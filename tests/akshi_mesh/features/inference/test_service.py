@@ -294,8 +294,8 @@ async def test_silent_provider_times_out_as_unknown(no_pauses: None, mock_clock:
 
 
 @pytest.mark.parametrize("first", [b"", b"data: " + json.dumps(delta("hel")).encode() + b"\n\n"])
-async def test_kill_switch_interrupts_stream(first: bytes) -> None:
-    """The guest is told immediately, whether the response is streaming or has stalled."""
+async def test_kill_switch_interrupts_stream(first: bytes, mock_clock) -> None:
+    """The clock stands still, so the prompt cannot end by a timeout or a poll."""
 
     async def begin(stream: trio.abc.Stream, request: bytes) -> bool:
         head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -304,13 +304,12 @@ async def test_kill_switch_interrupts_stream(first: bytes) -> None:
         return False
 
     async with serving(begin) as server:
-        began = trio.current_time()
         switch: list[str] = []
 
         async def pull() -> None:
             while not server.requests:
-                await trio.sleep(0.01)
-            await trio.sleep(0.1)
+                await trio.testing.wait_all_tasks_blocked(0.01)
+            await trio.testing.wait_all_tasks_blocked(0.1)
             switch.append("kill_switch")
             alarm.ring()
 
@@ -320,7 +319,6 @@ async def test_kill_switch_interrupts_stream(first: bytes) -> None:
             failure = await failure_of(router, still=lambda: switch[0] if switch else None)
         assert failure.code is FaultCode.UNKNOWN
         assert failure.why.startswith("kill_switch")
-        assert trio.current_time() - began < 60  # the endpoint may take 120 s
 
 
 async def test_active_kill_switch_blocks_request() -> None:
