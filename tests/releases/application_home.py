@@ -1,4 +1,4 @@
-"""Two homes with what release 0.9.0 introduced, and a client program of that release.
+"""Two homes with what release 0.9.0 introduced.
 
 The server has a typed agent, and a consumer of a journal that the laptop joined with
 `--all-writers`. The laptop has erased one entry, and has written another that is not yet synced.
@@ -8,7 +8,6 @@ and test_application_home.py both use this module.
 
 import json
 import subprocess
-from pathlib import Path
 
 from tests.releases.copies_home import LISTEN
 from tests.releases.nodes import Node, installed, wait_for
@@ -42,6 +41,19 @@ def answer(task):
     return " ".join(tag for [tag] in akshi.database.query("SELECT tag FROM seen").rows)
 """,
 }
+_BATCH = """import dataclasses, datetime, decimal, json, sys
+from akshi_mesh.client import connect
+
+@dataclasses.dataclass
+class Parcel:
+    weight_kg: decimal.Decimal
+    day: datetime.date
+
+parcel = Parcel(decimal.Decimal("1.10"), datetime.date(2027, 1, 4))
+inputs = [parcel, {"weight_kg": 2.5}, '{"weight_kg": 3}', {"weight_kg": 31}]
+with connect(home=sys.argv[1]) as node:
+    print(json.dumps(list(node.map("self/shipping", inputs, state=sys.argv[2]))))
+"""
 _CONFIG = """[[agents]]
 name = "shipping"
 source = "shipping.py"
@@ -53,13 +65,12 @@ capabilities.database = true
 
 
 def report(server, files):
-    """Return the server's entries, and what the client program prints with its release."""
-    program = Path(__file__).with_name("client_program_of_0_9.py")
-    command = [server.python, "-I", program, server.home, files / "batch.state"]
+    """Return the server's entries, and the results of the batch, which its own release runs."""
+    command = [server.python, "-I", "-c", _BATCH, server.home, files / "batch.state"]
     return {
         "feed": feed(server),
         "latest": server.post("journal_latest", journal="readings")["entries"],
-        "program": json.loads(subprocess.check_output(command)),
+        "program": {"batch": json.loads(subprocess.check_output(command))},
     }
 
 

@@ -22,7 +22,7 @@ from tests.fork_server import ForkServer, ServerChild
 
 ROOT = Path(__file__).parents[2]
 FIXTURES = Path(__file__).parent / "fixtures"
-RELEASES = sorted(path.parent.name for path in FIXTURES.glob("*/surface.txt"))
+RELEASES = sorted(path.parent.name for path in FIXTURES.glob("*/answers.json"))
 VERSIONS = {  # oldest first
     "c7dbeb3": "0.1.0",
     "0ab1d61e": "0.1.0",

@@ -1,16 +1,13 @@
 """Let a commit write its fixtures: `make record-release COMMIT=…`.
 
-    surface.txt, reference.toml   its public surface (surface.py)
+    reference.toml                the example runtime.toml of its reference
     home.tar.xz                   the home of alice, after she has worked with bob; since 0.2.0 also
                                   with a package, a denial, a parked task and a fleet; since 0.3.0
                                   also with the things of belongings.py
     answers.json                  what her node answered before it ended, and when
     bundle.tar.gz, task.tar.gz    her audit log as a bundle, and the part about one task
     backup.akshi                  her backup, if the release has the command
-    defaults.txt                  its default values (defaults.py)
-    fields.txt                    the fields of its dataclasses and named tuples (fields.py)
-    programs.tar.xz, results.json  another home, with the programs of programs.py, and their results
-    chat_results.json             the results of chat_programs.py
+    programs.tar.xz               up to 0.10.0, the home of programs.py
     devices.tar.xz, devices.json  since 0.5.0, the two homes of devices_home.py
     assistant.tar.xz, assistant.json  since 0.6.0, the home of assistant_home.py
     everyday.tar.xz, everyday.json    since 0.7.0, the home of everyday_home.py
@@ -19,8 +16,7 @@
     records.tar.xz, records.json          since 0.10.0, the homes of records_home.py
 
 With `--devices`, `--assistant`, `--everyday`, `--copies`, `--application` or `--records`, only
-those two files are written. With `--fields`, only fields.txt is written.
-With `--programs`, only defaults.txt and the programs are written; with `--home`, all but these.
+those two files are written. With `--home`, all but those are written.
 With `--database`, only node.db is kept, as
 formats/N.db.xz. Formats 1 to 5 were in no release; 7bdc7104, fbb697b3, a88c7195, 5a80ef88 and
 b4cb7ca8 wrote them. The keys in the files guard nothing.
@@ -30,7 +26,6 @@ import json
 import lzma
 import re
 import shutil
-import subprocess
 import sys
 import tarfile
 import tempfile
@@ -42,15 +37,12 @@ from tests.releases import (
     application_home,
     assistant_home,
     belongings,
-    chat_programs,
     copies_home,
     devices_home,
     everyday_home,
-    programs,
     records_home,
 )
 from tests.releases.nodes import FIXTURES, ROOT, Node, drop_runtime, installed, python_of, wait_for
-from tests.releases.outside import serving
 
 SECRET = "fixture-0123456789abcdef"
 PAYING = """
@@ -278,9 +270,8 @@ def record_release(alice, facts, commit):
     folder = FIXTURES / commit
     folder.mkdir(exist_ok=True)
     drop_runtime(alice.home, commit)
-    surface = [alice.python, "-I", Path(__file__).with_name("surface.py")]
-    (folder / "surface.txt").write_bytes(subprocess.check_output(surface))
-    (folder / "reference.toml").write_bytes(subprocess.check_output([*surface, "--example"]))
+    page = (installed(commit) / "docs/reference/runtime-toml.md").read_text()
+    (folder / "reference.toml").write_text(re.search(r"```toml\n(.*?)```", page, re.DOTALL)[1])
     (folder / "answers.json").write_text(json.dumps(facts, indent=1) + "\n")
     with tarfile.open(folder / "home.tar.xz", "w:xz") as archive:
         archive.add(alice.home, ".", filter=_anonymous)
@@ -289,7 +280,7 @@ def record_release(alice, facts, commit):
     alice.command("audit", "bundle", "--output", made / "bundle.tar.gz")
     task = ("--task", facts["unfinished"]["clerk"])
     alice.command("audit", "bundle", *task, "--output", made / "task.tar.gz")
-    if "command akshi-node backup\n" in (folder / "surface.txt").read_text():
+    if alice.run("backup", "--help").returncode == 0:
         alice.with_passphrase("backup", made / "backup.akshi")
     for path in made.iterdir():
         shutil.copyfile(path, folder / path.name)
@@ -303,26 +294,6 @@ def record_database(alice):
     file = FIXTURES / f"formats/{number}.db.xz"
     if not file.exists():  # the first release to write a format provides its fixture
         file.write_bytes(lzma.compress(data))
-
-
-def record_programs(work, commit):
-    work.mkdir()
-    node = Node(work / "home", python_of(commit))
-    defaults = subprocess.check_output([node.python, "-I", Path(__file__).with_name("defaults.py")])
-    (FIXTURES / commit / "defaults.txt").write_bytes(defaults)
-    node.command("init")
-    programs.write_files(work)
-    with serving(programs.timeout_s(commit)) as server:
-        (node.home / "runtime.toml").write_text(programs.config(commit, server.url))
-        with node.running():
-            programs.write_token(node)
-            results = programs.results(node, commit, server.url)
-    (FIXTURES / commit / "results.json").write_text(json.dumps(results, indent=1) + "\n")
-    drop_runtime(node.home, commit)
-    for file in (work / "home.log", node.home / "runtime.toml"):  # the test has another port
-        file.unlink()
-    with tarfile.open(FIXTURES / commit / "programs.tar.xz", "w:xz") as archive:
-        archive.add(work, ".", filter=_anonymous)
 
 
 def record_devices(work, commit):
@@ -389,15 +360,7 @@ def record_records(work, commit):
             archive.add(work / name, f"./{name}", filter=_anonymous)
 
 
-def record_fields(commit):
-    command = [python_of(commit), "-I", Path(__file__).with_name("fields.py")]
-    (FIXTURES / commit).mkdir(exist_ok=True)
-    (FIXTURES / commit / "fields.txt").write_bytes(subprocess.check_output(command))
-
-
 def main(commit, *flags):
-    if flags in ((), ("--fields",)):
-        record_fields(commit)
     # Avoid the user's own temporary directory, whose path would end up in the fixtures.
     with tempfile.TemporaryDirectory(prefix="akshi-", dir="/tmp") as work:
         has_devices = (installed(commit) / "akshi_mesh/features/devices").exists()
@@ -423,11 +386,6 @@ def main(commit, *flags):
             record_database(alice)
         if flags in ((), ("--home",)):
             record_release(alice, facts, commit)
-        if not flags and alice.has_fleets:
-            chat_programs.record(commit)
-        has_python = (installed(commit) / "sandbox/runtimes/python").exists()
-        if flags in ((), ("--programs",)) and has_python:
-            record_programs(Path(work, "programs"), commit)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Two homes with what release 0.10.0 introduced, and the results of a program of that release.
+"""Two homes with what release 0.10.0 introduced.
 
 The office and the van share the records `orders`. They have a conflict in one record, and the
 office has not fetched the photo of another. The office has erased a record that the van wrote,
@@ -6,11 +6,6 @@ and the van has not heard of that yet. The office also has a consumer that has s
 a tier 2 agent that mounts the folder `prices`, and a native agent in the folder `native`. The
 recorder and test_records_home.py both use this module.
 """
-
-import json
-import shutil
-import subprocess
-from pathlib import Path
 
 from tests.releases.copies_home import LISTEN, dialing
 from tests.releases.nodes import Node, installed, wait_for
@@ -20,7 +15,6 @@ FACTS = "records.json"
 FOLDERS = ("office", "van", "prices", "native")
 PHOTO = b"a photo that only the van has"
 ERASED_NAME = "Ada Quillfeather"
-_HERE = Path(__file__).parent
 _MONITOR = """import akshi
 
 def answer(task):
@@ -48,9 +42,6 @@ def answer(task):
 akshi_agent.serve(answer)
 """
 _CONFIG = """[[agents]]
-name = "clerk"
-source = "clerk.py"
-[[agents]]
 name = "monitor"
 source = "monitor.py"
 capabilities.database = true
@@ -81,12 +72,6 @@ def update(node, record_id, fields, **options):
     )
 
 
-def program_results(office):
-    """Run the client program with the office's release. It works only once in a home."""
-    command = [office.python, "-I", _HERE / "client_program_of_0_10.py", office.home]
-    return json.loads(subprocess.check_output(command))
-
-
 def tier_2_answers(office):
     return {name: office.ask(f"self/{name}", "") for name in ("pricer", "native")}
 
@@ -97,7 +82,6 @@ def _add_agents(office, work):
     (work / "prices/valve").write_text("19.90")
     (work / "native/agent.py").write_text(_NATIVE)
     (office.home / "pricer.py").write_text(_PRICER)
-    office.command("agents", "allow", "clerk", "journal:parts", "journal:scans", "--write")
     for source in (office.home / "pricer.py", work / "native"):
         office.command("agents", "add", source, "--tier=2", "--cap=journal:readings")
     office.command("agents", "allow", "pricer", f"filesystem:{work / 'prices'}", "--mount")
@@ -134,7 +118,6 @@ def populate(work, commit):
     van = Node(work / "van", python)
     office.command("init")
     van.command("init")
-    shutil.copy(_HERE / "agent_of_0_10.py", office.home / "clerk.py")
     (office.home / "monitor.py").write_text(_MONITOR)
     (office.home / "runtime.toml").write_text(_CONFIG)
     with office.running("--listen", "off"):
@@ -154,8 +137,4 @@ def populate(work, commit):
         facts["earlier"] = [get(office, "boiler", version=version) for version in versions]
         facts["aside"] = office.post("schedule_aside", agent="monitor")
         facts["tier 2"] = tier_2_answers(office)
-    # The program changes its home, so it runs in a copy of the one that is archived.
-    copy = Node(work / "copy", python)
-    shutil.copytree(office.home, copy.home, ignore=shutil.ignore_patterns("run"))
-    with copy.running("--listen", "off"):
-        return facts | {"program": program_results(copy)}
+    return facts

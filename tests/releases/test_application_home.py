@@ -1,4 +1,4 @@
-"""A release's consumer, erasure, feed positions, batch, package and client program still work."""
+"""A release's consumer, erasure, feed positions, batch and package still work."""
 
 import json
 from types import SimpleNamespace
@@ -34,8 +34,8 @@ def upgraded(request, tmp_path_factory):
             )
 
 
-def test_client_program_gives_its_recorded_results_and_repeats_no_batch_input(upgraded):
-    assert upgraded.found["program"] == upgraded.recorded["program"]
+def test_finished_batch_gives_its_recorded_results_and_repeats_no_input(upgraded):
+    assert upgraded.found["program"]["batch"] == upgraded.recorded["program"]["batch"]
 
 
 @pytest.mark.parametrize("view", ["feed", "latest"])

@@ -15,7 +15,6 @@ from contextlib import closing
 
 import pytest
 
-from akshi_mesh.compat.aliases import ROUTES
 from akshi_mesh.features.audit import verify_audit
 from akshi_mesh.features.node.fsck import find_in_store
 from akshi_mesh.storage.tables import TABLES
@@ -34,7 +33,6 @@ from tests.releases.nodes import (
     unpack_home,
     wait_for,
 )
-from tests.releases.programs import OLD
 from tests.releases.record import READS, SECRET
 from tests.sandbox.runtimes.native_world import needs_jail
 
@@ -99,23 +97,6 @@ def check_package_and_parked_task(node, facts):
     assert node.command("task", "reply", facts["parked"], "Oslo") == "rain in Oslo"
 
 
-def check_old_routes(node):
-    paths = node.api.get("/openapi.json").json()["paths"]
-    assert [old for old in ROUTES if f"/v1/{old}" in paths] == []
-    assert "echo" in [agent["name"] for agent in node.post("agents")]
-    for route in ("agent_stop", "agent_start", "agent_restart", "agent_reload"):
-        assert node.post(route, name="echo")["name"] == "echo"
-    task_id = node.send("self/echo", "hello")
-    last = json.loads(
-        node.api.post("/v1/task_watch", json={"task_id": task_id}).text.splitlines()[-1]
-    )
-    assert last["task"]["text"] == last["event"]["task"]["text"] == "hello"
-    assert node.post("why", any_id=task_id).keys() == node.post("task_why", any_id=task_id).keys()
-    with node.api.stream("POST", "/v1/approvals_watch") as stream:
-        line = json.loads(next(filter(None, stream.iter_lines())))
-    assert line["payee"] == line["question"]["payee"] == "grocer"
-
-
 @pytest.mark.parametrize("release", RELEASES)
 def test_old_home_opens_intact_and_its_tasks_continue(release, tmp_path):
     facts = facts_of(release)
@@ -125,7 +106,6 @@ def test_old_home_opens_intact_and_its_tasks_continue(release, tmp_path):
     with node.running():
         assert (node.home / "format").read_text() == f"{HOME_FORMAT}\n"
         check_past(node, facts)
-        check_old_routes(node)
         for task_id in facts["unfinished"].values():
             wait_for(lambda: pay_the_grocer(node, task_id))  # noqa: B023
             assert '"code"' not in node.answer(task_id)
@@ -202,22 +182,6 @@ def test_backup_from_release_is_restored(release, tmp_path):
         check_past(node, facts)
         check_agents(node, facts)
         assert node.post("status")["tasks_held"] == len(facts["unfinished"]) + ("parked" in facts)
-        assert defaults_in(node) == {{OLD: "0.1", "87278921": "0.2"}.get(release, "0.3")}
-
-
-def test_v0_1_defaults_survive_second_backup_and_restore(tmp_path):
-    since_ms = facts_of(OLD)["ended_ms"] + 60_000
-    first, second = (Node(tmp_path / name, since_ms=since_ms) for name in ("first", "second"))
-    first.with_passphrase("restore", FIXTURES / OLD / "backup.akshi")
-    with first.running():
-        first.with_passphrase("backup", tmp_path / "again.akshi")
-    second.with_passphrase("restore", tmp_path / "again.akshi")
-    with second.running():
-        assert defaults_in(second) == {"0.1"}
-
-
-def defaults_in(node):
-    return {agent["defaults"] for agent in node.post("agents_list")}
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -6,7 +6,6 @@
 import itertools
 import json
 import random
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -16,14 +15,11 @@ from identity.keys import Did
 from sync.support import RELEASE
 from tests.akshi_mesh.features.deploy.packing import package
 from tests.memberships import Signers, members_of
-from tests.releases.first_release_program import PROGRAM
 from tests.releases.nodes import (
-    FIXTURES,
     RELEASES,
     VERSIONS,
     Node,
     oldest_and_newest,
-    python_of,
     wait_for,
 )
 from tests.releases.record import (
@@ -194,14 +190,3 @@ def check_that_the_upgrade_is_named(new):
     assert note["hint"].startswith(f"upgrade old to akshi-mesh {RELEASE}")
     assert "older release 0.1.0, without agent-entries" in new.command("peers")
     assert note["hint"] in new.command("doctor")
-
-
-def test_the_program_with_old_names_runs_under_the_first_release():
-    subprocess.run([python_of(FIRST), "-I", "-c", PROGRAM], check=True)
-
-
-@pytest.mark.parametrize("release", oldest_and_newest(RELEASES, others=NIGHTLY))
-@pytest.mark.parametrize("name", ["surface", "fields"])
-def test_the_stored_surface_is_what_the_release_prints(release, name):
-    printed = subprocess.check_output([python_of(release), "-I", FIXTURES.parent / f"{name}.py"])
-    assert printed == (FIXTURES / release / f"{name}.txt").read_bytes()

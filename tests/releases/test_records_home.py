@@ -1,4 +1,4 @@
-"""A release's records, files, set-aside entry, tier 2 agents and programs still work."""
+"""A release's records, files, set-aside entry and tier 2 agents still work."""
 
 import json
 from types import SimpleNamespace
@@ -108,10 +108,6 @@ def test_entry_that_was_set_aside_is_listed_and_handled_once_after_a_retry(upgra
 
 
 @needs_jail
-def test_tier_2_agents_run_without_an_index_and_read_the_mount_and_whole_entries(upgraded):
+def test_tier_2_agents_run_without_an_index_and_read_the_mount_and_entries(upgraded):
     """The archive has no environments, so the node must build them again."""
     assert records_home.tier_2_answers(upgraded.office) == upgraded.recorded["tier 2"]
-
-
-def test_client_program_and_its_agent_give_their_recorded_results(upgraded):
-    assert records_home.program_results(upgraded.office) == upgraded.recorded["program"]

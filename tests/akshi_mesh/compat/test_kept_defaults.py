@@ -18,15 +18,15 @@ from sandbox.agent_spec import fingerprint
 from sandbox.rules.defaults import BY_RELEASE, TODAY, Defaults
 from sync.storage.database import Database
 from sync.storage.migrations import KEPT_DEFAULTS
+from tests.akshi_mesh.config.reading import FakeFiles
 from tests.releases.nodes import FIXTURES
-from tests.releases.surface import AnyFiles
 
 ROUTE = '[[router.routes]]\nname = "{}"\nprovider = "ollama"\nmodel = "m"\n'
 
 
 def config_of(*agents, more=""):
     text = "".join(f'[[agents]]\nname = "{name}"\n' for name in agents) + more
-    return read_config(text, file="runtime.toml", files=AnyFiles())
+    return read_config(text, file="runtime.toml", files=FakeFiles())
 
 
 def unpacked(folder, number):

@@ -9,8 +9,8 @@ from akshi_mesh.compat.kept_defaults import KeptDefaults, old_settings
 from akshi_mesh.config.load import read_config
 from akshi_mesh.storage.tables import TABLES
 from sync.storage.database import Database
+from tests.akshi_mesh.config.reading import FakeFiles
 from tests.releases.nodes import FIXTURES
-from tests.releases.surface import AnyFiles
 
 OF_0_5 = {"decode_gzip_files": True}
 OF_0_4 = {"large_responses": False} | OF_0_5
@@ -28,7 +28,7 @@ def migrated(folder, number):
 def kept_after_start(database, *agents, setting=""):
     """Return the old settings of each agent that has any."""
     text = "".join(f'[[agents]]\nname = "{name}"\n{setting}\n' for name in agents)
-    config = read_config(text, file="runtime.toml", files=AnyFiles())
+    config = read_config(text, file="runtime.toml", files=FakeFiles())
     kept = KeptDefaults(database)
     kept.settle(config)
     specs = kept.apply(config).agents
