@@ -1,19 +1,27 @@
 """Parse [agents.labels] in runtime.toml, and check it against each agent's permissions."""
 
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 
 from akshi_mesh.config.section import Section
 from sandbox.agent_spec import AgentSpec, mount_name
+from sandbox.builtin import BUILTINS
 from sandbox.rules.labels import LabelRules
 
 
+def has_labels(agent: Mapping[str, object]) -> bool:
+    """Return whether the parsed [[agents]] table `agent` has labels, possibly by default."""
+    builtin = BUILTINS.get(str(agent.get("builtin")))
+    return agent.get("labels", builtin is not None and builtin.has_labels) is not False
+
+
 def read_labels(agent: Section) -> LabelRules | None:
-    """Parse an agent's data flow rules from [agents.labels]. Return None without that section."""
-    table = agent.table("labels")
-    if "labels" not in agent:
+    """Parse an agent's data flow rules from [agents.labels]. Return None if labels are off."""
+    if not has_labels({key: agent.peek(key) for key in ("labels", "builtin") if key in agent}):
+        agent.get("labels", bool)  # marks the key as known
         return None
+    table = agent.table("labels")
     if "url" in agent:
         why = "an agent with a 'url' has no labels: the node cannot see what its server reads"
         table.wrong(why=why)

@@ -34,6 +34,11 @@ class Builtin:
     needs: Mapping[Capability, str]
     limits: tuple[tuple[str, float], ...] = ()
 
+    @property
+    def has_labels(self) -> bool:
+        """Whether the agent has labels unless it says `labels = false`: a model steers it."""
+        return Capability.INFERENCE in self.needs
+
 
 BUILTINS: Final[Mapping[str, Builtin]] = {
     ASSISTANT: Builtin(

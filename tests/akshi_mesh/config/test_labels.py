@@ -53,3 +53,15 @@ def test_label_rule_for_directory_writable_by_mcp_server_is_rejected(key, writte
 def test_label_for_unavailable_source_gets_note():
     config = read(f'{AGENT}{NOTES}[agents.labels]\ntrusted = ["files:/note"]')
     assert any("'files:/note' has no effect" in str(note) for note in config.notes)
+
+
+def test_labels_false_turns_labels_off():
+    (agent,) = read(AGENT + "labels = false").agents
+    assert agent.labels is None
+
+
+@pytest.mark.parametrize("builtin", ["assistant", "documents", "research"])
+@pytest.mark.parametrize(("line", "expected"), [("", LabelRules()), ("labels = false", None)])
+def test_builtin_with_a_model_has_labels_unless_it_says_false(builtin, line, expected):
+    (agent,) = read(f'[[agents]]\nname = "a"\nbuiltin = "{builtin}"\n{line}').agents
+    assert agent.labels == expected

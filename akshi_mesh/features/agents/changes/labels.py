@@ -5,9 +5,9 @@ from typing import TYPE_CHECKING
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.shapes import Done
-from akshi_mesh.config.labels import folders_of, why_no_effect
+from akshi_mesh.config.labels import folders_of, has_labels, why_no_effect
 from akshi_mesh.features.agents.changes.local import EditedNode
-from akshi_mesh.features.agents.changes.rights import add_labels
+from akshi_mesh.features.agents.changes.rights import add_labels, remove_labels
 from akshi_mesh.features.agents.labels.store import LabelStore, other_users
 from akshi_mesh.features.agents.operations import (
     AgentLabels,
@@ -33,7 +33,7 @@ def switch(node: EditedNode, name: str, *, on: bool) -> Done:
         if on:
             add_labels(edit, name)
         else:
-            edit.remove((*edit.agent(name), "labels"))
+            remove_labels(edit, name)
     node.reload()
     return {"note": f"{name} has {'labels' if on else 'no labels'}"}
 
@@ -67,7 +67,7 @@ def change(
             raise BadRequest(why, hint=hint)
     with changing(node.path()) as edit:
         section = (*edit.agent(name), "labels")
-        if edit.get(section) is None:
+        if not has_labels(edit.get(edit.agent(name))):
             raise BadRequest(f"labels are not enabled for {name}", hint=f"{hint} --on")
         if ask_less:
             edit.set((*section, "ask_less"), True)

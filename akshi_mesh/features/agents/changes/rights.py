@@ -9,6 +9,7 @@ from typing import Any, Final
 from akshi_mesh.authoring.specs import split_journals, with_mounts
 from akshi_mesh.config.agents import EndpointTable
 from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.config.labels import has_labels
 from akshi_mesh.config.load import DiskFiles
 from akshi_mesh.config.toml_text import KeyPath
 from akshi_mesh.errors import UsageError
@@ -230,14 +231,25 @@ def set_budget(edit: ConfigEdit, name: str, budget: str) -> str:
 
 
 def add_labels(edit: ConfigEdit, name: str) -> None:
-    """Add an [agents.labels] table to an agent in `edit`, unless it already has one."""
+    """Add an [agents.labels] table to an agent in `edit`, unless it already has one.
+
+    The table replaces `labels = false`.
+    """
     key_path = (*edit.agent(name), "labels")
-    if edit.get(key_path) is None:
+    if not isinstance(edit.get(key_path), dict):
+        edit.remove(key_path)
         edit.set(key_path, {})
         pins = edit.get((*edit.agent(name), "peers", "pinned"), [])
         _allow_documents(edit, name, [pin["agent"] for pin in pins if pin.get("documents")])
         tables = edit.get((*edit.agent(name), "postgres"), [])
         allow_databases(edit, name, [table["name"] for table in tables if "name" in table])
+
+
+def remove_labels(edit: ConfigEdit, name: str) -> None:
+    """Replace an agent's [agents.labels] in `edit` with `labels = false`, to record the choice."""
+    key_path = (*edit.agent(name), "labels")
+    edit.remove(key_path)
+    edit.set(key_path, False)
 
 
 def allow_databases(edit: ConfigEdit, name: str, databases: Sequence[str]) -> None:
@@ -250,9 +262,9 @@ def _allow_documents(edit: ConfigEdit, name: str, addresses: Sequence[str]) -> N
 
 
 def _add_label_rules(edit: ConfigEdit, name: str, rules: Iterable[str]) -> None:
-    """Add `rules` to an agent's [agents.labels], if it has that."""
+    """Add `rules` to an agent's [agents.labels], if it has labels."""
     section = (*edit.agent(name), "labels")
-    if edit.get(section) is None:
+    if not has_labels(edit.get(edit.agent(name))):
         return
     for rule in rules:
         if rule not in edit.get((*section, "allow"), ()):

@@ -57,7 +57,8 @@ def test_labels_on_is_idempotent_and_off_removes_rules(node):
     config.write_text(config.read_text() + 'allow = ["POST https://a.example"]\n')
     assert "POST https://a.example" in node.must("agents", "labels", "late", "--on").out
     assert "POST https://a.example" in node.must("agents", "labels", "late", "--off").err
-    assert section(node, "late") is None
+    assert section(node, "late") is False
+    assert node.must("agents", "labels", "late", "--on", "--json").objects[0]["is_on"]
     assert node.type("agents", "labels", "late", "--on", "--off").code == 2
     assert "nobody" in node.type("agents", "labels", "nobody", "--on").err
 
