@@ -233,25 +233,6 @@ endif
 	.ci/run
 	$(BIN)/python -m hatchling build -t wheel
 
-# Aliases for the names that earlier releases used.
-.PHONY: advisories check conformance fix fixtures frameworks homes machines night picture processes releases sim stories suite types
-advisories: check-advisories
-check: test
-conformance: test-conformance
-fix: format
-fixtures: record-release
-frameworks: test-frameworks
-homes: test-nat
-machines: test-vms
-night: test-nightly
-picture: reference
-processes: test-processes
-releases: test-releases
-sim: simulate
-stories: test-stories
-suite: test-unit
-types: typecheck
-
 $(VENV)/bin/python:
 	$(PYTHON) -m venv $(VENV)
 

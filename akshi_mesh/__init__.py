@@ -3,8 +3,8 @@
 Start with `node.py` to see how a node runs, or `client/` to control one from a program.
 """
 
-from akshi_mesh.compat.distributions import refuse_mixed_versions
-from akshi_mesh.compat.shadowing import avoid_shadows
+from akshi_mesh.installation.distributions import refuse_mixed_versions
+from akshi_mesh.installation.shadowing import avoid_shadows
 
 refuse_mixed_versions()
 avoid_shadows()

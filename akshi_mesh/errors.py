@@ -60,6 +60,3 @@ class CommandFailed(OperatorError):
     """The command ran but found a problem, such as a failed check, failed task or corrupt data."""
 
     exit_code = 5
-
-
-BadNews = CommandFailed  # Programs written for 0.4 and earlier catch it by this name.

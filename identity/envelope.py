@@ -25,7 +25,7 @@ import hashlib
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, cast
 
-from identity import _alias, cbor
+from identity import cbor
 from identity.errors import Expired, FromTheFuture, Malformed, UnknownKind, WrongAudience
 from identity.keys import PUBLIC_KEY_BYTES, SIGNATURE_BYTES, SignedFormat, SigningKey, verify
 
@@ -544,7 +544,3 @@ def _aad_item(network: str) -> bytes:
 
 def _leaf_hash(signed: bytes) -> bytes:
     return hashlib.sha256(b"\x00" + signed).digest()
-
-
-# Resolve legacy names. Assigning through globals() keeps unknown names an error for mypy.
-globals()["__getattr__"] = functools.partial(_alias, "envelope")

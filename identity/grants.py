@@ -13,12 +13,11 @@ See docs/spec/grants.md for the format and a worked example.
 
 import base64
 import binascii
-import functools
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final
 
-from identity import _alias, cbor, envelope
+from identity import cbor, envelope
 from identity.cbor import Length, Record
 from identity.errors import (
     Malformed,
@@ -300,7 +299,3 @@ def _check_narrower(link: GrantHop, parent: GrantHop) -> None:
 def _is_within(right: Right, held: Right) -> bool:
     # A `*` in `right` is compared like any other character; only a `*` in `held` matches it.
     return right.act == held.act and matches(held.glob, right.glob)
-
-
-# Resolve legacy names. Assigning through globals() keeps unknown names an error for mypy.
-globals()["__getattr__"] = functools.partial(_alias, "grants")

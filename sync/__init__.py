@@ -24,21 +24,3 @@ except ModuleNotFoundError as _failure:
     raise ImportError(
         f"{_file} hides the package `identity` of akshi-mesh: rename it, or import akshi_mesh first"
     ) from _failure
-
-TYPE_CHECKING = False  # hides the fallback from mypy, so unknown names remain errors
-if not TYPE_CHECKING:
-
-    def __getattr__(name):
-        """Resolve a legacy name from the first release. See `aliases.py`."""
-        from importlib import import_module
-
-        if name in ("clock", "errors"):
-            return import_module(f"{__name__}.{name}")
-        # `from sync import engine` must not load the aliases
-        if name[0].isupper() or name == "__all__":
-            names = import_module(f"{__name__}.aliases").NAMES
-            if name == "__all__":
-                return [*names, "clock", "errors"]
-            if name in names:
-                return names[name]
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -7,6 +7,6 @@ with seeded faults, and checks invariants after every step.
 """
 
 # Importing akshi_mesh also keeps a user's sync.py from shadowing our package.
-from akshi_mesh.compat.distributions import require_full_package
+from akshi_mesh.installation.distributions import require_full_package
 
 require_full_package("testnet")

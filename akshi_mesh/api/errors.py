@@ -133,6 +133,3 @@ BY_STATUS: dict[int, type[ControlError]] = {kind.http_status: kind for kind in A
 POSITION_LOST: Final = "position-lost"  # the `code` in the response for a `PositionLost`
 RECORD_CONFLICT: Final = "record-conflict"
 CONFLICT_KEYS: Final = ("reason", "fields", "record_id")  # in the response for a `RecordConflict`
-
-
-NotKnown = NotFound  # Programs written for 0.4 and earlier catch it by this name.

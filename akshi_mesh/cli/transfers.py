@@ -13,7 +13,8 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
 
 if TYPE_CHECKING:
-    from akshi_mesh.client import File, OnProgress, ResultT, TransferProgress
+    from akshi_mesh.client import File, OnProgress, TransferProgress
+    from akshi_mesh.client.requests import ResultT
 
 REDRAW_S: Final = 0.1
 Destination = Annotated[

@@ -25,7 +25,7 @@ Operations are the typed functions in each feature's `operations.py`:
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from akshi_mesh.compat.distributions import refuse_mixed_versions
+from akshi_mesh.installation.distributions import refuse_mixed_versions
 
 # A full package before 0.10 replaces the check in akshi_mesh/__init__.py, but not this folder.
 refuse_mixed_versions()
@@ -68,21 +68,6 @@ from akshi_mesh.client.tasks import MessageOptions, OnQuestion, RequestOptions, 
 from akshi_mesh.errors import CommandFailed, Error, OperatorError, Refused, Unreachable, UsageError
 from sync.tasks.states import TaskState
 
-# isort: split
-# Programs could also import these names from earlier releases.
-from akshi_mesh.api.connection import LocalNode as LocalNode
-from akshi_mesh.api.connection import RemoteNode as RemoteNode
-from akshi_mesh.client.connection import PATIENCE_S as PATIENCE_S
-from akshi_mesh.client.connection import TOKEN_VARIABLE as TOKEN_VARIABLE
-from akshi_mesh.client.parts import is_invalid_input as is_invalid_input
-from akshi_mesh.client.requests import AGAIN_S as AGAIN_S
-from akshi_mesh.client.requests import DATA_INLINE_BYTES_MAX as DATA_INLINE_BYTES_MAX
-from akshi_mesh.client.requests import P as P
-from akshi_mesh.client.requests import ResultT as ResultT
-from akshi_mesh.client.streams import EventT as EventT
-from akshi_mesh.client.tasks import WAIT_S as WAIT_S
-from akshi_mesh.client.tasks import Task as Task
-
 if TYPE_CHECKING:
     from akshi_schema.record_operations import Add, Exclude, FieldOperation, Include, MemberChange
     from akshi_schema.records import (
@@ -111,12 +96,11 @@ if TYPE_CHECKING:
     )
     from akshi_mesh.features.records.operations import BatchErasure, KeepingPeer, RecordErasure
     from akshi_mesh.features.task.operations import TaskInfo, TaskQuestion
-    from akshi_mesh.process.home import Home as Home  # not in `__all__`, as it fails on Windows
 else:
 
     def __getattr__(name: str) -> object:
         """Import these types on first use, because every command loads this package."""
-        if name in __all__ or name == "Home":
+        if name in __all__:
             for path in (
                 ".features.task.operations",
                 ".features.journal.operations",
@@ -126,7 +110,6 @@ else:
                 ".client.records",
                 "sandbox.sdk.python.akshi_schema.records",
                 "sandbox.sdk.python.akshi_schema.record_operations",
-                ".process.home",
             ):
                 if found := getattr(import_module(path, "akshi_mesh"), name, None):
                     return found

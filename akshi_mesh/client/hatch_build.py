@@ -18,7 +18,7 @@ ENTRY_FILES: Final = (
     "akshi_mesh/client/**/*.py",
     "akshi_mesh/features/*/operations.py",
     "akshi_mesh/features/agents/authoring/mock_storage.py",
-    "akshi_mesh/compat/redirects/*",
+    "akshi_mesh/installation/redirects/*",
     "akshi_mesh/py.typed",
     "identity/**/*",
     "sandbox/capabilities/**/*.py",  # the package imports these by computed names
@@ -39,7 +39,7 @@ class SlimWheelHook(BuildHookInterface):  # type: ignore[type-arg]
         for file in sorted(selected_files()):
             included[str(file)] = _path_in_wheel(file.relative_to(ROOT), full_wheel["sources"])
         for source, target in full_wheel["force-include"].items():
-            if source.startswith("akshi_mesh/compat/"):
+            if source.startswith("akshi_mesh/installation/"):
                 included[str(ROOT / source)] = target
         build_data["extra_metadata"][str(ROOT / "LICENSE")] = "LICENSE"
 

@@ -35,7 +35,6 @@ from akshi_mesh.api.raw import CHUNK_BYTES, OCTETS, RawBody, RawResult
 from akshi_mesh.client.errors import BodyTooLarge, InvalidResult, NodeBug
 from akshi_mesh.client.notices import NoticeLog
 from akshi_mesh.client.parts import parts_of
-from akshi_mesh.compat.aliases import BARE_EVENTS
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.http.messages import write_head
 from identity.blobs import BLOB_BYTES_MAX, PIECE_BYTES, blob_at, fits_inline, kind_of
@@ -234,8 +233,6 @@ class RequestSender:
         # `wait_s` is the time that the node itself may wait before it answers.
         timeout_s = operation.timeout_s + passed.get("wait_s", 0.0)
         sent = operation.without_defaults(passed)
-        if operation.name in BARE_EVENTS:  # without `after`, the node includes each event twice
-            sent.setdefault("after", "")
         body = sent.pop("body") if operation.is_upload else None
         request = self._request(operation, sent, body)
         end_s = time.monotonic() + timeout_s

@@ -23,7 +23,7 @@ from akshi_mesh.api.encoding import encode
 from akshi_mesh.api.errors import BadRequest, ControlError
 from akshi_mesh.api.operation import EVERYTHING, Caller
 from akshi_mesh.api.server import BODY_BYTES_MAX, Api, parse_message, read_bytes
-from akshi_mesh.client import is_invalid_input
+from akshi_mesh.client.parts import is_invalid_input
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.blob import operations as blob_operations
 from akshi_mesh.features.journal import operations as journal_operations

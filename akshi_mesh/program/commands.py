@@ -26,9 +26,9 @@ from akshi_mesh.cli.session import (
     help_texts,
     open_session,
 )
-from akshi_mesh.compat.shadowing import own_name
 from akshi_mesh.errors import UsageError
 from akshi_mesh.feature import FEATURES, defines, load, summary
+from akshi_mesh.installation.shadowing import own_name
 from akshi_mesh.program import config_check, run, uninstall
 
 if TYPE_CHECKING:

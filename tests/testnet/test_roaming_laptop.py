@@ -1,4 +1,4 @@
-"""A device that changes networks, for `make homes`."""
+"""A device that changes networks, for `make test-nat`."""
 
 import pytest
 

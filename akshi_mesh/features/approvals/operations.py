@@ -337,7 +337,7 @@ def is_about(
         return info["task_id"] in task_ids
     if wait_reason is not None:
         return wait_reason == WaitReason.SUBTASK.name.lower()
-    from akshi_mesh.compat.reason_texts import is_subtask_wait  # only for 0.3 nodes
+    from akshi_mesh.storage.reason_texts import is_subtask_wait  # only for 0.3 nodes
 
     return is_subtask_wait(why)
 
@@ -410,7 +410,7 @@ def is_always(info: ApprovalInfo) -> bool:
         return False
     if "always" in info:
         return bool(info["always"])
-    from akshi_mesh.compat.reason_texts import always_in  # only for 0.3 nodes
+    from akshi_mesh.storage.reason_texts import always_in  # only for 0.3 nodes
 
     return bool(always_in(info["why"]))
 

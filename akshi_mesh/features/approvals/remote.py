@@ -19,9 +19,9 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import Denied, NotFound
-from akshi_mesh.compat.reason_texts import without_reason_fields
 from akshi_mesh.features.approvals.local import LocalApprovals
 from akshi_mesh.features.approvals.store import no_approval
+from akshi_mesh.storage.reason_texts import without_reason_fields
 from identity.cbor import AS_BYTES, OPTIONAL, Length, Record, Utf8Length
 from identity.envelope import Envelope, Kind
 from identity.errors import Malformed

@@ -12,7 +12,6 @@ from typing import Final
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
-from akshi_mesh.compat.reason_texts import with_reason_fields
 from akshi_mesh.features.approvals.local import ONLY_THE_OWNER, LocalApprovals
 from akshi_mesh.features.approvals.long_prompts import PromptSummary
 from akshi_mesh.features.approvals.operations import (
@@ -28,6 +27,7 @@ from akshi_mesh.features.approvals.operations import (
 from akshi_mesh.features.approvals.reasons import why_of
 from akshi_mesh.features.approvals.remote import RemoteApproval, RemoteApprovals
 from akshi_mesh.features.approvals.store import LIST_HINT, no_approval
+from akshi_mesh.storage.reason_texts import with_reason_fields
 from identity.errors import Malformed
 from identity.keys import Did
 from sandbox.errors import SandboxError

@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Final
 
-from akshi_mesh.compat.reason_texts import PoolEnd, pool_end_in
 from akshi_mesh.features.pool.messages import Standing
+from akshi_mesh.storage.reason_texts import PoolEnd, pool_end_in
 from sandbox.formats.hints import RunOn
 from sync.tasks.pools import OrderQueue
 

@@ -12,7 +12,6 @@ from typing import Final, Protocol
 import trio
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.compat.reason_texts import is_interrupted_call
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.task.operations import (
     BULK_MAX,
@@ -25,6 +24,7 @@ from akshi_mesh.features.task.operations import (
 )
 from akshi_mesh.process.machine_clock import now
 from akshi_mesh.router import TURN_S
+from akshi_mesh.storage.reason_texts import is_interrupted_call
 from sandbox.pacing.signal import Signal
 from sync.clock import Moment
 from sync.errors import OutboxFull, UnknownTask

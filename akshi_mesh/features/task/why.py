@@ -11,7 +11,6 @@ from dataclasses import KW_ONLY, dataclass
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.cli import output
-from akshi_mesh.compat.reason_texts import missing_right_in, missing_scope_in, missing_trust_in
 from akshi_mesh.context.providers import Providers
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee, own_grantees
 from akshi_mesh.features.task.operations import (
@@ -19,6 +18,7 @@ from akshi_mesh.features.task.operations import (
 )
 from akshi_mesh.presentation.escape import MARK, TRACEBACK, escape_text
 from akshi_mesh.presentation.questions import reply_command
+from akshi_mesh.storage.reason_texts import missing_right_in, missing_scope_in, missing_trust_in
 from akshi_mesh.transport.base import LinkInfo
 from akshi_mesh.transport.limits import THROUGH
 from identity.envelope import Kind

@@ -13,13 +13,13 @@ from typing import Final
 from urllib.parse import urlencode
 
 from akshi_mesh.api.errors import ControlError
-from akshi_mesh.compat.reason_texts import fleet_line_in, missing_right_in, missing_trust_in
 from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.audit.operations import AuditLine
 from akshi_mesh.features.task.operations import TaskInfo
 from akshi_mesh.features.trust import operations as trust_operations
 from akshi_mesh.gateways.dashboard.view import View, short_did
 from akshi_mesh.gateways.dashboard.wording import capability
+from akshi_mesh.storage.reason_texts import fleet_line_in, missing_right_in, missing_trust_in
 from sandbox.errors import MalformedInput
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.rules.remedies import PLACEHOLDERS, allow_command, trust_command

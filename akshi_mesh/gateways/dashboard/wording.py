@@ -7,13 +7,13 @@ from itertools import groupby
 from typing import Final
 from urllib.parse import urlsplit
 
-from akshi_mesh.compat.reason_texts import is_missing_model
 from akshi_mesh.features.approvals.choices import split_identifier
 from akshi_mesh.features.approvals.phrases import money
 from akshi_mesh.features.audit.operations import AuditLine
 from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES, act
 from akshi_mesh.gateways.dashboard.sentences import SENTENCES, name_of, sentence, server_of
 from akshi_mesh.presentation.escape import TRACEBACK
+from akshi_mesh.storage.reason_texts import is_missing_model
 from sandbox.errors import FaultCode
 from sandbox.rules.budget import INFERENCE
 

@@ -12,10 +12,10 @@ import tomllib
 import pytest
 
 from akshi_mesh.cli import keep
-from akshi_mesh.cli.main import main
 from akshi_mesh.cli.session import Session
 from akshi_mesh.features.node import network_checks
 from akshi_mesh.process.home import Home
+from akshi_mesh.program.main import main
 from testnet.processes import COMMAND
 from tests.akshi_mesh.process.command_runner import LIMIT_S, typed
 from tests.strategies import key_of

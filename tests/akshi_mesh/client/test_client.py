@@ -22,7 +22,8 @@ import pytest
 from opentelemetry import trace
 
 from akshi_mesh.api.errors import BadToken, Denied, NotFound
-from akshi_mesh.client import AGAIN_S, Client, NoNode, connect
+from akshi_mesh.client import Client, NoNode, connect
+from akshi_mesh.client.requests import AGAIN_S
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.client import operations as clients

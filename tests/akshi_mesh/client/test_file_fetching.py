@@ -9,8 +9,9 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from akshi_mesh.api.connection import LocalNode
 from akshi_mesh.api.server import Api
-from akshi_mesh.client import AsyncClient, FileNotAvailable, LocalNode, downloads
+from akshi_mesh.client import AsyncClient, FileNotAvailable, downloads
 from akshi_mesh.features.files.operations import operations
 
 SHA256 = hashlib.sha256(bytes(20)).hexdigest()

@@ -22,7 +22,7 @@ _COPIED: Final = (
 )
 _PLACEHOLDERS: Final = {  # for names that the codec imports, but only the node uses
     f"{_PRIVATE}/__init__.py": "",
-    f"{_PRIVATE}/identity/__init__.py": "def _alias(_, name): raise AttributeError(name)",
+    f"{_PRIVATE}/identity/__init__.py": "",
     f"{_PRIVATE}/sandbox/formats/original.py": "class Original: ...",
 }
 # -P keeps the agent's folder off the path until the runner has imported its own modules.

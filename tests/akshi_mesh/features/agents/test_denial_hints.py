@@ -8,7 +8,6 @@ from contextlib import suppress
 
 import pytest
 
-from akshi_mesh.compat.reason_texts import missing_right_in, missing_trust_in
 from akshi_mesh.features.directory.messages import (
     ANSWER,
     ANSWER_BYTES_MAX,
@@ -16,6 +15,7 @@ from akshi_mesh.features.directory.messages import (
     unpack_answer,
 )
 from akshi_mesh.features.directory.operations import AgentHealth
+from akshi_mesh.storage.reason_texts import missing_right_in, missing_trust_in
 from identity import cbor
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec

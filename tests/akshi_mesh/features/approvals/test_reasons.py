@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 import trio
 
-from akshi_mesh.compat.reason_texts import with_reason_fields, without_reason_fields
 from akshi_mesh.features.approvals.notifications import for_notifications
 from akshi_mesh.features.approvals.operations import is_about, is_always
 from akshi_mesh.features.approvals.reasons import objection_text, why_of
+from akshi_mesh.storage.reason_texts import with_reason_fields, without_reason_fields
 from identity import cbor
 from sandbox.hostcall import FUNCTIONS
 from sandbox.rules.approvals import Approval, ApprovalState, RiskRatedField, Tier

@@ -177,7 +177,7 @@ def test_setup_check_and_restore_say_that_the_key_needs_its_passphrase(directory
 # Python 3.15 may handle a signal only after the next sleep has ended, so each sleep is short.
 PAUSED_CHECK = """
 import sys, time
-from akshi_mesh.cli.main import main
+from akshi_mesh.program.main import main
 from sync.storage.database import Database
 Database.check = lambda _: (print("unpacked", flush=True), [time.sleep(0.1) for _ in range(6_000)])
 sys.exit(main(sys.argv[1:]))

@@ -7,13 +7,13 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from akshi_mesh.cli.main import main
 from akshi_mesh.features.devices.contacts import dialable
 from akshi_mesh.features.devices.entries import GroupEntries
 from akshi_mesh.features.devices.exchange import GroupExchange, GroupMessage, Welcome
 from akshi_mesh.features.devices.service import DevicesService, build
 from akshi_mesh.features.devices.state import FILE_NAME, GroupState
 from akshi_mesh.features.trust.service import TrustService
+from akshi_mesh.program.main import main
 from identity import cbor
 from identity.device_records import DeviceContact, DeviceRole, DeviceRoster
 from identity.errors import BadSignature, Malformed, NewerFormat, TrustRefused

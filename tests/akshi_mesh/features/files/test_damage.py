@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 import trio
 
+from akshi_mesh.api.connection import LocalNode
 from akshi_mesh.api.operation import OWNER
 from akshi_mesh.api.server import Api
-from akshi_mesh.client import AsyncClient, Damaged, FileNotAvailable, LocalNode
+from akshi_mesh.client import AsyncClient, Damaged, FileNotAvailable
 from akshi_mesh.features.files import operations
 from akshi_mesh.features.files.reading import OpenedFile
 from akshi_mesh.features.journal import operations as journals

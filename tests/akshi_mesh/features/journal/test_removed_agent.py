@@ -2,8 +2,8 @@
 
 import pytest
 
-from akshi_mesh.cli.main import main
 from akshi_mesh.process.home import Home
+from akshi_mesh.program.main import main
 from identity.files import load_trust, save_trust
 
 pytestmark = pytest.mark.slow

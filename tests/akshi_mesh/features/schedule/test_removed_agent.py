@@ -4,8 +4,8 @@ from contextlib import closing
 
 import pytest
 
-from akshi_mesh.cli.main import main
 from akshi_mesh.process.home import Home
+from akshi_mesh.program.main import main
 from akshi_mesh.storage.tables import TABLES
 from sync.storage.database import Database
 

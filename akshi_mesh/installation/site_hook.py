@@ -57,12 +57,12 @@ def _yielding_entry(name: str) -> str | None:
 
 
 def is_redirect(spec: "ModuleSpec | None") -> bool:
-    """Return whether `spec` is a stub from `compat/redirects` that forwards to our real package."""
+    """Return whether `spec` is a stub from `redirects/` that forwards to our real package."""
     if spec is None or spec.submodule_search_locations is not None:
         return False
     try:
         with open(spec.origin or "", "rb") as file:
-            return b"akshi_mesh.compat.shadowing import follow_redirect" in file.read(512)
+            return b"akshi_mesh.installation.shadowing import follow_redirect" in file.read(512)
     except OSError:
         return False
 

@@ -1,1 +1,0 @@
-"""Compatibility aliases: `akshi_mesh.assistant.everyday` had this name in release 0.7."""
