@@ -13,7 +13,6 @@ from typing import Any
 
 from akshi_mesh.api.operation import OWNER, Operation
 from akshi_mesh.api.shapes import NodeStatus
-from akshi_mesh.compat.kept_defaults import KeptDefaults
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.node_context import NodeContext, P, ResultT, Run, ServiceT
 from akshi_mesh.feature import FEATURES, HAS_ASSISTANT, defines, each, load
@@ -91,9 +90,7 @@ class NodeServices(NodeContext):
         start_zygote: Callable[[], Awaitable[object]],
         stopping: Callable[[float], None],
     ) -> None:
-        self._kept = kept = KeptDefaults(database)
-        kept.settle(config)
-        super().__init__(home, kept.apply(config), database, key)
+        super().__init__(home, config, database, key)
         self._random = Random(secrets.randbits(128))  # noqa: S311 - no secret depends on it
         self._services: dict[str, Any] = {}  # by feature
         self._build_mesh(known)
@@ -129,7 +126,7 @@ class NodeServices(NodeContext):
             tasks_awaiting_worker=self._agent_host.attempts.tasks_awaiting_worker,
             journals=self.journal.listed,
             approvals_waiting=self._approvals.views.waiting,
-            read_config=lambda: kept.apply(read_config()),
+            read_config=read_config,
             check_config=self.effects.check_peers,
             stopping=stopping,
         )
@@ -251,7 +248,6 @@ class NodeServices(NodeContext):
             approvals=self._approvals.local,
             record_past_event=self._audit.record_past_event,
             on_added=maintenance.attest_new,
-            kept=self._kept,
         )
         self.ports = self._agent_host.ports
         on_cancel.attach(self)

@@ -6,15 +6,15 @@ Only the configuration loader creates these objects. Do not rename their classes
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import PurePosixPath
-from typing import ClassVar, Final, Literal, get_args
+from typing import ClassVar, Final, Literal
 
 from identity.cid import is_wasm_cid
 from identity.trust import Capability
 from sandbox.builtin import ASSISTANT, PYTHON, RESEARCH
 from sandbox.errors import MalformedInput
-from sandbox.fingerprint import NOT_HASHED, fingerprint, with_stable_paths
+from sandbox.fingerprint import HASHED_IF_SET, NOT_HASHED, fingerprint, with_stable_paths
 from sandbox.formats.a2a.profile import SKILLS_MAX, Profile, Skill
 from sandbox.mcp_server_spec import (
     ARGUMENT_CHARS_MAX,
@@ -38,7 +38,6 @@ from sandbox.rules import postgres_grants, s3_grants, skill_pins
 from sandbox.rules.approvals import ApprovalRule
 from sandbox.rules.assistant_profile import SWITCHES, AssistantProfile, Edition, profile_of
 from sandbox.rules.budget import SpendPolicy
-from sandbox.rules.defaults import HASHED_IF_SET, Defaults, ReleaseDefaults, defaults_of
 from sandbox.rules.endpoint import WEB, EndpointRule, Url
 from sandbox.rules.labels import LabelRules
 from sandbox.rules.names import NAME_PATTERN
@@ -221,22 +220,13 @@ class AgentSpec:
     # informational; the CID decides what runs
     version: str = field(default="", metadata=NOT_HASHED)
     has_workers: bool = field(default=False, metadata=NOT_HASHED)  # `workers` was set explicitly
-    defaults: Defaults | None = field(default=None, metadata=NOT_HASHED)
-    optional: tuple[Need, ...] | None = field(default=None, metadata=NOT_HASHED)
+    optional: tuple[Need, ...] = field(default=(), metadata=NOT_HASHED)
     wasm_features: tuple[WasmFeature, ...] = field(default=(), metadata=HASHED_IF_SET)
     # True if the limit was left at its default. Such a limit resets whenever a task makes progress.
     renews_fuel: bool = field(default=False, metadata=NOT_HASHED)
     renews_clock: bool = field(default=False, metadata=NOT_HASHED)
     database_mb: int = field(default=DATABASE_MB_DEFAULT, metadata=NOT_HASHED)
     scratch_mb: int = field(default=SCRATCH_MB, metadata=NOT_HASHED, kw_only=True)
-    # Whether an HTTP response may exceed 1 MiB. None means yes, unless the agent predates 0.5.
-    large_responses: bool | None = field(default=None, metadata=NOT_HASHED, kw_only=True)
-    # Whether `a.json.gz` is decompressed if its server labels it `Content-Encoding: gzip`. None
-    # means no, unless the agent predates 0.6.
-    decode_gzip_files: bool | None = field(default=None, metadata=NOT_HASHED, kw_only=True)
-    # How many dataclass fields a journal entry has in Python. None means 10, unless the agent
-    # predates 0.10.
-    entry_fields: Literal[7, 10] | None = field(default=None, metadata=NOT_HASHED, kw_only=True)
     # Whether to remove request headers that no server needs, before the request's risk is rated.
     drop_unneeded_headers: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
 
@@ -378,7 +368,7 @@ class AgentSpec:
 
         If not, another task can run while the first one waits, for example for a model's response.
         """
-        return self.has_workers or self.workers > 1 or not self.release_defaults.overlaps
+        return self.has_workers or self.workers > 1
 
     @property
     def serializes_data_access(self) -> bool:
@@ -387,43 +377,18 @@ class AgentSpec:
         # change to the assistant's facts is a transaction of its own.
         return self.uses_runner or not (self.keeps_slots or self.builtin)
 
-    @property
-    def release_defaults(self) -> ReleaseDefaults:
-        return defaults_of(self.defaults)
-
-    @property
-    def sdk_defaults(self) -> ReleaseDefaults:
-        """`release_defaults`, with the settings that the Python SDK reads in the same way."""
-        return replace(self.release_defaults, long_entries=self.entry_fields != 7)
-
-    @property
-    def gets_entry_objects(self) -> bool:
-        """Whether the agent can read a journal through a Python module that the node supplies."""
-        return bool(self.source) and Capability.JOURNAL in self.used_capabilities
-
-    @property
-    def has_renewing_fuel(self) -> bool:
-        return self.renews_fuel and self.release_defaults.renews_limits
-
-    @property
-    def has_renewing_clock(self) -> bool:
-        return self.renews_clock and self.release_defaults.renews_limits
-
     def needs(self, need: Need) -> bool:
         """Return whether the agent must not run while a dependency of the kind `need` is missing.
 
         For example, `needs("model")` is false if the agent's configuration lists models as
         optional.
         """
-        if self.optional is None:
-            return self.release_defaults.needs_all
         return need not in self.optional
 
     @property
     def allowed_features(self) -> frozenset[str]:
         """The optional WebAssembly features that the agent's component may use."""
-        allows_all = self.release_defaults.allows_wasm_features
-        return frozenset(get_args(WasmFeature) if allows_all else self.wasm_features)
+        return frozenset(self.wasm_features)
 
     @property
     def is_pinned(self) -> bool:

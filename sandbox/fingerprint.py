@@ -4,11 +4,12 @@ from collections.abc import Mapping
 from dataclasses import Field, fields, is_dataclass
 from typing import Any, Final
 
-from sandbox.rules.defaults import HASHED_IF_SET
-
 # Field metadata for a setting that never enters the hash, so that pending approvals survive an
 # upgrade.
 NOT_HASHED: Final = {"hashed": False}
+# Field metadata for a setting that only enters the hash when it is set, so that pending approvals
+# survive the upgrade that adds it.
+HASHED_IF_SET: Final = {"hashed_if_set": True}
 
 
 def fingerprint(spec: object) -> bytes:

@@ -11,8 +11,7 @@ from typing import ClassVar, Final, Literal
 
 from identity.trust import matches
 from sandbox.errors import MalformedInput
-from sandbox.fingerprint import NOT_HASHED
-from sandbox.rules.defaults import HASHED_IF_SET
+from sandbox.fingerprint import HASHED_IF_SET, NOT_HASHED
 
 # The same rule as for agents: the name appears in log lines and in `AGENT/SERVER`.
 SECRET_PLACES: Final = "https://mcp.invalid/"  # noqa: S105 - see `McpServerSpec.secret_place`

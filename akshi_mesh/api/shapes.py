@@ -174,14 +174,10 @@ class AgentInfo(TypedDict):
         schedule: The agent's schedule, or an empty string.
         early_call: The first Python import that calls a node function, if any. Imports normally
             run once, in advance, but this import and all later ones must run again for every task.
-        defaults: The release whose default settings the agent uses, such as "0.1".
         lacks: Missing prerequisites. The agent still runs, but accepts no tasks that are
             addressed to a pool of nodes.
         failed_in_row: The number of consecutive failed tasks.
         reading: How far the built-in `documents` agent is with indexing its files.
-        large_responses: Whether the agent may receive HTTP responses over 1 MiB.
-        decode_gzip_files: Whether a gzip file with `Content-Encoding: gzip` arrives decompressed.
-        entry_fields: How many dataclass fields a journal entry has in the agent's Python code.
         mcp_servers: The names of the agent's MCP servers.
         folders: The directories that the agent may read.
         writable: The directories in which the owner's tasks may write notes.
@@ -221,14 +217,10 @@ class AgentInfo(TypedDict):
     log_lines_left_out: int
     early_call: str
     version: str
-    defaults: str
     lacks: list[Lack]
     failed_in_row: int
     reading: NotRequired[str]
     tier: NotRequired[int]
-    large_responses: NotRequired[bool]
-    decode_gzip_files: NotRequired[bool]
-    entry_fields: NotRequired[int]
     mcp_servers: NotRequired[list[str]]
     folders: NotRequired[list[str]]
     writable: NotRequired[list[str]]

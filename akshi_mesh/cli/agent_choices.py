@@ -4,8 +4,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from sandbox.rules.defaults import Defaults
-
 
 @dataclass(frozen=True, slots=True)
 class Choices:
@@ -31,7 +29,6 @@ class Choices:
     env_files: Sequence[str] = ()
     url_env: Sequence[str] = ()
     accepts_recipe: bool = False
-    defaults: Defaults | None = None
 
     @property
     def reserved(self) -> dict[str, Any]:

@@ -18,6 +18,14 @@ RETIRED: Final = {
     "agents.*.route_profile.cost_weight": "write prefer, fallback, and max_cost",
     "agents.*.route_profile.quality_weight": "write prefer and fallback",
     # Old defaults.
+    "agents.*.defaults": "every agent has the same defaults",
+    "agents.*.large_responses": "every agent may receive responses of up to 32 MiB",
+    "agents.*.decode_gzip_files": "a gzip file always arrives as it is stored",
+    "agents.*.entry_fields": "a journal entry always has ten fields",
+    "agents.*.schedule.whole_batches": "batches are always sized for budgets and rate limits",
+    "agents.*.schedules.*.whole_batches": "batches are always sized for budgets and rate limits",
+    "router.routes.*.defaults": "every route has the same defaults",
+    "notify.defaults": "notifications have one format",
     # Switches of assistants.
     # Switches that are always on.
 }

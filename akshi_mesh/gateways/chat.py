@@ -70,8 +70,7 @@ class AgentChat:
                     if safe := self._guarded(piece):
                         yield ModelPart(safe)
                 elif is_streamed and not (task["final"] or task["question"]):
-                    may_begin = any(self._sent) or not self.caller.holds_status
-                    if may_begin and task["why"] not in ("", last_status):
+                    if task["why"] not in ("", last_status):
                         safe = aside.write(task["why"]) + aside.flush()
                         yield ModelPart(waits=task["why"] if self.caller.gets_images else safe)
                     last_status = task["why"]

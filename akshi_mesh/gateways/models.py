@@ -216,7 +216,6 @@ class ModelServer:
             work = partial(self._write, asked, parts, turn.pop_all())
             stream = LateStream(work, "text/event-stream", quiet=COMMENT)
             stream.late_headers = asked.headers
-            stream.holds_status = caller.holds_status
             return stream
         # Keep the connection alive: a client that times out retries, which would run the agent
         # again.

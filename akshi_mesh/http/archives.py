@@ -25,14 +25,11 @@ _GENERIC_TYPES: Final = frozenset({"", "application/octet-stream", "binary/octet
 _GZIP_MAGIC: Final = b"\x1f\x8b"
 
 
-def is_labeled_archive(
-    response: HttpResponse, paths: Iterable[str], *, asked_gzip: bool, only_tarballs: bool
-) -> bool:
+def is_labeled_archive(response: HttpResponse, paths: Iterable[str], *, asked_gzip: bool) -> bool:
     """Return whether the gzip encoding of `response` may be part of the file itself.
 
     `paths` are the URL paths of the request, before and after redirects. A file such as
     `data.json.gz` with a specific content type is not an archive: its readers expect the JSON.
-    With `only_tarballs`, only a path that ends in one of `ARCHIVE_SUFFIXES` is an archive.
     """
     if not response.is_gzip or response.status not in (200, 206):
         return False
@@ -43,8 +40,6 @@ def is_labeled_archive(
     def is_named(*suffixes: str) -> bool:
         return any(name.endswith(suffixes) for name in names)
 
-    if only_tarballs:
-        return is_named(*ARCHIVE_SUFFIXES)
     if is_named(*ARCHIVE_SUFFIXES) or media_type in _GZIP_TYPES:
         return True
     if media_type in _TAR_TYPES:

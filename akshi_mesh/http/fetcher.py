@@ -321,17 +321,14 @@ class Fetcher:
             has_body = status not in _BODILESS and not may_follow
             body: AsyncIterator[bytes] = response
             paths = (request.url.path, url.path)
-            # No release decoded a `.gz` file that streams from a package index, and installers
-            # verify its checksum.
-            decodes = request.decodes_gzip_files and (request.sink is None or asks_gzip)
-            if is_labeled_archive(response, paths, asked_gzip=asks_gzip, only_tarballs=decodes):
+            if is_labeled_archive(response, paths, asked_gzip=asks_gzip):
                 new_redactor = partial(self._secrets.redactor, request.agent, request.url, url)
                 body = StoredArchive(response, new_redactor)
             if has_body and request.sink is not None:
                 client.bulk_share.take_over()
                 size_bytes = await self._pass(request, url, response, body, limit)
                 return _Answer(status, raw, b"", size_bytes)
-            if has_body and request.may_store_response and sending.method != "HEAD":
+            if has_body and request.bodies is not None and sending.method != "HEAD":
                 _refuse_declared_size(raw)
                 # `_store` limits the decompressed size. This also bounds input without output.
                 response.bytes_max = 2 * stored_body.BYTES_MAX
@@ -460,10 +457,9 @@ class Fetcher:
         try:
             return await serialized(answer.stored or body)
         except MalformedInput as malformed:
-            if not request.may_store_response or not body:
+            if request.bodies is None or not body:
                 raise unusable(malformed.why) from malformed
         # Base64 or JSON escapes made the body too large for a host call.
-        assert request.bodies is not None
         with closing(request.bodies.writer(is_redacted=True)) as writer:
             for start in range(0, len(body), SCAN_BYTES):
                 await writer.write(body[start : start + SCAN_BYTES])

@@ -551,7 +551,6 @@ class LateStream(Response):
         if quiet:
             self.headers["x-accel-buffering"] = "no"  # Stop nginx from buffering the keepalives.
         self.late_headers: Callable[[], dict[str, str]] = dict  # added when the stream starts
-        self.holds_status = False  # if true, no keepalive is sent before the first chunk
         self._work = work
         self._quiet = quiet
 
@@ -565,13 +564,7 @@ class LateStream(Response):
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_cancel_when_gone, receive, nursery.cancel_scope)
-            whole = await send_stream(
-                self._work,
-                begin=begin,
-                send=send_piece,
-                sign=self._quiet,
-                holds_status=self.holds_status,
-            )
+            whole = await send_stream(self._work, begin=begin, send=send_piece, sign=self._quiet)
             if whole is None:
                 await send({"type": "http.response.body", "body": b"", "more_body": False})
             else:

@@ -75,7 +75,7 @@ class Rerun:
             )
         self.answered += 1
         # safe, because the trace is finite
-        if (spec := self.agent_context.spec).has_renewing_clock:
+        if (spec := self.agent_context.spec).renews_clock:
             self.timer.deadline = trio.current_time() + spec.wall_clock_s
         return recorded.answer
 

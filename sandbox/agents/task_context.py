@@ -339,7 +339,7 @@ class TaskContext:
 
     def note_answer(self, call: Call, answer: str | Fault) -> None:
         """Restart the task's default time limit if this host call's result shows progress."""
-        renews = self.agent.has_renewing_clock
+        renews = self.agent.renews_clock
         if renews and self._progress.is_made(call.function, call.arguments, answer):
             self._failed_calls_s = 0.0
             self.extend_deadline()
@@ -354,7 +354,7 @@ class TaskContext:
         agent = self.agent
         began_s = trio.current_time()
         is_waiting = self.is_native or not call.is_started
-        is_patient = agent.has_renewing_clock and self._failed_calls_s < agent.wall_clock_s
+        is_patient = agent.renews_clock and self._failed_calls_s < agent.wall_clock_s
         if not (
             is_waiting and is_patient and call.request.function.capability in _SERVER_CAPABILITIES
         ):

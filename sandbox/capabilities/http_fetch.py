@@ -174,8 +174,6 @@ class OutboundRequest:
             timeout, and the result contains only the status and size.
         bodies: Holds `stored_body`, and receives a response that is too large for the result.
         can_raise_timeout: Whether the agent's author can ask for a longer `timeout_s`.
-        allows_large_response: Whether the response may exceed the size of the result.
-        decodes_gzip_files: Whether to decompress a gzip file that has `Content-Encoding: gzip`.
         as_page: As in `FetchRequest`.
         compression: How the body is compressed (one of `compressed_body.ENCODINGS`), or empty.
         on_unchecked_body: Called with the reason if the compressed body cannot be scanned to its
@@ -198,17 +196,11 @@ class OutboundRequest:
     stored_body: StoredBody | None = None
     bodies: BodyStore | None = None
     can_raise_timeout: bool = False
-    allows_large_response: bool = True
-    decodes_gzip_files: bool = False
     as_page: bool = False
     compression: str = ""
     on_unchecked_body: Callable[[str], None] = lambda _why: None
     on_cookie: Callable[[], None] = lambda: None
     s3: S3Request | None = None
-
-    @property
-    def may_store_response(self) -> bool:
-        return self.bodies is not None and self.allows_large_response
 
     def rule_for(self, url: Url, method: str) -> EndpointRule | None:
         """Merge all rules that allow `url` into one. Return None if there are none.
@@ -700,8 +692,6 @@ class Fetch(HostCall):
             bodies=blobs.bodies(context.task) if blobs else None,
             # The proxy for an A2A server is our code, and native agents get the maximum.
             can_raise_timeout=not context.agent.url and request.timeout_ms < TIMEOUT_MS_MAX,
-            allows_large_response=context.agent.large_responses is not False,
-            decodes_gzip_files=bool(context.agent.decode_gzip_files),
             as_page=request.as_page,
             compression=self._compression,
             on_unchecked_body=on_unchecked_body,

@@ -41,7 +41,6 @@ async def send_stream(
     send: Write,
     sign: bytes,
     quiet_s: float | None = None,
-    holds_status: bool = False,
 ) -> ResponseT | None:
     """Stream the chunks that `work` writes, sending a keep-alive whenever it is idle.
 
@@ -51,7 +50,6 @@ async def send_stream(
         send: Sends a chunk of the body.
         sign: The keep-alive bytes, or empty if the format has none.
         quiet_s: The keep-alive interval, by default QUIET_S.
-        holds_status: Send no keep-alive before the first chunk, so a late error can set the status.
 
     Returns:
         The response to send instead of the stream, or None if the stream has started.
@@ -59,11 +57,11 @@ async def send_stream(
     sender = _PieceSender(begin, send)
     async with trio.open_nursery() as nursery:
         if sign:
-            nursery.start_soon(sender.fill_silences, sign, quiet_s or QUIET_S, holds_status)
+            nursery.start_soon(sender.fill_silences, sign, quiet_s or QUIET_S)
         ending = await work(sender.write)
         async with sender.lock:  # do not cancel in the middle of a keep-alive
             nursery.cancel_scope.cancel()
-    if ending is not None and not sender.begun.is_set():
+    if ending is not None and not sender.has_begun:
         return ending.whole
     await sender.write(b"" if ending is None else ending.piece)
     return None
@@ -74,23 +72,21 @@ class _PieceSender:
 
     def __init__(self, begin: Callable[[], Awaitable[None]], send: Write) -> None:
         self.lock = trio.Lock()
-        self.begun = trio.Event()
+        self.has_begun = False
         self._begin = begin
         self._send = send
         self._sent_s = trio.current_time()
 
     async def write(self, piece: bytes) -> None:
         async with self.lock:
-            if not self.begun.is_set():
-                self.begun.set()
+            if not self.has_begun:
+                self.has_begun = True
                 await self._begin()
             if piece:
                 self._sent_s = trio.current_time()
                 await self._send(piece)
 
-    async def fill_silences(self, sign: bytes, quiet_s: float, holds_status: bool) -> None:
-        if holds_status:
-            await self.begun.wait()
+    async def fill_silences(self, sign: bytes, quiet_s: float) -> None:
         while True:
             await trio.sleep_until(self._sent_s + quiet_s)
             if trio.current_time() >= self._sent_s + quiet_s:

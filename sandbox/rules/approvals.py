@@ -43,7 +43,7 @@ from identity import cbor
 from identity.cbor import AS_BYTES, OPTIONAL, Between, Length, Record, Utf8Length
 from identity.trust import Capability
 from sandbox.errors import ApprovalClosed, ApprovalRefused, MalformedApproval, MalformedInput
-from sandbox.rules.defaults import HASHED_IF_SET
+from sandbox.fingerprint import HASHED_IF_SET
 from sandbox.rules.objections import Objection
 
 SCORE_MAX = 100

@@ -24,7 +24,7 @@ from typing import Final, Self
 from urllib.parse import unquote_to_bytes
 
 from sandbox.errors import MalformedInput
-from sandbox.rules.defaults import HASHED_IF_SET
+from sandbox.fingerprint import HASHED_IF_SET
 
 URL_CHARS_MAX = 4_096  # twice the common limit of browsers and proxies
 HOST_CHARS_MAX = 253  # RFC 1035 §2.3.4, without the final dot

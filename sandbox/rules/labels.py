@@ -19,9 +19,9 @@ from pathlib import PurePosixPath
 from typing import Final, NamedTuple, Self
 
 from sandbox.errors import MalformedInput
+from sandbox.fingerprint import HASHED_IF_SET
 from sandbox.rules import destinations, tool_lines
 from sandbox.rules.approvals import SCOPES_MAX
-from sandbox.rules.defaults import HASHED_IF_SET
 from sandbox.rules.endpoint import METHODS, Url
 from sandbox.rules.objections import Objection
 

@@ -32,7 +32,6 @@ from akshi_mesh.presentation.escape import escape_text
 from identity.trust import Capability
 from sandbox.builtin import ASSISTANT, BUILTINS, DOCUMENTS, PYTHON, PYTHON_ADDRESS
 from sandbox.capabilities.a2a import AgentPattern
-from sandbox.rules.defaults import defaults_of
 from sandbox.runtimes.python.source import MAIN_NAMES
 
 
@@ -78,10 +77,6 @@ def write_builtin(session: Session, builtin: str, choices: Choices) -> Installed
     allowed = dict(read_allowed(from_here(session, choices.allow)))
     if choices.tier not in (None, 1) or choices.a2a_port:
         raise UsageError(f"{builtin} runs in tier 1 (WebAssembly); omit --tier and --a2a-port")
-    if not defaults_of(choices.defaults).overlaps:
-        raise UsageError(
-            f"the built-in agent {builtin} cannot use the defaults of release 0.1; omit --defaults"
-        )
     tool_rights = _take_tool_rights(name, allowed) if builtin == ASSISTANT else []
     if more := [capability for capability in allowed if capability not in needs]:
         raise UsageError(f"{builtin} does not use {more[0]}; omit --cap {more[0]}")

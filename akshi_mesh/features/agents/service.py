@@ -19,7 +19,6 @@ from akshi_mesh.api.readiness import Lack
 from akshi_mesh.api.shapes import AgentInfo, Done
 from akshi_mesh.authoring.limits import NEW_SCRATCH_MB, with_new_limits
 from akshi_mesh.authoring.specs import allowance, spec_of, with_mounts
-from akshi_mesh.compat.kept_defaults import KeptDefaults, old_settings
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.database_status import database_infos
 from akshi_mesh.features.agents.history import erase_history
@@ -49,7 +48,6 @@ from sandbox.audit import AuditEvent
 from sandbox.capabilities.spend import budget
 from sandbox.errors import AuditUnavailable, InvalidAgent, ModuleRefused, UnknownAgent
 from sandbox.ports import ModuleProblem
-from sandbox.rules.defaults import TODAY
 from sandbox.rules.names import NAME_PATTERN
 from sandbox.rules.remedies import allow_command
 from sandbox.runtimes.python.source import shared_digest
@@ -275,9 +273,6 @@ class StoppedAgents:
         assert self.files is not None
         spec = self._spec(name)
         written = await self.local.run(lambda node: node.written(name))
-        if spec.release_defaults != TODAY:  # so that it is reported as not packed
-            written = {"defaults": spec.defaults, **written}
-        written = {**old_settings(spec), **written}
         packed = await self.files.pack(spec, written, version, include, memory_mb)
         detail = f"{packed.version} {packed.digest}"
         self.components.audit.note(AuditEvent.AGENT, subject=name, code="packed", detail=detail)
@@ -610,10 +605,6 @@ class AgentService(StoppedAgents):
             "log_lines_left_out": usage.unlogged,
             "early_call": self.early_call(agent.cid),
             "version": spec.version,
-            "defaults": spec.release_defaults.release,
-            "large_responses": spec.large_responses is not False,
-            "decode_gzip_files": bool(spec.decode_gzip_files),
-            "entry_fields": spec.entry_fields or 10,
             "mcp_servers": [server.name for server in spec.mcp_servers],
             "folders": list(spec.filesystem_allowed),
             "writable": list(spec.filesystem_writable),
@@ -651,21 +642,16 @@ def build_offline(node: "StoppedNode") -> StoppedAgents:
         from sandbox.kernel import libc
         from sandbox.runtimes.scan import Level
 
-        features = kept.of_agent(spec).allowed_features
         minimum: Level = node.config.sandbox.for_workers if libc.MACOS else "jail"
         return await try_start_offline(
-            Path(spec.path), spec.memory_mb, features=features, minimum=minimum
+            Path(spec.path), spec.memory_mb, features=spec.allowed_features, minimum=minimum
         )
 
     def forget(name: str) -> None:
-        import trio
-
         specs.pop(name, None)
         node.config = agents.local.last_config()  # `--purge` must see that the agent is gone
-        trio.from_thread.run_sync(kept.forget_agent, name)
 
-    kept = KeptDefaults(node.database)
-    specs = {spec.name: kept.of_agent(spec) for spec in node.config.agents}
+    specs = {spec.name: spec for spec in node.config.agents}
     components = ApprovedComponents(node.database, node.audit, wall_ms=wall_ms)
     agents = StoppedAgents(
         specs, components, files=files_offline(node), conversations=ConversationTable(node.database)

@@ -15,23 +15,12 @@ from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import CapOption, Session, command
 from akshi_mesh.features.client import operations
 from akshi_mesh.features.client.operations import ClientInfo
-from sandbox.rules.defaults import NEW_DEFAULTS, Defaults
 
 LinksOption = Annotated[
     bool | None,
     Option(
         "--links/--no-links",
         help="Send large A2A results as links. A new client gets up to 4 MiB inline.",
-    ),
-]
-TokenDefaultsOption = Annotated[
-    Defaults | None,
-    Option(
-        metavar="RELEASE",
-        help=(
-            "Use an older release's defaults. With 0.2, a stream sends nothing until its status "
-            "is known."
-        ),
     ),
 ]
 
@@ -71,7 +60,6 @@ def add(
         Option(help="Keep Markdown images in responses, although their URLs can exfiltrate data."),
     ] = False,
     links: LinksOption = None,
-    defaults: TokenDefaultsOption = None,
 ) -> None:
     """Create a token that lets a program use agents or models.
 
@@ -93,15 +81,12 @@ def add(
         spend=spend,
         until_ms=None if until is None else from_now_ms(until),
         images=images,
-        defaults=defaults,
         links=links,
     )
     session.answer(made, text=made.token)
     if session.as_json:
         return
     output.note("this is the client's token; it will not be shown again")
-    if defaults is None:
-        _note_kept_defaults(made.client)
     if links is None and made.client.links and made.client.base_urls:
         output.note("the token still gets large A2A results as links; --no-links changes that")
     _note_addresses(made.client, made.mcp_url)
@@ -110,14 +95,6 @@ def add(
         output.note(
             f"for this client's tasks, {needs.agents} may not use {', '.join(missing)}; to "
             f"allow that, repeat this command with {' '.join(options)}"
-        )
-
-
-def _note_kept_defaults(client: ClientInfo) -> None:
-    if client.defaults != NEW_DEFAULTS:
-        output.note(
-            f"the token keeps the defaults of release {client.defaults}; for the current "
-            f"ones, repeat this command with --defaults {NEW_DEFAULTS}"
         )
 
 

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Annotated
 
 from akshi_mesh.api.operation import Caller, Operations
 from akshi_mesh.api.shapes import Done
-from sandbox.rules.defaults import NEW_DEFAULTS, Defaults
 
 if TYPE_CHECKING:
     from akshi_mesh.features.client.service import ClientService
@@ -22,7 +21,6 @@ class ClientInfo:
             or `metrics:read`.
         caps: the capabilities that agents may use for this client's tasks.
         urls: the A2A URLs of the agents in `allow`, while the node is serving them.
-        defaults: the release whose defaults apply to the token.
         links: whether every large part of an A2A result is a link.
         base_urls: `urls` with a final slash, which the JavaScript SDK needs to find the card.
     """
@@ -34,7 +32,6 @@ class ClientInfo:
     until_ms: int | None
     made_ms: int
     urls: tuple[str, ...]
-    defaults: str = NEW_DEFAULTS
     links: bool = True
     base_urls: tuple[str, ...] = ()
 
@@ -61,14 +58,13 @@ async def add(
     spend: str | None = None,
     until_ms: int | None = None,
     images: bool = False,
-    defaults: Defaults | None = None,
     links: bool | None = None,
 ) -> NewClient:
     """Add an API client and return its token. An existing client gets a new token.
 
     With `images`, Markdown images in agent responses are passed on to chat apps. With `links`,
     large parts of A2A results are always links; a new client gets up to 4 MiB inline. A replacement
-    token keeps the old one's `defaults` and `links` unless they are given.
+    token keeps the old one's `links` unless it is given.
     """
     return await client.add(
         name,
@@ -77,7 +73,6 @@ async def add(
         spend=spend,
         until_ms=until_ms,
         images=images,
-        defaults=defaults,
         links=links,
     )
 

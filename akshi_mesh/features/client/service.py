@@ -16,7 +16,6 @@ import trio
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound, Unavailable
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import Api
-from akshi_mesh.compat.kept_defaults import TOKEN, KeptDefaults
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.context.trusted_nodes import TrustedNodes
@@ -33,7 +32,6 @@ from identity.trust import CapRight, DailySpend, Right, is_petname
 from sandbox.audit import AuditEvent
 from sandbox.pacing.ticks import wait_tick
 from sandbox.rules.budget import Money, SpendPolicy
-from sandbox.rules.defaults import NEW_DEFAULTS, Defaults, ReleaseDefaults, defaults_of
 from sandbox.rules.names import CLIENT
 from sandbox.rules.permissions import read_scope
 from sync.journal.entry import check_name
@@ -50,7 +48,7 @@ CREATE TABLE IF NOT EXISTS clients (
     made_ms INTEGER NOT NULL
 ) STRICT, WITHOUT ROWID
 """
-# The clients for which Markdown images are disabled. Tokens from release 0.2 are not listed.
+# The clients for which Markdown images are disabled.
 _NO_IMAGES = """
 CREATE TABLE IF NOT EXISTS clients_without_images (
     name TEXT PRIMARY KEY
@@ -167,7 +165,6 @@ class ClientService:
         self._without_links = {
             name for (name,) in database.rows("SELECT name FROM clients_without_links")
         }
-        self._kept = KeptDefaults(database)
         self._callers: dict[bytes, tuple[_Client, Caller]] = {}
         self._reindex()
 
@@ -323,7 +320,6 @@ class ClientService:
         spend: str | None,
         until_ms: int | None,
         images: bool = False,
-        defaults: Defaults | None = None,
         links: bool | None = None,
     ) -> NewClient:
         """Add an API client, and return it with its new token.
@@ -363,8 +359,6 @@ class ClientService:
             self._store_links(name, gets_them=links)
             self.pushes.forget(name)  # the old token's holder registered these webhooks
         self._clients[name] = client
-        if defaults is not None:
-            self._kept.keep(TOKEN, name, defaults)
         if images:
             self._without_images.discard(name)
         else:
@@ -429,7 +423,6 @@ class ClientService:
             self._database.execute("DELETE FROM clients WHERE name = ?", (name,))
             self._store_images(name, gets_them=True)
             self._store_links(name, gets_them=True)
-        self._kept.keep(TOKEN, name, NEW_DEFAULTS)
         self._cancel_tasks(name)
         return f"removed: the token of {name} no longer works"
 
@@ -511,12 +504,8 @@ class ClientService:
             models=frozenset(CapRight.parse(f"inference:{name}") for name in models),
             titles=dict(named).get("titles"),
             gets_images=client.name not in self._without_images,
-            holds_status=self._defaults(client).holds_status,
             gets_links=client.name not in self._without_links,
         )
-
-    def _defaults(self, client: _Client) -> ReleaseDefaults:
-        return defaults_of(self._kept.release_of(TOKEN, client.name))
 
     def _info(self, client: _Client) -> ClientInfo:
         urls = tuple(
@@ -532,7 +521,6 @@ class ClientService:
             client.until_ms,
             client.made_ms,
             urls,
-            self._defaults(client).release,
             links=client.name not in self._without_links,
             base_urls=tuple(f"{url}/" for url in urls),
         )

@@ -71,18 +71,13 @@ class BatchOutcomes:
         budget = self.supplies_of(agent_of(consumer.schedule)).get(MONEY)
         return budget.left if budget else 0
 
-    def plan(
-        self, consumer: Consumer, code: str, *, whole_batches: bool | None = None
-    ) -> BatchPlan:
+    def plan(self, consumer: Consumer, code: str) -> BatchPlan:
         """Size the next batch, for the agent's code `code`."""
         sizer = self._sizer(consumer)
         if code and sizer.code not in ("", code):
             sizer = self._sizers[consumer.name] = sizer.for_new_code()
         sizer.code = code or sizer.code
-        is_whole = sizer.keeps_whole(whole_batches)
-        if is_whole and not consumer.halt:
-            sizer.limit = UNSIZED  # only the probe of an outage is smaller
-        supplies = {} if is_whole else self.supplies_of(agent_of(consumer.schedule))
+        supplies = self.supplies_of(agent_of(consumer.schedule))
         backlog = self.consumers.waiting(consumer) if supplies else 0
         return sizer.plan(supplies if backlog else {}, backlog)
 

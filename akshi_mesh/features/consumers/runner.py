@@ -258,7 +258,7 @@ class ConsumerRunner:
         if pace.was_full and consumer.name not in self._consumers.appending:
             pace.agents_at_s = -math.inf
         schedule = self.configured.schedules[consumer.schedule]
-        plan = self.outcomes.plan(consumer, code, whole_batches=schedule.whole_batches)
+        plan = self.outcomes.plan(consumer, code)
         self.reports.lacking[consumer.name] = plan.lacking
         if plan.lacking:
             self._notices.announce(consumer)

@@ -155,10 +155,6 @@ class BatchSizer:
         """Return a sizer without estimates, which describe only the code that was measured."""
         return BatchSizer(was_whole=self.was_whole, was_limited=self.was_limited)
 
-    def keeps_whole(self, setting: bool | None) -> bool:
-        """Return whether batches ignore the supplies, given the `whole_batches` setting."""
-        return (self.was_whole if setting is None else setting) and not self.was_limited
-
     def committed(self, report: CallReport, count: int, *, is_full: bool) -> None:
         self.limit = min(ENTRIES_MAX, max(self.limit, GROWTH * count))
         self.count = count

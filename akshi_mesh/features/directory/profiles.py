@@ -139,9 +139,8 @@ class AgentProfiles:
         fresh_s = FILE_FRESH_S
         with contained("directory.not_read", agent=spec.name):
             if not spec.url:
-                if spec.release_defaults.shows_docstring:  # older docstrings were private
-                    description = await trio.to_thread.run_sync(docstring_of, spec)
-                    reading.docstring = Profile.read({"description": description})
+                description = await trio.to_thread.run_sync(docstring_of, spec)
+                reading.docstring = Profile.read({"description": description})
             elif self._may_ask_server(spec):
                 fresh_s = CARD_RETRY_S
                 card = await self._fetch_card(spec)

@@ -3,15 +3,14 @@
 import json
 import math
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Annotated, Any, ClassVar, Final, Literal
 
 from akshi_mesh.config.model import NO_MODEL_NOTE, Config, Name
 from akshi_mesh.config.section import Distinct, Fits, Parsed, Section, WrongValue
 from akshi_mesh.features.inference.providers import (
-    CONCURRENCY_DEFAULT,
     PROVIDERS,
     Dialect,
     ProviderName,
@@ -29,7 +28,6 @@ from sandbox.models.provider_bodies import LIMITS
 from sandbox.models.traits import CONTEXT_TOKENS_MAX
 from sandbox.pacing.rate import Rate
 from sandbox.rules.budget import Money, SpendPolicy
-from sandbox.rules.defaults import Defaults, defaults_of
 from sandbox.rules.endpoint import EndpointRule, Url
 from sandbox.rules.secrets import VALUE_BYTES_MIN, SecretBinding, SecretSource
 from sync.keep import Keep
@@ -126,7 +124,6 @@ class RouteConfig:
     like: Model | None = None
     num_ctx: Annotated[int, Between(1, 100 * TOKENS_MAX)] | None = None
     extra_body: Annotated[str, Parsed(_extra_body, takes=dict)] = "{}"
-    defaults: Defaults | None = None
     price_tiers: Annotated[
         tuple[PriceTier, ...], Length(0, TIERS_MAX), Distinct("above_tokens")
     ] = ()
@@ -245,12 +242,7 @@ class RouteConfig:
         known = PROVIDERS[self.provider]
         timeout_s = self.timeout_secs or (None if self.silence_secs else timeout_s)
         dialect, is_guessed = usual_dialect(self.provider, self.url, self.like or self.model)
-        defaults = defaults_of(self.defaults)
-        is_ollama = known.protocol == "ollama"
-        cuts = {"truncate": True, "shift": True} if defaults.cuts_prompts and is_ollama else {}
-        concurrency = known.concurrency if defaults.limits_concurrency else CONCURRENCY_DEFAULT
-        if self.node is not None:
-            concurrency = BORROWED_CONCURRENCY
+        concurrency = known.concurrency if self.node is None else BORROWED_CONCURRENCY
         header, form = known.key_header
         return RouteSpec(
             name=self.name,
@@ -278,10 +270,8 @@ class RouteConfig:
             num_ctx=self.num_ctx,
             keep_alive_s=self.keep_alive,
             omit_fields=frozenset(self.omit_fields),
-            extra_body=json.dumps(cuts | json.loads(self.extra_body)) if cuts else self.extra_body,
+            extra_body=self.extra_body,
             concurrency=self.concurrency or concurrency,
-            keeps_temperature=defaults.keeps_temperature and self.dialect is None,
-            cuts_embeddings=defaults.cuts_embeddings and is_ollama,
         )
 
     def secret(self) -> SecretSource | None:
@@ -452,23 +442,6 @@ class RouterConfig:
 
 SECTIONS: Final = {"router": RouterConfig}
 AGENT_SECTIONS: Final = {"route_profile": RouteProfile}
-
-
-def with_kept_defaults(
-    config: Config, kept: Callable[[str, str, Defaults | None], Defaults | None]
-) -> Config:
-    """Return `config` with each model's `defaults` set to the release whose default settings apply.
-
-    A model that was configured before an upgrade can keep the older release's default settings.
-    `kept(kind, name, explicit_defaults)` returns that release, or None for the current one.
-    """
-    router = config.section(RouterConfig)
-    routes = tuple(
-        replace(route, defaults=kept("route", route.name, route.defaults))
-        for route in router.routes
-    )
-    sections = {**config.sections, RouterConfig: replace(router, routes=routes)}
-    return config if routes == router.routes else replace(config, sections=sections)
 
 
 def check(root: Section, config: Config) -> None:

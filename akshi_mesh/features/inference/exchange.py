@@ -313,9 +313,7 @@ class Exchange:
     def _finished(self, body: Table) -> Table:
         context = self._context
         if context.prompt.embed:
-            return (
-                bodies.with_workarounds(body, {"truncate"}) if self._spec.cuts_embeddings else body
-            )
+            return body
         if context.has_marks and MARK not in self.workarounds:
             body = with_marks(body, context.prompt)
         if context.asks_default_tier and body.get("service_tier") in {None, "auto"}:

@@ -46,8 +46,7 @@ def passed_to(
 
 def dialect_for(spec: RouteSpec, prompt: Prompt, workarounds: Set[str]) -> str:
     """Return the name of the provider-specific API format ("dialect") to send `prompt` in."""
-    has_temperature = spec.keeps_temperature and prompt.temperature is not None
-    if prompt.embed or PLAIN in workarounds or (has_temperature and spec.dialect == "anthropic"):
+    if prompt.embed or PLAIN in workarounds:
         return PLAIN
     return "openai" if RESPONSES in workarounds else spec.dialect
 

@@ -41,9 +41,6 @@ class RouteSpec:
         is_elastic: True if the owner did not configure `max_tokens`, so a prompt may ask for more.
         keep_alive_s: how long Ollama keeps the model loaded after a request, if configured.
         extra_body: fields to add to each request, as a JSON object.
-        keeps_temperature: whether Claude prompts that set a temperature bypass the `anthropic`
-            dialect, which would drop the temperature.
-        cuts_embeddings: let Ollama truncate overlong embedding input instead of rejecting it.
         vectors: whether to use the model for semantic search, if configured.
         context_tokens, images: the context window and image support, if configured.
         node: the name or DID of the peer that serves the model, or empty.
@@ -69,8 +66,6 @@ class RouteSpec:
     keep_alive_s: int | None = None
     extra_body: str = "{}"
     concurrency: int = CONCURRENCY_DEFAULT
-    keeps_temperature: bool = False
-    cuts_embeddings: bool = False
     omit_fields: frozenset[str] = frozenset()
     silence_s: float | None = None
     is_elastic: bool = False

@@ -219,14 +219,11 @@ class NotifyService:
     async def _collect(self) -> None:
         async with aclosing(self.changes()) as changes:
             async for request in changes:
-                brief = f"{request.who} on {request.place}: {request.what}"
-                sentence = request.sentence or brief
+                sentence = request.sentence or f"{request.who} on {request.place}: {request.what}"
                 if self.config.details:
                     sentence = request.detailed or sentence
                 if request.reason:
                     sentence += f" ({request.reason})"
-                if self.config.is_brief:
-                    sentence = brief
                 parts = request.parts if self.config.details else ()
                 path = f"/approvals/{request.node}/{request.id}"
                 is_private = request.is_private and self.config.details
@@ -320,8 +317,6 @@ class NotifyService:
             self.announcer.posts().mark_announced(post_ids)
 
     def _message(self, events: list[NotifyEvent]) -> Notice:
-        if self.config.is_brief:
-            return notice_of(events, node="", dashboard="", cleaned=self.cleaned)
         node = _name_of(self.config)
         return notice_of(events, node=node, dashboard=self.dashboard(), cleaned=self.cleaned)
 
@@ -359,7 +354,7 @@ class NotifyService:
             headers["Content-Type"] = "application/json"
             content = {"title": message.title, "text": message.text, "ids": message.ids}
             more = {"node": _name_of(config), "url": message.link, "task_ids": message.task_ids}
-            body = json.dumps(content if config.is_brief else content | more)
+            body = json.dumps(content | more)
         else:
             headers["Content-Type"] = "text/plain; charset=utf-8"
             # A header with a space at its start or end would be refused.

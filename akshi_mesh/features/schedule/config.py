@@ -55,7 +55,6 @@ class ScheduleConfig:
     on_failure: Literal["stop", "set-aside"] = "stop"
     batch: int | None = None
     erasures: bool = False
-    whole_batches: bool | None = None  # None means no, unless the consumer predates 0.10
     paid_retries: int | None = None
 
     def __post_init__(self) -> None:
@@ -66,7 +65,7 @@ class ScheduleConfig:
         if (self.from_now or self.erasures) and not self.entries:
             key = "from_now" if self.from_now else "erasures"
             raise WrongValue(key, why=f"{key} only applies with entries = true")
-        for key in ("batch", "whole_batches", "paid_retries"):
+        for key in ("batch", "paid_retries"):
             if getattr(self, key) is not None and not self.entries:
                 raise WrongValue(key, why=f"{key} only applies with entries = true")
         if self.on_failure != "stop" and not self.entries:

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final
 from identity.trust import Capability
 from sandbox.jail.listeners import NAME_SERVER
 from sandbox.jail.policy import SCRATCH_BYTES, JailPolicy
-from sandbox.rules.defaults import TODAY, ReleaseDefaults
 from sandbox.runtimes.base import WarmProcesses
 from sandbox.runtimes.native import in_jail, ordinary_machine, workspace_jail
 from sandbox.runtimes.native.folder import ProgramFolder
@@ -89,7 +88,6 @@ class NativeImage:
     hide_thoughts: bool = False  # if true, an A2A server's reasoning is left out of its results
     code: "RunnerCode | None" = None  # set if the runner loads the agent
     processes: WarmProcesses | None = None  # likewise
-    defaults: ReleaseDefaults = TODAY  # for the runner's SDK, and for `akshi_agent`
     data: "tuple[DataFolder, ...]" = ()  # only set in the copy for one of the runner's processes
 
     @property
@@ -145,8 +143,6 @@ class NativeImage:
             descriptors=DESCRIPTORS_MAX,
             processes_max=THREADS_MAX,
         )
-        if not self.defaults.long_entries:  # `akshi_agent` reads this
-            program = program._replace(env=(*program.env, ("AKSHI_ENTRY_FIELDS", "7")))
         if self.a2a_port:  # `akshi_agent` raises the limit when it needs to
             program = program._replace(processes=THREADS_MAX)
         if self.code:
@@ -175,7 +171,7 @@ class NativeImage:
             argv=(*program.argv, *ARGUMENTS, code.main, str(channel)),
             env=(*program.env, *code.model_variables().items()),
             run=(*program.run, str(code.environment)),
-            files=(*program.files, *runner_files(_OURS, self.defaults).items()),
+            files=(*program.files, *runner_files(_OURS).items()),
             channels=(channel,),
             mounts=tuple((folder.source, folder.target) for folder in self.data),
             blanks=tuple(path for folder in self.data for path in folder.blanks),

@@ -99,7 +99,6 @@ class NativeRuntime:
             speaks_acp=agent.protocol == "acp",
             readable=agent.read,
             disk_bytes=agent.disk_mb << 20,
-            defaults=agent.sdk_defaults,
         )
 
     def image_of(self, agent: AgentSpec, code: "RunnerCode") -> NativeImage:
@@ -123,7 +122,6 @@ class NativeRuntime:
             environment=(*variables.items(), *agent.environment),
             scratch_bytes=agent.scratch_mb << 20,
             code=code,
-            defaults=agent.sdk_defaults,
         )
         if self.code is None:  # the caller starts the jail itself
             return image

@@ -16,7 +16,6 @@ from identity.cid import wasm_cid
 from sandbox import builtin
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import InvalidAgent
-from sandbox.rules.defaults import TODAY, ReleaseDefaults
 from sandbox.rules.search_service import SearchService
 from sandbox.runtimes.files import read_file, walk_folder
 from sandbox.runtimes.python import released
@@ -35,8 +34,6 @@ _UNREAD: Final = frozenset({"__pycache__", "node_modules", LIBRARIES})
 _DISTRIBUTION_FILES: Final = frozenset({"METADATA", "entry_points.txt"})
 # The runtime asks this module what to prepare, and the agent's own modules need nothing.
 _NOTHING_PREPARED: Final = {"akshi_main": (False, "akshi_main.py", "def prepared(): return {}")}
-# The fields of `ReleaseDefaults` that the SDK and the guest read: `akshi_values.default_of`.
-_GUEST_DEFAULTS: Final = ("overlaps", "text_has_all", "reads_attachments")
 
 
 Module = tuple[bool, str, str]  # (is a package, file name, source text)
@@ -69,7 +66,6 @@ def agent_source(agent: AgentSpec) -> Source:
         Path(agent.source),
         url=agent.url,
         hide_thoughts=agent.hide_thoughts,
-        defaults=agent.sdk_defaults,
         settings=_SETTINGS[agent.builtin](agent) if agent.builtin in _SETTINGS else "",
     )
 
@@ -114,7 +110,6 @@ def read_source(
     *,
     url: str = "",
     hide_thoughts: bool = False,
-    defaults: ReleaseDefaults = TODAY,
     settings: str = "",
 ) -> Source:
     """Read a Python agent's file or directory, and its bundled libraries.
@@ -123,7 +118,6 @@ def read_source(
         path: The agent's file or directory.
         url: The address of an A2A server, if the agent only forwards tasks to that server.
         hide_thoughts: Whether to leave out the parts that the server marks as reasoning.
-        defaults: The release defaults that the SDK should use. They do not affect the content ID.
         settings: Python source to append to a built-in agent's `settings` module.
 
     Raises:
@@ -160,17 +154,8 @@ def read_source(
     parts = json.dumps({"main": main, "modules": released.a2a_guest(url) if url else own}).encode()
     if any("zoneinfo" in text for _, _, text in own.values()):  # only if needed, as it is large
         own |= [_data(TIME_ZONES, (GUEST / TIME_ZONES).read_bytes())]
-    if defaults != TODAY:  # stored as a module, so that a task keeps the defaults it started with
-        own["akshi_kept_defaults"] = False, "akshi_kept_defaults.py", kept_defaults(defaults)
     order = json.dumps({"main": main.removesuffix(".py"), "modules": own | _NOTHING_PREPARED})
     return Source(order.encode(), hashlib.sha256(parts).digest())
-
-
-def kept_defaults(defaults: ReleaseDefaults) -> str:
-    """Return the source of the module `akshi_kept_defaults`."""
-    text = "".join(f"{name} = {getattr(defaults, name)}\n" for name in _GUEST_DEFAULTS)
-    # Without that setting, the module is the one that earlier releases stored with a task's code.
-    return text if defaults.long_entries else f"{text}long_entries = False\n"
 
 
 def released_a2a_order(url: str) -> bytes:

@@ -1,10 +1,9 @@
 """The argument and result types of `akshi`, which also work without a host."""
 
 import binascii
-import importlib.util
 import json
 from dataclasses import dataclass, field
-from functools import cache, cached_property
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 Json = dict[str, Any]
@@ -12,18 +11,6 @@ Parts = list[Json]  # A2A 1.0 parts, such as [{"text": "hello"}]
 Value = None | bool | int | float | str | bytes  # a value in a database
 IMAGE_TYPES = ("image/png", "image/jpeg", "image/gif", "image/webp")  # accepted in prompts
 BAD_INPUT_PREFIX = "akshi:invalid-input: "  # starts an error that is the sender's mistake
-
-
-@cache
-def default_of(name: str, *, today: bool) -> bool:
-    """Return the default value of the SDK option `name`, which can differ between releases.
-
-    An agent's `defaults` setting can select an earlier release's values. Otherwise, return `today`,
-    the current release's value.
-    """
-    if importlib.util.find_spec("akshi_kept_defaults") is None:  # the node adds this module
-        return today
-    return bool(getattr(importlib.import_module("akshi_kept_defaults"), name, today))
 
 
 class Fault(Exception):
@@ -477,12 +464,8 @@ class Ended:
 
     @property
     def text(self) -> str:
-        """The result's text parts joined with newlines, or `all_text` if there are none.
-
-        In an agent with `defaults = "0.2"`, this is always `all_text`.
-        """
-        has_all = default_of("text_has_all", today=False)
-        return self.all_text if has_all else joined(self.parts) or self.all_text
+        """The result's text parts joined with newlines, or `all_text` if there are none."""
+        return joined(self.parts) or self.all_text
 
     @property
     def all_text(self) -> str:
@@ -518,12 +501,8 @@ class ToolAnswer:
 
     @property
     def text(self) -> str:
-        """The text blocks joined with newlines, or `all_text` if there are none.
-
-        In an agent with `defaults = "0.2"`, this is always `all_text`.
-        """
-        has_all = default_of("text_has_all", today=False)
-        return self.all_text if has_all else joined(self.content) or self.all_text
+        """The text blocks joined with newlines, or `all_text` if there are none."""
+        return joined(self.content) or self.all_text
 
     @property
     def all_text(self) -> str:

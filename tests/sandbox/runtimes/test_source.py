@@ -9,7 +9,6 @@ import pytest
 
 from identity.cid import wasm_cid
 from sandbox.errors import InvalidAgent
-from sandbox.rules.defaults import defaults_of
 from sandbox.runtimes.files import DEPTH_MAX
 from sandbox.runtimes.python import source
 from sandbox.runtimes.python.source import HOME_MARK, read_source
@@ -114,12 +113,3 @@ def test_a_pipe_among_the_modules_does_not_block_the_node(tmp_path: Path) -> Non
     os.mkfifo(tmp_path / "helper.py")
     with pytest.raises(InvalidAgent, match="not a regular file"):
         read_source(tmp_path)
-
-
-def test_legacy_defaults_reach_the_guest_without_changing_the_cid(tmp_path):
-    agent = write(tmp_path / "agent.py")
-    old, new = read_source(agent, defaults=defaults_of("0.2")), read_source(agent)
-    _, _, text = json.loads(old.order)["modules"]["akshi_kept_defaults"]
-    assert text == "overlaps = True\ntext_has_all = True\nreads_attachments = False\n"
-    assert "akshi_kept_defaults" not in json.loads(new.order)["modules"]
-    assert old.cid == new.cid

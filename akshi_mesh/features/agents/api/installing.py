@@ -9,7 +9,6 @@ from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import Operations
 from akshi_mesh.features.agents.api.code import ApprovedAgent
 from akshi_mesh.features.agents.api.timeouts import INSTALL_S, LIBRARIES_S
-from sandbox.rules.defaults import Defaults
 
 if TYPE_CHECKING:
     from akshi_mesh.features.agents.service import StoppedAgents
@@ -218,7 +217,6 @@ async def add_file(
     cid: str | None = None,
     labels: bool = False,
     approval_s: int | None = None,
-    defaults: Defaults | None = None,
     url_env: Sequence[str] = (),
 ) -> InstalledAgent:
     """Add a local Python file or directory, component or native program as an agent.
@@ -226,9 +224,9 @@ async def add_file(
     The agent is granted only `allow` and `budget`. By default it is named after the file, or after
     the directory if the file is `agent.py`. With `once`, which `agents add` and the dashboard use,
     the default is always the file name, and code that is already an agent is refused. With `cid`,
-    the code must match that CID. A `native` program gets no test run. `defaults` sets the
-    configuration key of that name, `labels` adds [agents.labels], and `approval_s` is the timeout
-    for approval requests. `url_env` reserves environment variables for the URLs of databases.
+    the code must match that CID. A `native` program gets no test run. `labels` adds
+    [agents.labels], and `approval_s` is the timeout for approval requests. `url_env` reserves
+    environment variables for the URLs of databases.
     """
     from akshi_mesh.features.agents.changes import create
 
@@ -240,7 +238,6 @@ async def add_file(
         cid=cid,
         labels=labels,
         approval_s=approval_s,
-        defaults=defaults,
         url_env=url_env,
     )
     return await agents.local.run(create.from_file, path, name, terms, inherits=inherit, once=once)
@@ -315,7 +312,6 @@ async def add(
     deployer: str = "",
     labels: bool = False,
     approval_s: int | None = None,
-    defaults: Defaults | None = None,
     tier: int | None = None,
     url_env: Sequence[str] = (),
 ) -> InstalledAgent:
@@ -324,14 +320,13 @@ async def add(
     The agent is granted only `allow` and `budget`, plus its requested limits and schedule if
     `settings` is true. `inherit` reuses the data of an earlier agent with the same name. `deployer`
     is the node that sent the package; a deployed agent is only kept if it becomes ready. `labels`
-    adds [agents.labels], and `defaults` sets the configuration key of that name. `tier` is the
-    owner's consent to the package's tier, if that is not the agent's current tier or, at first, 1.
-    `url_env` reserves environment variables for the URLs of databases.
+    adds [agents.labels]. `tier` is the owner's consent to the package's tier, if that is not the
+    agent's current tier or, at first, 1. `url_env` reserves environment variables for the URLs of
+    databases.
     """
     from akshi_mesh.features.agents.changes import install
 
     terms = install.Terms(
-        defaults=defaults,
         signer=signer,
         allow=allow,
         budget=budget,

@@ -43,7 +43,6 @@ class FileTerms:
     cid: str | None
     labels: bool
     approval_s: int | None
-    defaults: str | None
     url_env: Sequence[str] = ()
 
 
@@ -97,9 +96,6 @@ def from_file(
     edit.set((*edit.agent(name), "drop_unneeded_headers"), True)
     if terms.budget is not None:
         edit.set((*edit.agent(name), "spend", "daily"), read_budget(terms.budget))
-    if terms.defaults:
-        edit.set((*edit.agent(name), "defaults"), terms.defaults)
-    node.forget(name)  # drop the state of any earlier agent with this name
     set_approval_timeout(edit, name, terms.approval_s)
     if terms.labels:
         add_labels(edit, name)

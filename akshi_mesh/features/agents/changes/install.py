@@ -73,7 +73,6 @@ class Terms:
     labels: bool
     approval_s: int | None = None
     deny: Sequence[str] = ()
-    defaults: str | None = None
     tier: int | None = None
     mounts: Sequence[str] = ()
     databases: Sequence[str] = ()
@@ -130,7 +129,6 @@ def add(
     edit = node.edit()
     if not inherits:
         refuse_inheritance(node, name, store.source_of(package))
-    node.forget(name)  # drop the state of any earlier agent with this name
     edit.append(("agents",), entry(name, package.manifest.main or name, {}))
     if not terms.deployer and not package.manifest.main.endswith(COMPILED):
         write_new_limits(edit, name)
@@ -320,8 +318,6 @@ def _install(
         set_budget(edit, name, terms.budget)
     elif terms.budget is not None:
         edit.remove((*agent, "spend"))
-    if terms.defaults:
-        edit.set((*agent, "defaults"), terms.defaults)
     if terms.settings:
         for key, value in table_of(manifest.limits).items():
             edit.set((*agent, "limits", key), value)

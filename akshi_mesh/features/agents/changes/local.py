@@ -36,7 +36,7 @@ class EditedNode:
         settle: completes or discards interrupted agent updates, given the configured agents.
         approve: approves an agent's code by content ID (CID). Its files must match that CID.
         trial: returns why an agent cannot start, or "" if it can. Raises JailMissing.
-        forget: deletes a removed agent's state outside the configuration file.
+        forget: drops a removed agent from a stopped node's copy of the configuration.
     """
 
     home: Home

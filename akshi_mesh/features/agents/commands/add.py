@@ -54,7 +54,6 @@ from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities import DECLARATIONS
 from sandbox.errors import InvalidAgent
-from sandbox.rules.defaults import defaults_of
 from sandbox.runtimes.native.folder import ProgramFolder
 from sandbox.runtimes.native.program import files_outside
 from sandbox.runtimes.python.source import LIBRARIES, Source, read_source
@@ -195,7 +194,7 @@ def write_program(session: Session, project: NativeProject, choices: Choices) ->
         done = write_allowed(session, choices, folder, allowed, cid=cid, native=native)
         undo.pop_all()
     overlaps = project.calls_serve() if tried.overlaps is None else tried.overlaps
-    if (port or overlaps) and defaults_of(choices.defaults).overlaps:
+    if port or overlaps:
         output.note(_OVERLAP)
     return done
 
@@ -334,7 +333,6 @@ def write_allowed(
             cid=cid,
             labels=choices.has_labels,
             approval_s=choices.approval_s,
-            defaults=choices.defaults,
             **choices.reserved,
         )
     edit = ConfigEdit(config_path(session))

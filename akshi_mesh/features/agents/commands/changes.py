@@ -22,7 +22,6 @@ from akshi_mesh.features.agents.commands.dev import (
     PythonTierOption,
 )
 from akshi_mesh.features.agents.commands.printing import ability_text, state_text
-from sandbox.rules.defaults import Defaults
 
 DEPLOY_WAIT_S = 300
 TierOption = Annotated[
@@ -42,10 +41,6 @@ CommandOption = Annotated[
 ]
 PortOption = Annotated[
     int | None, Option("--a2a-port", metavar="PORT", help="The port of the agent's A2A server.")
-]
-DefaultsOption = Annotated[
-    Defaults | None,
-    Option(metavar="RELEASE", help="Use the defaults of release 0.1 or 0.2, for older agents."),
 ]
 InstructionsOption = Annotated[
     str | None, Option(metavar="TEXT", help="The assistant's system prompt; - reads it from stdin.")
@@ -227,7 +222,6 @@ def add(
     copy_env: CopyEnvOption = None,
     url_env: ReserveUrlOption = None,
     accept_recipe: AcceptRecipeOption = False,
-    defaults: DefaultsOption = None,
 ) -> None:
     """Add an agent, and start it if the node is running.
 
@@ -251,7 +245,7 @@ def add(
     approval_s = operations.PERSON_APPROVAL_S if interactive else None
     has_labels = interactive if labels is None else labels
     is_coding = workspace is not None
-    choices = replace(choices, defaults=defaults, has_labels=has_labels, approval_s=approval_s)
+    choices = replace(choices, has_labels=has_labels, approval_s=approval_s)
     if instructions is not None or python or (model is not None and not is_coding):
         is_other = signer is not None or command is not None or is_coding
         choices = require_assistant().for_assistant(

@@ -259,7 +259,6 @@ def add(session: Session, upload: str, choices: Choices, *, file: str) -> Instal
             trial=choices.has_trial,
             labels=choices.has_labels,
             approval_s=choices.approval_s,
-            defaults=choices.defaults,
             tier=tier,
             **choices.reserved,
         )

@@ -1,54 +1,13 @@
 """Print an agent's state, resource usage and capabilities in human-readable form."""
 
 import json
-from typing import Final, NamedTuple
 
 from akshi_mesh.api.readiness import FAILING, lacks_of, readiness
 from akshi_mesh.api.shapes import AgentInfo, DatabaseInfo
 from akshi_mesh.cli import output
 from akshi_mesh.features.agents.operations import AgentCaps
-from sandbox.rules.defaults import BY_RELEASE, NEW_DEFAULTS, TODAY
 
 MIB = 1 << 20
-
-
-class _OldSetting(NamedTuple):
-    """A setting whose old value an upgrade keeps, and the words that `agents show` has for it."""
-
-    key: str
-    old_value: object
-    new_value: str  # in TOML
-    label: str
-    effect: str  # of the old value
-    purpose: str  # of the new value
-
-
-_OLD_SETTINGS: Final = (
-    _OldSetting(
-        "large_responses",
-        False,
-        "true",
-        "responses",
-        "up to 1 MiB",
-        "allow HTTP responses of 32 MiB",
-    ),
-    _OldSetting(
-        "decode_gzip_files",
-        True,
-        "false",
-        "gzip files",
-        "decoded, except tarballs",
-        "download gzip files as they are stored",
-    ),
-    _OldSetting(
-        "entry_fields",
-        7,
-        "10",
-        "entries",
-        "seven fields",
-        "include place, record and files in an entry's astuple and asdict",
-    ),
-)
 
 
 def print_usage(agent: AgentInfo) -> None:
@@ -56,17 +15,11 @@ def print_usage(agent: AgentInfo) -> None:
     refused = sum(agent["calls_refused"].values())
     left_out = output.plural(agent["log_lines_left_out"], "line")
     early_call = agent.get("early_call")  # earlier releases do not report this
-    defaults = BY_RELEASE.get(agent.get("defaults", ""), TODAY)
-    has_old_defaults = defaults != TODAY
-    old_settings = [row for row in _OLD_SETTINGS if agent.get(row.key) == row.old_value]
     databases = agent.get("databases", ())
-    kept = f"of release {defaults.release}: {defaults.summary}"
     output.print_table(
         [
             ("state", ability_text(agent)),
             *((("version", agent["version"]),) if agent.get("version") else ()),
-            *((("defaults", kept),) if has_old_defaults else ()),
-            *((setting.label, setting.effect) for setting in old_settings),
             ("module", agent["wasm_cid"] or "-"),
             *_schema_rows(agent),
             *((("schedule", agent["schedule"]),) if agent["schedule"] else ()),
@@ -102,12 +55,6 @@ def print_usage(agent: AgentInfo) -> None:
     )
     for hint in filter(None, (problem["hint"] for problem in (*lacks_of(agent), *databases))):
         output.hint(hint)
-    for setting in old_settings:
-        key = f"set {setting.key} = {setting.new_value} in the [[agents]] table of {agent['name']}"
-        output.hint(f"to {setting.purpose}, {key}, then: akshi-node reload")
-    if has_old_defaults:
-        key = f'set defaults = "{NEW_DEFAULTS}" in the [[agents]] table of {agent["name"]}'
-        output.hint(f"to use the current defaults, {key}, then: akshi-node reload")
 
 
 def _database_rows(database: DatabaseInfo) -> list[tuple[str, str]]:

@@ -51,7 +51,6 @@ _NOT_PACKED: Final = {
     "postgres": "its PostgreSQL databases",
     "url_env": "the variables for its databases' URLs (agents add --url-env)",
     "mcp_servers": "the commands, tools and paths of its MCP servers",
-    "defaults": "its release defaults (agents add --defaults)",
     "approval": "its approval rules",
 }
 _PRIVATE_KEY: Final = b"PRIVATE KEY-----"

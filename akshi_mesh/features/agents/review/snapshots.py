@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from akshi_mesh.authoring.environments.lock import LOCK_SUFFIX, Lock
 from akshi_mesh.authoring.environments.source import SourceVersion
@@ -14,6 +15,8 @@ from sandbox.runtimes.python.source import LIBRARIES, MAIN_NAMES, TIME_ZONES
 from sandbox.runtimes.wasm.kept import Code
 
 LibraryHashes = dict[str, dict[str, set[str]]]  # by name, then by version
+# What the node adds to an agent's own files. Only code that 0.11 or older stored has the last one.
+_GENERATED: Final = (TIME_ZONES, "akshi_main.py", "akshi_kept_defaults.py")
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +80,7 @@ def of_wasm(code: Code, source: Path) -> CodeSnapshot:
             files[path] = file
         elif (folder / LIBRARIES / path).exists():
             files[f"{LIBRARIES}/{path}"] = file
-        elif text and path not in (TIME_ZONES, "akshi_main.py", "akshi_kept_defaults.py"):
+        elif text and path not in _GENERATED:
             files[path] = file
     return CodeSnapshot(1, f"{order['main']}.py", files, _bundled(files))
 

@@ -19,7 +19,6 @@ import trio
 from akshi_mesh.api.code_review import CodeReview
 from akshi_mesh.api.readiness import Lack
 from akshi_mesh.api.shapes import AgentInfo
-from akshi_mesh.compat.kept_defaults import KeptDefaults
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.agents.changes.local import EditedNode
@@ -96,7 +95,6 @@ class AgentHost:
         refusal: the reason why no agent may start on this machine, or None.
         record_past_event: writes an audit record, ignoring failures.
         on_added: called when an agent is added or its permissions change.
-        kept: tracks which agents still use the default settings of an earlier release.
     """
 
     node: NodeContext
@@ -110,7 +108,6 @@ class AgentHost:
     approvals: ApprovalPort
     record_past_event: Callable[..., None]
     on_added: Callable[[AgentSpec], Awaitable[None]]
-    kept: KeptDefaults
 
     def __post_init__(self) -> None:
         node = self.node
@@ -396,10 +393,6 @@ class AgentHost:
             for on_stopped in node.agent_stopped:
                 on_stopped(name)
 
-        def configured(name: str) -> AgentSpec | None:
-            spec = in_file.find(name)
-            return spec and self.kept.of_agent(spec)
-
         in_file = ConfiguredAgents(lambda: node.config, node.home)
         service = AgentService(
             node.agents,
@@ -417,7 +410,7 @@ class AgentHost:
             on_stop=on_stop,
             on_removed=self._fail_tasks,
             schedules=lambda: node.schedule.rules_by_agent(),
-            configured=configured,
+            configured=in_file.find,
             run_agent=self._run_agent,
             cleaned=node.cleaned,
             lacks=AgentNeeds(node.home, node.hooks.needs).lacks,
@@ -441,9 +434,8 @@ class AgentHost:
             async with self._adding:
                 if not self.zygote.is_running:
                     await self.start_zygote()
-            features = self.kept.of_agent(spec).allowed_features
             return await start_failure_reason(
-                self._trials, Path(spec.path), spec.memory_mb, features
+                self._trials, Path(spec.path), spec.memory_mb, spec.allowed_features
             )
 
         return EditedNode(
@@ -456,7 +448,6 @@ class AgentHost:
             settle=partial(self._components.settle, self._records),
             approve=service.approve_code,
             trial=trial,
-            forget=lambda name: trio.from_thread.run_sync(self.kept.forget_agent, name),
         )
 
     def _fail_tasks(self, agent: str, why: str) -> None:

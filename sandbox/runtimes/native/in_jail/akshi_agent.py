@@ -198,11 +198,6 @@ class JournalEntry:
 
 
 _ENTRY_KEYS = [key.name for key in fields(JournalEntry)]
-if os.environ.get("AKSHI_ENTRY_FIELDS") == "7":
-    # The agent has `entry_fields = 7`. `astuple` and `asdict` then leave out the other three
-    # fields, which the constructor still sets as attributes.
-    for _name in _ENTRY_KEYS[7:]:
-        del JournalEntry.__dataclass_fields__[_name]
 
 
 @dataclass

@@ -13,7 +13,6 @@ This module only translates. The gate authorizes each call under the current rul
 import json
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
-from dataclasses import replace
 from functools import reduce
 from typing import Final
 from urllib.parse import unquote
@@ -187,8 +186,7 @@ class Endpoints:
             self._require(Capability.INFERENCE)
             name = unquote(request.path.removeprefix(_ONE_MODEL))
             return json_response((await self._traits(self._agent.name, name)).written(name))
-        response = await ask_model(request, calls, self._routes(), last)
-        return replace(response, holds_status=self._agent.release_defaults.holds_status)
+        return await ask_model(request, calls, self._routes(), last)
 
     def _require(self, capability: Capability) -> None:
         """Raise ActFailed unless the agent has `capability`.

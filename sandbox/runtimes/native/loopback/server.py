@@ -84,8 +84,6 @@ class WebResponse:
             the connection.
         late_headers: returns additional headers when the stream starts.
         sign: the bytes to send as a keepalive while the stream is idle, or empty to send none.
-        holds_status: whether to delay the first keepalive until the client is about to time out,
-            so that an early error can still change the HTTP status.
         is_bulk: whether this is a download, which may use the event loop's idle time.
     """
 
@@ -95,7 +93,6 @@ class WebResponse:
     events: "StreamWork[WebResponse] | None" = None
     late_headers: Callable[[], dict[str, str]] = dict
     sign: bytes = COMMENT
-    holds_status: bool = False
     is_bulk: bool = False
 
 
@@ -311,7 +308,6 @@ class _RequestStream:
                 send=self._send_body,
                 sign=response.sign,
                 quiet_s=quiet_s,
-                holds_status=response.holds_status and quiet_s is None,
             )
         if whole is not None:
             has_body = self._method != "HEAD" and whole.status not in _BODILESS

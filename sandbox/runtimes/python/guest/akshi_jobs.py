@@ -18,7 +18,6 @@ from collections import deque
 import akshi_clock
 import akshi_limits
 from akshi_limits import Dropped, Limit, SetAside
-from akshi_values import default_of
 
 _NESTED_MAX = 32  # each takes room on the stack of the guest
 _SHARED = (concurrent.futures.Future, queue.Queue, threading.Event, threading.Condition)
@@ -29,7 +28,6 @@ stack = []  # jobs that run, the innermost last
 current = None  # the job whose code runs; None in the main code and in coroutines
 loop = None  # the event loop that waits below the jobs
 block = None  # set by `akshi_calls`: waits up to some seconds for the end of an open call
-overlaps = True  # False with the defaults of release 0.1; then requests of coroutines block, too
 _locks = weakref.WeakSet()
 _semaphores = weakref.WeakSet()
 _sleep, _wait, _acquire = time.sleep, threading.Condition.wait, threading.Semaphore.acquire
@@ -89,20 +87,6 @@ class Pool(concurrent.futures.Executor):
                 job.drop()
             elif wait:
                 job.future.exception()
-
-
-class _PoolOfRelease01(Pool):
-    """With the defaults of release 0.1, a job runs when it is submitted."""
-
-    def submit(self, function, /, *arguments, **named):
-        future = super().submit(function, *arguments, **named)
-        job = _jobs.pop()
-        future.set_running_or_notify_cancel()
-        try:
-            future.set_result(job.function())
-        except Exception as failure:
-            future.set_exception(failure)
-        return future
 
 
 class _Future(concurrent.futures.Future):
@@ -308,9 +292,7 @@ def _refuse_thread(_thread) -> None:
 
 
 def install() -> None:
-    global overlaps
-    overlaps = default_of("overlaps", today=True)
-    concurrent.futures.ThreadPoolExecutor = Pool if overlaps else _PoolOfRelease01
+    concurrent.futures.ThreadPoolExecutor = Pool
     threading.Condition.wait = _waiting_wait
     threading.Semaphore.acquire = threading.Semaphore.__enter__ = _watched_acquire
     threading.Lock = _LockKind("Lock", (), {})

@@ -177,15 +177,8 @@ class _Transport(asyncio.Transport):
         if data.startswith(_HELLO):
             self._connection.over_tls(data[len(_HELLO) :].decode())
             return
-        if not self._connection.keep(data) or self._asking is not None:
-            return
-        if akshi_jobs.overlaps:
+        if self._connection.keep(data) and self._asking is None:
             self._asking = self._loop.create_task(self._ask())
-            return
-        try:
-            self._deliver(self._connection.recv(-1))
-        except OSError as refusal:
-            self._end(refusal)
 
     async def _ask(self) -> None:
         try:

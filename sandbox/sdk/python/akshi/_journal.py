@@ -5,19 +5,12 @@ import json
 from collections.abc import Iterable
 from typing import Any
 
-from akshi_values import Entry, default_of
+from akshi_values import Entry
 from wit_world.imports import http_fetch as _http_fetch
 from wit_world.imports import journal as _journal
 
 from akshi._host import _async, runtime
 from akshi._http import _JOURNALS
-
-if not default_of("long_entries", today=True):
-    # The agent has `entry_fields = 7`. `astuple` and `asdict` then leave out the other three
-    # fields, which the constructor still sets as attributes. This cannot happen in `akshi_values`,
-    # which the WebAssembly runtime imports before it has the agent's settings.
-    for _name in ("place", "record", "files"):
-        del Entry.__dataclass_fields__[_name]
 
 
 class Journal:
