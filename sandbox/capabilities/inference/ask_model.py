@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol, Self, cast
 
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
+from sandbox.builtin import ASSISTANT, RESEARCH
 from sandbox.capabilities.base import (
     Allow,
     CallContext,
@@ -196,7 +197,7 @@ class AskModel(CallWithoutTarget):
         if answered.takeover and self.prompt.model is None and context.ports.confirmations:
             context.ports.confirmations.note_takeover(context.task, answered.takeover)
         answer = answered.json
-        if context.agent.behaviors.hide_reasoning and not self.prompt.embed:
+        if _hides_reasoning(context.agent) and not self.prompt.embed:
             answer = _without_reasoning(context, json.loads(answer), "".join(streamed))
         if self._accepts_text_calls(context):
             answer = with_text_calls(answer, {tool.name for tool in self.prompt.tools})
@@ -216,7 +217,7 @@ class AskModel(CallWithoutTarget):
             yield streamed
             return
         think_filter = None
-        if context.agent.behaviors.hide_reasoning and context.ports.models is not None:
+        if _hides_reasoning(context.agent) and context.ports.models is not None:
             is_untagged = target in context.ports.models.untagged_reasoners
             think_filter = ThinkFilter(expects_lone_close=is_untagged)
 
@@ -292,6 +293,11 @@ class AskModel(CallWithoutTarget):
             return context.still_paying()
 
         return await models.prompt(context.task.agent, route, self.prompt, stop_reason=stop_reason)
+
+
+def _hides_reasoning(agent: AgentSpec) -> bool:
+    """Return whether `agent` passes replies on to its sender. Other agents get them unchanged."""
+    return agent.builtin in (ASSISTANT, RESEARCH)
 
 
 def _without_reasoning(context: CallContext, answer: dict[str, Any], streamed: str) -> str:

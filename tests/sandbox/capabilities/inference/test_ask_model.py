@@ -18,7 +18,7 @@ from sandbox.rules.budget import Money
 from tests.sandbox.fakes import NOW_MS, task
 
 PLAIN = AgentSpec("assistant", "", builtin="assistant")
-HIDING = replace(PLAIN, hide_reasoning=True)
+OWN = AgentSpec("clerk", "", source="clerk.py")
 CURRENT = replace(PLAIN, edition="0.7")
 TOOL = {"name": "add", "description": "Adds", "inputSchema": {"type": "object"}}
 TEXT_CALL = '{"name": "add", "arguments": {"a": 1}}'
@@ -92,14 +92,14 @@ async def test_owner_is_told_of_a_fallback_that_the_prompt_did_not_choose(takeov
 
 
 async def test_answer_needs_no_port_for_confirmations_or_conversations():
-    context = context_with(Model("<think>Hmm</think>Hi", takeover=TAKEOVER), HIDING)
+    context = context_with(Model("<think>Hmm</think>Hi", takeover=TAKEOVER))
     context.ports.confirmations = context.ports.conversations = None
     assert (await ask(context, stream=True))["text"] == "Hi"
 
 
 @pytest.mark.parametrize(
     ("agent", "shown"),
-    [(PLAIN, [(0, "<think>Hmm</think>"), (18, "Hi")]), (HIDING, [(0, "Hi")])],
+    [(OWN, [(0, "<think>Hmm</think>"), (18, "Hi")]), (PLAIN, [(0, "Hi")])],
 )
 async def test_reasoning_is_hidden_from_the_stream_and_the_answer(agent, shown):
     context = context_with(Model("<think>Hmm</think>", "Hi"), agent)
@@ -121,12 +121,12 @@ async def test_reply_is_streamed_only_on_request():
     [({}, "Hmm"), ({"finish": "length"}, ""), ({"tool_calls": [{"name": "add"}]}, "")],
 )
 async def test_unclosed_reasoning_is_the_answer_only_if_the_reply_is_final(fields, text):
-    assert (await ask(context_with(Model("<think>Hmm", **fields), HIDING)))["text"] == text
+    assert (await ask(context_with(Model("<think>Hmm", **fields))))["text"] == text
 
 
 async def test_reasoning_without_an_opening_tag_is_held_back_from_the_second_reply_on():
     model = Model("Hmm.", "</think>Hi")
-    first, second = context_with(model, HIDING), context_with(model, HIDING)
+    first, second = context_with(model), context_with(model)
     assert (await ask(first, stream=True))["text"] == "Hi"
     first.ports.conversations.end_line.assert_called_once_with(task(), 1)
     await ask(second, stream=True)
@@ -137,13 +137,13 @@ async def test_reasoning_without_an_opening_tag_is_held_back_from_the_second_rep
 async def test_model_is_streamed_again_after_a_reply_without_reasoning(reply, reasoners):
     model = Model(reply)
     model.untagged_reasoners.add("small")
-    await ask(context_with(model, HIDING))
+    await ask(context_with(model))
     assert model.untagged_reasoners == reasoners
 
 
 async def test_embeddings_have_no_reasoning_to_hide():
     model = Model("<think>Hmm</think>")
-    answer = await AskModel.read({"embed": ["a"]}).perform(context_with(model, HIDING), "small")
+    answer = await AskModel.read({"embed": ["a"]}).perform(context_with(model), "small")
     assert "Hmm" in answer
 
 
@@ -169,11 +169,15 @@ async def test_text_is_otherwise_not_taken_for_a_tool_call(agent, tools, fields)
 
 
 @pytest.mark.parametrize(
-    ("fields", "shown"),
-    [({"tools": [TOOL]}, [(0, " Use "), (5, "{a}")]), ({}, [(0, " "), (1, "Use "), (5, "{a}")])],
+    ("fields", "chunks", "shown"),
+    [
+        ({"tools": [TOOL]}, (" ", "Use ", "{a}"), [(0, " Use "), (5, "{a}")]),
+        ({"tools": [TOOL]}, ("{a}", " b"), []),
+        ({}, ("{a}", " b"), [(0, "{a}"), (3, " b")]),
+    ],
 )
-async def test_stream_is_held_back_only_while_it_could_be_a_tool_call(fields, shown):
-    context = context_with(Model(" ", "Use ", "{a}"), CURRENT)
+async def test_stream_is_held_back_only_while_it_could_be_a_tool_call(fields, chunks, shown):
+    context = context_with(Model(*chunks), CURRENT)
     await ask(context, stream=True, **fields)
     assert streamed(context) == shown
 
@@ -257,7 +261,7 @@ def test_whole_text_is_written_at_the_end_only_if_it_is_streamed(streams, writte
 @pytest.mark.parametrize(("target", "route"), [("checked", "checked"), ("", "named")])
 async def test_prompt_goes_to_the_route_that_the_gate_checked(target, route):
     model = Model()
-    model.prompt = AsyncMock(return_value=ModelAnswer("{}", None))
+    model.prompt = AsyncMock(return_value=ModelAnswer('{"text": "", "finish": "stop"}', None))
     context = context_with(model)
     context.reserved = Money(5, "EUR")  # the route has since become free
     await AskModel.read({"prompt": "hi", "model": "named"}).perform(context, target)
@@ -267,7 +271,7 @@ async def test_prompt_goes_to_the_route_that_the_gate_checked(target, route):
 async def test_paid_prompt_stops_when_its_task_no_longer_wants_it():
     model = Model()
     model.route = lambda *_: Route("big", "m", "https://m.example", False, 9, Money(5, "EUR"))
-    model.prompt = AsyncMock(return_value=ModelAnswer("{}", None))
+    model.prompt = AsyncMock(return_value=ModelAnswer('{"text": "", "finish": "stop"}', None))
     context = context_with(model)
     context.still_wanted.return_value = "canceled"
     await ask(context)
