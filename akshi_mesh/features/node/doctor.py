@@ -301,7 +301,7 @@ def _peer(peer: "PeerInfo") -> "Finding":
         hints = gap_hints(peer, only_warnings=True)
         return warned(what, state, "; ".join(hints)) if hints else passed(what, state)
     remedy = remedy_of(peer) or "akshi-node peers"
-    if is_absent_device or peer.get("cause") == "disk":  # scripts rely on `doctor` passing then
+    if is_absent_device:
         return warned(what, state, remedy)
     return failed(what, state, remedy)
 

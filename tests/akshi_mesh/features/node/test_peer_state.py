@@ -13,7 +13,8 @@ from tests.akshi_mesh.features.node.world import FixedPeers
     [
         ("up", "", "", "connected", "ok"),
         ("up", "clock", "full", "blocked", "bad"),
-        ("up", "disk", "", "blocked", "warn"),
+        ("up", "disk", "", "blocked", "bad"),
+        ("up", "disk", "full", "blocked", "bad"),
         ("waiting", "silent", "full", "offline", "ok"),
         ("waiting", "silent", "", "offline", "bad"),
         ("waiting", "address", "full", "unreachable", "warn"),
