@@ -78,7 +78,7 @@ def add(
     )
     is_trusted = not untrusted and (yes or _ask_for_trust())
     if conversational is None:
-        conversational = _default_setting(session, agent, name or messenger)
+        _note_unknown_kind(session, agent, name or messenger)
     pairing = session.call(
         operations.add,
         messenger,
@@ -136,14 +136,13 @@ def is_assistant(session: Session, agent: str) -> bool:
     return any(spec.name == name and spec.builtin == ASSISTANT for spec in specs)
 
 
-def _default_setting(session: Session, agent: str, name: str) -> bool:
-    """Return whether the new channel `name` is conversational if no flag decides."""
+def _note_unknown_kind(session: Session, agent: str, name: str) -> None:
+    """Say so if the node cannot tell whether the new channel `name` should be conversational."""
     try:
-        return is_assistant(session, agent if "/" in agent else f"self/{agent}")
+        is_assistant(session, agent if "/" in agent else f"self/{agent}")
     except OperatorError as failure:
         output.note(f"could not tell whether {agent} is a built-in assistant: {failure}")
         output.hint(f"if it is one, run this after pairing: {enabling_command(name)}")
-        return False
 
 
 def enabling_command(name: str) -> str:

@@ -12,8 +12,11 @@ from akshi_mesh.assistant.channels.chat_commands import help_for
 from akshi_mesh.assistant.channels.messenger import MessengerFailed
 from akshi_mesh.assistant.channels.store import ChannelRow, ChannelStore, all_channels
 from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.channels.operations import PAIRING_S, MessengerName, PairingLink
+from akshi_mesh.features.chat import operations as chat
 from akshi_mesh.process.machine_clock import wall_ms
+from identity.errors import AkshiError
 from sandbox.audit import AuditEvent
 from sandbox.errors import first_of
 
@@ -43,7 +46,7 @@ class ChannelSetup:
         name: str | None,
         api_url: str | None,
         is_trusted: bool,
-        is_conversational: bool,
+        is_conversational: bool | None,
     ) -> PairingLink:
         """Store a channel without an owner, and start pairing.
 
@@ -63,6 +66,8 @@ class ChannelSetup:
         if api_url is not None and not kind.api_url:
             raise BadRequest(f"--api-url does not apply to {messenger}")
         target = self._find_agent(agent)
+        if is_conversational is None:
+            is_conversational = await self._is_assistant(target)
         row = ChannelRow(name, messenger, target, is_trusted, is_conversational=is_conversational)
         row = replace(row, api_url=api_url or kind.api_url)
         try:
@@ -73,6 +78,13 @@ class ChannelSetup:
                 raise BadRequest(str(cause), hint=cause.hint) from None
             raise
         return PairingLink(name, pairing.link, PAIRING_S)
+
+    async def _is_assistant(self, target: str) -> bool:
+        """Return whether `target` is a built-in assistant, and False if its node does not say."""
+        try:
+            return await self.node.call(chat.is_assistant, target)
+        except (OperatorError, AkshiError):  # `doctor` names the remedy once the node answers
+            return False
 
     async def _replace_channel(self, new: ChannelRow, credential: str) -> ChatPairing:
         """Start pairing `new` in place of any unpaired channel of its name, or roll back."""

@@ -75,12 +75,13 @@ async def add(
     name: str | None = None,
     api_url: str | None = None,
     is_trusted: bool = False,
-    is_conversational: bool = False,
+    is_conversational: bool | None = None,
 ) -> PairingLink:
     """Connect to a messenger, and start pairing. Continue with `candidate` and `confirm`.
 
     `credential` is a Telegram bot token. For Delta Chat, it is the domain of a chatmail relay, or a
-    `dcaccount:` or `dclogin:` link. `api_url` is a self-hosted Telegram Bot API server.
+    `dcaccount:` or `dclogin:` link. `api_url` is a self-hosted Telegram Bot API server. By
+    default, only the channel of a built-in assistant is conversational.
     """
     return await (await channels.manager()).setup.add(
         messenger,

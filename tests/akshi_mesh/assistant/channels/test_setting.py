@@ -60,9 +60,23 @@ def test_add_turns_the_setting_on_for_an_assistant_or_with_the_flag(
     assert is_conversational(node) == expected
 
 
+@pytest.mark.parametrize(
+    ("device", "agent", "expected"),
+    [
+        ("server", "assistant", True),
+        ("server", "clerk", False),
+        ("laptop", "server/assistant", True),
+    ],
+)
+def test_api_chooses_the_setting_as_the_command_does(devices, phone, device, agent, expected):
+    node = getattr(devices, device)
+    pair(node, phone, agent=agent)
+    assert is_conversational(node) == expected
+
+
 def test_doctor_names_the_command_that_turns_the_setting_on(devices, phone):
     server = devices.server
-    pair(server, phone, agent="assistant")
+    pair(server, phone, agent="assistant", is_conversational=False)
     before = server.type("doctor")
     assert "akshi-node channels set telegram --conversational" in " ".join(
         (before.out + before.err).split()
