@@ -36,7 +36,7 @@ LONG_FRAME_BYTES_MAX: Final = FRAME_BYTES_MAX + PROMPT_BYTES_MAX + IMAGES_BYTES_
 WHY_BYTES_MAX: Final = 2_000  # a reason must fit a log line
 
 _LENGTH = struct.Struct("<I")
-_RUN = struct.Struct("<QIHHHIBBB")
+_RUN = struct.Struct("<QIHHHIBB")
 _CALL = struct.Struct("<IB")
 _ANSWER = struct.Struct("<IB")
 _DONE = struct.Struct("<BQ")
@@ -150,8 +150,7 @@ class AttemptLimits:
     instances: int = 64
     tables: int = 64
     table_elements: int = 20_000
-    renews_fuel: bool = False  # whenever the task makes progress
-    adds_download_fuel: bool = False  # in proportion to a large HTTP response
+    renews_fuel: bool = False  # whenever the task makes progress, and for a large HTTP response
 
 
 @dataclass(frozen=True, slots=True)
@@ -308,7 +307,6 @@ def encode(frame: Frame) -> bytes:
                 limits.tables,
                 limits.table_elements,
                 limits.renews_fuel,
-                limits.adds_download_fuel,
                 allows_large_uploads,
             )
             kind = FrameKind.RUN
@@ -380,8 +378,8 @@ def decode(payload: bytes | memoryview) -> Frame:
                 frame: Frame = Ready(_flag(body), _text(body[1:], bytes_max=WHY_BYTES_MAX))
             case FrameKind.RUN:
                 fuel, memory, memories, instances, tables, elements, *_ = _RUN.unpack_from(body)
-                flags = (_flag(body[_RUN.size - 3 :]), _flag(body[_RUN.size - 2 :]))
-                limits = AttemptLimits(fuel, memory, memories, instances, tables, elements, *flags)
+                renews = _flag(body[_RUN.size - 2 :])
+                limits = AttemptLimits(fuel, memory, memories, instances, tables, elements, renews)
                 frame = Run(limits, _text(body[_RUN.size :]), _flag(body[_RUN.size - 1 :]))
             case FrameKind.CALL:
                 frame = _decode_call(body)

@@ -373,5 +373,4 @@ def limits_of(spec: AgentSpec) -> AttemptLimits:
         spec.fuel,
         memory_bytes=spec.memory_mb << 20,
         renews_fuel=spec.renews_fuel,
-        adds_download_fuel=spec.renews_fuel,  # an explicit `fuel` is the owner's upper bound
     )

@@ -131,7 +131,6 @@ class _GuestRun:
         self.store = wasmtime.Store(engine.engine)
         self._fuel = limits.fuel
         self._granted_fuel = limits.fuel  # in total, with renewals
-        self._adds_download_fuel = limits.adds_download_fuel
         self._progress = ProgressTracker() if limits.renews_fuel else None
         self.store.set_fuel(limits.fuel)
         self.store.set_limits(
@@ -167,7 +166,7 @@ class _GuestRun:
                 # Fuel that remains from a large response may be more than a renewal.
                 missing_fuel = max(0, self._fuel - self.store.get_fuel())
                 self._add_fuel(missing_fuel + self._calls.decoding_fuel)
-            if is_alive and self._adds_download_fuel and self._calls.download_fuel:
+            if is_alive and self._progress and self._calls.download_fuel:
                 self._add_fuel(self._calls.download_fuel)
             return result
         except BaseException as failure:  # raised by Guest.run
