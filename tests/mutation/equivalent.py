@@ -116,18 +116,6 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "at the bound, both branches are 0",
     ),
-    ("akshi_mesh/compat/kept_defaults.py", "KeptDefaults.apply", "always true"): (
-        1,
-        "without rows, the result is an equal copy",
-    ),
-    ("akshi_mesh/compat/kept_defaults.py", "KeptDefaults._replace_rows", "never true"): (
-        1,
-        "the transaction would write nothing",
-    ),
-    ("akshi_mesh/compat/kept_defaults.py", "_agent", "never true"): (
-        1,
-        "the result is an equal copy",
-    ),
     ("sandbox/reader/mail.py", "mail_blocks", "constant changed"): (
         1,
         "only the order of levels counts",

@@ -125,13 +125,11 @@ def test_possible_network_failure_makes_trial_inconclusive(add, text, options, i
         ("str", (), True),
         ("str", ("--no-trial",), True),
         ("str, overlap=False", (), False),
-        ("str", ("--defaults", "0.1"), False),
     ],
 )
 def test_add_notes_when_tasks_will_run_concurrently(add, arguments, options, overlaps):
-    (added,), said = add(f"from akshi_agent import serve\nserve({arguments})", *TIER_2, *options)
+    _, said = add(f"from akshi_agent import serve\nserve({arguments})", *TIER_2, *options)
     assert said.count("tasks run concurrently") == overlaps
-    assert added.get("defaults") == ("0.1" if "--defaults" in options else None)
 
 
 @needs_jail

@@ -115,23 +115,6 @@ async def test_cross_origin_request_is_refused_even_with_token() -> None:
     assert api.calls == []
 
 
-async def test_replacement_token_inherits_defaults_until_client_is_removed(tmp_path, nursery):
-    service = clients_at(tmp_path, [1_000], [])
-    await nursery.start(service.run, FakeApi())
-
-    async def holds_status(**more):
-        rights = {"allow": ["a2a:reader"], "caps": (), "spend": None, "until_ms": None}
-        return service.caller((await service.add("editor", **rights, **more)).token).holds_status
-
-    assert not await holds_status()
-    assert await holds_status(defaults="0.2")
-    assert await holds_status()
-    assert not await holds_status(defaults="0.3")
-    assert await holds_status(defaults="0.2")
-    service.remove("editor")
-    assert not await holds_status()
-
-
 @pytest.mark.parametrize("how", ["removed", "replaced", "ended"])
 async def test_requests_and_pushes_end_with_their_token(
     how: str, tmp_path: Path, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock

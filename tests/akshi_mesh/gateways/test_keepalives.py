@@ -1,7 +1,6 @@
 """No gateway is silent for 15 s while its agent or model works. Runs on virtual time."""
 
 import json
-from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -121,14 +120,6 @@ async def test_early_error_is_http_status_and_late_error_is_event(path, model, a
     assert quick.startswith("HTTP/1.1 403")
     assert late.startswith("HTTP/1.1 200")
     assert late.endswith("event: error\ndata: " + quick.partition("\r\n\r\n")[2] + "\n\n")
-
-
-@pytest.mark.parametrize("model", [AGENT, "small"])
-@pytest.mark.parametrize("path", PATHS)
-async def test_release_0_2_token_gets_late_error_as_http_status(path, model, autojump_clock):
-    node = SlowNode(65, fails=True, why="its node is off")
-    heard, _ = await ask(node, path, prompt(model), caller=replace(CALLER, holds_status=True))
-    assert heard.startswith("HTTP/1.1 403")
 
 
 async def test_disconnect_before_first_token_cancels_task(autojump_clock):

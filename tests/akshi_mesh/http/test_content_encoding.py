@@ -58,43 +58,11 @@ async def test_gzip_label_is_decompressed_unless_it_belongs_to_an_archive(
     assert (sink.received if sink else body_of(response)) == expected
 
 
-@pytest.mark.parametrize(
-    ("path", "content_type", "expected"),
-    [
-        ("/a.json.gz", "binary/octet-stream", CONTENT),
-        ("/a.csv.gz", "", CONTENT),
-        ("/download", "application/gzip", CONTENT),
-        ("/download", "application/x-tar", CONTENT),
-        ("/src-1.0.tar.gz", "application/gzip", ARCHIVE),
-        ("/src.TGZ?signature=1", "", ARCHIVE),
-    ],
-    ids=lambda value: value if isinstance(value, str) else "",
-)
-async def test_decode_gzip_files_decompresses_all_but_tarballs(
-    path, content_type, expected, fetcher_for
-):
-    async with serving(saying(answer(ARCHIVE, GZIP, f"Content-Type: {content_type}"))) as server:
-        response = await told(fetcher_for(), order_for(server.url + path, decodes_gzip_files=True))
-    assert body_of(response) == expected
-
-
-@pytest.mark.parametrize(
-    ("path", "expected"), [("/simple/", CONTENT), ("/Packages.gz", ARCHIVE)], ids=["page", "file"]
-)
-async def test_decode_gzip_files_keeps_the_checksum_of_a_file_from_an_index(
-    path, expected, fetcher_for
-):
-    sink = Sink()
-    async with serving(saying(answer(ARCHIVE, GZIP, "Content-Type: application/gzip"))) as server:
-        rule = f"private index {server.url}"
-        order = order_for(server.url + path, rule, sink=sink, decodes_gzip_files=True)
-        await told(fetcher_for(), order)
-    assert sink.received == expected
-
-
 async def test_decoded_gzip_file_has_its_secrets_redacted(fetcher_for):
-    async with serving(saying(answer(gzip.compress(TOKEN.encode()), GZIP))) as server:
-        order = order_for(f"{server.url}/a.json.gz", decodes_gzip_files=True)
+    async with serving(
+        saying(answer(gzip.compress(TOKEN.encode()), GZIP, "Content-Type: application/json"))
+    ) as server:
+        order = order_for(f"{server.url}/a.json.gz")
         response = await told(fetcher_for(OneSecret(TOKEN, server.url)), order)
     assert response["body"] == "[redacted]"
 

@@ -70,9 +70,9 @@ async def test_task_times_out_without_renewal_or_progress(
     assert took_s in {30, 31}
 
 
-async def test_polling_does_not_renew_time_limit_with_0_2_defaults(nursery, autojump_clock):
+async def test_polling_does_not_renew_an_explicit_time_limit(nursery, autojump_clock):
     guest = repeating(99, *get(0), computes_s=1)
-    world = await watched(nursery, guest, renews_clock=True, defaults="0.2")
+    world = await watched(nursery, guest, renews_clock=False)
     (outcome,), took_s = await world.run(1)
     assert outcome.code == "timeout"
     assert took_s in {30, 31}

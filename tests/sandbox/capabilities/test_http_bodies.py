@@ -10,10 +10,9 @@ import pytest
 from sandbox.capabilities.blobs import CALL_MS
 from sandbox.capabilities.body_store import chunks_of
 from sandbox.capabilities.http_bodies import ReadBody, WriteBody
-from sandbox.capabilities.http_fetch import Fetch, OutboundRequest, answer_of, read_fetch
+from sandbox.capabilities.http_fetch import Fetch, answer_of, read_fetch
 from sandbox.errors import MalformedInput
 from sandbox.formats.stored_body import READ_BYTES, READ_URL, WRITE_BYTES, WRITE_URL, StoredBody
-from sandbox.rules.endpoint import Url
 from tests.sandbox.fakes import task
 
 BODY = StoredBody("bafkrei" + "a" * 52, 5)
@@ -80,18 +79,6 @@ def test_response_starts_with_the_reference_to_its_stored_body():
         "stored_body",
         str(BODY),
     )
-
-
-@pytest.mark.parametrize(
-    ("store", "is_allowed", "expected"),
-    [(Mock(), True, True), (Mock(), False, False), (None, True, False)],
-)
-def test_large_response_needs_a_store_and_the_agents_setting(store, is_allowed, expected):
-    request = OutboundRequest(
-        "writer", Url.parse("https://a.example/"), "GET", (), b"", (), 1, Mock()
-    )
-    request = replace(request, bodies=store, allows_large_response=is_allowed)
-    assert request.may_store_response is expected
 
 
 def test_stored_body_is_rated_like_an_inline_body():

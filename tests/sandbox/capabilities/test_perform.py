@@ -284,12 +284,6 @@ async def test_library_headers_are_dropped_only_from_a_labeled_lookup(
     assert bool(outside.order.headers) is is_sent
 
 
-@pytest.mark.parametrize(("setting", "is_allowed"), [(None, True), (True, True), (False, False)])
-async def test_large_responses_are_allowed_unless_turned_off(outside, setting, is_allowed):
-    request = await sent_request(outside, spec(large_responses=setting))
-    assert request.allows_large_response is is_allowed
-
-
 async def test_fetch_passes_its_timeout_in_seconds(outside):
     request = await sent_request(outside, spec(), '{"url":"https://a.org/x","timeout_ms":1500}')
     assert request.timeout_s == 1.5

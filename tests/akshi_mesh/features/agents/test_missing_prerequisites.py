@@ -26,9 +26,9 @@ endpoint = "https://weather.example"
 """
 SERVER = '[[agents.mcp_servers]]\nname = "files"\nargv = ["no-such-program"]\n'
 MODEST = {
-    "old": 'defaults = "0.2"',
+    "lax": 'optional = ["model", "secret", "folder", "server"]',
     "modest": 'optional = ["model", "secret", "server"]',
-    "strict": 'defaults = "0.2"\noptional = ["secret", "folder", "server"]',
+    "strict": 'optional = ["secret", "folder", "server"]',
 }
 
 
@@ -57,7 +57,7 @@ def test_missing_prerequisites_are_reported_until_provided(tmp_path):
         with world.running(node):
             wanted = {"thinker": ["no-model"], "reader": ["no-folder"], "fetcher": ["no-secret"]}
             wanted |= {"tooler": ["no-server"], "plain": []}
-            wanted |= {"old": [], "modest": ["no-folder"], "strict": ["no-model"]}
+            wanted |= {"lax": [], "modest": ["no-folder"], "strict": ["no-model"]}
             world.wait_until(lambda: lacks() == wanted, "the lacks")
             listed = node.must("agents", "list")
             assert f"no-folder: its directory {folder} does not exist" in listed.out

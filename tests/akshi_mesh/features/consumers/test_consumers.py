@@ -27,7 +27,6 @@ from sync.journal.content import FILES_MARK, EntryFile, text_with_files
 from sync.journal.entry import Entry
 from sync.journal.view import JournalView
 from sync.keep import Keep
-from sync.storage.migrations import WHOLE_BATCHES
 from sync.tasks.events import TaskLimits
 from sync.tasks.messages import Failed
 from tests.akshi_mesh.features.schedule.runs import end_run
@@ -579,48 +578,6 @@ async def test_owner_is_told_of_a_missing_file_after_a_day_and_can_skip_it(monke
     assert told[0].endswith("akshi-node schedule run monitor --skip")
     await node.service.consumers.run_now("monitor", skips=True)
     assert (node.handle(), node.warning()) == ("cd", "")
-
-
-def kept_whole(node):
-    """Give the consumer the setting that the migration from release 0.9 records."""
-    node.service.consumers.reloaded()
-    store = node.mesh.journals.consumers
-    with node.mesh.transaction():
-        store.save_sizing(store.get("monitor:notes"), WHOLE_BATCHES)
-    node.service.consumers.outcomes.forget("monitor:notes")
-    return node
-
-
-@pytest.mark.parametrize(
-    ("supply", "fault"), [(MONEY, NO_MONEY), ("http_fetch", Fault(FaultCode.RATE_LIMITED, ""))]
-)
-def test_whole_batches_last_until_a_limit_stops_one(supply, fault):
-    node = kept_whole(Sorter("x" * 100, supply, 1_000))
-    node.service.consumers.code_of = lambda _: "old"
-    assert (node.started(), node.end()) == (100, 0)
-    node.service.consumers.code_of = lambda _: "new"
-    node.append(["x"] * 100)
-    node.fail(OFFLINE)
-    node.passes(3_600)
-    assert node.started() == 100
-    node.fail(fault)
-    node.service.consumers.outcomes.forget("monitor:notes")  # as in a restart
-    node.service.consumers.code_of = lambda _: "newer"
-    assert node.started() == 1
-
-
-def test_batches_are_whole_again_after_the_probe_of_a_paid_outage():
-    node = kept_whole(Sorter("x" * 100, MONEY, 1_000))
-    node.fail(OFFLINE, has_spent=True)
-    node.passes(3_600)
-    assert (node.started(), node.end()) == (1, 99)
-
-
-@pytest.mark.parametrize(("is_kept", "key", "size"), [(True, False, 1), (False, True, 9)])
-def test_whole_batches_key_overrides_the_migration(is_kept, key, size):
-    node = Sorter("x" * 9, MONEY, 1_000)
-    node.schedules["monitor"] = replace(CONSUMER, whole_batches=key)
-    assert (kept_whole(node) if is_kept else node).started() == size
 
 
 @pytest.mark.parametrize("fault", [OFFLINE, None])

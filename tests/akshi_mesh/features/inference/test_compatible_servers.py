@@ -149,11 +149,10 @@ async def test_cache_markers_are_skipped_if_present_unsupported_or_rejected():
     assert strict.bodies[1]["seed"] == 7
 
 
-@pytest.mark.parametrize(("release", "may_cut"), [("0.1", True), ("0.2", True), ("0.3", False)])
-async def test_ollama_truncates_embedding_input_only_with_old_defaults(release, may_cut):
-    prompt, key = read_prompt({"embed": ["long"]}), f'defaults = "{release}"'
-    async with provider(lambda _: (400, "no"), "ollama", "m", key) as far:
+async def test_ollama_is_told_not_to_truncate_embedding_input():
+    prompt = read_prompt({"embed": ["long"]})
+    async with provider(lambda _: (400, "no"), "ollama", "m") as far:
         route = far.router.route("ann", prompt)
         with pytest.raises(ActFailed):
             await far.router.prompt("ann", route, prompt, stop_reason=lambda: None)
-    assert far.bodies[0].get("truncate", True) is may_cut
+    assert far.bodies[0]["truncate"] is False

@@ -81,19 +81,7 @@ async def test_simultaneous_requests_are_batched_into_one_message(
     assert sent[1].text == "server: clerk wants to write"
 
 
-@pytest.mark.parametrize(
-    "more", [{}, {"details": True}, {"name": "server"}, {"events": ("approval", "end")}]
-)
-async def test_release_0_2_defaults_stay_brief_until_new_key_is_set(more, autojump_clock):
-    sent: Sent = []
-    asked = Waiting("apr-1", "clerk", "self", "journal.append", True, "clerk wants to write")
-    await run_with([asked], sent.append, for_s=60, defaults="0.2", **more)
-    assert (sent[0].text == "clerk on self: journal.append") == (not more)
-    assert sent[0].text.endswith(": clerk wants to write") == bool(more)
-
-
-@pytest.mark.parametrize(("release", "more"), [("0.2", []), ("0.3", ["node", "url", "task_ids"])])
-async def test_release_0_2_webhook_body_omits_node_name(release, more, monkeypatch, autojump_clock):
+async def test_json_webhook_body_has_the_documented_keys(monkeypatch, autojump_clock):
     bodies = []
 
     async def post(_url, _headers, body, **_):
@@ -105,11 +93,11 @@ async def test_release_0_2_webhook_body_omits_node_name(release, more, monkeypat
         await trio.sleep_forever()
 
     monkeypatch.setattr("akshi_mesh.features.notify.service.post", post)
-    config = NotifyConfig(webhook=Url.parse("http://127.0.0.1:9/hook"), defaults=release)
+    config = NotifyConfig(webhook=Url.parse("http://127.0.0.1:9/hook"))
     secrets = SimpleNamespace(injections=lambda *_: ())
     with trio.move_on_after(60):
         await NotifyService(config, changes, secrets=secrets, cleaned=str).run()
-    assert list(map(list, bodies)) == [["title", "text", "ids", *more]]
+    assert list(map(list, bodies)) == [["title", "text", "ids", "node", "url", "task_ids"]]
 
 
 async def test_answered_request_is_not_sent_and_open_one_only_once(

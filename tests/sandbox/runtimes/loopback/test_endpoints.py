@@ -30,12 +30,6 @@ MESSAGE = {"message": {"parts": [{"text": "hi"}]}}
 MODEL_PATHS = ["/v1/chat/completions", "/v1/responses", "/v1/messages"]
 
 
-@pytest.mark.parametrize(("defaults", "holds_status"), [("0.2", True), (None, False)])
-async def test_stream_delays_its_status_only_with_0_2_defaults(nursery, defaults, holds_status):
-    response = await Inside(nursery, defaults=defaults).ask(MODEL_PATHS[0], PROMPT)
-    assert (response.status, response.holds_status) == (200, holds_status)
-
-
 async def test_model_details_require_the_inference_capability(nursery):
     model = json.loads((await Inside(nursery).ask("/v1/models/a%2Fb")).body)
     assert (model["id"], model["context_window"], model["max_output_tokens"]) == ("a/b", 8000, 2000)

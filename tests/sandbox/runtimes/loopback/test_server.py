@@ -96,20 +96,17 @@ async def test_a_stream_is_sent_in_chunks() -> None:
     assert received.endswith(b"\r\n3\r\none\r\n3\r\ntwo\r\n0\r\n\r\n")
 
 
-@pytest.mark.parametrize(
-    ("holds_status", "client", "status"),
-    [(True, "node", b"400"), (False, "node", b"200"), (True, "python-httpx/0.28", b"200")],
-)
-async def test_stream_can_delay_its_status_line(holds_status, client, status, autojump_clock):
+@pytest.mark.parametrize("client", ["node", "python-httpx/0.28"])
+async def test_silent_stream_starts_before_a_late_error(client, autojump_clock):
     async def events(write):
         await trio.sleep(12)
         return StreamEnd(WebResponse(400, (), b"no"), b"no")
 
     async def stream(request):
-        return WebResponse(200, (), b"", events, holds_status=holds_status)
+        return WebResponse(200, (), b"", events)
 
     asked = f"GET / HTTP/1.1\r\nhost: x\r\nuser-agent: {client}\r\n\r\n"
-    assert (await exchange(asked.encode(), stream)).split()[1] == status
+    assert (await exchange(asked.encode(), stream)).split()[1] == b"200"
 
 
 async def test_oversized_body_is_rejected() -> None:
