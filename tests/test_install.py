@@ -191,7 +191,7 @@ def test_an_installed_node_runs_and_answers(wheel: Path, tool: str) -> None:
         config = home.path / ".local/share/akshi/runtime.toml"
         config.write_text(config.read_text() + agent("echo"))
         (home.path / "papers").mkdir()
-        home.type(*node, "agents", "add", "documents", "--allow", "filesystem:papers")
+        home.type(*node, "agents", "add", "documents", "--cap", "filesystem:papers")
         home.type(*node, "agents", "remove", "documents", "--yes")  # it would compile Python
         home.type(*node, "run", "--detach", "--listen", "127.0.0.1:0")  # others run here, too
         try:

@@ -34,8 +34,7 @@ class Argument:
 class Option:
     """A command-line option such as ``--limit``. Its name defaults to the parameter's name.
 
-    Set `default` if the command's default differs from the operation's. `is_hidden` omits the
-    option from the help. `alias` is another spelling that is accepted but never shown.
+    Set `default` if the command's default differs from the operation's.
     """
 
     def __init__(
@@ -47,8 +46,6 @@ class Option:
         max: int | None = None,
         form: Form | None = None,
         default: object = None,
-        is_hidden: bool = False,
-        alias: str | None = None,
     ) -> None:
         self.names = names
         self.metavar = metavar
@@ -57,8 +54,6 @@ class Option:
         self.max = max
         self.form = form
         self.default = default
-        self.is_hidden = is_hidden
-        self.alias = alias
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,5 +80,5 @@ CAPS = Option(
 
 
 def budget_option(help: str) -> Option:
-    """Return the `--budget` option, which earlier releases also spelled `--spend`."""
-    return Option("--budget", alias="--spend", metavar="AMOUNT", help=help)
+    """Return the `--budget` option."""
+    return Option("--budget", metavar="AMOUNT", help=help)

@@ -30,7 +30,11 @@ _READERS: Final[Mapping[Form, Callable[[str], object]]] = {
 
 
 def operation_command(
-    app: click.Group, operation: "Operation[..., ResultT]", print_result: Callable[[ResultT], None]
+    app: click.Group,
+    operation: "Operation[..., ResultT]",
+    print_result: Callable[[ResultT], None],
+    *,
+    name: str | None = None,
 ) -> None:
     """Register a CLI command that calls `operation`.
 
@@ -43,7 +47,7 @@ def operation_command(
         else:
             print_result(result)
 
-    derived_command(app, operation, show)
+    derived_command(app, operation, show, name=name)
 
 
 def derived_command(

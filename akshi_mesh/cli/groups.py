@@ -1,6 +1,5 @@
 """Commands and groups with headings in their help, and suggestions for mistyped commands."""
 
-import copy
 import shlex
 from collections.abc import Mapping
 from difflib import get_close_matches
@@ -67,15 +66,6 @@ class CommandGroup(click.Group):
     def list_commands(self, ctx: click.Context) -> list[str]:
         del ctx
         return list(self.commands)
-
-    def rename(self, old: str, new: str) -> None:
-        """Give the command `old` the name `new`. The old name keeps working, but is hidden."""
-        current = self.commands[old]
-        alias = copy.copy(current)
-        alias.hidden = True
-        current.name = new
-        renamed = {new if name == old else name: command for name, command in self.commands.items()}
-        self.commands = {**renamed, old: alias}
 
     def group_options(self, name: str, headings: Mapping[str, str]) -> None:
         """Set the headings under which the help of the command `name` lists its options."""

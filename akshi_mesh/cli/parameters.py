@@ -51,31 +51,14 @@ def _click_parameter(
     if isinstance(option, Argument):
         return _Argument([parameter.name], nargs=-1 if is_list else 1, **shared)
     names = option.names or (f"--{parameter.name.replace('_', '-')}",)
-    return _Option(
-        [parameter.name, *filter(None, [option.alias]), *names],
-        alias=option.alias,
+    return click.Option(
+        [parameter.name, *names],
         required=parameter.default is parameter.empty,
         is_flag=kind is bool,
         multiple=is_list,
-        hidden=option.is_hidden,
         show_default=bool(parameter.default),
         **shared,
     )
-
-
-class _Option(click.Option):
-    """An option whose `alias` is left out of the help and of error messages."""
-
-    def __init__(self, declarations: list[str], *, alias: str | None, **settings: Any) -> None:
-        super().__init__(declarations, **settings)
-        self.alias = alias
-
-    def get_help_record(self, ctx: click.Context) -> tuple[str, str] | None:
-        record = super().get_help_record(ctx)
-        return record and (record[0].replace(f"{self.alias}, ", ""), record[1])
-
-    def get_error_hint(self, ctx: click.Context | None) -> str:
-        return super().get_error_hint(ctx).replace(f"'{self.alias}' / ", "")
 
 
 class _Argument(click.Argument):

@@ -180,7 +180,7 @@ def missing_trust_in(why: str, sender: str) -> MissingTrust | None:
         # An unparsable value must not fall back to the broader capabilities.
         caps_of_call=tuple(_CAP_OPTION.findall(alone)) or (("",) if alone else ()),
         lacks_agent=rest.startswith("--allow "),
-        lacks_money="--spend " in rest,
+        lacks_money="--budget " in rest or "--spend " in rest,  # texts up to 0.11 say --spend
     )
 
 

@@ -187,8 +187,8 @@ def _all_missing(permissions: Permissions, use: Use, agent: "AgentSpec") -> str:
     """Return hint text with the other flags that a requester needs to use all of `agent`.
 
     The text has a `--cap` flag for each missing capability except that of the refused call `use`,
-    and `--spend` if a budget is missing. It ends with the narrow `--cap` flag that would allow only
-    the refused call. Return "" if there is nothing to add to the hint.
+    and `--budget` if a budget is missing. It ends with the narrow `--cap` flag that would allow
+    only the refused call. Return "" if there is nothing to add to the hint.
     """
     held = {cap.capability for cap in permissions.caps}
     others: list[str] = sorted(agent.capabilities - held - {use.capability})
@@ -198,7 +198,7 @@ def _all_missing(permissions: Permissions, use: Use, agent: "AgentSpec") -> str:
             others.append(str(wanted))
     text = "".join(f" --cap {capability}" for capability in others)
     if agent.spend is not None and permissions.spend_per_day is None:
-        text += " --spend AMOUNT/day"
+        text += " --budget AMOUNT/day"
     is_wider = not (use.capability in held or use.names_journal or str(use) == use.capability)
     return f"{text} (for this call alone: --cap {_quoted(str(use))})" if text or is_wider else ""
 
@@ -206,7 +206,7 @@ def _all_missing(permissions: Permissions, use: Use, agent: "AgentSpec") -> str:
 def _spend_remedy(permissions: Permissions) -> str:
     command = permissions.hint.replace(permissions.who, permissions.name or permissions.who)
     place = f"{RunOn.AGENT_NODE} " if command.startswith("akshi-node ") else ""
-    return f"; {place}{command} --spend AMOUNT/day" if command else ""
+    return f"; {place}{command} --budget AMOUNT/day" if command else ""
 
 
 def _quoted(cap: str) -> str:

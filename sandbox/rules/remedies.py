@@ -110,5 +110,5 @@ def trust_command(
         missing = MissingTrust(missing.caps_of_call)
     caps = cap_options("--cap", missing.caps)
     allow = [f"--allow a2a:{agent}"] if missing.lacks_agent else []
-    money = ["--spend AMOUNT/day"] if missing.lacks_money else []
+    money = ["--budget AMOUNT/day"] if missing.lacks_money else []
     return " ".join([f"akshi-node trust add {sender}", *allow, *caps, *money]) if caps else ""

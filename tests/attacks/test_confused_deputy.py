@@ -162,7 +162,7 @@ def test_delegated_grant_only_narrows_and_ends_when_revoked(
     assert told(erin.ask("carol/every", "try"))["filesystem"] == "not-allowed"
     # Revoking the middle link disconnects both holders immediately.
     (given,) = (g for g in grants(carol, dave) if g["side"] == "given")
-    carol.must("grant", "drop", given["id"])
+    carol.must("grant", "remove", given["id"])
     world.wait_until(
         lambda: not (carol.is_linked(dave.did) or carol.is_linked(erin.did)), "end of both links"
     )
@@ -224,6 +224,6 @@ def test_task_ends_with_its_grant_even_if_sender_stays_trusted(
     carol.must("trust", "add", heidi.did, "--allow", "journal:*")
     task = heidi.must("task", "send", "carol/hostile", "spin", "--no-wait").out.strip()
     world.wait_until(lambda: "working" in carol.type("task", "get", task).out, "running task")
-    carol.must("grant", "drop", grants(carol, heidi)[0]["id"])
+    carol.must("grant", "remove", grants(carol, heidi)[0]["id"])
     world.wait_until(lambda: "canceled" in carol.must("task", "get", task).out, "end of the task")
     assert heidi.is_linked(carol.did), "it is on file for other things"

@@ -78,7 +78,7 @@ def test_new_agent_cannot_inherit_journal_by_file_name(
     for source in (own, strangers):
         source.parent.mkdir()
         source.write_text(NOTES)
-    dev = ("agents", "dev", "--once", "--allow", "journal")
+    dev = ("agents", "dev", "--once", "--cap", "journal")
     ann.must(*dev, str(own))
     ann.must(*dev, str(own))
     for command in (dev, ("agents", "add")):

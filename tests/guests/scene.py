@@ -55,7 +55,7 @@ class GuestScene:
         self.machine.run(
             f"akshi-node models add {OUTSIDE_URL}/v1 --model talker --name talker --no-test"
             " --price-in 0.00USD --price-out 0.00USD;"
-            " akshi-node agents add documents --allow filesystem:~/Documents"
+            " akshi-node agents add documents --cap filesystem:~/Documents"
         )
 
     def assert_documents_answer(self) -> None:

@@ -67,7 +67,7 @@ def test_real_model_calls_tools_and_returns_structured_data(
 def chat_in_a_browser(home: Path, may_end: threading.Event) -> None:
     """The assistant of docs/reference/chat.md streams its answer and remembers the conversation."""
     Path("helper.py").write_text(Page.read(PAGE_OF_CHAT).files["helper.py"])
-    assert os.system("akshi-node agents add helper.py --allow inference < /dev/null") == 0
+    assert os.system("akshi-node agents add helper.py --cap inference < /dev/null") == 0
     with connect(home=home) as node, sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=CHROMIUM, args=["--disable-gpu"])
         page = browser.new_page()

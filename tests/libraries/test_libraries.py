@@ -38,7 +38,7 @@ def node(user):
         with (user.home / ".local/share/akshi/runtime.toml").open("a") as config:
             config.write('[[router.routes]]\nname = "mock"\nprovider = "openai"\nmodel = "mock"\n')
             config.write(f'base_url = "{url}"\n')
-        user.run("akshi-node agents add workloads.py --tier 2 --allow inference")
+        user.run("akshi-node agents add workloads.py --tier 2 --cap inference")
         user.run("akshi-node run --detach --listen off")
         yield
         user.run("akshi-node stop")

@@ -156,7 +156,7 @@ def test_own_agent_gets_the_tools_in_one_line(node):
     file = node.home.parent / "helper.py"
     file.write_text(OWN_AGENT)
     folder = f"filesystem:{node.home.parent / 'notes'}"
-    node.must("agents", "add", str(file), "--allow", "inference", "--allow", folder, "--no-trial")
+    node.must("agents", "add", str(file), "--cap", "inference", "--cap", folder, "--no-trial")
     assert "three months" in say(node, call("read_file", path="/notes/lease.pdf"), "self/helper")
 
 

@@ -34,7 +34,7 @@ def test_invitation_connects_nodes_survives_crash_and_works_once() -> None:
             assert bob.join(line).code == 0
             (used,) = ada.must("invite", "list", "--json").objects
             assert (used["state"], used["peer"]) == ("used", bob.did)
-            ada.must("invite", "undo", used["id"])
+            ada.must("invite", "remove", used["id"])
             again = bob.join(line)
             assert again.code == 3
             assert "did not accept the invitation" in again.err

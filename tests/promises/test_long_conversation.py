@@ -116,5 +116,5 @@ def test_summary_keeps_the_first_turn_and_its_label_until_deleted(node, model, t
     assert f"{len(model.prompts) * TOKENS / 1e6:g}" in spent  # the summaries were paid for, too
 
     assert CODE_WORD in stored_notes(node)
-    node.must("task", "forget", "self/assistant", "--conversation", name, "--yes")
+    node.must("task", "remove", "self/assistant", "--conversation", name, "--yes")
     world.wait_until(lambda: CODE_WORD not in stored_notes(node), "deletion of the summary")

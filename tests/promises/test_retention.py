@@ -30,9 +30,9 @@ def test_keep_and_drop_remove_entries_and_node_stays_consistent() -> None:
             assert texts("search", "notes", "kettle") == []
             (status,) = ann.must("status", "--json").objects
             assert status["disk"]["free_bytes"] > 0
-            assert ann.type("journal", "drop", "notes").code == 3, "nobody has confirmed it"
+            assert ann.type("journal", "remove", "notes").code == 3, "nobody has confirmed it"
             assert (
-                ann.must("journal", "drop", "notes", "--yes", "--json").objects[0]["entries"] == 2
+                ann.must("journal", "remove", "notes", "--yes", "--json").objects[0]["entries"] == 2
             )
             ann.must("audit", "export", str(path / "copy"))
             assert (

@@ -3,7 +3,7 @@
 from tests.akshi_mesh.gateways.served_models import Served
 from tests.promises import world
 
-PAID = ("--allow", "inference:paid", "--spend", "0.03USD/day")  # enough for two prompts
+PAID = ("--allow", "inference:paid", "--budget", "0.03USD/day")  # enough for two prompts
 
 
 def client_of(mesh, node):

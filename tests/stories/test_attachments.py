@@ -53,7 +53,7 @@ def node():
         )
         (directory / "all.zip").write_bytes(bytes(99))
         with world.running(node):
-            node.must("agents", "add", "assistant", "--allow", "inference")
+            node.must("agents", "add", "assistant", "--cap", "inference")
             yield node
         server.shutdown()
 
@@ -116,7 +116,7 @@ def test_browser_attachment_reaches_model(node, chromium) -> None:  # noqa: F811
 def test_documents_agent_answers_from_attached_file(node) -> None:
     (folder := node.home.parent / "papers").mkdir()
     (folder / "old lease.md").write_text("The rent is 500. The boiler is in the cellar.")
-    rights = ("--allow", f"filesystem:{folder}", "--allow", "inference")
+    rights = ("--cap", f"filesystem:{folder}", "--cap", "inference")
     node.must("agents", "add", "documents", *rights)
 
     def ask(*words: str) -> str:

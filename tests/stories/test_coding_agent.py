@@ -35,7 +35,7 @@ endpoints.allowed = ["private http://127.0.0.1:{port}"]
 labels = {{}}
 """
 FETCH = {"akshi.git": {"fetch": {"have": []}}}
-RIGHTS = ("--cap", "filesystem:shop", "--cap", "inference", "--spend", "5.00USD/day")
+RIGHTS = ("--cap", "filesystem:shop", "--cap", "inference", "--budget", "5.00USD/day")
 
 
 @pytest.fixture(scope="module")
@@ -477,7 +477,7 @@ def test_chat_shows_patch_and_dashboard_removes_workspace(both, chromium):  # no
 def test_a_forgotten_conversation_loses_its_workspace(both):
     Talk(both.laptop, "private").sh("echo a secret > ~/diary")
     place = place_of(both.server, "private")
-    both.laptop.must("task", "forget", "server/coder", "--conversation", "private", "--yes")
+    both.laptop.must("task", "remove", "server/coder", "--conversation", "private", "--yes")
     wait_until(lambda: not place.exists(), "end of the workspace")
     wait_until(lambda: not list(both.server.home.glob("workspaces/*/*/home/diary")), "deletion")
 

@@ -230,7 +230,7 @@ def test_dashboard_shows_pending_deployment_and_removal_is_reported(nodes, tmp_p
         return states(ann.must("deploy", "status", "parrot", "--json").objects[0])
 
     world.wait_until(lambda: told() == {"bob": "refused"}, "news of the removal")
-    ann.must("deploy", "forget", "parrot")
+    ann.must("deploy", "remove-record", "parrot")
     assert "has not deployed" in ann.type("deploy", "status", "parrot").err
 
 

@@ -74,7 +74,7 @@ def test_documents_agent_indexes_answers_concurrently_and_forgets_denied_folder(
             world.wait_until(lambda: words in node.must(*show).out, words)
 
         with world.running(node):
-            node.must("agents", "add", "documents", "--allow", f"filesystem:{folder}")
+            node.must("agents", "add", "documents", "--cap", f"filesystem:{folder}")
             wait_reading(f"{NOTES + 3} of {NOTES + 3} files read, 1 unreadable or incomplete")
             assert "\n\nNot read:\n- My Papers/locked.pdf: " in ask("status")
             assert "My Papers/manual.pdf, page 2:\n> Descale the boiler." in ask("descaling")

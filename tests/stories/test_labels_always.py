@@ -29,7 +29,7 @@ def ann():
         (notes / "a.md").write_text("940")
         node = world.node(parent, "ann")
         origin = f"http://127.0.0.1:{port}"
-        rights = ("--allow", f"filesystem:{notes}", "--allow", f"http_fetch:private {origin}")
+        rights = ("--cap", f"filesystem:{notes}", "--cap", f"http_fetch:private {origin}")
         for name in ("terminal", "script", "chat", "browser"):
             (source := parent / f"{name}.py").write_text(f"ORIGIN = {origin!r}\n{SOURCE}")
             node.must("agents", "add", str(source), "--labels", "--no-trial", *rights)

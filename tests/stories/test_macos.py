@@ -155,7 +155,7 @@ def test_wasm_agents_work_on_macos_and_native_programs_are_refused():
         config += "".join(caller(*entry, shelf, outside.url) for entry in callers.items())
         node = world.node(directory, "host", config + models.route("big", "ollama", "llama3.2"))
         with world.running(node):
-            node.must("agents", "add", "documents", "--allow", f"filesystem:{shelf}")
+            node.must("agents", "add", "documents", "--cap", f"filesystem:{shelf}")
             found = node.process.client.ask("self/documents", "descaling")
             assert "shelf/manual.pdf, page 2" in found
             for name in callers:

@@ -122,7 +122,7 @@ def test_conversation_uses_budget_of_device_that_started_it(home):
     assert "trust add laptop --budget 6.00USD/day" in in_script(server, *allow, "6.00USD")
     why = ask(home, laptop, "pay", "paid")["why"]
     assert "laptop was given no amount a day; on the agent's node, run: " in why
-    assert "akshi-node trust add laptop --spend" in why
+    assert "akshi-node trust add laptop --budget" in why
     ask(home, laptop, "begin", "paid", agent="boss")
     passed_on = ask(home, server, "pay", "paid", of=laptop, agent="boss")
     assert "was given no amount a day" in passed_on["text"], "a subtask has no more rights"
@@ -211,7 +211,7 @@ def test_forgetting_deletes_the_turns_of_both_devices_at_the_agent(home, where):
     server, name = home.server, f"gone-{where}"
     first = ask(home, home.laptop, "first", name)
     second = ask(home, server, "second", name, of=home.laptop)
-    forget = ("task", "forget", "--yes", "--conversation", name)
+    forget = ("task", "remove", "--yes", "--conversation", name)
     if where == "server":
         assert "laptop keeps its own" in server.must(*forget, "self/memo", "--device", "laptop").err
     else:

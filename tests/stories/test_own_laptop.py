@@ -89,7 +89,7 @@ def test_after_the_tutorial_and_one_mcp_add_the_laptop_approves_a_write(tmp_path
         server, laptop = nodes.server, nodes.laptop
         (notes := parent / "notes").mkdir()
         server.must("models", "add", "ollama", "--url", url, "--model", "small")
-        server.must("agents", "add", "documents", "--allow", f"filesystem:{notes}")
+        server.must("agents", "add", "documents", "--cap", f"filesystem:{notes}")
         words = ("mcp", "add", "files", "--home", str(server.home), "--write", str(notes), "--yes")
         variables = os.environ | official.ENVIRONMENT | offline
         with Terminal(*words, "--", *official.FILES, str(notes), env=variables) as terminal:
@@ -205,7 +205,7 @@ def test_phone_can_always_allow_labeled_destination(home, where, tmp_path):
     node, server, target = getattr(home, where), home.server, f"server/{source.stem}"
     with ExitStack() as stack:
         origin = f"http://127.0.0.1:{stack.enter_context(web_server())}"
-        rights = ("--allow", f"filesystem:{notes}", "--allow", f"http_fetch:private {origin}")
+        rights = ("--cap", f"filesystem:{notes}", "--cap", f"http_fetch:private {origin}")
         server.must("agents", "add", str(source), "--labels", "--no-trial", *rights)
         with node.process.config.open("a") as file:
             file.write(

@@ -36,12 +36,11 @@ _MEANINGS: Final = {
 def register(app: CommandGroup) -> None:
     app.instead = "agents deploy FILE --to NODE"
     command(app, "status")(status)
-    operation_command(app, operations.forget, _print_forgotten)
+    operation_command(app, operations.forget, _print_forgotten, name="remove-record")
     operation_command(app, operations.allow, _print_allowed)
     operation_command(app, operations.deny, _print_denied)
     operation_command(app, operations.rights, _print_rights)
     operation_command(app, operations.received, _print_received)
-    app.rename("forget", "remove-record")
 
 
 def status(session: Session, agent: Annotated[str | None, Argument("AGENT")] = None) -> None:

@@ -143,7 +143,7 @@ class DeploymentViews:
         """
         words = [f"--cap {cap}" for cap in sorted(report.caps)]
         if report.spend and report.spend.micro:
-            words.append(f"--spend {report.spend}/day")
+            words.append(f"--budget {report.spend}/day")
         if not (words or report.is_closed):
             return ""
         return " ".join(

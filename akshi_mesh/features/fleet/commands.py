@@ -39,14 +39,16 @@ def register(app: CommandGroup) -> None:
     operation_command(app, operations.members, output.table_of(_member_row, empty="no member"))
     operation_command(app, operations.status, lambda found: output.print_lines(*_status(found)))
     no_lines = "no invitations; create one: akshi-node fleet invite --tag TAG --uses 10"
-    operation_command(app, operations.lines, output.table_of(_line_row, empty=no_lines))
-    operation_command(app, operations.end, lambda done: output.print_lines(done["note"]))
+    operation_command(
+        app, operations.lines, output.table_of(_line_row, empty=no_lines), name="invites"
+    )
+    operation_command(
+        app, operations.end, lambda done: output.print_lines(done["note"]), name="remove-invite"
+    )
     operation_command(app, operations.revoke, _print_revoked)
     operation_command(app, operations.leave, lambda done: output.print_lines(done["note"]))
     operation_command(app, pool_operations.drain, _print_drain)
     operation_command(app, pool_operations.resume, _print_drain)
-    app.rename("end", "remove-invite")
-    app.rename("lines", "invites")
     app.group_options(
         "invite",
         {

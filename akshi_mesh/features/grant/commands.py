@@ -30,8 +30,9 @@ def register(app: CommandGroup) -> None:
     empty = "no grants; create one: akshi-node grant make DID --allow a2a:AGENT"
     operation_command(app, operations.list_, output.table_of(_row, empty=empty))
     operation_command(app, operations.show, _print_grant)
-    operation_command(app, operations.drop, lambda done: output.print_lines(done["note"]))
-    app.rename("drop", "remove")
+    operation_command(
+        app, operations.drop, lambda done: output.print_lines(done["note"]), name="remove"
+    )
 
 
 def make(

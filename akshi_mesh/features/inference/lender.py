@@ -249,7 +249,7 @@ class Lender:
             if spec.price is not None and result.code is FaultCode.NOT_ALLOWED:
                 currency = spec.price.million_in.currency
                 if account.currency != currency:
-                    remedy = f"{self._remedy(stream)} --spend 2.00{currency}/day"
+                    remedy = f"{self._remedy(stream)} --budget 2.00{currency}/day"
                     refusal = replace(refusal, why=f"this node has no budget for it; {remedy}")
             if program is not None:
                 emit({"text": program.refusal_events(refusal).decode()})

@@ -82,8 +82,9 @@ def register(app: CommandGroup) -> None:
     command(app, None)(invite)
     empty = "no invitations; create one: akshi-node invite --allow a2a:AGENT"
     operation_command(app, operations.list_, output.table_of(_row, empty=empty))
-    operation_command(app, operations.undo, lambda done: output.print_lines(done["note"]))
-    app.rename("undo", "remove")
+    operation_command(
+        app, operations.undo, lambda done: output.print_lines(done["note"]), name="remove"
+    )
 
 
 def invite(

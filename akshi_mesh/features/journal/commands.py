@@ -80,8 +80,7 @@ def register(app: CommandGroup) -> None:
     command(app, "refetch")(refetch)
     command(app, "acknowledge")(acknowledge)
     command(app, "proof")(proof)
-    command(app, "drop")(drop)
-    app.rename("drop", "remove")
+    command(app, "remove")(drop)
 
 
 def append(

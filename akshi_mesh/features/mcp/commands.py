@@ -4,7 +4,7 @@ import json
 import os
 import sys
 from collections.abc import Sequence
-from contextlib import redirect_stdout, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -237,7 +237,6 @@ def approve(
         str | None,
         Option(metavar="HASH", help="Approve without asking, if the definition has this hash."),
     ] = None,
-    yes: Annotated[bool, Option(is_hidden=True)] = False,  # kept for scripts from release 0.1
 ) -> None:
     """Show the definition of a new or changed tool, and approve it.
 
@@ -247,16 +246,13 @@ def approve(
     info = session.call(operations.show, agent, name, tool)
     if not session.as_json:
         _print(info)
-    elif yes:  # the user has not seen the definition, so print what is being approved
-        with redirect_stdout(sys.stderr):
-            _print(info)
     _note_always(session, info)
-    if pin is None and not yes:
+    if pin is None:
         if not sys.stdin.isatty():
             raise UsageError("cannot ask for confirmation without a terminal", hint=_approval(info))
         if not click.confirm("Approve this definition?"):
             raise Refused("the tool definition was not approved")
-    elif pin not in (None, info.pin.hex()):
+    elif pin != info.pin.hex():
         raise Refused("not approved: the definition's hash has changed; review it again")
     approved = session.call(operations.approve, agent, name, tool, info.pin)
     session.answer(approved, text=f"{agent}/{name} {tool} is approved as shown")

@@ -27,10 +27,9 @@ def register(app: CommandGroup) -> None:
     command(app, "set")(set_secret)
     operation_command(app, operations.list_, _print_list)
     command(app, "rotate")(rotate)
-    derived_command(app, operations.remove, _show_removed, name="rm")
+    derived_command(app, operations.remove, _show_removed)
     operation_command(app, operations.revoke, partial(_print_secret, what="revoked"))
     operation_command(app, operations.restore, partial(_print_secret, what="restored"))
-    app.rename("rm", "remove")
 
 
 def set_secret(

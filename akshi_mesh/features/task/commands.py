@@ -122,11 +122,10 @@ def register(app: CommandGroup) -> None:
     command(app, "checkout")(checkout)
     command(app, "push")(push)
     command(app, "forward")(forward)
-    command(app, "forget")(forget)
+    command(app, "remove")(forget)
     operation_command(app, operations.cancel, _print_cancelled)
     command(app, "resume")(resume)
     derived_command(app, operations.replay, _show_replayed)
-    app.rename("forget", "remove")
     app.group_options("send", {"Options": "--file --save --conversation --wait --timeout"})
 
 

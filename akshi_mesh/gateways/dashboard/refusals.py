@@ -177,7 +177,7 @@ async def _for_peer(
     allow, caps, tags = (
         [value for key, value in options if key == flag] for flag in ("--allow", "--cap", "--tag")
     )
-    pays = "--spend" in argv
+    pays = "--budget" in argv
     does = [f"go to {right.removeprefix('a2a:')}" for right in allow]
     if caps:
         does.append(f"use {', '.join(map(capability, caps))}")

@@ -55,7 +55,7 @@ class Served:
         from openai import OpenAI  # takes seconds, so it is not imported during collection
 
         rights = [word for right in allow for word in ("--allow", right)]
-        amount = ["--spend", spend] if spend else []
+        amount = ["--budget", spend] if spend else []
         (made,) = self.node.must("client", "add", name, *rights, *amount, "--json").objects
         url = made["mcp_url"].removesuffix("mcp") + "v1"
         client = OpenAI(api_key=made["token"], base_url=url, timeout=120)

@@ -42,7 +42,7 @@ class Passing:
     ending: ExitStack
 
     def clients(self, name, spend="90.00USD/day"):
-        made = self.node.must("client", "add", name, *ALLOWED, "--spend", spend, "--json").objects[
+        made = self.node.must("client", "add", name, *ALLOWED, "--budget", spend, "--json").objects[
             0
         ]
         url, more = (

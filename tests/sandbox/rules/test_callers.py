@@ -62,7 +62,7 @@ def test_api_client_is_limited_to_its_token_scope():
             given_to(),
             Use(JOURNAL),
             spec(capabilities=frozenset({FILES, JOURNAL}), spend=BUDGET),
-            "--cap journal --cap filesystem --spend AMOUNT/day"
+            "--cap journal --cap filesystem --budget AMOUNT/day"
             " (for this call alone: --cap journal)",
         ),
     ],

@@ -212,12 +212,12 @@ def test_refusal_suggests_no_flags_without_a_command_for_them():
 @pytest.mark.parametrize(
     ("changes", "remedy"),
     [
-        ({}, f"; {RunOn.AGENT_NODE} {HINT} --spend AMOUNT/day"),
+        ({}, f"; {RunOn.AGENT_NODE} {HINT} --budget AMOUNT/day"),
         (
             {"name": "laptop"},
-            f"; {RunOn.AGENT_NODE} akshi-node trust add laptop --spend AMOUNT/day",
+            f"; {RunOn.AGENT_NODE} akshi-node trust add laptop --budget AMOUNT/day",
         ),
-        ({"hint": "repeat it with"}, "; repeat it with --spend AMOUNT/day"),
+        ({"hint": "repeat it with"}, "; repeat it with --budget AMOUNT/day"),
         ({"hint": ""}, ""),
     ],
     ids=["peer", "own device", "client", "no command"],

@@ -37,7 +37,7 @@ def test_allow_command_is_empty_for_unknown_permission_or_unsafe_name(missing):
 def test_trust_command_grants_everything_missing_or_just_one_call():
     missing = MissingTrust(("mcp", "root", "a2a"), ("mcp:m/t",), lacks_agent=True, lacks_money=True)
     assert trust_command(missing, "B", "x") == (
-        "akshi-node trust add B --allow a2a:x --cap mcp --cap a2a --spend AMOUNT/day"
+        "akshi-node trust add B --allow a2a:x --cap mcp --cap a2a --budget AMOUNT/day"
     )
     narrow = trust_command(missing, "B", "x", for_one_call=True)
     assert narrow == "akshi-node trust add B --cap mcp:m/t"

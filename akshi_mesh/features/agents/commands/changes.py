@@ -623,9 +623,7 @@ def deny(
         list[str] | None, Argument("CAPABILITY", help="A whole capability, or one of its targets.")
     ] = None,
     *,
-    budget: Annotated[
-        bool, Option("--budget", alias="--spend", help="Remove the agent's budget.")
-    ] = False,
+    budget: Annotated[bool, Option("--budget", help="Remove the agent's budget.")] = False,
     write: Annotated[
         bool, Option(help="Only make each filesystem:DIR or journal:NAME read-only.")
     ] = False,

@@ -71,7 +71,6 @@ AllowOption = Annotated[
     list[str] | None,
     Option(
         "--cap",
-        alias="--allow",
         metavar="CAP",
         help="Grant a capability: journal, http_fetch:HOST, filesystem:DIR, … Repeatable.",
     ),

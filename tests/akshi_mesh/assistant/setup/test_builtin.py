@@ -36,7 +36,7 @@ def user(monkeypatch, capsys):
 
 
 def test_add_documents_grants_required_capabilities_and_hints_next_step(user) -> None:
-    code, said = user.type(*ADD, "--allow", "filesystem:~/My Papers")
+    code, said = user.type(*ADD, "--cap", "filesystem:~/My Papers")
     assert code == 0
     assert tomllib.loads(user.config.read_text())["agents"] == [
         {
@@ -48,8 +48,8 @@ def test_add_documents_grants_required_capabilities_and_hints_next_step(user) ->
     ]
     for words in ("read your documents in /", "database, to", "inference, to", "models add"):
         assert words in said
-    assert "agents allow documents" in user.type(*ADD, "--allow", "filesystem:~")[1]
-    assert user.type(*ADD, "--allow", "filesystem:~", "--name", "all")[0] == 0
+    assert "agents allow documents" in user.type(*ADD, "--cap", "filesystem:~")[1]
+    assert user.type(*ADD, "--cap", "filesystem:~", "--name", "all")[0] == 0
     assert load_config(user.config, home=user.config.parent).agents[1].filesystem_allowed == (
         str(user.home),
     )
@@ -61,10 +61,10 @@ def test_add_documents_grants_required_capabilities_and_hints_next_step(user) ->
     ("options", "why"),
     [
         ((), "--cap filesystem:DIR"),
-        (("--allow", "filesystem"), "--cap filesystem:DIR"),
-        (("--allow", "filesystem:Papers"), "Papers is not a directory"),
-        (("--allow", "filesystem:.", "--allow", "http_fetch"), "does not use http_fetch"),
-        (("--allow", "filesystem:.", "--tier", "2"), "runs in tier 1"),
+        (("--cap", "filesystem"), "--cap filesystem:DIR"),
+        (("--cap", "filesystem:Papers"), "Papers is not a directory"),
+        (("--cap", "filesystem:.", "--cap", "http_fetch"), "does not use http_fetch"),
+        (("--cap", "filesystem:.", "--tier", "2"), "runs in tier 1"),
     ],
 )
 def test_invalid_documents_options_are_reported_and_write_nothing(user, options, why) -> None:
@@ -96,7 +96,7 @@ def test_user_agent_takes_precedence_over_builtin_name(
 
 
 def test_builtin_code_change_needs_no_approval(user) -> None:
-    user.type(*ADD, "--allow", "filesystem:My Papers")
+    user.type(*ADD, "--cap", "filesystem:My Papers")
     (spec,) = load_config(user.config, home=user.config.parent).agents
     assert "sandbox.builtin.documents.search" in json.loads(agent_source(spec).order)["modules"]
     assert module_problem(spec, file_cid(spec), approved="an earlier one") is None

@@ -54,11 +54,11 @@ def test_add_to_running_node_grants_only_allowed_capabilities(node: Node) -> Non
     done = node.must("agents", "add", str(node.home / "shy.py"))
     assert "shy.py uses journal, which was not granted: --cap journal" in done.err
     assert "capability-denied" in node.ask("self/shy", "hi")["why"]
-    node.must("agents", "add", str(node.home / "clerk.py"), "--allow", "journal")
+    node.must("agents", "add", str(node.home / "clerk.py"), "--cap", "journal")
     assert node.ask("self/clerk", "hi")["text"] == "HI"
     written = config.read_bytes()
     assert written.startswith(before)
-    again = node.type("agents", "add", str(node.home / "clerk.py"), "--allow", "journal")
+    again = node.type("agents", "add", str(node.home / "clerk.py"), "--cap", "journal")
     assert (again.code, config.read_bytes()) == (2, written)
     node.start()
     assert node.ask("self/clerk", "more")["text"] == "MORE"
@@ -90,9 +90,9 @@ def test_add_wasm_program_to_running_node(node: Node) -> None:
     [
         ("def answer(task", ()),
         (f"x = {'-' * 100_000}1", ()),
-        ("", ("--allow", "everything")),
-        ("", ("--allow", "database:notes")),
-        ("", ("--allow", "http_fetch:user:word@host")),
+        ("", ("--cap", "everything")),
+        ("", ("--cap", "database:notes")),
+        ("", ("--cap", "http_fetch:user:word@host")),
         ("", ("--name", "../x")),
     ],
 )
@@ -236,6 +236,6 @@ def test_add_refuses_directory_that_mcp_server_could_replace(
     server = f'[[agents.mcp_servers]]\nname = "a"\nargv = ["/a"]\nwrite = ["{work}"]\n'
     other = '[[agents]]\nname = "other"\nsource = "other.py"\ncapabilities.mcp = true\n'
     (home / "runtime.toml").write_text(other + server)
-    allow = ("--allow", f"filesystem:{work}/out/notes")
+    allow = ("--cap", f"filesystem:{work}/out/notes")
     assert main(["agents", *command, str(source), *allow, "--home", str(home)]) == 2
     assert "could replace it with a symlink" in capsys.readouterr().err

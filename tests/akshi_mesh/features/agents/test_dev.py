@@ -54,7 +54,7 @@ def test_dev_runs_unconfigured_agent_only_during_command(node: Node, tmp_path: P
         ("info", "reading hi"),
         ("refused", "[agents.capabilities] journal = true"),
     ]
-    task, lines = dev(node, clerk, "hi", "--allow", "journal")
+    task, lines = dev(node, clerk, "hi", "--cap", "journal")
     assert task["text"] == "HI"
     assert lines == [("info", "reading hi"), ("called", "journal.append")]
     names = [agent["name"] for agent in node.must("agents", "list", "--json").objects]
@@ -94,7 +94,7 @@ def test_dev_plain_runs_outside_jail_with_real_host_calls(node: Node, tmp_path: 
     command += ["--once", "--home", str(node.home)]
     refused = subprocess.run(command, capture_output=True, text=True, check=True)
     assert "capability-denied: agent plain has no capability journal" in refused.stdout
-    allowed = [*command, "--allow", "journal"]
+    allowed = [*command, "--cap", "journal"]
     done = subprocess.run(allowed, capture_output=True, text=True, check=True)
     assert f"  | {sys.platform}" in done.stdout, "it runs outside the jail"
     assert "hello" in node.must("journal", "read", "plain").out
@@ -126,7 +126,7 @@ def test_dev_rejects_file_name_that_is_invalid_agent_name(
     done = node.type("agents", "dev", "--once", "--", str(file))
     assert done.code == 2, done
     assert "\n[[agents]]" not in done.err
-    task, _ = dev(node, file, "--name", "fine", "--inherit", "--allow", "journal")
+    task, _ = dev(node, file, "--name", "fine", "--inherit", "--cap", "journal")
     assert task["text"] == "HELLO"
 
 

@@ -65,7 +65,7 @@ def test_labels_on_is_idempotent_and_off_removes_rules(node):
 
 def test_label_sources_and_rules_are_edited_atomically(node):
     (diary := node.home.parent / "diary").mkdir()
-    node.must(*adding(node, "ruled", "--allow", f"filesystem:{diary}"))
+    node.must(*adding(node, "ruled", "--cap", f"filesystem:{diary}"))
     labels, line = ("agents", "labels", "ruled"), "call-tool files/edit in /my notes"
     assert "ruled --on" in node.type(*labels, "--trust", "files:/diary").err
     assert node.must(*labels, "--on", "--json").objects[0]["sources"] == ["files:/diary"]
@@ -110,7 +110,7 @@ def test_label_rule_with_unknown_name_is_written_with_warning(node):
 
 def test_doctor_flags_unlabeled_agent_with_private_data_and_web_access(node):
     (notes := node.home.parent / "notes").mkdir()
-    files, web = ("--allow", f"filesystem:{notes}"), ("--allow", "http_fetch:a.example")
+    files, web = ("--cap", f"filesystem:{notes}"), ("--cap", "http_fetch:a.example")
     node.must(*adding(node, "exposed", *files, *web))
     node.must(*adding(node, "guarded", *files, *web, "--labels"))
     node.must(*adding(node, "mute", *files))
@@ -122,7 +122,7 @@ def test_doctor_flags_unlabeled_agent_with_private_data_and_web_access(node):
 
 
 def test_existing_data_is_unknown_until_cleared_and_clearing_is_audited(node):
-    node.must(*adding(node, "keeper", "--allow", "database"))
+    node.must(*adding(node, "keeper", "--cap", "database"))
     (database := node.process.home.databases_path / "keeper.db").parent.mkdir(exist_ok=True)
     database.touch()
     assert "labels are not enabled" in node.type("agents", "labels", "keeper", "--clear").err

@@ -124,7 +124,7 @@ def node(server):
         write_client(source)
         (source / "agent.py").write_text(PYTHON)
         allow = f"http_fetch:private {server.url}"
-        node.must("agents", "add", str(source), "--no-trial", "--allow", allow)
+        node.must("agents", "add", str(source), "--no-trial", "--cap", allow)
         # Time depends on the machine's load; memory and fuel do not.
         with node.process.config.open("a") as config:
             config.write("[agents.limits]\nwall_clock_s = 600\n")

@@ -58,7 +58,7 @@ def project(node, name, *allow):
     (folder / "site-packages/helper-2.1.dist-info/METADATA").write_text("Name: helper")
     (folder / "site-packages/helper.py").write_text("WORD = 'number'")
     (folder / "agent.py").write_text(SOURCE)
-    rights = [word for right in allow for word in ("--allow", right)]
+    rights = [word for right in allow for word in ("--cap", right)]
     node.must("agents", "add", str(folder), "--name", name, "--no-trial", *rights)
     return folder
 
@@ -194,7 +194,7 @@ def test_remove_lists_references_and_purge_deletes_data(nodes):
     ann, bob = nodes
     project(ann, "gone")
     add = ("agents", "add", packed(ann, "gone", "1"), "--no-trial")
-    add += ("--allow", "journal", "--allow", "database")
+    add += ("--cap", "journal", "--cap", "database")
     bob.must(*add)
     assert bob.ask("self/gone", "keep")["text"] == "number 1"
     project(bob, "asker", "a2a:self/gone")
@@ -364,7 +364,7 @@ def test_cli_and_api_apply_same_rules_when_adding_file(nodes, tmp_path):
     (file := tmp_path / "teller/agent.py").parent.mkdir()
     file.write_text("def answer(task): return 'told'")
     add_file = partial(bob.process.client.call, operations.add_file, str(file), trial=False)
-    bob.must("agents", "add", str(file), "--no-trial", "--allow", "journal", "--budget", "1USD")
+    bob.must("agents", "add", str(file), "--no-trial", "--cap", "journal", "--budget", "1USD")
     assert section(bob, "agent")["spend"] == {"daily": "1.00USD"}
     assert (
         "is already configured as agent agent in"

@@ -97,7 +97,7 @@ def test_invalid_proposal_creates_no_invitation(hq):
         " ".join(f"--allow a2a:{n:060}" for n in range(40)): "do not fit in an invitation",
     }.items():
         assert why in hq("fleet", "invite", *words.split(), code=2)
-    assert not hq("fleet", "lines", "--json")
+    assert not hq("fleet", "invites", "--json")
 
 
 def test_invitation_with_invalid_proposal_is_rejected_before_joining(hq):

@@ -32,7 +32,7 @@ def nodes():
 @pytest.fixture
 def mesh(nodes, request):
     """The linked nodes, and a new API client on the laptop, which has its own circuit breaker."""
-    share(nodes, "--allow", "inference:paid", "--spend", "50USD/day", "--rate", "none")
+    share(nodes, "--allow", "inference:paid", "--budget", "50USD/day", "--rate", "none")
     nodes.laptop.wait_linked(nodes.server)
     nodes.provider.bodies.clear()
     nodes.provider.may_finish.set()
@@ -108,7 +108,7 @@ def test_higher_price_and_missing_budget_are_refused(mesh):
     with pytest.raises(openai.APIError, match=r"now cost 0\.00USD in, 100\.00USD out"):
         ask(mesh, "outdated")
     mesh.server.must("trust", "remove", "laptop", "--cap", "spend")
-    with pytest.raises(openai.PermissionDeniedError, match=r"no budget.*--spend 2\.00USD/day"):
+    with pytest.raises(openai.PermissionDeniedError, match=r"no budget.*--budget 2\.00USD/day"):
         ask(mesh, "paid")
     assert mesh.provider.bodies == []
 
@@ -124,7 +124,7 @@ def test_rate_limit_applies_to_a_free_model(mesh):
 
 def test_fifty_concurrent_requests_stay_within_ten_cents(mesh):
     spent_micro = total_micro(mesh.server)
-    share(mesh, "--spend", str(Money(spent_micro + 100_000, "USD")))
+    share(mesh, "--budget", str(Money(spent_micro + 100_000, "USD")))
     mesh.provider.may_finish.clear()
     with ThreadPoolExecutor(50) as pool:
         calls = [pool.submit(ask, mesh, "paid") for _ in range(50)]

@@ -151,8 +151,8 @@ def test_set_rotate_revoke_and_remove_without_a_node(cli: Typed) -> None:
     code, out, err = cli("secrets", "list", "--json")
     row = json.loads(out)
     assert (row["name"], row["state"], row["key"]) == ("token", "ready", "file")
-    assert cli("secrets", "rm", "token")[1] == "removed: token\n"
-    assert cli("secrets", "rm", "token")[0] == 2
+    assert cli("secrets", "remove", "token")[1] == "removed: token\n"
+    assert cli("secrets", "remove", "token")[0] == 2
 
 
 def test_set_needs_no_endpoint_if_config_names_one(cli: Typed, home: Path) -> None:

@@ -10,7 +10,7 @@ def test_remove_cap_drops_one_capability_and_spend_drops_budget(tmp_path):
         return bob["allow"], bob["caps"], bob["spend"]
 
     ann, did = world.node(tmp_path, "ann"), str(SigningKey(bytes(32)).did)
-    rights = ("--allow=a2a:clerk", "--cap=journal", "--cap=filesystem:notes", "--spend=2USD/day")
+    rights = ("--allow=a2a:clerk", "--cap=journal", "--cap=filesystem:notes", "--budget=2USD/day")
     ann.must("trust", "add", did, "--name", "bob", *rights)
     before = has()
     for wrong in (["--cap=filesystem"], ["--cap=journal", "--right=a2a:clerk"], ["--cap="]):
