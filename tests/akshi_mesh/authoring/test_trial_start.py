@@ -92,14 +92,14 @@ def test_program_that_waits_for_input_or_permission_is_added(add, text: str) -> 
 
 def test_add_warns_of_missing_model_and_capability(add) -> None:
     text = "import akshi\nanswer = akshi.Assistant('', memory='chat').run"
-    added, said = add(text, "--allow", "inference")
+    added, said = add(text, "--cap", "inference")
     assert added
     assert "models add" in said
     assert "uses journal, which was not granted" in said
 
 
 CONNECTS = "import socket\nsocket.create_connection(('127.0.0.1', 8080))\ninput()"
-WITH_WEB = (*TIER_2, "--allow", "http_fetch")
+WITH_WEB = (*TIER_2, "--cap", "http_fetch")
 
 
 @needs_jail
