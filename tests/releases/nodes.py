@@ -35,7 +35,9 @@ VERSIONS = {  # oldest first
     "68c61b45": "0.8.0",
     "0007e003": "0.9.0",
     "57baee13": "0.10.0",
+    "0d406cc91": "0.11.0",
 }
+PREVIOUS = list(VERSIONS)[-1]  # the release that links with this one, and whose pages still run
 PASSPHRASE = "the backup of a fixture keeps nothing secret"
 TIMEOUT_S = 400  # enough for a busy machine to compile the Python runtime
 _PYTHON = Path(sys.executable).resolve()  # outside the checkout, which the cache outlives

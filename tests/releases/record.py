@@ -14,10 +14,10 @@
     copies.tar.xz, copies.json        since 0.8.0, the homes of copies_home.py
     application.tar.xz, application.json  since 0.9.0, the homes of application_home.py
     records.tar.xz, records.json          since 0.10.0, the homes of records_home.py
+    settings.tar.xz, settings.json        for 0.11.0, the homes of settings_home.py
 
-With `--devices`, `--assistant`, `--everyday`, `--copies`, `--application` or `--records`, only
-those two files are written. With `--home`, all but those are written.
-With `--database`, only node.db is kept, as
+With one of these names as a flag, such as `--devices`, only its two files are written. With
+`--home`, all other files are written. With `--database`, only node.db is kept, as
 formats/N.db.xz. Formats 1 to 5 were in no release; 7bdc7104, fbb697b3, a88c7195, 5a80ef88 and
 b4cb7ca8 wrote them. The keys in the files guard nothing.
 """
@@ -41,8 +41,18 @@ from tests.releases import (
     devices_home,
     everyday_home,
     records_home,
+    settings_home,
 )
-from tests.releases.nodes import FIXTURES, ROOT, Node, drop_runtime, installed, python_of, wait_for
+from tests.releases.nodes import (
+    FIXTURES,
+    ROOT,
+    VERSIONS,
+    Node,
+    drop_runtime,
+    installed,
+    python_of,
+    wait_for,
+)
 
 SECRET = "fixture-0123456789abcdef"
 PAYING = """
@@ -360,6 +370,16 @@ def record_records(work, commit):
             archive.add(work / name, f"./{name}", filter=_anonymous)
 
 
+def record_settings(work, commit):
+    work.mkdir()
+    facts = settings_home.populate(work, commit) | {"ended_ms": time.time_ns() // 1_000_000}
+    (FIXTURES / commit / settings_home.FACTS).write_text(json.dumps(facts, indent=1) + "\n")
+    with tarfile.open(FIXTURES / commit / settings_home.ARCHIVE, "w:xz") as archive:
+        for name in settings_home.HOMES:
+            drop_runtime(work / name, commit)
+            archive.add(work / name, f"./{name}", filter=_anonymous)
+
+
 def main(commit, *flags):
     # Avoid the user's own temporary directory, whose path would end up in the fixtures.
     with tempfile.TemporaryDirectory(prefix="akshi-", dir="/tmp") as work:
@@ -381,6 +401,8 @@ def main(commit, *flags):
         has_records = (installed(commit) / "sync/records").exists()
         if flags in ((), ("--records",)) and has_records:
             record_records(Path(work, "records"), commit)
+        if flags in ((), ("--settings",)) and VERSIONS[commit] == "0.11.0":
+            record_settings(Path(work, "settings"), commit)
         if flags in ((), ("--home",), ("--database",)):
             alice, facts = live(Path(work), commit, with_python="--database" not in flags)
             record_database(alice)
