@@ -36,7 +36,6 @@ from sandbox.mcp_server_spec import (
 from sandbox.pacing.rate import Rate
 from sandbox.rules import postgres_grants, s3_grants, skill_pins
 from sandbox.rules.approvals import ApprovalRule
-from sandbox.rules.assistant_profile import SWITCHES, AssistantProfile, Edition, profile_of
 from sandbox.rules.budget import SpendPolicy
 from sandbox.rules.endpoint import WEB, EndpointRule, Url
 from sandbox.rules.labels import LabelRules
@@ -94,6 +93,10 @@ ALLOWED_MAX = 256  # entries per allowlist; each call checks all of them
 _NOT_AGENTS = frozenset({"rail", "route"})
 # The names under which services of the node get their secrets.
 SERVICES: Final = frozenset({"notify", "telemetry"})
+_ASSISTANT_KEYS: Final = (
+    *("instructions", "model", "long_jobs", "grant_tools"),
+    *("memory", "shared_memory", "summarize", "show_steps"),
+)
 _NOT_FILES = frozenset({"dev", "proc", "sys"})  # kernel interfaces that look like files
 # Disabled unless an agent needs them.
 WasmFeature = Literal["gc", "exceptions", "function-references"]
@@ -184,18 +187,14 @@ class AgentSpec:
     builtin: str = field(default="", metadata=HASHED_IF_SET)  # then `source` is in sandbox/builtin
     instructions: str = field(default="", metadata=HASHED_IF_SET)  # for the built-in assistant
     model: str = field(default="", metadata=HASHED_IF_SET)  # the built-in assistant's route
-    # More settings of the built-in assistant. Read the switches and the edition from `behaviors`.
+    # More settings of the built-in assistant. Its defaults are in `sandbox.builtin.BUILTINS`.
     timezone: str = field(default="", metadata=HASHED_IF_SET, kw_only=True)
-    tool_history: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
     summarize: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
     show_steps: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
-    hide_reasoning: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
     long_jobs: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
     grant_tools: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
     memory: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
     shared_memory: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
-    # Selects all tools and prompts of a release. None selects release 0.6.
-    edition: Edition | None = field(default=None, metadata=HASHED_IF_SET, kw_only=True)
     # Those of `filesystem_allowed` in which the owner's tasks may write notes.
     filesystem_writable: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
     # The `filesystem_allowed` folders that the runner's jail mounts; see `rules.data_folders`.
@@ -305,10 +304,9 @@ class AgentSpec:
         return bool(self.source) and not (self.command or self.builtin or self.url)
 
     @property
-    def behaviors(self) -> AssistantProfile:
-        """What `edition` and the assistant's switches select."""
-        switches = {key: getattr(self, key) for key in SWITCHES}
-        return profile_of(self.edition, switches, is_own_python=self.is_own_python)
+    def is_assistant(self) -> bool:
+        """Whether this is the built-in assistant."""
+        return self.builtin == ASSISTANT
 
     @property
     def used_capabilities(self) -> frozenset[Capability]:
@@ -540,11 +538,10 @@ class AgentSpec:
             raise self._malformed("pinned_skills", why)
 
     def _check_builtin(self) -> None:
-        shared = ("model", "hide_reasoning", "edition")
-        for key in ("instructions", "model", "edition", *SWITCHES):
-            is_for_research = self.builtin == RESEARCH and key in shared
+        for key in _ASSISTANT_KEYS:
+            is_for_research = self.builtin == RESEARCH and key == "model"
             is_for_own_agent = self.is_own_python and key in ("memory", "shared_memory")
-            applies = self.builtin == ASSISTANT or is_for_research or is_for_own_agent
+            applies = self.is_assistant or is_for_research or is_for_own_agent
             if getattr(self, key) and not applies:
                 raise self._malformed(key, f'only applies to an agent with builtin = "{ASSISTANT}"')
         if self.memory and self.labels is None:

@@ -261,6 +261,7 @@ def _read_agent(
             section, granted - {Capability.HTTP_FETCH} if fetches_only_buckets else granted
         )
     if spec is not None:
+        spec = _with_builtin_settings(spec, section)
         secrets += _secrets_of_servers(spec)
         secrets += [SecretSource(password_binding(name, grant)) for grant in spec.postgres]
         secrets += [SecretSource(grant.binding(name)) for grant in spec.s3]
@@ -288,6 +289,13 @@ def _with_defaults(spec: AgentSpec, limits: Section, chosen: DefaultLimits) -> A
     own += tuple((key, value) for key, value in asdict(chosen).items() if value is not None)
     defaults: dict[str, Any] = {"memory_mb": memory_mb, "wall_clock_s": wall_clock_s}
     return replace(spec, **defaults | {key: value for key, value in own if key not in limits})
+
+
+def _with_builtin_settings(spec: AgentSpec, section: Section) -> AgentSpec:
+    """Return `spec` with a built-in agent's default for each setting that `section` lacks."""
+    settings = BUILTINS[spec.builtin].settings if spec.builtin in BUILTINS else ()
+    unset: dict[str, Any] = {key: value for key, value in settings if key not in section}
+    return replace(spec, **unset)
 
 
 def _read_workspace(section: Section) -> str:

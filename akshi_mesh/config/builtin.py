@@ -40,8 +40,7 @@ def add_builtin(
     if Capability.FILESYSTEM in needs:
         section["filesystem"] = {"allowed": paths}
     if builtin == RESEARCH:
-        section |= {"world": "web", "hide_reasoning": True}
-        section |= {"endpoints": {"allowed": [str(WEB)]}, "labels": {"public": []}}
+        section |= {"world": "web", "endpoints": {"allowed": [str(WEB)]}}
     if budget is not None:
         section["spend"] = {"daily": budget}
     edit.append(("agents",), section)

@@ -27,6 +27,9 @@ RETIRED: Final = {
     "router.routes.*.defaults": "every route has the same defaults",
     "notify.defaults": "notifications have one format",
     # Switches of assistants.
+    "agents.*.edition": "every assistant has the same tools and prompts",
+    "agents.*.tool_history": "the assistant always sees the tool calls of recent turns",
+    "agents.*.hide_reasoning": "a model's reasoning is always removed from its replies",
     # Switches that are always on.
 }
 

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
     from akshi_mesh.api.readiness import Lack
-    from akshi_mesh.config.model import Config
     from akshi_mesh.context.posts import NoticeSink
     from sandbox.agent_spec import AgentSpec
 
@@ -36,8 +35,6 @@ class NodeHooks:
     def __init__(self) -> None:
         # Each returns an agent's missing prerequisites.
         self.needs: list[Callable[[AgentSpec], Iterable[Lack]]] = []
-        # Each returns notes for the owner about a reload, given the old and the new configuration.
-        self.reload_notes: list[Callable[[Config, Config], Iterable[str]]] = []
         # More destinations for notices; see `NotifyProvider.sinks_changed`.
         self.notice_sinks: list[NoticeSink] = []
         # Called with the ID of an attended task and the number of its new confirmation.

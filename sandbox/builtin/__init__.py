@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from identity.trust import Capability
+from sandbox.rules.time_zone import LOCAL
 
 FOLDER: Final = Path(__file__).parent
 ASSISTANT: Final = "assistant"
@@ -28,11 +29,13 @@ class Builtin:
     Attributes:
         needs: The required capabilities, each with a description of what it is used for.
         limits: Overrides of the default [agents.limits].
+        settings: Overrides of the other defaults of [[agents]].
     """
 
     description: str
     needs: Mapping[Capability, str]
     limits: tuple[tuple[str, float], ...] = ()
+    settings: tuple[tuple[str, bool | str], ...] = ()
 
     @property
     def has_labels(self) -> bool:
@@ -44,6 +47,13 @@ BUILTINS: Final[Mapping[str, Builtin]] = {
     ASSISTANT: Builtin(
         "Talks with you, and uses the tools that you give it.",
         {Capability.INFERENCE: "ask your model", Capability.MCP: "use the tools that you add"},
+        settings=(
+            ("timezone", LOCAL),
+            ("grant_tools", True),
+            ("long_jobs", True),
+            ("show_steps", True),
+            ("summarize", True),
+        ),
     ),
     DOCUMENTS: Builtin(
         "Answers from your documents, and names its sources.",

@@ -2,7 +2,6 @@
 
 import json
 import threading
-import tomllib
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -72,12 +71,6 @@ def test_link_from_a_page_needs_approval_after_private_data(story):
     )
     assert [request.parts for request in asked] == [(("url", f"{story.web.url}/news/story"),)]
     assert story.web.requests == ["/", "/news/"]
-
-
-def test_new_research_agent_has_the_edition(story):
-    story.node.must("agents", "web", "assistant", "--search", story.web.url)
-    agents = tomllib.loads((story.node.home / "runtime.toml").read_text())["agents"]
-    assert [agent["edition"] for agent in agents if agent["builtin"] == "research"] == ["0.7"]
 
 
 def test_research_in_the_same_reply_as_a_read_does_not_get_its_label(story, model, monkeypatch):

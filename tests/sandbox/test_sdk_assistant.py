@@ -591,10 +591,7 @@ def test_next_message_to_a_questioning_agent_is_sent_as_its_reply(akshi: Any, pl
     assert model.results[0] == "The agent asks back: ?"
 
 
-@pytest.mark.parametrize(("edition", "expected"), [("0.7", "bacdfe"), (None, "fedcba")])
-def test_edition_overlaps_only_the_calls_between_actions(
-    akshi, play, monkeypatch, edition, expected
-):
+def test_only_the_calls_between_actions_overlap(akshi, play, monkeypatch):
     from akshi_assistant import tool_of
 
     order = []
@@ -610,5 +607,5 @@ def test_edition_overlaps_only_the_calls_between_actions(
     calls = [("write" if name in "cd" else "read", {"name": name}) for name in "abcdef"]
     play(calls, "Done.")
     tools = [read, tool_of(write, is_atomic=True)]
-    akshi.Assistant("", tools=tools, edition=edition).run("?")
-    assert "".join(order) == expected
+    akshi.Assistant("", tools=tools).run("?")
+    assert "".join(order) == "bacdfe"

@@ -114,7 +114,7 @@ def test_follow_up_question_includes_earlier_attachments(ask, guest) -> None:
     assert guest[0].Task("1", "ann", [repeated]).files == []
 
 
-def follow_ups(guest, edition, *, refuses_history=False):
+def follow_ups(guest, *, refuses_history=False):
     """Send a lease in the second of four turns. Return the user's messages in each prompt."""
 
     def model(request):
@@ -126,21 +126,20 @@ def follow_ups(guest, edition, *, refuses_history=False):
 
     prompts = []
     chat = StoredConversation(guest, model)
-    assistant = guest[0].Assistant("You help.", edition=edition)
+    assistant = guest[0].Assistant("You help.")
     lease = file("lease.md", "940")
     for parts in (["Hi"], ["The rent?", lease], ["And the deposit?"], ["Bye"]):
         chat.say(assistant, *parts)
     return prompts
 
 
-@pytest.mark.parametrize(("edition", "index"), [("0.7", 1), (None, 3)])
-def test_earlier_attachment_stays_with_its_message_only_with_an_edition(guest, edition, index):
-    _, first, _, last = follow_ups(guest, edition)
-    assert [at for at, text in enumerate(last) if "File lease.md" in text] == [index]
-    assert (last[:2] == first) == bool(edition)  # which keeps a model server's cache valid
+def test_earlier_attachment_stays_with_its_message(guest):
+    _, first, _, last = follow_ups(guest)
+    assert [at for at, text in enumerate(last) if "File lease.md" in text] == [1]
+    assert last[:2] == first  # which keeps a model server's cache valid
 
 
 def test_attachment_of_a_dropped_turn_precedes_the_remaining_turns(guest):
-    *_, (oldest, newest) = follow_ups(guest, "0.7", refuses_history=True)
+    *_, (oldest, newest) = follow_ups(guest, refuses_history=True)
     assert "from=earlier-attachment>\nFile lease.md" in oldest
     assert "lease" not in newest

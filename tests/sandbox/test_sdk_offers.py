@@ -33,7 +33,7 @@ class Assistant:
             }
         )
         granted = {"has_web": True, "has_memory": True, "has_offers": True}
-        grants = Grants(edition="0.7", research="self/research", **granted)
+        grants = Grants(research="self/research", **granted)
         self._runner = ToolRunner(
             grants.tools(),
             ask_user=None,

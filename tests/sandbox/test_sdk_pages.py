@@ -1,4 +1,4 @@
-"""The `read_page` tool of edition 0.7, against a mock host and the real reader."""
+"""The `read_page` tool, against a mock host and the real reader."""
 
 import json
 import runpy
@@ -15,7 +15,7 @@ HTML = {"content-type": "text/html"}
 PAGE = (200, HTML, "<nav>Menu</nav><p>Read <a href=more>more</a>")
 
 
-def tool_for(guest, site, *, edition="0.7", **granted):
+def tool_for(guest, site, **granted):
     """Return `read_page` for a `site` of (status, headers, body) by URL, and the URLs fetched."""
     from akshi_assistant.tools import web
     from akshi_assistant.tools.grants import Grants
@@ -26,26 +26,18 @@ def tool_for(guest, site, *, edition="0.7", **granted):
         asked = json.loads(request)
         if asked["url"].startswith("http://reader."):
             return fetch_handler()(request)
-        assert ("as_page" in asked) is bool(edition)
+        assert asked["as_page"]
         fetched.append(asked["url"])
         status, headers, body = site[asked["url"]]
         return json.dumps({"status": status, "headers": headers, "url": asked["url"], "body": body})
 
     guest[1].host({"http-fetch.fetch": fetch})
-    (tool,) = web.tools(Grants(edition=edition, **(granted or {"hosts": ["https://a.example"]})))
+    (tool,) = web.tools(Grants(**(granted or {"hosts": ["https://a.example"]})))
     return lambda url, **more: tool.call({"url": url, **more}), fetched
 
 
 def moved(location):
     return 301, {"location": location}, ""
-
-
-def test_results_without_the_edition_are_those_of_release_0_6(guest):
-    site = {"https://a.example/1": PAGE, "https://a.example/2": moved("/1")}
-    read, _ = tool_for(guest, site | {"https://a.example/3": (400, {}, "Why")}, edition=None)
-    assert read("a.example/1") == "Menu\n\nRead more"
-    assert read("a.example/2") == "The page has moved to /1"
-    assert read("a.example/3") == "Not read: the server answered with HTTP 400."
 
 
 def test_redirect_to_a_granted_host_is_followed_and_links_start_from_there(guest):

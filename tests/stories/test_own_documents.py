@@ -216,10 +216,10 @@ def test_local_documents_agent_gets_its_rule_once_labels_are_on(home):
     assert CLAUSE in ask(home, "self/documents")
 
 
-def test_assistant_without_the_edition_gets_no_rule(tmp_path):
-    node = world.node(tmp_path, "old", BUILT_IN.format(tmp_path / "papers"))
+def test_own_python_agent_gets_no_rule(tmp_path):
+    node = world.node(tmp_path, "own", BUILT_IN.format(tmp_path / "papers"))
     (tmp_path / "papers").mkdir()
-    node.must("agents", "add", "assistant", "--labels")
-    edit(node, 'edition = "0.7"\n', "")
+    (source := tmp_path / "helper.py").write_text("def answer(task):\n    return task.text\n")
+    node.must("agents", "add", str(source), "--name", "assistant", "--labels", "--no-trial")
     node.must("agents", "allow", "assistant", "a2a:self/papers")
     assert rules(SimpleNamespace(server=node)) == []

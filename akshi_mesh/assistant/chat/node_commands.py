@@ -265,7 +265,7 @@ class NodeCommands:
 
     def _list_facts(self, word: str) -> CommandReply:
         name = self.spec.name
-        if not self.spec.behaviors.memory:
+        if not self.spec.memory:
             hint = f"akshi-node memory on {name}" if self.spec.builtin == ASSISTANT else ""
             return CommandReply(f"Memory is off for {name}.", hint)
         # Several devices may have stored the same fact, which is listed once.
@@ -305,7 +305,7 @@ class NodeCommands:
         for fact in copies:
             await self.node.call(memory.remove, fact.id)
         lines = [f"Forgot: {self._quoted(copies[0].text)}"]
-        if self.spec.behaviors.hides_private_facts and any(fact.is_private for fact in copies):
+        if any(fact.is_private for fact in copies):
             lines.append(memory.STILL_IN_CONVERSATIONS)
         return CommandReply("\n".join(lines))
 

@@ -211,10 +211,7 @@ class ChatTurn:
             yes += "[a]lways, " if request.rules() else ""
         if len(step) > 1:  # "y" has always answered one request
             yes = f"[e]verything above ({len(step)} requests), or only the first: {yes}"
-        if _offers_public(info):
-            output.note("a private fact makes every later conversation private")
-            yes += "[p]ublic (yes, and any website may see it), "
-        elif approvals.is_fact(info):
+        if approvals.is_fact(info):
             output.note(approvals.FACT_KINDS)
             yes = "[r]emember, remember pri[v]ately, "
         choices = f"allow it? {yes}[n]o (optionally with a reason): "
@@ -250,18 +247,10 @@ class ChatTurn:
                 return False
             request.allow_always(rule)
             return True
-        if typed.lower() in {"p", "public"} and _offers_public(request.info):
-            note = approvals.NOT_PRIVATE
-        elif typed.lower() in _IS_PRIVATE and approvals.is_fact(request.info):
+        if typed.lower() in _IS_PRIVATE and approvals.is_fact(request.info):
             note = approvals.fact_note(request.info, is_private=_IS_PRIVATE[typed.lower()])
         elif typed.lower() not in {"y", "yes"} and word not in {"n", "no"}:
             return False
         if why := request.answer("deny" if word in {"n", "no"} else "approve", note):
             output.error(why)
         return not why
-
-
-def _offers_public(info: approvals.ApprovalInfo) -> bool:
-    """Return whether an assistant without an edition would store a private fact."""
-    objection = info.get("objection")
-    return approvals.is_private_fact(info) and not (objection and objection["private"])

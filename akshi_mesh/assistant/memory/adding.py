@@ -41,10 +41,7 @@ class FactAdder:
         scope = self.owner.scope_of_chat(agent, writer)
         if any(text == fact.text for _, text, _ in self.store.facts_in(agent, scope)):
             return "present"
-        # An agent that hides private facts has separate limits for private and ordinary facts.
-        spec = self.node.agents.get(agent)
-        kind = fact.is_private if spec and spec.behaviors.hides_private_facts else None
-        if self.store.is_full(agent, scope, is_private=kind):
+        if self.store.is_full(agent, scope, is_private=fact.is_private):
             return "full"
         if not is_preview:
             causes = sorted({str(Did(key)) for key in causing_devices if key != self.node.me})

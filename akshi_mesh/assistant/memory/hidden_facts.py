@@ -1,17 +1,14 @@
-"""Tell the owner how many facts an assistant stops seeing once it has an `edition`.
+"""Tell the owner of an upgraded assistant how many facts have left its prompts.
 
-An agent's `edition` in runtime.toml, such as "0.7", opts it in to the behavior of that release.
-Without an edition, private facts are in every prompt, so a single private fact makes all later
-facts private too. An edition leaves private facts out of prompts. The assistant then seems to
-forget many facts that the owner never chose to make private.
+An assistant of an earlier release could have its private facts in every prompt, so a single private
+fact made all later facts private too. Prompts now have only the ordinary facts. Such an assistant
+then seems to forget many facts that the owner never chose to make private.
 """
 
-from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from sandbox.agent_spec import AgentSpec
 from sandbox.errors import PortRefused
 from sandbox.ports import TaskRun
 from sync.errors import StoreError
@@ -19,7 +16,6 @@ from sync.errors import StoreError
 if TYPE_CHECKING:
     from akshi_mesh.assistant.memory.owner import OwnerMemory
     from akshi_mesh.assistant.memory.port import AssistantStore
-    from akshi_mesh.config.model import Config
     from akshi_mesh.context.node_context import NodeContext
 
 # An agent has a row of this kind in `agent_records` once its owner's chat needs no more notice.
@@ -28,27 +24,11 @@ _NOTIFIED: Final = "hidden-facts"
 
 @dataclass(eq=False, repr=False)
 class HiddenFactsNotice:
-    """Reports private facts at the reload that hides them, and in the owner's next chat."""
+    """Reports private facts in the owner's first chat without them."""
 
     node: "NodeContext"
     store: "AssistantStore"
     owner: "OwnerMemory"
-
-    def after_reload(self, before: "Config", after: "Config") -> Iterator[str]:
-        """Yield a note for each agent whose private facts have just left its prompts."""
-        database = self.node.database
-        were_hidden = {spec.name for spec in before.agents if _hides_facts(spec)}
-        for spec in after.agents:
-            if not _hides_facts(spec) or spec.name in were_hidden:
-                continue
-            sql = "SELECT count(*) FROM memory_facts WHERE agent = ? AND is_private"
-            if count := database.value(sql, (spec.name,)):
-                # Deleting the row makes the next chat repeat the notice. If that fails, the reload
-                # has still succeeded, and the owner still gets the note below.
-                with suppress(StoreError), database.transaction():
-                    sql = "DELETE FROM agent_records WHERE agent = ? AND kind = ?"
-                    database.execute(sql, (spec.name, _NOTIFIED))
-                yield _notice(spec.name, count)
 
     def before_prompt(self, task: TaskRun) -> None:
         """Tell the owner in the first chat whose prompt has only the ordinary facts.
@@ -68,10 +48,6 @@ class HiddenFactsNotice:
             with database.transaction():
                 sql = "INSERT INTO agent_records (agent, kind, json) VALUES (?, ?, 'true')"
                 database.execute(sql, key)
-
-
-def _hides_facts(spec: AgentSpec) -> bool:
-    return spec.behaviors.memory and spec.behaviors.hides_private_facts
 
 
 def _notice(agent: str, count: int) -> str:

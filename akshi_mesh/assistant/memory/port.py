@@ -13,7 +13,6 @@ from akshi_mesh.process.machine_clock import local_zone_name, wall_ms
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from sandbox.capabilities.confirmations import (
     FACT_DELETED,
-    FACT_MADE_ORDINARY,
     FACT_NOT_DELETED,
     FACT_NOT_STORED,
     FACT_STORED,
@@ -93,18 +92,12 @@ class AssistantStore(HistoryStore):
         values = (agent, json.dumps(scope.members), json.dumps(scope.accepted))
         return [(row[0], row[1], bool(row[2])) for row in self.database.rows(sql, values)]
 
-    def is_full(self, agent: str, scope: MemoryScope, *, is_private: bool | None) -> bool:
-        """Return whether `agent`, or its sender in `scope`, has reached the limit on facts.
-
-        If `is_private` is None, both kinds of fact count. Otherwise only that kind does.
-        """
+    def is_full(self, agent: str, scope: MemoryScope, *, is_private: bool) -> bool:
+        """Return whether `agent`, or its sender in `scope`, is at the limit for a kind of fact."""
         facts = self.facts_in(agent, scope)
-        of_sender = {text for _, text, kind in facts if is_private in (None, kind)}
-        of_agent = self.database.value(
-            "SELECT count(*) FROM memory_facts WHERE agent = ?1"
-            " AND (?2 IS NULL OR is_private = ?2)",
-            (agent, is_private),
-        )
+        of_sender = {text for _, text, kind in facts if kind == is_private}
+        sql = "SELECT count(*) FROM memory_facts WHERE agent = ? AND is_private = ?"
+        of_agent = self.database.value(sql, (agent, is_private))
         return len(of_sender) >= SENDER_FACTS_MAX or of_agent >= AGENT_FACTS_MAX
 
     @refuse_without_storage()
@@ -117,29 +110,7 @@ class AssistantStore(HistoryStore):
         return call_number is not None and self.private_fact(task.id, call_number) == fact
 
     @refuse_without_storage()
-    def remember(self, task: TaskRun, fact: str, *, call_number: int | None = None) -> None:
-        is_public = call_number is not None and self.public_fact(task.id, call_number) == fact
-        facts = self.recall(task)
-        if fact in facts and self.is_chosen_private(task, fact, call_number=call_number):
-            self._insert(task, fact, is_private=True)
-            return
-        if fact in facts:
-            if is_public:
-                self.database.execute(
-                    "UPDATE memory_facts SET is_private = 0"  # noqa: S608 - constant
-                    f" WHERE id IN (SELECT id FROM {_IN_SCOPE} AND text = ? AND is_private)",
-                    (*self._scope_key(task), fact),
-                )
-                if self.database.changes():
-                    self.add_irreversible(task, "Private fact made ordinary")
-                    self.confirm(task, f"{FACT_MADE_ORDINARY}:", fact)
-            return
-        if self.is_full(task.agent, self.scope_of(task), is_private=None):
-            raise ActFailed(FaultCode.INVALID, _FULL)
-        self._insert(task, fact, is_private=self._is_private(task, fact, call_number))
-
-    @refuse_without_storage()
-    def remember_by_kind(self, task: TaskRun, fact: str, *, call_number: int | None) -> None:
+    def remember(self, task: TaskRun, fact: str, *, call_number: int | None) -> None:
         is_private = call_number is None or self._is_private(task, fact, call_number)
         self._remember_as(task, fact, is_private=is_private)
 
@@ -200,15 +171,6 @@ class AssistantStore(HistoryStore):
             sql = "UPDATE memory_facts SET at_ms = ?, is_private = ? WHERE id = ?"
             self.database.execute(sql, (record.earlier_ms, record.was_private, fact_id))
 
-    @refuse_without_storage()
-    def forget(self, task: TaskRun, fact: str) -> None:
-        key = (*self._scope_key(task), fact)
-        sql = f"SELECT max(is_private) FROM {_IN_SCOPE} AND text = ?"  # noqa: S608 - constant
-        is_private = self.database.value(sql, key)
-        if is_private is None:
-            raise ActFailed(FaultCode.INVALID, "no stored fact has exactly this text")
-        self._forget(task, fact, is_private=is_private)
-
     def _forget(self, task: TaskRun, fact: str, *, is_private: bool) -> None:
         self._delete(task, fact)
         self.on_forgotten(task.agent)
@@ -216,7 +178,7 @@ class AssistantStore(HistoryStore):
         self.confirm(task, f"{FACT_DELETED} ({_privacy(is_private=is_private)}):", fact)
 
     @refuse_without_storage()
-    def forget_by_words(self, task: TaskRun, query: str) -> bool:
+    def forget(self, task: TaskRun, query: str) -> bool:
         # Ordinary facts come first, so that a private one cannot change what happens to them.
         ordinary = matching_facts(self.facts(task, is_private=False), query)
         if len(ordinary) > 1:

@@ -54,7 +54,7 @@ class RecallService:
 
     def _shelves(self) -> set[Shelf]:
         """Return every shelf that some task may search."""
-        agents = [spec.name for spec in self._node.config.agents if spec.behaviors.memory]
+        agents = [spec.name for spec in self._node.config.agents if spec.memory]
         devices = self._devices() if agents else set()
         return {Shelf(agent, device) for agent in agents for device in devices}
 

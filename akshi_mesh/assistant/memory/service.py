@@ -202,7 +202,7 @@ def _erase_recordings(node: "NodeContext", copies: RecordedCopies) -> None:
 
 def _inherit_facts(node: "NodeContext", device: RemovedDevice) -> None:
     """Pass a retired device's facts in each shared memory to this node's user, and hide none."""
-    shared = [name for name, spec in node.agents.items() if spec.behaviors.shared_memory]
+    shared = [name for name, spec in node.agents.items() if spec.shared_memory]
     if device.is_lost or device.key not in node.trust.former_devices():
         return
     with node.database.transaction():
@@ -229,7 +229,7 @@ def _facts_by(node: "NodeContext", key: bytes) -> Iterator[DeviceChange]:
     sql = """SELECT id, agent, text, instr(causes, ?1) FROM memory_facts
         WHERE instr(causes, ?1) OR instr(principal, ?1) ORDER BY id"""
     for fact_id, agent, text, has_cause in node.database.rows(sql, (str(Did(key)),)):
-        is_shared = agent in node.agents and node.agents[agent].behaviors.shared_memory
+        is_shared = agent in node.agents and node.agents[agent].shared_memory
         is_hidden = (has_cause or is_shared) and not node.trust.is_own_device(key)
         note = ", which is no longer recalled" if is_hidden else ""
         what = f"stored a fact for {agent}{note}: {truncate(text, FACT_CHARS_SHOWN)}"
@@ -258,7 +258,7 @@ def build(node: "NodeContext") -> MemoryService:
     owner = OwnerMemory(
         str(node.did),
         node.trust,
-        is_shared=lambda agent: agent in node.agents and node.agents[agent].behaviors.shared_memory,
+        is_shared=lambda agent: agent in node.agents and node.agents[agent].shared_memory,
         is_owner=lambda task: bool(
             node.ports.permissions and node.ports.permissions.is_owner(task)
         ),
@@ -282,7 +282,6 @@ def build(node: "NodeContext") -> MemoryService:
     service.adder = FactAdder(node, store, owner)
     notice = HiddenFactsNotice(node, store, owner)
     store.on_ordinary_facts = notice.before_prompt
-    node.hooks.reload_notes.append(notice.after_reload)
     node.hooks.on_device_removed.append(partial(_inherit_facts, node))
     node.hooks.device_changes.append(partial(_facts_by, node))
     store.scope_of_chat = owner.scope_of_chat

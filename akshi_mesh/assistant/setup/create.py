@@ -2,12 +2,7 @@
 
 from collections.abc import Sequence
 
-from akshi_mesh.assistant.setup.settings import (
-    EDITION,
-    AssistantChange,
-    write_change,
-    write_new_settings,
-)
+from akshi_mesh.assistant.setup.settings import AssistantChange, write_change
 from akshi_mesh.authoring.limits import write_new_limits
 from akshi_mesh.config.builtin import add_builtin
 from akshi_mesh.errors import UsageError
@@ -24,7 +19,7 @@ from akshi_mesh.features.agents.rights import (
     require_absolute,
 )
 from identity.trust import Capability
-from sandbox.builtin import ASSISTANT, BUILTINS, FOLDER, RESEARCH
+from sandbox.builtin import ASSISTANT, BUILTINS, FOLDER
 
 
 def from_builtin(
@@ -62,9 +57,6 @@ def from_builtin(
     add_builtin(edit, builtin, name=name, folders=directories, budget=daily)
     if builtin == ASSISTANT:
         write_new_limits(edit, name)  # photos and tool results exceed the default memory limit
-        write_new_settings(edit, name)
-    elif builtin == RESEARCH:
-        edit.set((*edit.agent(name), "edition"), EDITION)
     set_approval_timeout(edit, name, approval_s)
     if labels:
         add_labels(edit, name)

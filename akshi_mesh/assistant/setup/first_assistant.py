@@ -17,6 +17,7 @@ from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.changes.rights import refuse_closed_folder
 from akshi_mesh.features.agents.commands.allow import offer_to_devices
 from sandbox.builtin import ASSISTANT
+from sandbox.rules.time_zone import LOCAL
 
 # The default is a new folder, so that Enter does not show the user's existing notes to a model.
 NOTES_FOLDER: Final = "~/akshi-notes"
@@ -42,7 +43,7 @@ def set_up_assistant(session: Session) -> None:
             labels=True,
             approval_s=operations.PERSON_APPROVAL_S,
             memory=True,
-            timezone=zone,
+            timezone=None if zone == LOCAL else zone,
             notes=notes,
         )
     if wants_web:

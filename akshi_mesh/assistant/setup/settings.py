@@ -1,7 +1,6 @@
 """Configure a built-in assistant's instructions, model, memory and Python tool."""
 
 from dataclasses import dataclass, replace
-from typing import Final
 
 from akshi_mesh.config.builtin import add_builtin, set_assistant
 from akshi_mesh.config.edit import ConfigEdit
@@ -18,9 +17,6 @@ from akshi_mesh.features.agents.rights import absolute_folder, refuse_inheritanc
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.builtin import FOLDER, PYTHON, PYTHON_ADDRESS
-from sandbox.rules.time_zone import LOCAL
-
-EDITION: Final = "0.7"  # of a new assistant
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,20 +89,6 @@ def write_change(node: EditedNode, edit: ConfigEdit, name: str, change: Assistan
     elif change.python is False and any(settings_of(s).python for s in specs if s.name == name):
         drop_rights(edit, name, [right])
     edit.check()
-
-
-def write_new_settings(edit: ConfigEdit, name: str) -> None:
-    """Write the initial settings of a new assistant, such as the local time zone, to `edit`.
-
-    They are written explicitly because making them the defaults would change how existing
-    assistants behave.
-    """
-    agent = edit.agent(name)
-    edit.set((*agent, "edition"), EDITION)
-    edit.set((*agent, "timezone"), LOCAL)
-    history = ("tool_history", "summarize", "hide_reasoning")
-    for key in (*history, "show_steps", "long_jobs", "grant_tools"):
-        edit.set((*agent, key), True)
 
 
 def _set_memory(edit: ConfigEdit, name: str, *, is_on: bool) -> None:

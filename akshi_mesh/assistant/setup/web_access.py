@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 from typing import Final
 
-from akshi_mesh.assistant.setup.settings import EDITION
 from akshi_mesh.config.builtin import add_builtin
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
@@ -75,8 +74,7 @@ def set_web(node: EditedNode, name: str, *, is_enabled: bool, search: str | None
         else:
             add_labels(edit, name)
             add_rights(node, edit, name, [_WEB_RIGHT])
-            if spec.builtin == ASSISTANT:
-                edit.set((*edit.agent(name), "grant_tools"), True)
+            edit.remove((*edit.agent(name), "grant_tools"))  # `false` would hide the web tools
         if search:
             research = researcher.name if researcher else _find_or_add_researcher(node, edit, spec)
             _set_search(edit, research, search)
@@ -98,7 +96,6 @@ def _find_or_add_researcher(node: EditedNode, edit: ConfigEdit, asker: AgentSpec
         raise UsageError(why, hint=f"akshi-node agents add {RESEARCH} --name NAME")
     refuse_inheritance(node, name, FOLDER / RESEARCH)
     add_builtin(edit, RESEARCH, name=name, folders=())
-    edit.set((*edit.agent(name), "edition"), EDITION)
     if asker.model:
         edit.set((*edit.agent(name), "model"), asker.model)
     return name

@@ -71,10 +71,7 @@ def note_writable(given: operations.RightsGiven) -> None:
     spec = ConfigEdit(Path(given.file)).check().agent(given.agent)
     output.note(f"anyone who can read the folder can read what {spec.name} writes there")
     output.note(f"labels are on for {spec.name}, so a write after untrusted text needs approval")
-    if spec.builtin == ASSISTANT and not spec.behaviors.has_note_tools:
-        output.note(f"{spec.name} has the tools of release 0.6, which cannot write")
-        output.hint(f'set edition = "0.7" for {spec.name} in {given.file}, then: akshi-node reload')
-    elif spec.builtin and spec.builtin != ASSISTANT:
+    if spec.builtin and spec.builtin != ASSISTANT:
         output.note(f"--write has no effect: the built-in {spec.builtin} agent does not write")
 
 
@@ -126,7 +123,7 @@ def _note_descriptions(given: operations.RightsGiven, config: Config, *, is_runn
 
 def _targets_to_describe(given: operations.RightsGiven, config: Config) -> list[str]:
     """Return the granted agents that the model only knows by their descriptions."""
-    if not config.agent(given.agent).behaviors.grant_tools:
+    if not config.agent(given.agent).grant_tools:
         return []
     with_own_tool = {PYTHON_ADDRESS, *(f"self/{spec.name}" for spec in config.agents if spec.world)}
     reported_missing = {warning.right for warning in given.warnings}

@@ -44,12 +44,12 @@ def unused_grants(spec: AgentSpec, rights: Sequence[str]) -> Iterator[UnusedGran
 def _unused_by_assistant(
     spec: AgentSpec, right: str, capability: Capability, target: str
 ) -> UnusedGrant | None:
-    is_memory = capability is Capability.DATABASE and spec.behaviors.memory
+    is_memory = capability is Capability.DATABASE and spec.memory
     if is_memory or (capability is Capability.A2A and target == PYTHON_ADDRESS):
         return None
     if capability not in TOOL_CAPABILITIES:
         return UnusedGrant(right, f"the built-in assistant has no tool for {capability}")
-    if not spec.behaviors.grant_tools:
+    if not spec.grant_tools:
         why = f"{spec.name} gives its model no tools for folders, web hosts or agents"
         return UnusedGrant(right, why, needs_setting=True)
     targets = {

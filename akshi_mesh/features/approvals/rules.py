@@ -129,7 +129,7 @@ def documents_rule(node: "NodeContext", info: ApprovalInfo) -> str:
     """Return the rule for an assistant's question to one of the owner's documents agents, or ""."""
     spec = node.agents.get(info["agent"])
     objection = info.get("objection")
-    is_exempt = spec is not None and spec.behaviors.exempts_documents_agents
+    is_exempt = spec is not None and spec.is_assistant
     if not (is_exempt and objection and info["function"] == SendTask.name):
         return ""
     did, _, agent = scope_of(info).removeprefix("send ").partition("/")

@@ -124,7 +124,7 @@ def _preview_items(
             if agent in copied.assistants:
                 why += f"; to add it: akshi-node agents add assistant --name {agent}"
             tally.left_out[_kind_of(item), why] += 1
-        elif isinstance(item, memory.CopiedFact) and not spec.behaviors.memory:
+        elif isinstance(item, memory.CopiedFact) and not spec.memory:
             why = f"{spec.name} has no memory; to turn it on: akshi-node memory on {spec.name}"
             tally.left_out[_Kind.FACT, why] += 1
         else:

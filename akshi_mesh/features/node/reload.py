@@ -7,7 +7,7 @@ Running tasks finish under the old configuration, but `gate.decide` denies revok
 """
 
 import re
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field, fields, is_dataclass
 from typing import Any, Final
 
@@ -62,7 +62,6 @@ class ConfigReload:
     check: Callable[[Config], None]  # raises Denied if the node cannot use the configuration
     apply: Callable[[Config], Awaitable[None]]  # activates a configuration
     audit: AuditLog
-    notes: Sequence[Callable[[Config, Config], Iterable[str]]] = ()  # see `reload_notes` in hooks
     _one_at_a_time: trio.Lock = field(default_factory=trio.Lock, init=False)
 
     async def run(self) -> Reloaded:
@@ -89,8 +88,7 @@ class ConfigReload:
             self._record(found)
             await self.apply(after)
             log.info("config.reloaded", changes=len(found))
-            notes = [note for notes_of in self.notes for note in notes_of(before, after)]
-            return Reloaded(tuple(found), (*map(str, after.notes), *notes))
+            return Reloaded(tuple(found), tuple(map(str, after.notes)))
 
     async def checked(self) -> Config:
         """Read and validate runtime.toml without applying it. Raises BadRequest or Denied."""

@@ -296,12 +296,7 @@ class NodeService:
         self.did = node.did
         self.peers = Peers(node)
         self.reload = ConfigReload(
-            read_config,
-            self._in_force,
-            check_config,
-            self._apply,
-            node.audit,
-            node.hooks.reload_notes,
+            read_config, self._in_force, check_config, self._apply, node.audit
         )
         self.turns = HeldTurns()
         self.bound: Address | None = None

@@ -94,7 +94,7 @@ class StoredSchedule:
         task, last_ms: The ID of the last task, and the time of the last run or reminder.
         held: A key of HELD_BECAUSE, or empty if the schedule is not held.
         typed_urls: The URLs that the owner typed when they asked an assistant for this task,
-            separated by spaces. None for an assistant without an edition, and for other schedules.
+            separated by spaces. None unless the built-in assistant created the schedule.
         has_baseline: Whether a watcher's first result may be silent. With None, its text decides.
     """
 

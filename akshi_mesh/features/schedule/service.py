@@ -500,9 +500,7 @@ def build(node: NodeContext) -> ScheduleService:
         has_labels=labels.has_labels,
         clock=now,
         announce=lambda who, sentence: node.notify.announce_problem(who, sentence),
-        has_quiet_watchers=lambda name: (
-            name in node.agents and node.agents[name].behaviors.has_quiet_watchers
-        ),
+        has_quiet_watchers=lambda name: name in node.agents and node.agents[name].is_assistant,
     )
     configured = ConfiguredSchedules(
         runs,

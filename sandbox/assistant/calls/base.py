@@ -55,27 +55,18 @@ class AssistantPort(Protocol):
     def is_chosen_private(self, task: "TaskRun", fact: str, *, call_number: int | None) -> bool:
         """Return whether the owner approved the call `call_number` to store `fact` as private."""
 
-    def remember(self, task: "TaskRun", fact: str, *, call_number: int | None = None) -> None:
-        """Store a fact for the task's sender. Raises ActFailed if the memory is full.
+    def remember(self, task: "TaskRun", fact: str, *, call_number: int | None) -> None:
+        """Store a fact for the task's sender. Raises ActFailed if the ordinary facts are full.
 
-        The fact is private if the task has read private data, unless the owner chose otherwise
-        when approving the host call `call_number`.
-        """
-
-    def forget(self, task: "TaskRun", fact: str) -> None:
-        """Delete one of the sender's facts. Raises ActFailed if none has this text."""
-
-    def remember_by_kind(self, task: "TaskRun", fact: str, *, call_number: int | None) -> None:
-        """Like `remember`, but reveal nothing about the existing private facts.
-
-        Neither an error nor the set of ordinary (non-private) facts depends on them. If
-        `call_number` is None, the new fact is private.
+        The fact is private if `call_number` is None. Otherwise it is private if the task has read
+        private data, unless the owner chose its kind when approving that host call. Neither an
+        error nor the set of ordinary facts depends on the existing private facts.
         """
 
     def remember_as_ordinary(self, task: "TaskRun", fact: str) -> None:
         """Store `fact` as not private, unless a private fact with the same text exists."""
 
-    def forget_by_words(self, task: "TaskRun", query: str) -> bool:
+    def forget(self, task: "TaskRun", query: str) -> bool:
         """Delete the one fact that matches `query`, and return whether it was an ordinary one.
 
         Raises ActFailed if several ordinary facts match.

@@ -30,7 +30,7 @@ PRIVATE_FACT: Final = Label.of(MEMORY, is_outside=False, is_private=True)
 
 def may_remember(context: CallContext) -> bool:
     """Return whether both the agent and the task's sender may use the memory."""
-    is_on = context.agent.behaviors.memory and Capability.DATABASE in context.agent.capabilities
+    is_on = context.agent.memory and Capability.DATABASE in context.agent.capabilities
     return is_on and context.may_use(Use(Capability.DATABASE))
 
 
@@ -39,7 +39,7 @@ class _MemoryCall(AssistantCall):
     capability = Capability.DATABASE
 
     def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - override
-        if not agent.behaviors.memory:
+        if not agent.memory:
             return Deny(FaultCode.NOT_ALLOWED, f"memory is turned off for agent {agent.name}")
         return Allow()
 
@@ -107,8 +107,7 @@ class _ChangeMemory(_MemoryCall):
         # The egress has no scopes, so that no allow rule can match it. Such a rule would let
         # injected text become a trusted fact.
         # Ordinary facts reach tasks without a label, so even deleting one can carry private data.
-        reach = Reach.SENDS if agent.behaviors.hides_private_facts else Reach.CHANGES
-        return Flow(exit=Egress(reach, MEMORY, offer=self.offer))
+        return Flow(exit=Egress(Reach.SENDS, MEMORY, offer=self.offer))
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         if context.ports.offers is not None:
@@ -143,8 +142,6 @@ class RememberFact(_ChangeMemory):
         offers = context.ports.offers
         if offers is not None and offers.is_used_by(context.task.id, self.offer, context.number):
             port.remember_as_ordinary(context.task, self.text)
-        elif context.agent.behaviors.hides_private_facts:
-            port.remember_by_kind(context.task, self.text, call_number=context.number)
         else:
             port.remember(context.task, self.text, call_number=context.number)
 
@@ -164,7 +161,7 @@ class RememberPrivately(_ChangeMemory):
         return replace(_ChangeMemory.flow(self, agent, context), source=PRIVATE_FACT)
 
     def change(self, context: CallContext) -> None:
-        assistant_of(context).remember_by_kind(context.task, self.text, call_number=None)
+        assistant_of(context).remember(context.task, self.text, call_number=None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,8 +171,5 @@ class ForgetFact(_ChangeMemory):
     name = "memory.forget"
     past_tense = "deleted a fact"
 
-    def change(self, context: CallContext) -> bool | None:
-        if context.agent.behaviors.hides_private_facts:
-            return assistant_of(context).forget_by_words(context.task, self.text)
-        assistant_of(context).forget(context.task, self.text)
-        return None
+    def change(self, context: CallContext) -> bool:
+        return assistant_of(context).forget(context.task, self.text)

@@ -229,7 +229,7 @@ class _WriteCall(HostCall):
         root, name = self._located(context.agent)
         exceptions = NoteExceptions(
             typed=context.typed_text,
-            is_wide=context.agent.behaviors.has_wide_note_exceptions,
+            is_wide=context.agent.is_assistant,
             has_read_untrusted=_has_read_untrusted(context),
         )
         request = WriteRequest(

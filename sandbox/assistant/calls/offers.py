@@ -149,7 +149,7 @@ class RequestOffers(AskModel):
 
     def _with_prompt(self, context: CallContext) -> Self:
         agent = context.agent
-        has_memory = may_remember(context) and agent.behaviors.hides_private_facts
+        has_memory = may_remember(context)
         if not has_offers(context) or (self.purpose is OfferPurpose.REMEMBER and not has_memory):
             return self
         given = _offers_of(context).claim(context.task, self.purpose, context.number)

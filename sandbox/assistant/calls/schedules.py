@@ -188,8 +188,7 @@ class _AddSchedule(ScheduleCall):
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         labels = context.ports.labels
         label = labels.current(context.task.id) if labels else None
-        exempts_urls = context.agent.behaviors.exempts_scheduled_urls
-        urls = urls_in(context.typed_text) if exempts_urls else None
+        urls = urls_in(context.typed_text) if context.agent.is_assistant else None
         return json_response(_port(context.ports).add(context.task, self.request, label, urls))
 
 

@@ -1,8 +1,7 @@
-"""The writes to a note that need no approval in release 0.7, although the task read untrusted text.
+"""The writes to a note that need no approval, although the task read untrusted text.
 
 A write is exempt if it adds only words that the owner typed, or ticks off (checks) a list item.
-Agents of that release rely on exactly these rules, so change them only to close a leak. New
-exemptions belong in `undoable.py`.
+Add no further exemption that compares words: new ones belong in `undoable.py`.
 
 Spec: docs/spec/labels.md, "Notes".
 """

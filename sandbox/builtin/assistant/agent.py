@@ -1,11 +1,7 @@
 """Talks with you, and uses the tools that you give it."""
 
-from dataclasses import replace
-
 import akshi
 from akshi_assistant import tool_of
-from akshi_assistant.profile import Profile, profile_of
-from akshi_assistant.tools import release_0_6
 from akshi_assistant.tools.grants import Grants
 
 from sandbox.builtin.assistant import settings
@@ -28,14 +24,10 @@ Approval rules are in its dashboard. A new conversation needs fewer approvals.
 
 Answer knowledge questions, translate and write by yourself. For anything else, you have access \
 through your tools: call one without asking first. Never claim an action that no tool has done."""
-_SHORT_PYTHON = "Run a Python program, only for a hard calculation. It has no files and no network."
 
 
 def run_python(code: str) -> str:
-    """Run a Python program, and return what it prints. Use it to calculate and to work on data.
-
-    It has only the standard library, no files and no network, and keeps nothing between calls.
-    """
+    """Run a Python program, only for a hard calculation. It has no files and no network."""
     # The code runs in a separate agent so that it does not get the assistant's permissions.
     sent = akshi.a2a.send(settings.PYTHON, code)
     ended = akshi.a2a.wait([sent], PYTHON_MS)
@@ -48,13 +40,13 @@ def run_python(code: str) -> str:
 _RUN_PYTHON = tool_of(run_python, title=lambda _: "ran Python")
 
 
-def _grants(profile: Profile) -> Grants:
-    if not (settings.GRANT_TOOLS or (settings.MEMORY and profile.has_memory_tools)):
+def _grants() -> Grants:
+    if not (settings.GRANT_TOOLS or settings.MEMORY):
         return Grants()
-    grants = Grants.of_task(settings.EDITION)
+    grants = Grants.of_task()
     if settings.GRANT_TOOLS:
         return grants
-    return Grants(is_owner=grants.is_owner, has_memory=grants.has_memory, edition=grants.edition)
+    return Grants(is_owner=grants.is_owner, has_memory=grants.has_memory)
 
 
 def _mcp_servers() -> list[str]:
@@ -65,14 +57,11 @@ def _mcp_servers() -> list[str]:
 
 
 def answer(task: akshi.Task) -> str:
-    profile = profile_of(settings.EDITION)
     servers = _mcp_servers()
     tools = [_RUN_PYTHON] if settings.PYTHON else []
-    if not profile.has_legacy_tools:
-        tools = [replace(tool, description=_SHORT_PYTHON) for tool in tools]
-    grants = _grants(profile)
+    grants = _grants()
     tools += grants.tools()
-    page = WatchedPage(task, tools) if grants.is_watcher and profile.has_fixed_prompt else None
+    page = WatchedPage(task, tools) if grants.is_watcher else None
     if page and page.is_unchanged:
         return page.digest_suffix()
     notes = ""
@@ -83,33 +72,19 @@ def answer(task: akshi.Task) -> str:
             if fault.code == "cancelled":
                 raise
             notes += f"\n\nWithout the tools of {name}: {fault.why}"
-    instructions = [settings.INSTRUCTIONS]
-    if profile.has_fixed_prompt:
-        instructions.append(_ABOUT)
-    elif settings.HAS_DATE:
-        instructions.append(release_0_6.date())
-    if settings.MEMORY and not profile.has_memory_tools:
-        try:
-            instructions.append(release_0_6.facts())
-            tools += release_0_6.memory_tools()
-        except akshi.Fault as fault:  # This sender may not use the memory.
-            if fault.code == "cancelled":
-                raise
-            notes += f"\n\nWithout memory: {fault.why}"
     # A job may take hundreds of steps; a model that only repeats itself is stopped early.
     assistant = akshi.Assistant(
-        "\n\n".join(instructions),
+        f"{settings.INSTRUCTIONS}\n\n{_ABOUT}",
         tools=tools,
         model=settings.MODEL,
         max_turns=UNLIMITED if settings.LONG_JOBS else TURNS_MAX,
         max_tokens=UNLIMITED if settings.LONG_JOBS else None,
         max_stalled_turns=10,
-        tool_history=settings.TOOL_HISTORY,
+        tool_history=True,
         summarize=settings.SUMMARIZE,
         steps=settings.SHOW_STEPS,
         earlier_images=True,
         optional_images=True,
-        edition=settings.EDITION,
     )
     try:
         text = str(assistant.run(page.task if page else task))

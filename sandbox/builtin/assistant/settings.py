@@ -3,11 +3,8 @@
 INSTRUCTIONS = "You are a helpful assistant. Answer briefly, in the language of the user."
 MODEL: str | None = None  # the name of a route
 PYTHON = ""  # the address of the agent that runs its Python
-HAS_DATE = False  # the system prompt has the date and time zone
-TOOL_HISTORY = False  # prompts have the tool calls and results of recent turns
 SUMMARIZE = False  # old turns are summarized instead of dropped
 SHOW_STEPS = False  # each tool call is reported as a step
 LONG_JOBS = False  # a task has no token or turn limit
 GRANT_TOOLS = False  # granted folders, hosts, agents and skills give the model tools
 MEMORY = False  # facts are remembered across conversations
-EDITION: str | None = None  # the release whose tools and prompts it has; None is 0.6

@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 import akshi
+from akshi_assistant.files.pagination import PART_CHARS
 from akshi_assistant.tools.base import NotCalled, Tool
-from akshi_assistant.tools.pagination import PART_CHARS
+from akshi_assistant.tools.pages import NoPage
 from akshi_assistant.tools.reminders import WATCHED_PAGE
-from akshi_assistant.tools.web import NoPage
 from akshi_attachments import marked
 
 # The node's scheduler recognizes these two markers; the specification defines them.

@@ -3,10 +3,8 @@
 import time
 
 import akshi
-from akshi_assistant.profile import profile_of
 from akshi_assistant.tools.pages import PageReader
 from akshi_assistant.tools.research import SOURCES_HEADING
-from akshi_assistant.tools.web import LinkedPageReader
 
 from sandbox.builtin.research import search, settings
 
@@ -41,8 +39,7 @@ class Searches:
 
 def answer(task: akshi.Task) -> str:
     searches = Searches()
-    profile = profile_of(settings.EDITION)
-    pages = PageReader() if profile.has_legacy_tools else LinkedPageReader()
+    pages = PageReader()
     # The date is in UTC, because the owner's time zone hints at their location.
     today = time.strftime("%Y-%m-%d", time.gmtime(akshi.task.now() // 1_000))
     researcher = akshi.Assistant(
@@ -50,7 +47,6 @@ def answer(task: akshi.Task) -> str:
         tools=[searches.search, pages.tool()] if settings.SEARCH_URL else [pages.tool()],
         model=settings.MODEL,
         max_turns=TURNS_MAX,
-        name_tools=profile.names_tools,
     )
     text = str(researcher.run(task.text))
     if searches.failure and not searches.urls:

@@ -3,4 +3,3 @@
 MODEL: str | None = None  # the name of a route
 SEARCH_KIND = ""  # "searxng" or "brave"
 SEARCH_URL = ""
-EDITION: str | None = None  # the release whose `read_page` it has; None is 0.6

@@ -204,7 +204,7 @@ class AskModel(CallWithoutTarget):
         return answer
 
     def _accepts_text_calls(self, context: CallContext) -> bool:
-        return context.agent.behaviors.accepts_text_calls and bool(self.prompt.tools)
+        return bool(context.agent.builtin and self.prompt.tools)
 
     @contextmanager
     def _streaming(self, context: CallContext, target: str) -> Iterator[list[str]]:

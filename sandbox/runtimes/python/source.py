@@ -77,21 +77,18 @@ def _assistant_settings(assistant: AgentSpec) -> str:
         "INSTRUCTIONS": assistant.instructions,
         "MODEL": assistant.model,
         "PYTHON": builtin.PYTHON_ADDRESS if has_python else "",
-        "HAS_DATE": bool(assistant.timezone),
-        "TOOL_HISTORY": assistant.behaviors.tool_history,
-        "SUMMARIZE": assistant.behaviors.summarize,
-        "SHOW_STEPS": assistant.behaviors.show_steps,
-        "LONG_JOBS": assistant.behaviors.long_jobs,
-        "GRANT_TOOLS": assistant.behaviors.grant_tools,
-        "MEMORY": assistant.behaviors.memory,
-        "EDITION": assistant.edition,
+        "SUMMARIZE": assistant.summarize,
+        "SHOW_STEPS": assistant.show_steps,
+        "LONG_JOBS": assistant.long_jobs,
+        "GRANT_TOOLS": assistant.grant_tools,
+        "MEMORY": assistant.memory,
     }
     return _assignments(values)
 
 
 def _research_settings(research: AgentSpec) -> str:
     """Return the assignments to append to the built-in research agent's `settings.py`."""
-    values = {"MODEL": research.model, "EDITION": research.edition}
+    values = {"MODEL": research.model}
     if research.search:
         service = SearchService.parse(research.search)
         values |= {"SEARCH_KIND": service.kind, "SEARCH_URL": str(service.url)}

@@ -42,10 +42,10 @@ class FileDesk(Desk):
     def note(self, name, content):
         return self.write(f"../notes/{name}", content)
 
-    def tools(self, edition="0.7"):
+    def tools(self):
         from akshi_assistant.tools.grants import Grants
 
-        return {tool.name: tool for tool in Grants(**self.grants, edition=edition).tools()}
+        return {tool.name: tool for tool in Grants(**self.grants).tools()}
 
     def call(self, tool, **arguments):
         from akshi_assistant import NotCalled

@@ -26,18 +26,17 @@ def own_words(result):
 
 
 @pytest.mark.parametrize(
-    ("grants", "edition", "expected"),
+    ("grants", "expected"),
     [
-        ({"folders": ["/notes"]}, "0.7", NEW_TOOLS),
-        ({"documents": [DESKTOP]}, "0.7", NEW_TOOLS),
-        ({"is_owner": True}, "0.7", {"send_draft"}),
-        ({}, "0.7", set()),
-        ({"is_owner": True, "folders": ["/notes"], "documents": [DESKTOP]}, None, set()),
+        ({"folders": ["/notes"]}, NEW_TOOLS),
+        ({"documents": [DESKTOP]}, NEW_TOOLS),
+        ({"is_owner": True}, {"send_draft"}),
+        ({}, set()),
     ],
 )
-def test_tools_follow_grants_and_edition(desk, grants, edition, expected):
+def test_tools_follow_grants(desk, grants, expected):
     desk.grants = grants
-    assert desk.tools(edition).keys() & NEW_TOOLS == expected
+    assert desk.tools().keys() & NEW_TOOLS == expected
     assert desk.host.calls == []
 
 

@@ -100,9 +100,7 @@ def test_sources_are_appended_only_to_an_answer_that_cites_none(guest):
     assert grants.missing_sources("Yes, says https://a.example/.") == ""
 
 
-@pytest.mark.parametrize("edition", [None, "0.7"])
-def test_pages_have_their_links_only_with_the_edition(guest, search, monkeypatch, edition):
-    monkeypatch.setattr(research_settings, "EDITION", edition)
+def test_pages_have_their_links(guest, search):
     results = []
 
     def fetch(request):
@@ -116,26 +114,18 @@ def test_pages_have_their_links_only_with_the_edition(guest, search, monkeypatch
     calls = {"inference.prompt": model.prompt, "http-fetch.fetch": fetch, "task.now": lambda: "0"}
     guest[1].host(calls)
     guest[1].ask(AGENT, "Why?")
-    assert ["https://a.example/law" in result for result in results] == [bool(edition)]
+    assert ["https://a.example/law" in result for result in results] == [True]
 
 
-@pytest.mark.parametrize(
-    ("edition", "feedback"),
-    [(None, "Your answer is empty. Answer the question."), ("0.7", "name: search, read_page.")],
-)
-def test_empty_reply_names_the_tools_only_with_the_edition(
-    guest, search, monkeypatch, edition, feedback
-):
-    monkeypatch.setattr(research_settings, "EDITION", edition)
-    model = Model(["", "", "Yes."])
+def test_empty_reply_names_the_tools(guest, search):
+    model = Model(["", "Yes."])
     guest[1].host({"inference.prompt": model.prompt, "task.now": lambda: "0"})
     assert guest[1].ask(AGENT, "Why?").startswith("Yes.")
-    assert feedback in model.prompts[1]["messages"][-1]["content"]
+    assert "name: search, read_page." in model.prompts[1]["messages"][-1]["content"]
 
 
 @pytest.mark.parametrize(("retry", "sources"), [("Yes.", "(none)"), (SEARCH, "https://a.example/")])
-def test_second_try_may_answer_or_call_a_tool(guest, search, monkeypatch, retry, sources):
-    monkeypatch.setattr(research_settings, "EDITION", "0.7")
+def test_second_try_may_answer_or_call_a_tool(guest, search, retry, sources):
     model = Model(["", retry, "Yes."])
     response = json.dumps({"status": 200, "headers": {}, "url": "", "body": json.dumps(RESULTS)})
     calls = {"inference.prompt": model.prompt, "http-fetch.fetch": lambda _: response}
@@ -146,8 +136,8 @@ def test_second_try_may_answer_or_call_a_tool(guest, search, monkeypatch, retry,
 
 
 def test_long_page_is_fetched_once_and_read_in_parts(guest):
-    from akshi_assistant.tools.files import PART_CHARS
-    from akshi_assistant.tools.web import PageReader
+    from akshi_assistant.files.pagination import PART_CHARS
+    from akshi_assistant.tools.pages import PageReader
 
     fetched = []
 

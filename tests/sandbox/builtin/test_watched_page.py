@@ -31,7 +31,7 @@ def watch(guest, body, *, status=200, previous=None):
         parts.append({"text": previous.digest_suffix().strip().partition("\n")[0]})
     # An import would stay cached, and refer to the SDK of an earlier test.
     page_class = runpy.run_path(str(FOLDER / "assistant/watched_page.py"))["WatchedPage"]
-    return page_class(akshi.Task("1", "me", parts), Grants(edition="0.7", has_web=True).tools())
+    return page_class(akshi.Task("1", "me", parts), Grants(has_web=True).tools())
 
 
 @pytest.mark.parametrize("text", ["Sold out", "Not read: 3 messages", "The page has moved up"])

@@ -15,7 +15,6 @@ from akshi_mesh.process.home import Home
 from identity.files import load_trust
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
-from sandbox.builtin import ASSISTANT
 from sandbox.capabilities.a2a import SELF, AgentPattern
 
 
@@ -88,9 +87,8 @@ def _no_effect(target: AgentPattern, why: str, hint: str) -> GrantWarning:
 
 
 def _unchecked_data_flow(spec: AgentSpec, agents: Sequence[AgentSpec]) -> GrantWarning | None:
-    has_tools = spec.builtin == ASSISTANT or spec.behaviors.grant_tools
     destinations = sorted(set(_destinations(spec, agents)))
-    if spec.labels is not None or not has_tools or not destinations:
+    if spec.labels is not None or not spec.is_assistant or not destinations:
         return None
     places = " and ".join(destinations)
     why = f"{spec.name} has no labels, so it can send private data to {places} without approval"

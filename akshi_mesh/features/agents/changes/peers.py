@@ -72,7 +72,7 @@ def documents_among(
     """Return the `addresses` that the assistant `name` may ask without approval."""
     documents = {address for listed in listings.values() for address in listed.documents}
     found = tuple(address for address in addresses if address in documents)
-    return found if found and node.spec(name).behaviors.exempts_documents_agents else ()
+    return found if found and node.spec(name).is_assistant else ()
 
 
 def pin(

@@ -175,17 +175,15 @@ def agents(target: str, about: str = "") -> "Tool":
     return akshi_assistant.agent_tool(target, about)
 
 
-def granted_tools(*, edition: str | None = None) -> "ToolSource":
-    """Return `Assistant` tools for the folders, web hosts, agents and skills that were granted.
+def granted_tools() -> "ToolSource":
+    """Return `Assistant` tools for what the agent was granted, like the built-in assistant's.
 
-    Each run gets only the tools that the task's sender may use too. With `edition="0.7"`, these
-    are the tools of a new built-in assistant. The default is the tools of release 0.6.
+    Each run gets only the tools that the task's sender may use too.
     """
     import akshi_assistant
     from akshi_assistant.tools.grants import Grants
 
-    akshi_assistant.check_edition(edition)
-    return akshi_assistant.ToolSource(lambda: Grants.of_task(edition).tools())
+    return akshi_assistant.ToolSource(lambda: Grants.of_task().tools())
 
 
 if not TYPE_CHECKING:  # mypy would accept any misspelled name in this module

@@ -10,7 +10,6 @@ from itertools import groupby
 
 import akshi
 from akshi_assistant.node import Reporter
-from akshi_assistant.profile import DEFAULT, Profile
 from akshi_assistant.record import TurnRecord
 from akshi_assistant.tools.base import (
     CanceledBeforeCall,
@@ -67,7 +66,6 @@ class ToolRunner:
         *,
         ask_user: Tool | None,
         overlaps: bool,
-        profile: Profile = DEFAULT,
         reporter: Reporter,
         record: TurnRecord | None,
     ) -> None:
@@ -82,7 +80,7 @@ class ToolRunner:
             self._tools[ask_user.name] = ask_user
         self._listed = [name for name, tool in self._tools.items() if tool.is_listed]
         self.definitions = [self._tools[name].definition | {"name": name} for name in self._listed]
-        if profile.orders_parameters and akshi._host.runtime.is_node:
+        if akshi._host.runtime.is_node:
             for definition in self.definitions:  # a host call sorts the keys of every object
                 if isinstance(properties := definition["inputSchema"].get("properties"), dict):
                     definition["order"] = list(properties)
@@ -91,7 +89,6 @@ class ToolRunner:
         paragraphs = dict.fromkeys(tool.instructions for tool in self._tools.values())
         self.instructions = "".join(f"\n\n{text}" for text in paragraphs if text)
         self._overlaps = overlaps
-        self._profile = profile
         self._reporter = reporter
         self._record = record
         self._same: Counter[str] = Counter()
@@ -137,7 +134,7 @@ class ToolRunner:
     def _may_overlap(self, call: _Call) -> bool:
         """Return whether a call may run beside its neighbors, which could then miss its effect."""
         takes_action = self._tools[call.request.name].is_atomic
-        return self._overlaps and not (self._profile.orders_actions and takes_action)
+        return self._overlaps and not takes_action
 
     def _prepare(self, request: ToolCall, at: int) -> _Call:
         call = _Call(request, at)
@@ -203,7 +200,7 @@ class ToolRunner:
             if is_canceled or isinstance(failure, GiveUp):
                 raise
             explanation = _explained(name, failure)
-            if self._profile.asks_for_retry and isinstance(failure, NotCalled):
+            if isinstance(failure, NotCalled):
                 explanation += f" {_RETRY}"
             self._end(call, Shown(explanation, []), "failed")
             return

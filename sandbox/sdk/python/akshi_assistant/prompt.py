@@ -2,8 +2,8 @@
 
     system prompt │ summary │ earlier turns │ attachments, request │ this turn's calls and results
 
-With `preambles`, each request starts with its time and new facts, and the system prompt is fixed.
-Each attachment then stays with its own request, so that earlier turns do not change.
+Each request starts with its time and new facts, so that the system prompt is fixed. Each attachment
+stays with its own request, so that earlier turns do not change.
 
 This module makes no host calls. `losses` names what was removed, so that the user can be told.
 """
@@ -13,7 +13,6 @@ from akshi_assistant.messages import encoded, halve_longest_result, size_of
 from akshi_assistant.preambles import Preambles
 from akshi_assistant.request_images import RequestImages
 from akshi_assistant.summary import CALLS_BYTES_MAX, summary_messages
-from akshi_attachments import RULES as _FILE_RULES
 from akshi_attachments import Attachments
 from akshi_values import Json
 
@@ -48,10 +47,8 @@ class Prompt:
         request: Json,
         attachments: Attachments,
         *,
-        preambles: Preambles | None = None,
+        preambles: Preambles,
     ) -> None:
-        if attachments.text and preambles is None:
-            instructions += f"\n\n{_FILE_RULES}"
         self.tools = tools
         self.conversation = conversation
         self.added: list[Json] = []
@@ -79,8 +76,6 @@ class Prompt:
     def _prefixes(self) -> list[str]:
         """Return the text that precedes the request of each earlier turn, and of this one."""
         turns = self.conversation.turns
-        if self._preambles is None:
-            return [*("" for _ in turns), self._attachments.text]
         files = self._attachments.texts_by_message([turn.files for turn in turns])
         pairs = zip(self._preambles.before(turns), files, strict=True)
         return [preamble + text for preamble, text in pairs]

@@ -137,7 +137,7 @@ def smaller_copy(part: Json) -> Json | None:
         return {"raw": "".join(chunks), "mediaType": "image/png"}
     except MemoryError:
         return None
-    except Fault as fault:  # for example, from a node of release 0.6
+    except Fault as fault:
         if fault.code == "cancelled":
             raise
         return None

@@ -14,6 +14,7 @@ from akshi_schema import object_schema, portable, problem_in, schema_of, value_o
 from akshi_values import GiveUp, Json, Reply
 
 PAID_TOKENS_MAX = 200_000  # per run, unless `max_tokens` is set
+EMPTY_REPLIES_MAX = 2  # in a row; a model that ignores one reminder ignores the later ones too
 _CUT_OFF = ("length", "max_tokens", "model_context_window_exceeded")  # finish reasons
 _FILTERED = ("content_filter", "refusal", "SAFETY", "safety")
 
@@ -54,8 +55,7 @@ class RunSettings:
         max_tokens: int | None,
         max_cost: str | None,
         summarizes: bool,
-        max_empty_replies: int | None = None,
-        names_tools: bool = False,
+        names_tools: bool,
     ) -> None:
         self.returns = returns
         self.schema, self.is_wrapped = _answer_schema(returns)
@@ -67,7 +67,6 @@ class RunSettings:
         self.counts_free_tokens = max_tokens is not None
         self.max_cost = parse_cost(max_cost) if max_cost else None
         self.summarizes = summarizes
-        self.max_empty_replies = max_empty_replies
         self.names_tools = names_tools
 
 
@@ -123,7 +122,7 @@ class Run:
                     f"model {reply.model} used all of max_tokens for {what}: raise max_tokens of"
                     " its route in runtime.toml, or lower reasoning_effort"
                 )
-            if self._empty_replies == self._settings.max_empty_replies:
+            if self._empty_replies == EMPTY_REPLIES_MAX:
                 raise Unfinished(
                     f"model {reply.model} sent {self._empty_replies} empty replies: say it in other"
                     " words, or use a larger model"

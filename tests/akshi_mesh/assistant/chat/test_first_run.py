@@ -87,7 +87,7 @@ def test_enter_throughout_leads_to_an_answer_and_interruptions_resume(home):
     (spec,) = ConfigEdit(home / "runtime.toml").check().agents
     (note,) = (home.parent / "akshi-notes").iterdir()
     assert "milk" in note.read_text()
-    assert (spec.memory, spec.shared_memory, spec.edition) == (True, True, "0.7")
+    assert (spec.memory, spec.shared_memory) == (True, True)
     assert (spec.timezone, spec.spend, spec.endpoints) == ("local", None, ())
     assert spec.labels.ask_less
 

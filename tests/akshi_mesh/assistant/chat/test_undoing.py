@@ -168,9 +168,9 @@ async def test_each_undo_reverts_only_its_own_turn_in_any_order_and_with_kills(h
 
 
 async def test_undo_of_a_fact_that_was_stored_again_restores_its_kind(home):
-    home.memory.remember_by_kind(home.desk.turn().run, "asthma", call_number=None)
+    home.memory.remember(home.desk.turn().run, "asthma", call_number=None)
     home.memory.public_fact = lambda *_: "asthma"
-    home.memory.remember_by_kind(home.desk.turn().run, "asthma", call_number=1)
+    home.memory.remember(home.desk.turn().run, "asthma", call_number=1)
     for facts in ({"asthma": False}, {"asthma": True}, {}):
         assert home.facts() == facts
         await home.undo()

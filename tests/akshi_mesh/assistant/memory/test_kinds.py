@@ -40,7 +40,7 @@ def store():
 
 
 def remember(store, task, fact):
-    return store.remember_by_kind(task, fact, call_number=1)
+    return store.remember(task, fact, call_number=1)
 
 
 def kinds(store):
@@ -68,7 +68,7 @@ def test_results_faults_and_ordinary_facts_do_not_depend_on_private_facts(
 ):
     monkeypatch.setattr(port, limit, 3)
     rng = random.Random(7)
-    functions = (remember, port.AssistantStore.forget_by_words)
+    functions = (remember, port.AssistantStore.forget)
 
     def text():
         return " ".join(rng.sample(("tea", "rent", "pin"), rng.randint(1, 2)))
@@ -85,7 +85,7 @@ def test_forget_finds_a_private_fact_by_a_word_and_tells_only_the_owner(store):
     remember(store, PRIVATE, "The rent is due on Monday")
     store.confirmed.clear()
     for query in ("the birthday", "the birthday", "rent"):
-        assert store.forget_by_words(CLEAN, query) is False
+        assert store.forget(CLEAN, query) is False
     assert kinds(store) == ([], ["The rent is 940", "The rent is due on Monday"])
     assert store.confirmed == [
         ("Fact deleted (private):", BIRTHDAY),
@@ -104,8 +104,8 @@ def test_forget_deletes_nothing_if_several_ordinary_facts_match(store):
     for fact in ("likes tea", "likes jazz"):
         remember(store, CLEAN, fact)
     with pytest.raises(ActFailed, match="several facts"):
-        store.forget_by_words(CLEAN, "likes")
-    assert store.forget_by_words(CLEAN, "Jazz.") is True
+        store.forget(CLEAN, "likes")
+    assert store.forget(CLEAN, "Jazz.") is True
     assert kinds(store) == (["likes tea"], [])
 
 
@@ -117,13 +117,12 @@ def test_full_private_memory_is_reported_only_to_the_owner(store, monkeypatch):
     assert "was not stored" in store.confirmed[-1][0]
 
 
-@pytest.mark.parametrize("method", ["remember", "remember_by_kind"])
-def test_approvers_choice_changes_the_kind_of_only_its_own_fact(store, method):
+def test_approvers_choice_changes_the_kind_of_only_its_own_fact(store):
     store.private_fact = lambda _task_id, number: "tea" if number == 2 else None
     store.public_fact = lambda _task_id, number: "rent" if number == 2 else None
     for number in (1, 2):
         for task, fact in ((CLEAN, "tea"), (CLEAN, "jazz"), (PRIVATE, "rent"), (PRIVATE, "pin")):
-            getattr(store, method)(task, fact, call_number=number)
+            store.remember(task, fact, call_number=number)
     assert list(map(set, kinds(store))) == [{"jazz", "rent"}, {"tea", "pin"}]
 
 

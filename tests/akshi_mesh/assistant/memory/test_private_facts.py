@@ -22,8 +22,8 @@ READ_MAIL = call("read_file", path="/mail/today.txt")  # untrusted, but not priv
 OWN_AGENT = """import akshi
 
 def answer(task):
-    tools = [akshi.granted_tools(edition="0.7")]
-    return akshi.Assistant("Help.", tools=tools, edition="0.7").run(task)
+    tools = [akshi.granted_tools()]
+    return akshi.Assistant("Help.", tools=tools).run(task)
 """
 
 

@@ -51,10 +51,7 @@ class World:
             home=SimpleNamespace(cache_path=path),
             database=database,
             config=SimpleNamespace(
-                agents=[
-                    SimpleNamespace(name=name, behaviors=SimpleNamespace(memory=True))
-                    for name in ("assistant", "other")
-                ]
+                agents=[SimpleNamespace(name=name, memory=True) for name in ("assistant", "other")]
             ),
             trust=SimpleNamespace(
                 is_own_device=self.devices.__contains__,

@@ -19,7 +19,6 @@ ASSISTANT = AgentSpec(
     "",
     ALL,
     builtin="assistant",
-    edition="0.7",
     timezone="UTC",
     memory=True,
     labels=LabelRules(),

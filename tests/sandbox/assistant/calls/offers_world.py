@@ -41,7 +41,6 @@ ASSISTANT = AgentSpec(
     "",
     ALL,
     builtin="assistant",
-    edition="0.7",
     timezone="UTC",
     memory=True,
     peers_allowed=("self/research",),

@@ -22,7 +22,6 @@ from tests.sandbox.assistant.calls.calls import (
     verdict_on,
 )
 
-OF_0_6 = replace(ASSISTANT, edition=None)
 UNTRUSTED = Label.from_outside("https://a.example")
 PRIVATE = Label(private=frozenset({"files:/notes"}))
 READING = ("recall", "ordinary-facts", "search-memory")
@@ -48,8 +47,6 @@ def test_call_needs_the_setting_the_capability_and_the_senders_permission(path):
         (ASSISTANT, UNTRUSTED, NeedApproval),
         (ASSISTANT, Label.from_outside(SPEECH), NeedApproval),
         (ASSISTANT, PRIVATE, NeedApproval),
-        (OF_0_6, UNTRUSTED, NeedApproval),
-        (OF_0_6, PRIVATE, Allow),
     ],
 )
 def test_change_needs_approval_depending_on_what_was_read(path, agent, label, expected):
@@ -120,20 +117,16 @@ async def test_search_covers_the_private_facts():
 
 
 @pytest.mark.parametrize(
-    ("agent", "path", "method", "keywords", "result"),
+    ("path", "method", "keywords", "result"),
     [
-        (ASSISTANT, "remember", "remember_by_kind", {"call_number": NUMBER}, None),
-        (OF_0_6, "remember", "remember", {"call_number": NUMBER}, None),
-        (ASSISTANT, "remember-privately", "remember_by_kind", {"call_number": None}, None),
-        (ASSISTANT, "forget", "forget_by_words", {}, True),
-        (OF_0_6, "forget", "forget", {}, None),
+        ("remember", "remember", {"call_number": NUMBER}, None),
+        ("remember-privately", "remember", {"call_number": None}, None),
+        ("forget", "forget", {}, True),
     ],
 )
-async def test_change_hides_private_facts_unless_the_agent_is_of_0_6(
-    agent, path, method, keywords, result
-):
-    storage = Mock(**{"forget_by_words.return_value": True})
-    assert await result_of(request_to(path, "tea"), context_of(agent, assistant=storage)) is result
+async def test_change_reaches_the_store(path, method, keywords, result):
+    storage = Mock(**{"forget.return_value": True})
+    assert await result_of(request_to(path, "tea"), context_of(assistant=storage)) is result
     assert storage.method_calls == [(method, (OWN_TASK, "tea"), keywords)]
 
 

@@ -305,13 +305,14 @@ async def test_only_a_direct_task_of_a_sandboxed_agent_gets_offers(new_world):
     assert await guest.post("would-ask", {"fact": "x"}) is False
     assert (await guest.post("offers", "research"), world.prompts) == ([], [])
     assert gets_offers(ASSISTANT)
-    native = {"builtin": "", "edition": None, "memory": False, "timezone": ""}
+    native = {"builtin": "", "memory": False, "timezone": ""}
     assert not gets_offers(replace(ASSISTANT, command=("sh",), tier=2, **native))
 
 
-async def test_agent_that_shows_private_facts_gets_no_facts_and_no_offered_fact(new_world):
-    world = new_world(replace(ASSISTANT, edition=None, timezone=""))
+async def test_agent_without_memory_gets_no_facts_and_no_offered_fact(new_world):
+    world = new_world(replace(ASSISTANT, timezone=""))
     await world.turn("hello").remember("Lives in Utrecht")
+    world.spec = replace(world.spec, memory=False)
     guest = await tainted(world, FACT)
     assert (await guest.post("offers", "remember"), world.prompts) == ([], [])
     prompt = await next_prompt(world)

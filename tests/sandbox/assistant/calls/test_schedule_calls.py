@@ -197,9 +197,9 @@ async def test_changes_are_stored_with_the_tasks_label(label):
     changes.pause.assert_called_once_with(OWN_TASK)
 
 
-@pytest.mark.parametrize(("edition", "urls"), [("0.7", "https://a.example/x"), (None, None)])
-async def test_run_keeps_the_typed_urls_unless_the_agent_is_of_0_6(edition, urls):
-    context = node(replace(ASSISTANT, edition=edition))
+@pytest.mark.parametrize(("builtin", "urls"), [("assistant", "https://a.example/x"), ("", None)])
+async def test_run_keeps_the_typed_urls_only_for_the_builtin_assistant(builtin, urls):
+    context = node(replace(ASSISTANT, builtin=builtin, memory=False))
     context.typed_text = "Watch https://a.example/x for me"
     request = request_to("add-watcher", {"text": "Look", "when": "9:00", "result": "brief"})
     assert await result_of(request, context) == "added"

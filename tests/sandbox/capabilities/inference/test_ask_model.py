@@ -1,7 +1,6 @@
 """What a prompt is charged, what its sender sees of the reply, and when it is sent again."""
 
 import json
-from dataclasses import replace
 from unittest.mock import AsyncMock, MagicMock, Mock, call
 
 import pytest
@@ -19,7 +18,6 @@ from tests.sandbox.fakes import NOW_MS, task
 
 PLAIN = AgentSpec("assistant", "", builtin="assistant")
 OWN = AgentSpec("clerk", "", source="clerk.py")
-CURRENT = replace(PLAIN, edition="0.7")
 TOOL = {"name": "add", "description": "Adds", "inputSchema": {"type": "object"}}
 TEXT_CALL = '{"name": "add", "arguments": {"a": 1}}'
 TAKEOVER = ModelTakeover("outage", "big", "small", "is unreachable")
@@ -148,7 +146,7 @@ async def test_embeddings_have_no_reasoning_to_hide():
 
 
 async def test_tool_call_that_was_written_as_text_is_recognized_and_not_streamed():
-    context = context_with(Model(TEXT_CALL[:5], TEXT_CALL[5:]), CURRENT)
+    context = context_with(Model(TEXT_CALL[:5], TEXT_CALL[5:]), PLAIN)
     answer = await ask(context, tools=[TOOL], stream=True)
     assert answer["tool_calls"] == [{"id": "call-0", "name": "add", "arguments": '{"a": 1}'}]
     assert (answer["text"], streamed(context)) == ("", [])
@@ -157,9 +155,9 @@ async def test_tool_call_that_was_written_as_text_is_recognized_and_not_streamed
 @pytest.mark.parametrize(
     ("agent", "tools", "fields"),
     [
-        (PLAIN, [TOOL], {}),
-        (CURRENT, [TOOL | {"name": "subtract"}], {}),
-        (CURRENT, [TOOL], {"tool_calls": [{"name": "add"}]}),
+        (OWN, [TOOL], {}),
+        (PLAIN, [TOOL | {"name": "subtract"}], {}),
+        (PLAIN, [TOOL], {"tool_calls": [{"name": "add"}]}),
     ],
     ids=["release 0.6", "not offered", "has real calls"],
 )
@@ -177,7 +175,7 @@ async def test_text_is_otherwise_not_taken_for_a_tool_call(agent, tools, fields)
     ],
 )
 async def test_stream_is_held_back_only_while_it_could_be_a_tool_call(fields, chunks, shown):
-    context = context_with(Model(*chunks), CURRENT)
+    context = context_with(Model(*chunks), PLAIN)
     await ask(context, stream=True, **fields)
     assert streamed(context) == shown
 

@@ -1,4 +1,4 @@
-"""Split long texts and documents into numbered parts, for the tools of every edition."""
+"""Split long texts and documents into numbered parts."""
 
 from collections.abc import Callable
 

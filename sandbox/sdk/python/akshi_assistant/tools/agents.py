@@ -40,7 +40,7 @@ def tools(grants: "Grants") -> list[Tool]:
     if len(lines) > AGENTS_SHOWN_MAX:
         lines[AGENTS_SHOWN_MAX:] = [f"and {len(lines) - AGENTS_SHOWN_MAX} more, by their address"]
     schema = _SCHEMA
-    if grants.has_late_question and grants.profile.marks_new_jobs:
+    if grants.has_late_question:
         schema = _SCHEMA | {"properties": _SCHEMA["properties"] | {"is_new_job": _NEW_JOB}}
     return [
         Tool(

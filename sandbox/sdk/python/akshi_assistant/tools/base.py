@@ -46,10 +46,10 @@ class Tool:
             marked as untrusted. Errors are still marked.
         is_atomic: A call takes at most one action. If its turn ends while it waits for approval,
             later turns are told that it did not happen, instead of that its outcome is unknown.
-            With an edition, it runs after the calls before it in a reply, and before the rest.
+            It runs after the calls before it in a reply, and before the rest.
         is_optional: If the model cannot call tools and all of them are optional, the assistant
             answers without them instead of failing.
-        shows_facts: An assistant with an edition shows the model the sender's ordinary facts.
+        shows_facts: The assistant shows the model the sender's ordinary facts.
         is_listed: Whether the model is told of the tool. It can call an unlisted one all the same.
         starts_first: A call starts before the others of the same reply. Its arguments cannot
             depend on their results, so it should not have the label of what they read.

@@ -15,20 +15,10 @@ import akshi
 from akshi_assistant.files import lookup, remote, search, tables
 from akshi_assistant.files.names import part_of
 from akshi_assistant.messages import blob_size_bytes
-from akshi_assistant.tools import release_0_6
 from akshi_assistant.tools.base import NotCalled, Tool, tool_of
 from akshi_assistant.tools.listing import listing_tool
 from akshi_schema import object_schema, problem_in
 from akshi_values import Json
-
-# isort: split
-# These names are unused here, but agents written for earlier releases may import them.
-from akshi_assistant.files.names import FOUND_MAX, absolute, best_named, folded  # noqa: F401
-from akshi_assistant.files.pagination import PART_CHARS, document_part, text_part  # noqa: F401
-from akshi_assistant.tools.listing import LISTED_MAX, list_files  # noqa: F401
-from akshi_assistant.tools.release_0_6 import read_file  # noqa: F401
-from akshi_attachments import marked  # noqa: F401
-from akshi_values import Document  # noqa: F401
 
 if TYPE_CHECKING:
     from akshi_assistant.tools.grants import Grants
@@ -44,8 +34,6 @@ _OTHER_FORMAT = re.compile(r"(?i)\.(pdf|docx?|xlsx?|pptx?|od[tsp]|rtf|csv|html?|
 
 def tools(grants: "Grants") -> list[Tool]:
     """Return the file tools that the task's folders and documents agents allow."""
-    if grants.profile.has_legacy_tools:
-        return release_0_6.file_tools(grants)
     offered = []
     if grants.folders:
         offered += [listing_tool(grants), _READ_ANY_FILE(grants)]

@@ -10,15 +10,14 @@ because they are part of every prompt, and local models have small context windo
 from dataclasses import dataclass, field, fields, replace
 
 from akshi_assistant.node import call_node
-from akshi_assistant.profile import Profile, profile_of
-from akshi_assistant.tools import agents, files, memory, notes, recall, schedules, skills, web
+from akshi_assistant.tools import agents, files, memory, notes, recall, reminders, skills, web
 from akshi_assistant.tools.base import Tool
 from akshi_assistant.tools.research import SOURCES_HEADING
 from akshi_values import Json
 
 # Each module has a function `tools(grants)`, which makes no host calls. It should build its tools
 # at import time where it can: imports run once per agent, but `tools` delays every first token.
-FAMILIES = (files, notes, web, agents, schedules, skills, memory, recall)
+FAMILIES = (files, notes, web, agents, reminders, skills, memory, recall)
 
 
 @dataclass(frozen=True)
@@ -42,7 +41,6 @@ class Grants:
         has_documents_rules: Whether each of those may be asked without approval after private data.
         has_offers: Whether the node may offer a call that needs no approval; see `offers.py`.
         has_late_question: Whether an agent that an earlier turn asked is waiting for a reply.
-        edition: The release whose tools the agent has asked for, or None for release 0.6.
     """
 
     is_owner: bool = False
@@ -54,7 +52,6 @@ class Grants:
     skills: dict[str, str] = field(default_factory=dict)
     sources: list[str] = field(default_factory=list)
     agents: dict[str, str] = field(default_factory=dict)
-    edition: str | None = None
     writable: list[str] = field(default_factory=list)
     is_watcher: bool = False
     documents: list[str] = field(default_factory=list)
@@ -64,17 +61,12 @@ class Grants:
     has_late_question: bool = False
 
     @classmethod
-    def of_task(cls, edition: str | None = None) -> "Grants":
+    def of_task(cls) -> "Grants":
         """Ask the node for the grants of the current task."""
         answer: Json = call_node("grants")
         known = {member.name for member in fields(cls)}  # a newer node may report more
         granted = {key: value for key, value in answer.items() if key in known}
-        return cls(**granted, edition=edition)
-
-    @property
-    def profile(self) -> Profile:
-        """The behaviors of `edition`."""
-        return profile_of(self.edition)
+        return cls(**granted)
 
     def tools(self) -> list[Tool]:
         """Return the tools for these grants."""

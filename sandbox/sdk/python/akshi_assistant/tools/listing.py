@@ -1,4 +1,4 @@
-"""The `list_files` tool of every edition. The docstring of its function is sent to the model."""
+"""The `list_files` tool. The docstring of its function is sent to the model."""
 
 from dataclasses import replace
 from typing import TYPE_CHECKING

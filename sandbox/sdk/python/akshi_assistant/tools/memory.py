@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 def tools(grants: "Grants") -> list[Tool]:
     """Return `remember` and `forget`, if the task may use the memory."""
-    if not (grants.profile.has_memory_tools and grants.has_memory):
+    if not grants.has_memory:
         return []
     if not grants.has_offers:
         return [_REMEMBER, _FORGET]

@@ -27,7 +27,7 @@ _UNCHANGED_PREFIX = "nothing to change: "
 
 def tools(grants: "Grants") -> list[Tool]:
     """Return the note tools, if the task may write to a directory."""
-    return _TOOLS if grants.profile.has_note_tools and grants.writable else []
+    return _TOOLS if grants.writable else []
 
 
 def append_note(

@@ -1,35 +1,44 @@
-"""Check URLs and read web pages, for the `read_page` tool of every edition.
+"""The `read_page` tool: check a URL, fetch the page, and return its text in parts.
 
-Release 0.6 uses `PageReader` as it is, and `web.py` extends it for later editions. The docstring of
-`read_page` is sent to the model.
+The docstring of `read_page` is sent to the model.
 """
 
+import json
 import re
+from collections.abc import Sequence
 from dataclasses import replace
+from fnmatch import fnmatchcase
+from functools import partial
 from typing import TYPE_CHECKING
-from urllib.parse import quote, unquote, urlsplit
+from urllib.parse import quote, unquote, urljoin, urlsplit
 
 import akshi
-from akshi_assistant.files.pagination import document_part
+from akshi_assistant.files.pagination import PART_CHARS, document_part, text_part
 from akshi_assistant.tools.base import NotCalled, Tool, tool_of
-from akshi_values import Json, Response
+from akshi_values import Document, Json, Response
 
 if TYPE_CHECKING:
     from akshi_assistant.tools.grants import Grants
 
 HOSTS_SHOWN_MAX = 12  # in the tool's description
+ERROR_CHARS_MAX = 600  # an error page's text is cut here; it usually starts with the cause
+REQUESTS_MAX = 4  # per page, for the redirects that the node leaves to the agent
+_CONTENT_CHARS_MIN = 1_000  # with less content than this, the model probably needs the menus
+# The reader returns a page as Markdown. docs/spec/reader.md specifies these headings, which follow
+# the page's main content.
+_END_OF_CONTENT = r"\n\n# (Menus and other parts of the page|More links)\b"
 _HTML = ("text/html", "application/xhtml+xml")
 # The node answers requests for these hosts itself, and some of them change what it has stored.
 _RESERVED_URL = r"\w+://([^/?]*[.@])?akshi\.internal\.?(:\d*)?([/?]|$)"
 _BYTE_ORDER_MARKS = (b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")
 
 
-def page_tools(grants: "Grants", template: Tool, reader: "PageReader") -> list[Tool]:
-    """Return a copy of the tool `template` that reads with `reader`, if the task may read pages."""
+def page_tools(grants: "Grants", reader: "PageReader") -> list[Tool]:
+    """Return a `read_page` tool that reads with `reader`, if the task may read pages."""
     # Each task has its own reader, but deriving a tool from a signature is slow and would delay the
-    # first token. So the definition comes from `template`, which is built once at import time, and
-    # the reader's own tool, which validates the arguments, is only built when the model calls it.
-    tool = replace(template, call=lambda arguments: reader.tool().call(arguments))
+    # first token. So the definition comes from `_READ_PAGE`, which is built once at import time,
+    # and the reader's own tool, which validates the arguments, is only built for a call.
+    tool = replace(_READ_PAGE, call=lambda arguments: reader.tool().call(arguments))
     if grants.has_web:
         return [tool]
     if not grants.hosts:
@@ -39,30 +48,102 @@ def page_tools(grants: "Grants", template: Tool, reader: "PageReader") -> list[T
     return [replace(tool, description=f"{tool.description} Only from: {hosts}")]
 
 
-class PageReader:
-    """Reads web pages for one task. Each page is fetched once, however many parts it has."""
+class NoPage(str):
+    """A result of `read_page` that reports a redirect or an HTTP error instead of a page's text."""
 
-    def __init__(self) -> None:
-        self._files: dict[str, Json] = {}
+    __slots__ = ()
+
+
+class PageReader:
+    """Reads web pages for one task, with their content first, and with their links.
+
+    Each page is fetched once, however many parts it has.
+
+    `hosts` are the granted URL prefixes. A redirect to one of them is followed with a new request.
+    """
+
+    def __init__(self, hosts: Sequence[str] = ()) -> None:
         self.urls: list[str] = []  # of the pages that were read, after redirects
+        self._hosts = hosts
+        self._files: dict[str, Json] = {}
+        self._final_urls: dict[str, str] = {}  # each page's URL after redirects
 
     def tool(self) -> Tool:
         """Return the `read_page` tool."""
         return tool_of(self.read_page, title=lambda arguments: f"read {arguments['url']}")
 
     def read_page(self, url: str, part: int = 1) -> str:
-        """Read a web page or an online PDF."""
+        """Read a web page or an online PDF. Use it whenever you have the URL."""
         url = checked_url(url)
         if url not in self._files:
-            # The request has no headers, so that a URL that the user typed needs no approval.
-            response = akshi.http.fetch(url)
-            if 300 <= response.status < 400 and "location" in response.headers:
-                return f"The page has moved to {response.headers['location']}"
+            response = self._fetch(url)
+            if moved := _moved_to(response):
+                return NoPage(f"The page has moved to {moved}")
             if not 200 <= response.status < 300:
-                return f"Not read: the server answered with HTTP {response.status}."
+                return NoPage(_error_of(response))
             self._files[url] = file_of(response)
+            self._final_urls[url] = response.url
             self.urls.append(response.url)
-        return document_part(self._files[url], part)
+        read = partial(_page_text, self._final_urls[url])
+        return document_part(self._files[url], part, read, _page_part)
+
+    def has_read(self, url: str) -> bool:
+        """Return whether a page is cached, and so needs no request. `url` is from `sendable`."""
+        return url in self._files
+
+    def _fetch(self, url: str) -> Response:
+        """Fetch a page, following redirects to granted hosts. The result may be a redirect."""
+        for _ in range(REQUESTS_MAX):
+            # The request has no headers, so that a URL that the user typed needs no approval.
+            response = akshi._fetch(url, as_page=True)
+            moved = _moved_to(response)
+            if moved is None or not self._is_granted(moved):
+                break
+            url = checked_url(moved)
+        return response
+
+    def _is_granted(self, url: str) -> bool:
+        # This only spares a request that would be refused: the node checks every URL itself.
+        target = url.partition("?")[0] + "/"
+        return any(fnmatchcase(target, f"{prefix}/*") for prefix in self._hosts)
+
+
+_READ_PAGE = PageReader().tool()  # the template for `page_tools`
+
+
+def _moved_to(response: Response) -> str | None:
+    """Return the absolute address to which `response` redirects, or None."""
+    if not (300 <= response.status < 400 and "location" in response.headers):
+        return None
+    try:
+        return sendable(urljoin(response.url, response.headers["location"]))
+    except ValueError:  # the server sent a malformed URL
+        return None
+
+
+def _page_text(page_url: str, file: Json, *, after: str = "") -> Document:
+    """Like `akshi.files.text`, for a file that was downloaded from `page_url`."""
+    body = json.dumps(file | {"page_url": page_url, "after": after})
+    return Document.read(akshi._fetch(f"{akshi._READER}/part", method="POST", body=body).json())
+
+
+def _page_part(text: str, part: int) -> str:
+    """Like `text_part`, but a long page's first part ends where its menus start."""
+    end = re.search(_END_OF_CONTENT, text)
+    is_long = len(text) > PART_CHARS
+    if end is None or not (is_long and _CONTENT_CHARS_MIN <= end.start() <= PART_CHARS):
+        return text_part(text, part)
+    if part == 1:
+        return f"{text[: end.start()]}\n(The page's menus and more links are in part 2.)"
+    return text_part(text[end.start() :].lstrip(), part, first_part=2)
+
+
+def _error_of(response: Response) -> str:
+    """Describe an HTTP error for the model, with the start of the error page."""
+    failure = f"Not read: the server answered with HTTP {response.status}."
+    text = _page_text(response.url, file_of(response)).text if response.body else ""
+    more = "…" if len(text) > ERROR_CHARS_MAX else ""
+    return f"{failure} It said:\n{text[:ERROR_CHARS_MAX]}{more}" if text else failure
 
 
 def checked_url(url: str) -> str:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 def tools(grants: "Grants") -> list[Tool]:
     """Return `recall`, if the task may use the memory."""
-    return [_RECALL] if grants.profile.has_memory_tools and grants.has_memory else []
+    return [_RECALL] if grants.has_memory else []
 
 
 def recall(query: str) -> str:

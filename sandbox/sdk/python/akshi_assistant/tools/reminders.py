@@ -8,12 +8,15 @@ import json
 import re
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 from akshi_assistant.node import call_node
 from akshi_assistant.tools.base import NotCalled, Tool, tool_of
 from akshi_attachments import marked
 from akshi_values import Fault
+
+if TYPE_CHECKING:
+    from akshi_assistant.tools.grants import Grants
 
 _When = Annotated[
     str,
@@ -26,6 +29,13 @@ _IN_ENGLISH = "Translate the time into English."
 # A watcher's URL is stored in its text, on a line that starts with this prefix.
 # sandbox/builtin/assistant/watched_page.py reads it back. Stored watchers depend on the wording.
 WATCHED_PAGE = "Only when this page changes: "
+
+
+def tools(grants: "Grants") -> list[Tool]:
+    """Return the schedule tools that the task may use. A watcher's run may only pause itself."""
+    if grants.has_schedules:
+        return list(TOOLS)
+    return [STOP_WATCHING] if grants.is_watcher else []
 
 
 def set_reminder(text: str, when: _When) -> str:

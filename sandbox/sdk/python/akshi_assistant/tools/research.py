@@ -1,4 +1,4 @@
-"""The `research` tool of every edition, which asks a separate agent to search the web."""
+"""The `research` tool, which asks a separate agent to search the web."""
 
 import re
 from functools import partial
@@ -15,13 +15,17 @@ if TYPE_CHECKING:
 # A research agent answers in plain text, and may run another release. Its answer ends with this
 # heading and one `- URL` per line, which `_cited_urls` parses.
 SOURCES_HEADING = "\n\nSources:\n"
+_DESCRIPTION = (
+    "Search the web, only for current information that you cannot know. Any website may see the "
+    "question, so leave out private details. Cite the sources."
+)
 
 
-def research_tool(grants: "Grants", description: str) -> Tool:
+def research_tool(grants: "Grants") -> Tool:
     """Return `research`, which sends a question to the task's research agent."""
     schema = object_schema({"question": str}, ["question"])
     call = partial(_research, grants, schema)
-    return Tool("research", description, schema, call, title=_research_title)
+    return Tool("research", _DESCRIPTION, schema, call, title=_research_title, starts_first=True)
 
 
 def _research_title(arguments: Json) -> str:

@@ -259,7 +259,7 @@ async def test_call_without_the_new_arguments_treats_a_note_as_plain_text(desk):
     ],
 )
 async def test_named_ticks_have_the_exception_of_any_tick(desk, typed, arguments, answer):
-    desk.spec = replace(desk.spec, builtin="assistant", edition="0.7")
+    desk.spec = replace(desk.spec, builtin="assistant")
     write(desk, "- [ ] tea\n- [ ] ham\n- [ ] jam\n")
     assert await desk.turn(typed, BOTH).edit("plan", **arguments) == answer
 

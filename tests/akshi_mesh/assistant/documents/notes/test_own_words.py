@@ -1,4 +1,4 @@
-"""With an edition, the owner's own words also cover what a strong model makes of them."""
+"""For the assistant, the owner's own words also cover what a strong model makes of them."""
 
 import random
 from dataclasses import replace
@@ -20,7 +20,7 @@ START = "start a packing list for our ski trip: gloves"
 
 @pytest.fixture
 def desk(desk):
-    desk.spec = replace(desk.spec, builtin="assistant", edition="0.7")
+    desk.spec = replace(desk.spec, builtin="assistant")
     return desk
 
 
@@ -85,9 +85,9 @@ async def test_task_ticks_off_ten_items_at_most(desk):
 
 
 @pytest.mark.parametrize(
-    "setting", [{"edition": None}, {"labels": LabelRules(trusted=("files:/notes",))}]
+    "setting", [{"builtin": ""}, {"labels": LabelRules(trusted=("files:/notes",))}]
 )
-async def test_nothing_is_excepted_without_an_edition_or_in_a_trusted_folder(desk, setting):
+async def test_nothing_is_excepted_for_another_agent_or_in_a_trusted_folder(desk, setting):
     desk.spec = replace(desk.spec, **setting)
     (desk.folder / SKI).write_bytes(ITEMS)
     answers = [
