@@ -22,7 +22,7 @@ class Lack(TypedDict):
 def lacks_of(agent: "AgentInfo") -> list[Lack]:
     """Return an agent's missing prerequisites, or an empty list if it is not running."""
     is_running = agent["state"] in {"starting", "ready"}
-    return agent.get("lacks", []) if is_running else []  # Release 0.2 omits this key.
+    return agent["lacks"] if is_running else []
 
 
 def readiness(agent: "AgentInfo") -> str:

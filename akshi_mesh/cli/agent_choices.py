@@ -32,5 +32,5 @@ class Choices:
 
     @property
     def reserved(self) -> dict[str, Any]:
-        """`url_env` as a setting or an argument, unless it is empty: older nodes do not know it."""
+        """`url_env` as a setting or an argument, unless it is empty."""
         return {"url_env": list(self.url_env)} if self.url_env else {}

@@ -1,7 +1,6 @@
 """Tell the user what a node or agent restart is waiting for."""
 
 from collections.abc import Callable
-from contextlib import suppress
 
 from akshi_mesh.cli import output
 
@@ -11,10 +10,7 @@ def note_in_flight_calls(ask: Callable[[], str]) -> None:
 
     `ask` fetches a description of those calls from the node.
     """
-    from akshi_mesh.api.errors import NotFound
+    if what := ask():
+        from sandbox.pacing.drain import DRAIN_S  # loads trio
 
-    with suppress(NotFound):  # Older releases do not wait for actions.
-        if what := ask():
-            from sandbox.pacing.drain import DRAIN_S  # loads trio
-
-            output.note(f"waiting up to {DRAIN_S:g} s for: {what}")
+        output.note(f"waiting up to {DRAIN_S:g} s for: {what}")

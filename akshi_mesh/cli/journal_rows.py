@@ -19,6 +19,6 @@ def _shared_with(journal: JournalInfo) -> list[str]:
     """Return the names of the journal's shares, or else of the connected peers that sync it."""
     names = [
         f"{share['name']} (read-only)" if share["read_only"] else share["name"]
-        for share in journal.get("shares", ())  # missing if the node still runs an older release
+        for share in journal["shares"]
     ]
     return names or journal["shared_with"]

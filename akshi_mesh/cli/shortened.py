@@ -52,10 +52,7 @@ def same_command(**changed: object) -> str:
 def page_at(
     fetch: Callable[..., Sequence[RowT]], *, before: str | None, limit: int
 ) -> tuple[Sequence[RowT], str | None]:
-    """Return the page at the cursor `before`, and the next page's cursor if there is one.
-
-    A node that has not restarted since an upgrade returns no cursors.
-    """
+    """Return the page at the cursor `before`, and the next page's cursor if there is one."""
     rows = fetch(before=before or "", limit=limit)
-    cursor = rows[-1].get("cursor") if len(rows) == limit else None
+    cursor = rows[-1]["cursor"] if len(rows) == limit else None
     return rows, cursor if cursor and fetch(before=cursor, limit=1) else None

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from akshi_mesh.api.errors import NotFound, Unavailable
+from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.client.requests import RequestSender
 from akshi_mesh.features.journal import operations
@@ -40,8 +40,8 @@ async def wait_synced(
 async def _log_obstacle(requests: RequestSender, journal: str, peer: str, logged: set[str]) -> None:
     """Log why `peer` does not sync, if the node knows a reason that is not yet in `logged`."""
     why = None
-    # Release 0.10 does not have the route, and a node that is stopping must not change the result.
-    with suppress(NotFound, Unavailable):
+    # A node that is stopping must not change the result.
+    with suppress(Unavailable):
         operation = operations.why_unsynced
         why = await requests.call(operation, operation.bind(journal, peer))
     if why and why not in logged:

@@ -153,7 +153,7 @@ class AsyncFileDownload:
         The node cannot check a download that took several requests.
         """
         self.close()
-        with suppress(Error):  # an older node lacks the operation
+        with suppress(Error):  # the damage is reported even if the check fails
             await self._requests.call(operations.verify, self._which)
         raise Damaged(
             f"the file {self.filename!r} is damaged: its bytes do not match the hash in its entry",

@@ -25,16 +25,13 @@ class PagedList(Generic[T]):
         self._is_descending = order_by.startswith("-")
         self._limit = limit
         self._found: dict[str, tuple[Any, T]] = {}  # the sort value and the record, by unique ID
-        self._has_keys = True
         self._is_catching_up = False
         self._rest: str | None = None  # the cursor of the next ordinary page
 
     def add(self, page: RecordPage) -> None:
-        self._has_keys = self._has_keys and "keys" in page  # a node of 0.10 sends none
-        keys = page.get("keys") or [(None, info["id"]) for info in page["records"]]
         for key_id in page.get("outdated", ()):
             self._found.pop(key_id, None)
-        for (value, key_id), info in zip(keys, page["records"], strict=True):
+        for (value, key_id), info in zip(page["keys"], page["records"], strict=True):
             self._found.pop(key_id, None)
             if (record := self._convert(info)) is not None:
                 self._found[key_id] = (value, record)
@@ -55,7 +52,5 @@ class PagedList(Generic[T]):
             value = self._found[key_id][0]
             return isinstance(value, str), value is not None, value, key_id
 
-        ids = list(self._found)
-        if self._has_keys:
-            ids.sort(key=sort_key, reverse=self._is_descending)
+        ids = sorted(self._found, key=sort_key, reverse=self._is_descending)
         return [self._found[key_id][1] for key_id in ids[: self._limit]]

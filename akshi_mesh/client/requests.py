@@ -26,7 +26,6 @@ from akshi_mesh.api.errors import (
     BadToken,
     ControlError,
     FileNotAvailable,
-    NotFound,
     PositionLost,
     RecordConflict,
 )
@@ -116,8 +115,8 @@ class RequestSender:
 
         url = ""
         if len(data) > PIECE_BYTES:
-            # An older node does not have the route, and a proxy may allow only small requests.
-            with suppress(NotFound, BodyTooLarge):
+            # A proxy may allow only small requests.
+            with suppress(BodyTooLarge):
                 url = await self.call(upload, upload.bind(RawBody(_Slices(data), len(data))))
         if not url:
             key = int.from_bytes(os.urandom(6))
@@ -146,8 +145,8 @@ class RequestSender:
 
         data = bytearray()
         if blob.size > PIECE_BYTES:
-            # After a cut, or on an older node, the loop below gets the rest.
-            with suppress(NotFound, NoNode):
+            # After a cut, the loop below gets the rest.
+            with suppress(NoNode):
                 async with self.waits.place():
                     connection = await self.open(download, {"task_id": task_id, "cid": blob.cid})
                     try:
@@ -291,8 +290,7 @@ class RequestSender:
         # Released nodes send no error code for this, so these strings are part of the protocol.
         unknown = {f"{operation.name} takes no {name!r}" for name in sent}
         unknown.add(f"no such operation: {operation.name}")
-        unknown.update(f"an update has the unknown key {key!r}" for key in ("apply", "replace"))
-        if str(refusal) not in unknown and "after 'now': it is not a position" not in str(refusal):
+        if str(refusal) not in unknown:
             return refusal
         hint = f"upgrade the node; {run_on('its machine')} {RESTART}"
         if isinstance(self._place, LocalNode):  # the client may be installed separately

@@ -47,7 +47,7 @@ class EventStream(Generic[EventT]):
         with expecting_a_node():
             data = json.loads(line)
             event: EventT = decode(data, self._operation.result)
-        if NOTICES in data:  # the public batch classes have no field for this key
+        if NOTICES in data:  # only the batches of journals and records have notices
             self._requests.notices.update("read", self._passed["journal"], data[NOTICES])
         self._passed["after"] = event.cursor
         return event

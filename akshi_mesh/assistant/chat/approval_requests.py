@@ -112,12 +112,10 @@ def requests_of(session: Session, task: TaskInfo) -> list[ShownRequest]:
     """Return the unanswered approval requests of a task and its subtasks."""
     waiting = [info for info in session.call(approvals.list_) if info["answer"] is None]
     ours = {span.id for span in session.call(tasks.spans, task["id"])} if waiting else set()
-    why = task["why"]
-    wait = task.get("wait_reason")
     about = (
         info
         for info in waiting
-        if approvals.is_about(info, ours, why=why, wait_reason=wait)
+        if approvals.is_about(info, ours, wait_reason=task["wait_reason"])
         or approvals.is_delegated_by(info, task)
     )
     return [ShownRequest(session, info) for info in about]

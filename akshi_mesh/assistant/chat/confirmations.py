@@ -57,7 +57,7 @@ class ConfirmationPrinter:
             return []
         try:
             listed = self._session.call(tasks.confirmations, task_id)
-        except NotFound:  # the task was deleted, or the node is older than this command
+        except NotFound:  # the task was deleted
             return []
         return [item for item in listed if _key(task_id, item) not in self._shown]
 

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from akshi_mesh.api.errors import OLDER_NODE, BadRequest, ControlError
+from akshi_mesh.api.errors import ControlError
 from akshi_mesh.assistant.chat.clipboard import copy_from_answer
 from akshi_mesh.assistant.chat.confirmations import ConfirmationPrinter
 from akshi_mesh.assistant.chat.posts import PostPrinter
@@ -190,9 +190,11 @@ class TerminalChat:
             case "quit" | "exit":
                 raise EOFError
             case name if name in operations.NODE_COMMANDS:
-                ask = partial(self._session.call, operations.command, self._target, name, argument)
                 # A new conversation has no name yet, and "" would stand for all conversations.
-                reply = _call_if_known(ask, context_id=self._name or secrets.token_hex(6))
+                context_id = self._name or secrets.token_hex(6)
+                reply = self._session.call(
+                    operations.command, self._target, name, argument, context_id=context_id
+                )
                 self._session.answer(reply, text=reply.text.split("\n"))
                 if reply.hint:
                     output.hint(reply.hint)
@@ -229,9 +231,15 @@ class TerminalChat:
         message_id = secrets.token_hex(16)
 
         def send() -> ChatTurn:
-            call = partial(session.call, tasks.send, self._target, parts=parts, context_id=name)
-            call = partial(call, message_id=message_id, is_lasting=True)
-            task = _call_if_known(call, is_attended=self._confirmations.is_attended)
+            task = session.call(
+                tasks.send,
+                self._target,
+                parts=parts,
+                context_id=name,
+                message_id=message_id,
+                is_lasting=True,
+                is_attended=self._confirmations.is_attended,
+            )
             self._turn = ChatTurn(session, self._keyboard, task, self._confirmations)
             return self._turn
 
@@ -349,16 +357,6 @@ class TerminalChat:
 
     def _turns(self, name: str) -> list[Turn]:
         return self._session.call(tasks.turns, self._target, name)
-
-
-def _call_if_known(call: Callable[..., ResultT], **new_arguments: object) -> ResultT:
-    """Call an operation, without `new_arguments` if the node still runs an older release."""
-    try:
-        return call(**new_arguments)
-    except BadRequest as refusal:
-        if not str(refusal).startswith(OLDER_NODE):
-            raise
-    return call()
 
 
 def _is_exact(text: str, command: operations.TypedCommand) -> bool:

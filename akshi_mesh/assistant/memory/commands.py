@@ -2,7 +2,7 @@
 
 import re
 import sys
-from typing import Annotated, Any
+from typing import Annotated
 
 import click
 
@@ -49,10 +49,9 @@ def turn_on(
     """
     if shared and separate:
         raise UsageError("--shared and --separate cannot be combined")
-    # A node that still runs an older release rejects `shared_memory`.
-    sharing: dict[str, Any] = {"shared_memory": shared} if shared or separate else {}
-    settings = session.call(agent_operations.configure, agent, memory=True, **sharing)
-    if _is_watched(session) and not (sharing or settings.shared_memory):
+    is_shared = shared if shared or separate else None
+    settings = session.call(agent_operations.configure, agent, memory=True, shared_memory=is_shared)
+    if _is_watched(session) and is_shared is None and not settings.shared_memory:
         question = f"Should {agent} have one memory for all of your devices? It keeps every fact"
         if click.confirm(question, default=True, err=True):
             settings = session.call(agent_operations.configure, agent, shared_memory=True)

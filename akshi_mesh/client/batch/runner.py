@@ -390,9 +390,8 @@ class BatchRunner:
             "expires_s": self.expires_s or (LARGE_EXPIRES_S if is_large else None),
             "at_least_once": self.at_least_once and self._binding.target.startswith("@"),
             "only_known": is_lookup,
+            "prefetch": self.prefetch and self._binding.target.startswith("@"),
         }
-        if self.prefetch and self._binding.target.startswith("@"):
-            passed["prefetch"] = True  # a node of release 0.10 refuses this argument
         # If the reply is lost, the node may run and delete these tasks before they are repeated.
         for index, message in group.items():
             message["since"] = self._open[index].mark

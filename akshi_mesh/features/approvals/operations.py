@@ -320,26 +320,19 @@ async def watch(approvals: "ApprovalService", *, after: str = "") -> AsyncIterat
     return approvals.watch(int(after) if after else None)
 
 
-def is_about(
-    info: ApprovalInfo, task_ids: Collection[str], *, why: str, wait_reason: str | None = None
-) -> bool:
+def is_about(info: ApprovalInfo, task_ids: Collection[str], *, wait_reason: str) -> bool:
     """Return whether a task in `task_ids` may be waiting for the approval request `info`.
 
     This is true if the request comes from one of those tasks. It could also come from a subtask on
     another node, whose ID is not known here. So if the task is waiting for a subtask, any request
     from delegated work that originated on this node matches too.
 
-    `wait_reason` is the code for what the task is waiting for. Older nodes do not report it, in
-    which case the task's status text, `why`, is parsed instead.
+    `wait_reason` is the code for what the task is waiting for.
     """
     is_for_us = bool(info["chain"]) and info.get("names", {}).get(info["originator"]) == "self"
     if info["task_id"] in task_ids or not is_for_us:
         return info["task_id"] in task_ids
-    if wait_reason is not None:
-        return wait_reason == WaitReason.SUBTASK.name.lower()
-    from akshi_mesh.storage.reason_texts import is_subtask_wait  # only for 0.3 nodes
-
-    return is_subtask_wait(why)
+    return wait_reason == WaitReason.SUBTASK.name.lower()
 
 
 def is_delegated_by(info: ApprovalInfo, task: Mapping[str, Any]) -> bool:
@@ -406,13 +399,7 @@ def fact_note(info: ApprovalInfo, *, is_private: bool) -> str:
 
 def is_always(info: ApprovalInfo) -> bool:
     """Return whether an approval request was approved together with an "always allow" rule."""
-    if info["state"] not in {"approved", "used"}:
-        return False
-    if "always" in info:
-        return bool(info["always"])
-    from akshi_mesh.storage.reason_texts import always_in  # only for 0.3 nodes
-
-    return bool(always_in(info["why"]))
+    return info["state"] in {"approved", "used"} and bool(info.get("always"))
 
 
 def decoded(text: str) -> str:

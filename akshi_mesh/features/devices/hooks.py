@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -39,7 +38,6 @@ def has_others(session: Session) -> bool:
 
 def findings(session: Session) -> list[Finding]:
     from akshi_mesh.api.findings import warned
-    from akshi_mesh.errors import OperatorError
     from akshi_mesh.features.devices import operations
 
     if not session.home.is_held():
@@ -47,14 +45,13 @@ def findings(session: Session) -> list[Finding]:
     has_declined = session.last_config().mesh.reachable is False
     found = []
     for route in session.call(operations.routes):
-        # Never a failure, because scripts rely on `doctor` passing for such a group.
+        # Not a failure, because these devices do reach each other while the third one is on.
         finding: Finding = {"what": "devices", "ok": True, "why": route.why, "remedy": route.remedy}
         if route.is_own and not has_declined:
             finding["is_warning"] = True
         found.append(finding)
-    with suppress(OperatorError):  # the running node is from an older release
-        removals = session.call(operations.removals)
-        found += [warned("devices", notice.why, notice.remedy) for notice in removals]
+    removals = session.call(operations.removals)
+    found += [warned("devices", notice.why, notice.remedy) for notice in removals]
     return found
 
 

@@ -220,8 +220,7 @@ def join(session: Session, line: str, name: str | None, accept: bool, starts: bo
 
     contact = FleetInvitation.parse(line).contact
     ensure_node(session, network=contact.network)
-    more = {"accept": True} if accept else {}  # a running 0.2 node rejects this argument
-    joined = session.call(operations.join, line, name=name, **more)
+    joined = session.call(operations.join, line, name=name, accept=accept)
     rights = (f"{_ACCEPTED[joined.accepted]}: {right}" for right in joined.proposed)
     session.answer(joined, text=[f"joined: {joined.fleet_name}", *_status(joined)[1:], *rights])
     if not session.as_json:

@@ -1,7 +1,6 @@
 """`models add|list|test|remove|vectors`: the routes of `[router]`, and `[embeddings]`."""
 
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Annotated
 
 from akshi_mesh.cli import output
@@ -10,7 +9,7 @@ from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.hooks import command_hooks, require_assistant
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
-from akshi_mesh.errors import CommandFailed, OperatorError, UsageError
+from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.inference import operations
 from akshi_mesh.features.inference.operations import RouteInfo, RouteTest
 
@@ -182,8 +181,7 @@ def _show_routes(session: Session, routes: Sequence[RouteInfo], _: Given) -> Non
     empty = "no models; add one: akshi-node models add PROVIDER"
     if not routes and command_hooks().devices.has_others(session):
         empty += "; or use another device's models: akshi-node models add 'NODE/*'"
-    with suppress(OperatorError):  # the node may still run an older release
-        routes = [*routes, *session.call(operations.transcription)]
+    routes = [*routes, *session.call(operations.transcription)]
     session.rows(routes, _route_row, empty=empty)
     for route in () if session.as_json else routes:
         if route.problem:

@@ -125,8 +125,6 @@ def invite(
         cap, spend = needs.asked(spend)
     if anywhere:
         consent.use_relay(session, relay, yes=yes)
-    # A node that still runs an older release rejects these arguments, even if they are empty.
-    options: dict[str, Any] = {"read_only": tuple(read_only or ()), "all_writers": all_writers}
     made = session.call(
         operations.make,
         name=name,
@@ -137,7 +135,8 @@ def invite(
         direct=direct,
         spend=spend,
         approves=own_device,
-        **{key: value for key, value in options.items() if value},
+        read_only=tuple(read_only or ()),
+        all_writers=all_writers,
     )
     if lan or (own_device and not session.as_json and any(map(_is_on_lan, made.addresses))):
         command_hooks().discovery.offer_lan(session, is_agreed=lan)
@@ -327,11 +326,10 @@ def _join_node(
     lan: bool,
     options: dict[str, Any],
 ) -> None:
-    # A node that still runs an older release rejects these arguments, even if they are false.
-    newer = {key: value for key, value in options.items() if value}
-    if not direct and consent.confirm_invitation_relays(session, line, yes=anywhere):
-        newer["anywhere"] = True
-    joined = session.call(operations.join, line, name=name, direct=direct, **newer)
+    uses_relays = not direct and consent.confirm_invitation_relays(session, line, yes=anywhere)
+    joined = session.call(
+        operations.join, line, name=name, direct=direct, anywhere=uses_relays, **options
+    )
     who = f"{joined.did} ({joined.name})" if joined.name else joined.did
     text = [
         f"joined: {who}",

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import BinaryIO, Final
 
-from akshi_mesh.api.errors import OLDER_NODE, BadRequest, Unavailable
+from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.cli import output
 from akshi_mesh.cli.lines import LineEnd, numbered_lines
 from akshi_mesh.cli.note_printer import NotePrinter
@@ -47,12 +47,7 @@ class BatchSender:
 
     def send(self, texts: list[str]) -> None:
         key = os.urandom(16).hex()
-        try:
-            written = self._send_with(key, texts)
-        except BadRequest as refusal:
-            if not str(refusal).startswith(OLDER_NODE):
-                raise
-            written = self._call(texts)
+        written = self._send_with(key, texts)
         self._notes.print(written)
         self._finished_key = key
         self._has_run = True

@@ -222,12 +222,14 @@ def drop(
 
     Example: akshi-node journal remove notes --yes
     """
+    from akshi_mesh.client import NoNode
+
     if not yes:
         known = {info["name"]: info["entries"] for info in session.call(operations.list_)}
         question = (
             f"permanently remove {output.plural(known.get(journal, 0), 'entry')} from {journal}?"
         )
-        with suppress(OperatorError):  # the node may be stopped, or run an older release
+        with suppress(NoNode):  # only a running node knows the backlogs
             _note_backlogs("this would discard", session.call(operations.backlogs, journal))
         if journal in known and not (sys.stdin.isatty() and click.confirm(question, err=True)):
             hint = f"akshi-node journal remove {journal} --yes"
@@ -266,9 +268,9 @@ def _show_shared(session: Session, shared: SharedJournal, given: Given) -> None:
         notes = session.call(operations.newest, shared.journal, limit=1)["notes"]
         _print_notes(notes)  # for example, that this node has removed the entries
     if shared.state == "shared" and not session.as_json:
-        with suppress(OperatorError):  # a node of an older release lacks this operation
-            if note := session.call(operations.read_only_note, shared.journal):
-                output.note(note)
+        note = session.call(operations.read_only_note, shared.journal)
+        if note:
+            output.note(note)
     if session.as_json or shared.state == "shared":
         return
     when = "" if shared.state == "offered" else " once it is connected"
@@ -414,13 +416,17 @@ def follow(
 
     session.node()  # waits for a node that is starting
     position = after
-    newer = {"erasures": True} if erasures else {}  # an older node rejects the argument
     notes = NotePrinter()
     try:
         # This client reconnects after a restart.
         with notes.printing_logged(), connect(home=session.home.path) as node:
             batches = node.call(
-                operations.follow, journal, after=after, tag=tag, wait=not no_wait, **newer
+                operations.follow,
+                journal,
+                after=after,
+                tag=tag,
+                wait=not no_wait,
+                erasures=erasures,
             )
             for batch in batches:
                 if batch.removed:
@@ -523,7 +529,7 @@ def _print(
 
 
 def _entry_row(entry: EntryInfo, *, ids: bool) -> Sequence[str]:
-    files = enumerate(entry.get("files", ()))  # missing if the node still runs an older release
+    files = enumerate(entry.get("files", ()))
     if not entry["id"]:  # a report from `follow --erasures`
         return ("erased", entry["place"])
     return (

@@ -2,7 +2,7 @@
 
 import math
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
@@ -60,15 +60,8 @@ class _ReportCursor:
         return found
 
 
-@dataclass(frozen=True, slots=True)
-class _NoticedFeedBatch(FeedBatch):
-    """Adds a key to a batch's JSON. `FeedBatch` itself is public, so it cannot gain a field."""
-
-    notices: Sequence[Note] = ()
-
-
 class StreamNotices:
-    """Decides when a stream sends its notices: whenever their subjects change, but not a count."""
+    """Tells a stream when its notices need a batch: when their subjects change, but not a count."""
 
     def __init__(self, current: Callable[[], list[Note]]) -> None:
         self._current = current
@@ -77,14 +70,13 @@ class StreamNotices:
     def is_due(self) -> bool:
         return {notice["subject"] for notice in self._current()} != self._sent
 
-    def take(self) -> list[Note] | None:
-        """Return all notices if they are due. An empty list tells the client that they ended."""
+    def take(self) -> tuple[list[Note], bool]:
+        """Return the current notices, and whether they have changed since the last call."""
         notices = self._current()
         subjects = {notice["subject"] for notice in notices}
-        if subjects == self._sent:
-            return None
+        has_changed = subjects != self._sent
         self._sent = subjects
-        return notices
+        return notices, has_changed
 
 
 @dataclass(eq=False, repr=False)
@@ -124,7 +116,7 @@ class JournalFollowers:
             after = feed.head()
             reports.skip_all()
             await self.flushed()
-            yield FeedBatch(reports.position(after), [], 0, [])
+            yield FeedBatch(reports.position(after), [], 0, [], notices=self.notices(journal))
         fetch_at = trio.current_time() + FETCH_S
         end = math.inf if wait else feed.head().number
         sent_notes: list[Note] = []
@@ -133,21 +125,23 @@ class JournalFollowers:
         while True:
             while reported := reports.read(after):
                 await self.flushed()
-                yield FeedBatch(reports.position(after), reported, 0, [])
+                yield FeedBatch(
+                    reports.position(after), reported, 0, [], notices=self.notices(journal)
+                )
                 await trio.lowlevel.checkpoint()
             page = feed.read(after, limit=ENTRIES_MAX, bytes_max=BYTES_MAX)
             new_notes = [note for note in notes if note not in sent_notes]
             sent_notes = notes
-            notices = stream_notices.take()
-            if page.after != after or new_notes or notices is not None:
+            notices, has_new_notices = stream_notices.take()
+            if page.after != after or new_notes or has_new_notices:
                 after = page.after
                 entries = self.reader().arrived(journal, page.arrivals, tag=tag)
                 for entry in entries if reports.is_wanted else ():
                     entry["position"] = reports.position(entry["position"])
                     entry["is_erased"] = False
                 await self.flushed()  # a power cut must not take back a position
-                fields = (reports.position(after), entries, page.removed, new_notes, erased)
-                yield FeedBatch(*fields) if notices is None else _NoticedFeedBatch(*fields, notices)
+                cursor = reports.position(after)
+                yield FeedBatch(cursor, entries, page.removed, new_notes, erased, notices)
                 erased = 0
                 await trio.lowlevel.checkpoint()
             elif wait:

@@ -28,7 +28,8 @@ def note_entries_of(session: Session, did: str) -> None:
     """Print the command that lists a lost node's entries, for each journal that has any."""
     try:
         journals = session.call(operations.written_by, did)
-    except OperatorError:  # the revocation has succeeded, and the node may run an older release
+    except OperatorError as failure:  # the revocation has succeeded, so the command must not fail
+        output.note(f"could not check which journals the lost node wrote to: {failure}")
         return
     if journals:
         output.note("a thief may have written some of the lost node's entries; to review them:")

@@ -349,10 +349,7 @@ def _mail(session: Session) -> "Iterator[Finding]":
     """Check whether each broker stores mail. The check passes if at least one broker does."""
     from akshi_mesh.features.mail.operations import status
 
-    try:
-        found = session.call(status)
-    except OperatorError:  # the running node is from an older release
-        return
+    found = session.call(status)
     works = any(not box.why for box in found.boxes)
     for box in found.boxes:
         why = f"mail is unavailable at {box.url}: {box.why}"

@@ -91,7 +91,7 @@ def salvage(path: Path, *, network: str, now_ms: int) -> list[Finding]:
 def take_precautions(database: Database, tables: set[str]) -> list[Finding]:
     """Have features halt whatever relies on `tables`, which may be incomplete or wrong."""
     halted = (on_loss(database, frozenset(tables)) for on_loss in home_hooks().on_loss)
-    return [warned("because of the loss", why, "") for why in halted if why]
+    return [warned("precaution", why, "") for why in halted if why]
 
 
 def _unverified_tables(path: Path) -> set[str]:

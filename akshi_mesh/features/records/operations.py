@@ -71,7 +71,7 @@ class RecordPage(TypedDict):
     after: str | None
     position: str
     notes: list[Note]
-    keys: NotRequired[list[tuple[Any, str]]]
+    keys: list[tuple[Any, str]]
     catch_up: NotRequired[str | None]
     outdated: NotRequired[list[str]]
     notices: NotRequired[list[Note]]
@@ -234,11 +234,12 @@ class ImportObstacle(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class ChangeBatch:
-    """The next changes, the position after them, and any new notes."""
+    """The next changes, the position after them, any new notes, and all current notices."""
 
     cursor: str
     changes: list[RecordChangeInfo]
     notes: list[Note]
+    notices: Sequence[Note] = ()
 
 
 # Any call may first have to index all that has arrived, hence the long timeouts.
@@ -406,7 +407,7 @@ async def watch(
     """Stream the records that change after a position. Without one, start with every record.
 
     With ``now`` as the position, the first batch is empty, and its cursor is the present position.
-    When the journal's notices change, the JSON of a batch lists them all in the key `notices`.
+    A change of the journal's notices also yields a batch.
     """
     caller.check_journal(journal)
     return records.reader.watch(caller, journal, after, wait=wait)

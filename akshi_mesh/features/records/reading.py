@@ -40,13 +40,6 @@ if TYPE_CHECKING:
 PAGE_BYTES_MAX: Final = 256 << 10  # a page is read and serialized on the event loop
 
 
-@dataclass(frozen=True, slots=True)
-class _NoticedChangeBatch(ChangeBatch):
-    """Adds a key to a batch's JSON. `ChangeBatch` itself is public, so it cannot gain a field."""
-
-    notices: list[Note]
-
-
 @dataclass(eq=False, repr=False)
 class RecordReads:
     """Serves the reads. One that passes a checkpoint is repeated if an erasure came in between."""
@@ -179,14 +172,11 @@ class RecordReads:
             notes = behind + read_notes(self.records, index.journal)
             new_notes = [note for note in notes if note not in sent_notes]
             sent_notes = notes
-            notices = stream_notices.take()
-            if after is None or changes or new_notes or notices is not None:
+            notices, has_new_notices = stream_notices.take()
+            if after is None or changes or new_notes or has_new_notices:
                 after = Position(head.run, rows[len(changes) - 1][0]) if changes else head
                 shown = self._journals.redaction_for(caller).data(changes)
-                if notices is None:
-                    yield ChangeBatch(str(after), shown, new_notes)
-                else:
-                    yield _NoticedChangeBatch(str(after), shown, new_notes, notices)
+                yield ChangeBatch(str(after), shown, new_notes, notices)
             await trio.lowlevel.checkpoint()
             if after.number < head.number:
                 continue

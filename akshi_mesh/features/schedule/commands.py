@@ -1,11 +1,9 @@
 """Output formatting for the `schedule` commands."""
 
 import shlex
-from contextlib import suppress
 
 import click
 
-from akshi_mesh.api.errors import NotFound
 from akshi_mesh.cli import output
 from akshi_mesh.cli.conversations import options_for
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
@@ -77,11 +75,10 @@ def _show_added(session: Session, schedule: ScheduleInfo, given: Given) -> None:
         from akshi_mesh.features.task import operations as tasks
 
         agent = schedule.agent if schedule.conversation else None
-        with suppress(NotFound):  # the running node is older than this command
-            if not session.call(tasks.will_tell_owner, agent=agent):
-                lost = "when it arrives" if schedule.conversation else "if a run fails"
-                output.note(f"no notifications are set up, so you will not be told {lost}")
-                output.hint("akshi-node notify set --ntfy URL")
+        if not session.call(tasks.will_tell_owner, agent=agent):
+            lost = "when it arrives" if schedule.conversation else "if a run fails"
+            output.note(f"no notifications are set up, so you will not be told {lost}")
+            output.hint("akshi-node notify set --ntfy URL")
 
 
 def _print_approved(schedule: ScheduleInfo) -> None:

@@ -63,8 +63,7 @@ def follow(
     is_reply: bool = False,
 ) -> None:
     """Wait for a task and print its result. On a terminal, prompt for replies to its questions."""
-    # A node that still runs an older release omits this key and cannot stream.
-    has_preview = stream is not False and not session.as_json and "question" in task
+    has_preview = stream is not False and not session.as_json
     preview = _Preview(session, stream=stream, offset=skipped) if has_preview else None
     if preview is not None and is_reply:
         preview.steps.skip(task)
@@ -212,12 +211,10 @@ def _approval_hint(session: Session, task: TaskInfo) -> str:
     waiting = session.call(approvals_operations.list_)
     is_about = approvals_operations.is_about
     ours = [task["id"]]
-    why = task["why"]
-    wait = task.get("wait_reason")
     ids = (
         info["id"]
         for info in waiting
-        if is_about(info, ours, why=why, wait_reason=wait)
+        if is_about(info, ours, wait_reason=task["wait_reason"])
         or approvals_operations.is_delegated_by(info, task)
     )
     return next((f"akshi-node approvals show {question}" for question in ids), "")

@@ -76,7 +76,7 @@ class TaskInfo(TypedDict):
     question: TaskQuestion | None
     is_message: bool
     is_held: NotRequired[bool]  # interrupted, and waiting for `task resume`
-    wait_reason: NotRequired[str]
+    wait_reason: str
     refused_sender: NotRequired[str]
     step_count: NotRequired[int]
     never_ran: NotRequired[bool]

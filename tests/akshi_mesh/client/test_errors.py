@@ -10,7 +10,6 @@ import identity.errors
 import sync.errors
 from akshi_mesh import client, errors
 from akshi_mesh.api import errors as api_errors
-from akshi_mesh.features.journal import operations as journal
 from tests.sandbox.sdk_guest import guest as guest  # noqa: PLC0414 - a fixture
 
 TASK = {"id": "ab", "state": "TASK_STATE_FAILED", "why": "no luck", "hint": "retry", "final": True}
@@ -110,12 +109,6 @@ def test_state_in_a_missing_folder_is_an_error_of_both_kinds(node, tmp_path):
         next(node.map("a/b", [1], state=tmp_path / "no/state"))
     assert isinstance(refused.value, FileNotFoundError)
     check_round_trip(refused.value)
-
-
-def test_node_that_does_not_know_now_needs_an_upgrade(node):
-    why = "could not follow 'a' after 'now': it is not a position from `journal follow`"
-    error = node._requests._explained(client.BadRequest(why), journal.follow, {"after": "now"})
-    assert error.hint.startswith("upgrade")
 
 
 def test_token_without_a_url_warns_that_the_client_is_the_owner(tmp_path):

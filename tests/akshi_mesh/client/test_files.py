@@ -20,7 +20,6 @@ from akshi_mesh.features.blob import operations as blobs
 from akshi_mesh.features.files import operations
 from identity.blobs import blob_at
 from tests.promises import world
-from tests.releases.nodes import Node, python_of
 from tests.releases.web_servers import web_server
 
 pytestmark = pytest.mark.slow("processes")
@@ -271,17 +270,6 @@ def test_files_cross_nginx(ada, photo):
                 assert app.open(entry, 0).read() == app.open(entry, 1).read() == DATA
                 with pytest.raises(client.Denied):
                     app.append("private", "", files=[photo])
-
-
-@pytest.mark.job("night")
-def test_attachments_reach_a_node_of_release_0_9(ada, photo):
-    old = Node(ada.home.with_name("old"), python_of("0007e003"))
-    old.command("init")
-    old.command("agents", "add", str(ada.home.with_name("mirror.py")))
-    with old.running(), connect(home=old.home) as node:
-        assert node.send("self/mirror", "x", files=[photo]).files()[0].content == DATA
-        with pytest.raises(client.NotFound, match="older release"):
-            node.append("notes", "", files=[photo])
 
 
 @pytest.mark.parametrize(("way", "extra"), [("read", 1), ("records", 2), ("journal", 3)])

@@ -4,11 +4,9 @@ This module registers all subcommands and implements those that inspect and cont
 For commands that add or change an agent, start with `changes.py`.
 """
 
-from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
-from akshi_mesh.api.errors import NotFound
 from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import operation_command
@@ -116,16 +114,15 @@ def list_agents(
 
 def note_changed(session: Session, *, thorough: bool = False, only: str = "") -> None:
     """Warn about running agents whose files have changed, because their next start would fail."""
-    with suppress(NotFound):  # nodes of earlier releases do not have this operation
-        for agent in session.call(operations.changed, thorough=thorough):
-            if only in ("", agent.name):
-                output.note(
-                    f"the files of {agent.name} have changed: it is still running the old "
-                    "code, and will not start after a node restart until you approve the "
-                    "new code"
-                )
-                _note_bytecode(session, agent.name)
-                output.hint(f"akshi-node agents reload {agent.name} --approve")
+    for agent in session.call(operations.changed, thorough=thorough):
+        if only in ("", agent.name):
+            output.note(
+                f"the files of {agent.name} have changed: it is still running the old "
+                "code, and will not start after a node restart until you approve the "
+                "new code"
+            )
+            _note_bytecode(session, agent.name)
+            output.hint(f"akshi-node agents reload {agent.name} --approve")
 
 
 def _note_bytecode(session: Session, name: str) -> None:

@@ -325,9 +325,8 @@ class DevLoop:
             return run_outside(calls, self._source, project, self._parts, watch)
 
     def _grants(self) -> dict[str, Any]:
-        """Return the permissions for `develop`. Earlier releases know only `allow`."""
-        journals = self._agent.writable_journals
-        return {"allow": self._agent.allow, **({"writable_journals": journals} if journals else {})}
+        """Return the permissions for `develop`."""
+        return {"allow": self._agent.allow, "writable_journals": self._agent.writable_journals}
 
     def _develop(self) -> None:
         from akshi_mesh.features.agents.commands.dev_program import native_start

@@ -14,7 +14,7 @@ def print_usage(agent: AgentInfo) -> None:
     calls = sum(agent["calls"].values())
     refused = sum(agent["calls_refused"].values())
     left_out = output.plural(agent["log_lines_left_out"], "line")
-    early_call = agent.get("early_call")  # earlier releases do not report this
+    early_call = agent.get("early_call")
     databases = agent.get("databases", ())
     output.print_table(
         [

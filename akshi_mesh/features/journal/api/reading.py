@@ -1,6 +1,6 @@
 """Operations that read, follow, search and verify journals."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Final, NotRequired, TypedDict
 
@@ -52,6 +52,7 @@ class FeedBatch:
         removed: the number of entries since the previous position that are no longer stored.
         notes: new reasons why entries may be missing.
         erased: the number of erased entries, in the first batch of a call without `after`.
+        notices: all of the journal's current notices.
     """
 
     cursor: str
@@ -59,6 +60,7 @@ class FeedBatch:
     removed: int
     notes: list[Note]
     erased: int = 0
+    notices: Sequence[Note] = ()
 
 
 class WriterInfo(TypedDict):
@@ -138,7 +140,7 @@ async def follow(
 
     With ``now`` as the position, the first batch is empty, and its cursor is the present position.
     `erasures` also reports the place of each erased entry, whatever its tag.
-    When the journal's notices change, the JSON of a batch lists them all in the key `notices`.
+    A change of the journal's notices also yields a batch.
     """
     caller.check_journal(journal)
     assert journals.followers is not None, "the node runs"

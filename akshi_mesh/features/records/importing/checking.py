@@ -10,7 +10,6 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-from akshi_mesh.api.errors import NotFound
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
@@ -33,11 +32,10 @@ STEP_ROWS: Final = 1_000  # between two reports of progress
 
 @dataclass(frozen=True, slots=True)
 class CheckedFile:
-    """A file whose updates are staged. `can_ask` is false for a running node of release 0.10."""
+    """A file whose updates are staged."""
 
     findings: ImportFindings
     type_notes: list[str]
-    can_ask: bool
 
 
 @contextmanager
@@ -66,10 +64,10 @@ def check_file(
         reader: TableReader | ObjectReader
         if isinstance(source, TableSource):
             findings = ImportFindings(source.name, "line" if source.delimiter else "row")
-            reader = TableReader(source, stored or {}, options, findings)
+            reader = TableReader(source, stored, options, findings)
         else:
             findings = ImportFindings(source.name)
-            reader = ObjectReader(source, journal, stored or {}, options, findings)
+            reader = ObjectReader(source, journal, stored, options, findings)
         ids = IdReader(staging, options, findings)
         with counting("reading") as count:
             for line, record_id, data in reader.observed_rows():
@@ -80,17 +78,13 @@ def check_file(
     findings.check()
     if not staging.update_count:  # usually a failed export
         raise UsageError(f"{source.name} has no records; nothing was written")
-    return CheckedFile(findings, list(reader.type_notes()), can_ask=stored is not None)
+    return CheckedFile(findings, list(reader.type_notes()))
 
 
-def _survey(session: Session, journal: str, staging: Staging) -> dict[str, list[str]] | None:
-    """Stage the journal's unclean IDs, and return its fields, or None if the node is too old."""
+def _survey(session: Session, journal: str, staging: Staging) -> dict[str, list[str]]:
+    """Stage the journal's unclean IDs, and return its fields."""
     node = session.node()
-    try:
-        page = node.call(operations.survey, journal)
-    except NotFound:
-        output.note("the node runs an older release, so the file is not compared with the journal")
-        return None
+    page = node.call(operations.survey, journal)
     fields = page["fields"]
     while True:
         for record_id, has_twin in page["unclean_ids"]:

@@ -110,8 +110,6 @@ class ImportWriter:
                 count(done)
 
     def _obstacles(self, record_ids: list[str]) -> dict[str, ImportObstacle]:
-        if not self.file.can_ask:
-            return {}
         found: list[ImportObstacle] = []
         is_long = len(json.dumps(record_ids)) > REQUEST_BYTES_MAX
         step = _LONG_IDS_MAX if is_long else UPDATES_MAX

@@ -109,9 +109,7 @@ class OpenTask:
         about = (
             request
             for request in asked
-            if approvals_operations.is_about(
-                request, ours, why=info["why"], wait_reason=info.get("wait_reason")
-            )
+            if approvals_operations.is_about(request, ours, wait_reason=info["wait_reason"])
             or approvals_operations.is_delegated_by(request, info)
         )
         waiting = [request for request in about if request["answer"] is None]

@@ -523,4 +523,4 @@ def test_long_batch_without_prefetch_logs_the_suggestion_once(
     node.wait_notices = [{"subject": "prefetch", "text": "try it", "hint": ""}]
     node.map(["ok"] * size, jobs=2, prefetch=prefetch)
     assert [record.getMessage() for record in logged] == ["try it"] * notes
-    assert node.passed_prefetch is (prefetch or None), "release 0.10 refuses the argument"
+    assert node.passed_prefetch is prefetch

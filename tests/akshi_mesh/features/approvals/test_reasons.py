@@ -102,21 +102,18 @@ def test_corrupted_legacy_text_is_still_marked_private():
         assert with_reason_fields(approval(why=why)).objection.private
 
 
-def test_always_is_read_from_its_field_and_from_the_text_of_an_older_node():
+def test_always_is_read_from_its_field():
     assert is_always(sample_requests.question(state="used", always="append"))
     assert not is_always(sample_requests.question(state="pending", always="append"))
     assert not is_always(sample_requests.question(state="used", always="", why="always: append"))
-    assert is_always(sample_requests.question(state="used", why="always: append"))
 
 
 def test_is_about_matches_subtask_by_wait_reason_code():
     asked = sample_requests.question(chain=["hop"], names={sample_requests.NODE: "self"})
-    old = "it waits for an approval for a subtask of its agent on bob"
-    assert is_about(asked, [], why="other words", wait_reason="subtask")
-    assert not is_about(asked, [], why=old, wait_reason="")
-    assert is_about(asked, [], why=old)
-    assert not is_about(sample_requests.question(), [], why=old, wait_reason="subtask")
-    assert is_about(sample_requests.question(), [asked["task_id"]], why="")
+    assert is_about(asked, [], wait_reason="subtask")
+    assert not is_about(asked, [], wait_reason="")
+    assert not is_about(sample_requests.question(), [], wait_reason="subtask")
+    assert is_about(sample_requests.question(), [asked["task_id"]], wait_reason="")
 
 
 @pytest.mark.parametrize("reads_reasons", [True, False])

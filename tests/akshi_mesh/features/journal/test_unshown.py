@@ -226,7 +226,7 @@ def notice(subject, count=1):
     return {"text": f"{count} by {subject}", "hint": "", "subject": subject}
 
 
-async def test_watch_sends_notices_only_when_their_subjects_change():
+async def test_watch_has_the_current_notices_in_each_batch_and_reports_their_end():
     desk = Desk()
     current = [notice("ann")]
     desk.journals.read_notices = lambda _journal: list(current)
@@ -235,7 +235,7 @@ async def test_watch_sends_notices_only_when_their_subjects_change():
         assert plain(await anext(batches))["notices"] == [notice("ann")]
         current[0] = notice("ann", 2)
         await desk.update("17", {"n": 1})
-        assert "notices" not in plain(await anext(batches))
+        assert plain(await anext(batches))["notices"] == [notice("ann", 2)]
         current.clear()
         assert plain(await anext(batches))["notices"] == []
     await batches.aclose()

@@ -21,7 +21,7 @@ from tests.akshi_mesh.features.records.desk import Desk
 def is_accepted(obstacles, fields, *, force):
     node = SimpleNamespace(call=lambda *_: obstacles)
     options = ImportOptions(file=Path("a.csv"), force=force)
-    checked = CheckedFile(ImportFindings("a.csv"), [], can_ask=True)
+    checked = CheckedFile(ImportFindings("a.csv"), [])
     with closing(Staging()) as staging, suppress(RecordConflict):
         staging.add_update(2, "17", fields)
         ImportWriter(node, "notes", options, staging, checked).check()

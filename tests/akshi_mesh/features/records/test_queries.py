@@ -151,14 +151,6 @@ async def test_list_ends_and_is_whole_although_every_page_is_followed_by_changes
     assert sorted(record["id"] for record in found if record["id"] in names) == sorted(names)
 
 
-def test_pages_of_an_older_node_keep_their_order():
-    pages = PagedList(lambda record: record["id"], "n", None)
-    pages.add({"records": [{"id": "b"}, {"id": "c"}], "after": "next"})
-    assert (pages.after, pages.is_complete) == ("next", False)
-    pages.add({"records": [{"id": "a"}, {"id": "c"}], "after": None})
-    assert (pages.records(), pages.is_complete) == (["b", "a", "c"], True)
-
-
 async def test_any_cursor_gives_a_page_or_is_refused(desk):
     await desk.update_many([{"id": name, "fields": {"n": 1}} for name in "ab"])
     dice = random.Random(2)
