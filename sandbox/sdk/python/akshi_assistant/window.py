@@ -25,7 +25,7 @@ _SAFE_SHARE = 0.75
 _REPEATED_SHARE = 0.6  # after further rejections; above a half, so that halving one text suffices
 _ROOM_BYTES_MIN = 6_000  # for earlier turns, even if that leaves less room for the reply
 _SUMMARY_ATTEMPTS = 8  # each with half the size of the one before
-# The node adds the codes to the fault. Nodes of release 0.5 may only pass on the phrases.
+# The node adds the codes to the fault. The phrases match a refusal that it did not classify.
 _TOO_LONG = (
     *("context_length_exceeded", "request_too_large", "returned 413"),
     *("too long", "context size", "context length", "context window"),

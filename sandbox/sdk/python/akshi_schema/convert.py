@@ -23,7 +23,6 @@ from uuid import UUID
 from .hints import field_hints, has_aliases, is_model, is_qualified, is_record, is_tag
 from .plain import (
     DECIMAL,
-    FLOAT_DIGITS,  # noqa: F401 - release 0.10 had this name here
     PROBLEMS_MAX,
     Json,
     Literals,

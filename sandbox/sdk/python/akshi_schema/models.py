@@ -160,11 +160,6 @@ class FieldType:
         return dumped(partial(self._adapter.dump_python, [value], **options))[0]
 
 
-def field_reader(kind: Any, attribute: str) -> Callable[[Any], Any]:
-    """Return a function like `read` for one field. Release 0.10 had this name."""
-    return FieldType(kind, attribute).read
-
-
 class PartialModel:
     """Runs a model's validators on some of its fields, because an update need not give the others.
 

@@ -7,9 +7,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, get_type_hints
 
-# The unused names could be imported from here in release 0.9.
-from akshi_schema.cells import read_row, row_to_json  # noqa: F401
-from akshi_schema.convert import INPUT, OUTPUT, RESULT, agent_shape, shape_of, unreachable_in  # noqa: F401
+from akshi_schema.cells import read_row
+from akshi_schema.convert import INPUT, OUTPUT, agent_shape, unreachable_in
 from akshi_schema.hints import is_model
 from akshi_schema.plain import Json, Mismatch, data_in, to_json
 from akshi_values import BadInput, GiveUp, Parts, Task

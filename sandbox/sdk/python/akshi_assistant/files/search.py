@@ -10,7 +10,7 @@ from collections import deque
 import akshi
 from akshi_assistant.files import names
 from akshi_assistant.files.reading import note_text, try_read
-from akshi_values import Fault, File  # noqa: F401 - agents for release 0.7 may import Fault
+from akshi_values import File
 
 # These bounds keep a search within a few seconds, and within a task's recorded results.
 LISTINGS_MAX = 1_000

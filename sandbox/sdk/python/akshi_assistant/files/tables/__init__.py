@@ -19,16 +19,3 @@ from akshi_assistant.files.tables.sheets import CHARS_MAX, ROWS_MAX
 from akshi_assistant.files.tables.totals import total
 
 __all__ = ["CHARS_MAX", "GROUPS_MAX", "ROWS_MAX", "Question", "total"]
-
-# The remaining names are unused here, but existing agents may import them.
-from decimal import localcontext  # noqa: F401
-
-from akshi_assistant.errors import NotCalled  # noqa: F401
-from akshi_assistant.files import cells  # noqa: F401
-from akshi_assistant.files.names import folded  # noqa: F401
-from akshi_assistant.files.tables.report import report  # noqa: F401 - shadows its module
-from akshi_assistant.files.tables.table import Table  # noqa: F401
-from akshi_attachments import marked  # noqa: F401
-from akshi_values import Json  # noqa: F401
-
-Rows = list[list[str]]

@@ -6,11 +6,6 @@ from akshi_assistant.files.tables.layout import Row
 from akshi_assistant.files.tables.quotes import problem
 from akshi_values import Json, Note
 
-# isort: split
-# These names are unused here, but existing agents may import them.
-from akshi_assistant.files.tables.layout import TOP_ROWS, column_in, header_in  # noqa: F401
-from akshi_assistant.files.tables.quotes import shown  # noqa: F401
-
 # A larger table is refused. These fit into the 64 MiB that a Python agent has by default.
 ROWS_MAX = 20_000
 CHARS_MAX = 4_000_000

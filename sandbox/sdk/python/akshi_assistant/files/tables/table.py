@@ -82,10 +82,6 @@ class Table:
             if entry in self._ambiguous:
                 raise _ambiguity(entry.cells[self.amount_column], self._ambiguous[entry])
 
-    def day(self, entry: Entry) -> str:
-        """Return `date_of(entry)` in ISO form, or "". Existing agents may call this."""
-        return str(self.date_of(entry) or "")
-
     def date_of(self, entry: Entry) -> date | None:
         """Return the entry's date, or None if it has none.
 
