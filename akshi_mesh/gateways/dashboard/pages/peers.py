@@ -8,13 +8,11 @@ from starlette.responses import Response
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.shapes import PeerInfo
-from akshi_mesh.cli.needs import caps_of_own_device
 from akshi_mesh.cli.peer_rows import describe_backlog, remedy_of
 from akshi_mesh.features.invite import operations as invite_operations
 from akshi_mesh.features.journal import operations as journal_operations
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.peers import operations as peers_operations
-from akshi_mesh.features.spend import operations as spend_operations
 from akshi_mesh.features.trust import operations as trust_operations
 from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES
 from akshi_mesh.gateways.dashboard.sentences import KEY_CHARS
@@ -22,7 +20,6 @@ from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import capability, right
 from akshi_mesh.presentation.pasted import find_did, find_invitation
 from sandbox.formats.plain_text import truncate
-from sandbox.rules.budget import Money
 
 KNOCKS_MAX: Final = 5  # unknown nodes listed; anyone can try to connect
 LISTED_MAX: Final = 100  # the Machines page lists all of them
@@ -235,16 +232,8 @@ async def _rights(view: View) -> dict[str, Any]:
     allow = view.form.getlist("allow")
     caps = view.form.getlist("caps")
     daily = view.typed("spend")
-    # No page offers this field, because Devices replaces it, but scripts may still post it.
-    is_own_device = "own_device" in view.form
-    if is_own_device:
-        spent = await view.call(spend_operations.show)
-        budgets = [Money.parse_written(str(agent.daily)) for agent in spent.agents]
-        daily = daily or str(max(budgets, key=lambda money: money.micro, default=""))
-        allow = [*dict.fromkeys(("a2a:*", *allow))]
-        caps = caps_of_own_device(pays=bool(daily))
     found: dict[str, Any] = {"allow": allow, "caps": caps}
-    if is_own_device or "approves" in view.form:
+    if "approves" in view.form:
         found["approves"] = True
     return found | ({"spend": f"{daily.removesuffix('/day')}/day"} if daily else {})
 

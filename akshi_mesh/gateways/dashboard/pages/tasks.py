@@ -116,7 +116,6 @@ async def tasks(view: View) -> Response:
         state=wanted["state"] if wanted["state"] in STATES else None,
         agent=wanted["agent"],
         text=wanted["text"],
-        before_ms=int(before) if re.fullmatch(r"[0-9]{1,18}", before) else None,  # a link from 0.8
         before=before if re.fullmatch(r"[0-9]{1,18}\.[0-9]{1,18}", before) else "",
         is_brief=True,
         limit=PAGE,

@@ -26,7 +26,6 @@ from akshi_mesh.features.trust import operations as trust
 from akshi_mesh.features.trust.operations import TrustedInfo
 from akshi_mesh.gateways.dashboard.keys import with_keys, without_keys
 from akshi_mesh.gateways.dashboard.server import ROUTES
-from identity.trust import Capability
 from tests.akshi_mesh.gateways.dashboard.pages.world import (
     EVIL,
     PEER,
@@ -331,12 +330,6 @@ async def test_changed_tool_is_escaped_and_approved_by_displayed_pin():
             {"hours": "1", "allow": "a2a:*", "spend": "2USD"},
             invite.make,
             {"allow": ["a2a:*"], "spend": "2USD/day"},
-        ),
-        (  # the form of 0.7 had this field
-            "/peers/invite",
-            {"hours": "1", "own_device": "on", "spend": "2USD"},
-            invite.make,
-            {"allow": ["a2a:*"], "caps": list(Capability), "spend": "2USD/day", "approves": True},
         ),
         ("/peers/trust", {"did": PEER, "called": "bob"}, trust.add, {"did": PEER, "name": "bob"}),
         (f"/peers/{PEER}/untag", {"tag": "ci"}, trust.remove, {"who": PEER, "tag": "ci"}),

@@ -64,13 +64,3 @@ async def test_task_filter_is_forwarded_and_invalid_values_ignored() -> None:
     )
     assert (second["state"], second["before"]) == (None, "")
     assert third["before"] == "", "SQLite takes no such number"
-
-
-async def test_page_links_of_release_0_8_still_select_by_time() -> None:
-    api = hostile_node()
-    async with serving(api) as browser:
-        await browser.log_in()
-        await browser.ask("/tasks?before=1000")
-        await browser.ask("/chat?before=1000")
-    paged = [name for name, asked in api.calls if asked.get("before_ms") == 1_000]
-    assert paged == [operations.list_.name, operations.conversations.name]
