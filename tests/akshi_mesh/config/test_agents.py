@@ -286,6 +286,14 @@ def test_invalid_native_agent_settings_are_rejected(text: str, part: str) -> Non
     assert any(part in problem for problem in problems), problems
 
 
+def test_explicit_limits_end_overlap_and_renewal():
+    text = '[[agents]]\nname = "a"\nsource = "a.py"\n'
+    (agent,) = read(text).agents
+    assert (agent.keeps_slots, agent.renews_fuel, agent.renews_clock) == (False, True, True)
+    (agent,) = read(text + "limits = {workers = 1, fuel = 9, wall_clock_s = 30}").agents
+    assert (agent.keeps_slots, agent.renews_fuel, agent.renews_clock) == (True, False, False)
+
+
 def test_default_limits_reset_on_progress_and_yield_to_explicit_limits():
     text = '[[agents]]\nname = "a"\nsource = "a.py"\ndefault_limits = {memory_mb = 256, fuel = 7}\n'
     (agent,) = read(text).agents
