@@ -49,7 +49,7 @@ class ScheduleConfig:
     notify: Literal["failure", "always", "never"] | None = None  # None follows [notify] events
     conversation: Annotated[str | None, Length(1, NAME_CHARACTERS_MAX)] = None
     watch: bool = False
-    wait_for_model: bool = False
+    wait_for_model: bool = True
     entries: bool = False
     from_now: bool = False
     on_failure: Literal["stop", "set-aside"] = "stop"

@@ -146,8 +146,7 @@ class ConfiguredSchedules:
             self._set_plan(schedule_id, plan)
             return 0.0
         run = replace(self._run_of(schedule_id, count=0), note=due.note)
-        # Other agents may want to handle an unreachable model themselves, so they must opt in.
-        if schedule.wait_for_model or self.is_assistant(agent_of(schedule_id)):
+        if schedule.wait_for_model:
             run = replace(run, wait_until_ms=due.wait_until_ms)
         self._start(run, entries={}, plan=plan)
         return 0.0

@@ -56,7 +56,7 @@ def _append(edit: "ConfigEdit", agent: str, table: Mapping[str, object], taken: 
     key_path = (*edit.agent(agent), "schedules")
     existing = {other.pop("name", ""): other for other in edit.get(key_path, [])}
     for name, other in existing.items():
-        if name == table.get("name") or {"wait_for_model": True, **other} == table:
+        if name == table.get("name") or other in (table, {**table, "wait_for_model": True}):
             why = f"schedule {agent}/{name} already exists; remove it, or choose another --name"
             raise UsageError(why)
     names = map(str, itertools.count(1))

@@ -117,7 +117,7 @@ class AddOptions:
             table[key] = value
         if self.conversation is not None or self.watch:
             table["conversation"] = self._context(device).at(me)
-        return {**table, "wait_for_model": True}
+        return table
 
     def stored(self, agent: str, device: bytes, *, me: bytes, now_ms: int) -> StoredSchedule:
         """Return the schedule for the database. `device` started the conversation."""

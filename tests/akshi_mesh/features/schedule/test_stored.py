@@ -248,7 +248,7 @@ def test_repeated_failure_is_posted_once_a_day_and_so_is_recovery(node):
 
 def test_configured_schedule_delivers_and_gives_its_run_a_zone_and_a_wait():
     cron = Cron.parse("0 7 * * *")
-    config = ScheduleConfig(cron=cron, timezone="Asia/Tokyo", conversation="a", wait_for_model=True)
+    config = ScheduleConfig(cron=cron, timezone="Asia/Tokyo", conversation="a")
     node = Node(digest=config)
     node.poll()
     task_id = start_run(node, 14 * 3_600)
@@ -258,8 +258,8 @@ def test_configured_schedule_delivers_and_gives_its_run_a_zone_and_a_wait():
     assert node.runs.terms_of(task_id) is None
 
 
-def test_schedule_of_an_earlier_release_neither_waits_nor_posts():
-    node = Node(digest=ScheduleConfig(every=HOURLY))
+def test_schedule_that_opts_out_neither_waits_nor_posts():
+    node = Node(digest=ScheduleConfig(every=HOURLY, wait_for_model=False))
     node.poll()
     task_id = start_run(node)
     assert node.runs.terms_of(task_id).wait_until_ms == 0
