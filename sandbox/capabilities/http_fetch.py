@@ -437,7 +437,7 @@ class Fetch(HostCall):
         return cls(read_fetch(table), encoding)
 
     def completed(self, context: CallContext) -> Self:
-        """Remove the headers that a secret replaces, if the agent has `drop_unneeded_headers`.
+        """Remove the headers that a secret replaces.
 
         They are removed here, and not when the secret is added. That way they reach no server after
         a redirect, or if the secret is deleted in the meantime, so they need no rating.
@@ -445,7 +445,7 @@ class Fetch(HostCall):
         request = self.request
         agent = context.agent
         secrets = context.ports.secrets
-        if not (agent.drop_unneeded_headers and request.headers) or secrets is None:
+        if not request.headers or secrets is None:
             return self
         if not named_rules(agent.endpoints, request.url, request.method):
             return self  # the web rule never sends a secret

@@ -25,7 +25,6 @@ from akshi_mesh.features.approvals.lines import (
     rule_lines,
 )
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo, Decision
-from akshi_mesh.features.approvals.placeholders import placeholder_hint
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.presentation.escape import columns
 
@@ -136,8 +135,6 @@ def show(session: Session, id: Annotated[str, Argument("ID")], *, file: FileOpti
         output.print_json({**info, "code": code} if code else info)
     else:
         _print_approval(info, code)
-        if info["state"] == "pending" and (hint := placeholder_hint(session, info)):
-            output.hint(hint)
 
 
 def _print_approval(info: ApprovalInfo, code: CodeReview | None = None) -> None:

@@ -10,7 +10,6 @@ from unittest.mock import Mock
 import pytest
 
 from identity.trust import Capability
-from sandbox.agent_spec import fingerprint
 from sandbox.agents.attempt import Attempt
 from sandbox.agents.task_context import TaskContext
 from sandbox.capabilities.http_fetch import Fetch
@@ -200,14 +199,14 @@ def test_always_rule_is_refused_for_a_request_that_is_not_an_object():
 
 
 async def test_placeholder_is_removed_without_approval():
-    gate = Gate(secrets=KEY, drop_unneeded_headers=True)
+    gate = Gate(secrets=KEY)
     await gate.fetch(PLACEHOLDER)
     assert (gate.headers, gate.owner.questions) == ({}, [])
 
 
 def test_only_the_placeholder_is_removed_and_its_secret_does_not_count_as_used():
     secrets = Mock(wraps=KEY)
-    agent = spec(endpoints=(EndpointRule.parse("a.org"),), drop_unneeded_headers=True)
+    agent = spec(endpoints=(EndpointRule.parse("a.org"),))
     call = Fetch.read({"url": URL, "headers": {"X-Api-Key": "unused", "X-Shop": "north"}})
 
     completed = call.completed(Mock(agent=agent, ports=Mock(secrets=secrets)))
@@ -217,15 +216,9 @@ def test_only_the_placeholder_is_removed_and_its_secret_does_not_count_as_used()
     assert secrets.injections.call_args.kwargs == {"are_sent": False}
 
 
-async def test_placeholder_is_rated_without_the_setting():
-    gate = Gate(secrets=KEY)
-    await gate.fetch(PLACEHOLDER)
-    assert (gate.headers, len(gate.owner.questions)) == (PLACEHOLDER["headers"], 1)
-
-
 @pytest.mark.parametrize("settings", [{"secrets": None}, {"secrets": KEY, **WEB_AGENT}])
 async def test_placeholder_is_rated_if_no_secret_is_sent(settings):
-    gate = Gate(drop_unneeded_headers=True, **settings)
+    gate = Gate(**settings)
     await gate.fetch(PLACEHOLDER)
     assert (gate.headers, len(gate.owner.questions)) == (PLACEHOLDER["headers"], 1)
 
@@ -238,14 +231,9 @@ async def test_request_with_a_revoked_secret_is_refused_without_approval():
         def injections(self, *_, **__):
             raise PortRefused(FaultCode.NOT_ALLOWED, "revoked")
 
-    gate = Gate(secrets=Revoked("", URL), drop_unneeded_headers=True)
+    gate = Gate(secrets=Revoked("", URL))
     assert (await gate.fetch(PLACEHOLDER)).why == "revoked"
     assert gate.owner.questions == gate.web.requests == []
-
-
-def test_setting_only_enters_the_policy_hash_when_it_is_set():
-    assert b"drop_unneeded_headers" not in fingerprint(spec())
-    assert fingerprint(spec(drop_unneeded_headers=True)) != fingerprint(spec())
 
 
 @pytest.mark.parametrize(

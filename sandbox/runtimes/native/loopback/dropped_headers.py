@@ -5,8 +5,8 @@ A dropped credential looks like a server's refusal, so the agent's log says what
 boto3 and `huggingface_hub` give each request a random ID for tracing. The gate rates an unknown
 header as high risk, so every request would wait for approval. The ID also changes the call's hash,
 so a task could not be replayed after a restart. The IDs are therefore removed here, before the host
-call is made, if the agent has `drop_unneeded_headers`. boto3's `x-amz-checksum-mode` stays, and is
-rated, because a download would not be verified without it.
+call is made. boto3's `x-amz-checksum-mode` stays, and is rated, because a download would not be
+verified without it.
 """
 
 from collections.abc import Callable

@@ -139,8 +139,7 @@ class Endpoints:
             if s3.is_s3_request(self._agent, request):
                 return await s3.respond(request, calls, warn)
             self._credentials.report(request, warn)
-            if self._agent.drop_unneeded_headers:
-                request = without_tracing(request)
+            request = without_tracing(request)
             return await web(request, calls, is_index=self._is_index(request))
         except MalformedInput as malformed:
             return refusal(Fault(FaultCode.INVALID, malformed.why))

@@ -184,19 +184,17 @@ async def test_upload_that_release_0_10_sent_without_its_encoding_is_replayed():
 
 
 @pytest.mark.parametrize(
-    ("drops", "risks", "headers", "is_asked"),
+    ("risks", "headers", "is_asked"),
     [
-        (False, {}, PLACEHOLDER, True),
-        (True, {}, PLACEHOLDER, False),
-        (True, {"http_fetch.headers.*": "high"}, PLACEHOLDER, False),
-        (True, {"http_fetch.headers.x-api-key": "high"}, PLACEHOLDER, True),
-        (True, {}, PLACEHOLDER | {"X-Data": "private"}, True),
+        ({}, PLACEHOLDER, False),
+        ({"http_fetch.headers.*": "high"}, PLACEHOLDER, False),
+        ({"http_fetch.headers.x-api-key": "high"}, PLACEHOLDER, True),
+        ({}, PLACEHOLDER | {"X-Data": "private"}, True),
     ],
 )
-async def test_replaced_header_needs_no_approval_with_the_setting(drops, risks, headers, is_asked):
-    settings = {"drop_unneeded_headers": True} if drops else {}
+async def test_replaced_header_needs_no_approval(risks, headers, is_asked):
     async with serving(saying(OK)) as server:
-        async with proxy_to(server, secrets=api_key(server), risks=risks, **settings) as proxy:
+        async with proxy_to(server, secrets=api_key(server), risks=risks) as proxy:
             await request(proxy, "GET", headers=headers)
     assert bool(proxy.owner.questions) is is_asked
     assert server.headers["x-api-key"] == f"Bearer {SECRET.decode()}"
@@ -206,12 +204,11 @@ async def test_replaced_header_needs_no_approval_with_the_setting(drops, risks, 
     "header",
     ["amz-sdk-invocation-id", "amz-sdk-request", "x-amzn-trace-id", "x-hf-download-counter"],
 )
-@pytest.mark.parametrize("drops", [False, True])
-async def test_tracing_header_is_dropped_only_with_the_setting(header, drops):
+async def test_tracing_header_is_dropped(header):
     async with serving(saying(OK)) as server:
-        async with proxy_to(server, drop_unneeded_headers=drops) as proxy:
+        async with proxy_to(server) as proxy:
             await request(proxy, "GET", headers={header: "1"})
-    assert (header in server.headers, bool(proxy.owner.questions)) == (not drops, not drops)
+    assert (header in server.headers, bool(proxy.owner.questions)) == (False, False)
 
 
 async def test_request_of_boto3_is_replayed_with_another_id_and_order_of_features():
@@ -219,7 +216,7 @@ async def test_request_of_boto3_is_replayed_with_another_id_and_order_of_feature
         node = None
         for features in ("b,Z", "Z,b"):
             headers = {"amz-sdk-invocation-id": features, "User-Agent": f"Boto3/1 m/{features}"}
-            async with proxy_to(server, node=node, drop_unneeded_headers=True) as proxy:
+            async with proxy_to(server, node=node) as proxy:
                 assert (await request(proxy, "POST", ORDER, headers)).body == b"first"
             node = proxy.node
 
@@ -241,7 +238,7 @@ async def test_log_names_each_dropped_credential_once_and_without_its_value():
 async def test_header_that_no_secret_replaces_is_rated_and_sent():
     elsewhere = OneSecret(SECRET.decode(), "https://example.org", "X-Api-Key")
     async with serving(saying(OK)) as server:
-        async with proxy_to(server, secrets=elsewhere, drop_unneeded_headers=True) as proxy:
+        async with proxy_to(server, secrets=elsewhere) as proxy:
             await request(proxy, "GET", headers=PLACEHOLDER)
     assert (len(proxy.owner.questions), server.headers["x-api-key"]) == (1, "unused")
 
@@ -249,18 +246,16 @@ async def test_header_that_no_secret_replaces_is_rated_and_sent():
 async def test_replaced_header_is_not_sent_after_a_redirect():
     async with serving(saying(answer(b"", "Location: /next", status="302 Found"), OK)) as server:
         rule = f"private redirects {server.url}"
-        settings = {"secrets": api_key(server), "drop_unneeded_headers": True}
-        async with proxy_to(server, rule, **settings) as proxy:
+        async with proxy_to(server, rule, secrets=api_key(server)) as proxy:
             assert (await request(proxy, "GET", headers=PLACEHOLDER)).body == b"ok"
     assert server.lines[0] == "GET /next HTTP/1.1"
     assert "x-api-key" not in server.headers
 
 
-async def test_turning_the_setting_on_does_not_repeat_a_stored_post():
+async def test_post_that_was_stored_with_its_placeholder_is_not_repeated():
     async with serving(saying(answer(b"order 1"), answer(b"order 2"))) as server:
-        async with proxy_to(server, secrets=api_key(server)) as proxy:
+        async with proxy_to(server) as proxy:
             await request(proxy, "POST", ORDER, PLACEHOLDER)
-        settings = {"secrets": api_key(server), "drop_unneeded_headers": True}
-        async with proxy_to(server, node=proxy.node, **settings) as proxy:
+        async with proxy_to(server, node=proxy.node, secrets=api_key(server)) as proxy:
             assert (await request(proxy, "POST", ORDER, PLACEHOLDER)).body == b"order 1"
     assert len(server.requests) == 1
