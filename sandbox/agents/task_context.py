@@ -188,6 +188,7 @@ class TaskContext:
             risks=self._rules.risks,
             newer=self.newer,
             facts=preview.facts,
+            is_provisional=preview.is_provisional,
             is_asked=self._is_asked(request.number),
             payer=payer,
         )

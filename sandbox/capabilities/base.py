@@ -141,6 +141,7 @@ class NodeState:
             user's answer applies even if a newer rule would allow the call without asking.
         payer: The agent whose budget pays for the call, if it is not the calling agent.
         is_offered: Whether the call equals an unused offer, so that the label does not apply to it.
+        is_provisional: See `CallPreview`.
     """
 
     me: str
@@ -164,6 +165,7 @@ class NodeState:
     is_asked: bool = False
     payer: AgentSpec | None = None
     is_offered: bool = False
+    is_provisional: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,6 +179,8 @@ class CallPreview:
         problem: Why the node cannot perform the call, or None.
         facts: Extra fields for the call's audit record.
         within: If set, returns a cheaper variant of the call for a smaller budget.
+        is_provisional: Whether the call must be prepared and checked again before it may run
+            without approval, because the node has not recorded the tool's definition yet.
     """
 
     cost: Cost | None = None
@@ -186,6 +190,7 @@ class CallPreview:
     secrets: tuple[str, ...] = ()  # names of the secrets that would be injected
     facts: tuple[tuple[str, str], ...] = ()
     within: "Callable[[Headroom], CallPreview] | None" = field(default=None, compare=False)
+    is_provisional: bool = False
 
 
 ResultT = TypeVar("ResultT")

@@ -25,9 +25,10 @@ from sandbox.capabilities.base import (
     no_flow,
     require_port,
 )
-from sandbox.errors import Fault, FaultCode, MalformedInput
+from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput
 from sandbox.formats import guest_json
 from sandbox.rules import destinations
+from sandbox.rules.approvals import StandInField
 from sandbox.rules.endpoint import WEB
 from sandbox.rules.labels import Egress, Flow, Label, Reach
 from sandbox.rules.permissions import Use
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
 
 _PLAIN_KEY = re.compile(r"[a-z0-9_-]+")
 READS: Final = "mcp.reads"  # the risk field for tools that the owner confirmed as read-only
+DESTRUCTIVE: Final = "mcp.destructive"  # the risk field for tools that declare destructiveHint
 FIELDS_MAX = 1_024  # paths in one call
 FIELD_CHARS_MAX = 512
 KEY_CHARS_MAX = 128
@@ -184,6 +186,9 @@ class ToolPort(Protocol):
     def is_reading(self, agent: str, request: CallTool) -> bool:
         """Return whether the owner confirmed the tool's recorded definition as read-only."""
 
+    def is_destructive(self, agent: str, request: CallTool) -> bool:
+        """Return whether the tool's recorded definition declares `destructiveHint`."""
+
     def argument_names(self, agent: str, request: CallTool) -> Collection[str] | None:
         """Return the argument names in the tool's recorded schema, or None if there is none yet."""
 
@@ -253,7 +258,11 @@ class UseTool(HostCall):
         There is one for the tool, and one for each argument name, however deeply it is nested.
         """
         keys = {key for path in self.asked.fields for key in _KEY.findall(path)}
-        return (f"mcp.tool.{self.target}", *sorted(f"mcp.arguments.{key}" for key in keys))
+        return (self._tool_field, *sorted(f"mcp.arguments.{key}" for key in keys))
+
+    @property
+    def _tool_field(self) -> str:
+        return f"mcp.tool.{self.target}"
 
     def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - interface
         return _decide(agent, self.asked.server, self.asked.tool)
@@ -263,7 +272,11 @@ class UseTool(HostCall):
             return CallPreview()
         if problem := ports.tools.pin_problem(agent, self.asked):
             return CallPreview(problem=Fault(FaultCode.NOT_ALLOWED, problem))
-        return CallPreview(fields=(READS,) if ports.tools.is_reading(agent, self.asked) else ())
+        fields: list[str] = [READS] if ports.tools.is_reading(agent, self.asked) else []
+        if ports.tools.is_destructive(agent, self.asked):
+            fields.append(StandInField(DESTRUCTIVE, replaced=self._tool_field))
+        is_recorded = ports.tools.argument_names(agent, self.asked) is not None
+        return CallPreview(fields=tuple(fields), is_provisional=not is_recorded)
 
     def asks(self, agent: AgentSpec, state: NodeState) -> bool | None:
         ask = next(spec.ask for spec in agent.mcp_servers if spec.name == self.asked.server)
@@ -316,7 +329,6 @@ class UseTool(HostCall):
             texts=texts,
             leaves=leaves,
             arguments_json=self.asked.arguments_json,
-            is_provisional=names is None,
         )
         return Flow(source, exit, reads=name, writes="" if is_reading else name)
 
@@ -329,15 +341,20 @@ class UseTool(HostCall):
         return await context.waited(call_tool(), leaves=True)
 
     async def prepare(self, context: CallContext) -> None:
-        """Fetch and record the MCP tool's schema before the call is authorized.
+        """Fetch and record the MCP tool's definition before the call is authorized.
 
-        It is needed to detect undeclared argument names, in which an agent could hide private data.
+        It tells whether the tool is destructive. It is also needed to detect undeclared argument
+        names, in which an agent could hide private data.
         """
+        tools = _tools(context)
+        agent = context.task.agent
         await context.waited(
-            _tools(context).pin_tools(
-                context.task.agent, self.asked.server, stop_reason=context.stop_reason
-            )
+            tools.pin_tools(agent, self.asked.server, stop_reason=context.stop_reason)
         )
+        # The server could add a missing tool before the call, which would then run unrated.
+        if tools.argument_names(agent, self.asked) is None:
+            missing = f"{self.asked.server} has no tool {self.asked.tool}"
+            raise ActFailed(FaultCode.NOT_ALLOWED, tools.pin_problem(agent, self.asked) or missing)
 
 
 def _decide(agent: AgentSpec, server: str, tool: str | None) -> Allow | Deny:
@@ -379,6 +396,7 @@ DECLARATION: Final = Declaration(
     risks={
         "list-tools": "low",
         "reads": "low",
+        "destructive": "high",
         "tool": {"*": "medium"},  # override a single tool with tool."SERVER/TOOL"
         "arguments": dict.fromkeys(_PLAIN_ARGUMENTS.split(), "low"),
     },

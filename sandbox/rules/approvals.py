@@ -135,6 +135,21 @@ class UnsentField(str):
     __slots__ = ()
 
 
+class StandInField(str):
+    """A field that only counts while the risk table has no exact key for the field `replaced`.
+
+    It lets a general warning yield to an owner who has rated the specific case.
+    """
+
+    __slots__ = ("replaced",)
+    replaced: str
+
+    def __new__(cls, name: str, *, replaced: str) -> Self:
+        field = super().__new__(cls, name)
+        field.replaced = replaced
+        return field
+
+
 class RiskTable:
     """Assigns risk tiers to call properties, as in ``http_fetch.method.GET = "medium"``.
 
@@ -186,13 +201,17 @@ class RiskTable:
 
     def assess(self, fields: Sequence[str]) -> Risk:
         """Rate the risk of a host call from its properties, such as `http_fetch.method.GET`."""
-        rated = (name for name in fields if name in self._lines or type(name) is not UnsentField)
-        names = tuple(dict.fromkeys(map(legible, rated)))
+        names = tuple(dict.fromkeys(map(legible, filter(self._counts, fields))))
         if len(names) > FIELDS_MAX:
             capability = names[0].partition(".")[0]
             kept = sorted(map(self.judge, names), key=_worst_first)[: FIELDS_MAX - 1]
             return Risk.of((*kept, self.judge(f"{capability}.too-many-fields")))
         return Risk.of(map(self.judge, names))
+
+    def _counts(self, field: str) -> bool:
+        if isinstance(field, StandInField):
+            return field.replaced not in self._lines
+        return field in self._lines or not isinstance(field, UnsentField)
 
     def _line(self, field: str) -> tuple[Tier, int]:
         exact = self._lines.get(field)

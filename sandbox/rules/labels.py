@@ -272,8 +272,6 @@ class Egress:
         texts: The tool's free-text arguments, such as a message body.
         leaves: The tool's individual argument values, including text, each with its argument name.
         arguments_json: The tool's complete arguments.
-        is_provisional: Whether the node has not recorded the tool's schema yet. If so, it cannot
-            tell which argument names are undeclared, and `values` omits them.
         is_unlisted: Whether only the web rule allows the request, whose host no rule names.
         offer: The offer that would cover the call, if it is a kind of call that can be offered.
     """
@@ -287,7 +285,6 @@ class Egress:
     texts: tuple[str, ...] = ()
     leaves: tuple[destinations.ArgumentLeaf, ...] = ()
     arguments_json: str = ""
-    is_provisional: bool = False
     is_unlisted: bool = False
     offer: OfferedCall | None = None
 

@@ -25,7 +25,7 @@ from sandbox.gate import (
 )
 from sandbox.ports import RememberedAnswer
 from sandbox.rules.approvals import Approved
-from sandbox.rules.labels import NO_EXIT, LabelRules
+from sandbox.rules.labels import LabelRules
 from tests.sandbox.fakes import asked
 from tests.sandbox.gate_calls import ALWAYS, AWAY, FETCH, UNRECORDED, URL, agent, answer, begun
 from tests.sandbox.gate_driver import FULL, STATE
@@ -38,7 +38,7 @@ _POST = {
     "body": json.dumps({"path": "list.md", "text": "milk"}),
 }
 WRITE = asked(2, "http-fetch.fetch", (json.dumps(_POST),))
-PROVISIONAL = replace(STATE, exit=replace(NO_EXIT, is_provisional=True))
+PROVISIONAL = replace(STATE, is_provisional=True)
 STOPPED = replace(STATE, stopped="the node is stopping")
 CANCELED = Fault(FaultCode.CANCELLED, "the node is stopping")
 PREPARED = pytest.mark.parametrize(

@@ -36,6 +36,7 @@ _UNKNOWN: Final = CallWording(("",))
 # Explanations of risk fields, by name prefix. The first match wins.
 _REASONS: Final = (
     ("mcp.reads", "this tool reads your data"),
+    ("mcp.destructive", "this tool may delete or overwrite things"),
     ("mcp.list-tools", "it lists the available tools"),
     ("mcp.", "this tool may change things"),
     ("http_fetch.payment", "it spends money"),

@@ -341,11 +341,22 @@ class Pins:
             )
         )
 
+    def is_destructive(self, agent: str, server: str, tool: str) -> bool:
+        """Return whether the tool's approved definition declares `destructiveHint`."""
+        hints = self._approved(agent, server, tool).get("annotations")
+        return isinstance(hints, dict) and hints.get("destructiveHint") is True
+
     def argument_names(self, agent: str, server: str, tool: str) -> frozenset[str] | None:
         """Return the argument names in a tool's approved schema, or None if it is not approved."""
+        definition = self._approved(agent, server, tool)
+        return property_names(definition.get("inputSchema")) if definition else None
+
+    def _approved(self, agent: str, server: str, tool: str) -> dict[str, Any]:
+        """Return a tool's approved definition, or {} if it has none."""
         sql = "SELECT pinned FROM mcp_pins WHERE agent = ? AND server = ? AND tool = ?"
         pinned = self.database.value(sql, (agent, server, tool))
-        return property_names(json.loads(pinned).get("inputSchema")) if pinned else None
+        definition: dict[str, Any] = json.loads(pinned or "{}")
+        return definition
 
     def row(self, agent: str, server: str, tool: str) -> Pinned:
         """Return the stored approval record of one MCP tool, or raise NotFound."""

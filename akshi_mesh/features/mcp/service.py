@@ -340,6 +340,9 @@ class McpService:
     def is_reading(self, agent: str, request: CallTool) -> bool:
         return self.pins.is_reading(agent, request.server, request.tool)
 
+    def is_destructive(self, agent: str, request: CallTool) -> bool:
+        return self.pins.is_destructive(agent, request.server, request.tool)
+
     def argument_names(self, agent: str, request: CallTool) -> frozenset[str] | None:
         return self.pins.argument_names(agent, request.server, request.tool)
 

@@ -21,7 +21,7 @@ class Server:
         self.pinned = None
         self.calls = 0
         self.pin_problem = lambda *_: None
-        self.is_reading = lambda *_: False
+        self.is_reading = self.is_destructive = lambda *_: False
         self.argument_names = lambda *_: self.pinned
 
     async def pin_tools(self, *_, **__):
@@ -82,7 +82,7 @@ async def test_a_failure_to_pin_fails_the_call_and_labels_the_task(has_read_priv
     has_read_private_data.after.assert_called_once()
 
 
-async def test_a_missing_tool_is_left_for_the_port_to_report():
+async def test_a_missing_tool_is_not_called():
     server = Server(schema=None)
-    await post(server, channel="team")
-    assert server.calls == 1
+    fault, _ = await post(server, channel="team")
+    assert (fault.code, server.calls) == (FaultCode.NOT_ALLOWED, 0)

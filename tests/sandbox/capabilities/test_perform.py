@@ -38,6 +38,7 @@ CALLS: dict[str, tuple[str | int, ...]] = {
     "spend.quote": (CHARGE,),
     "spend.charge": (CHARGE,),
 }
+HARMLESS = {"is_destructive": lambda *_: False, "argument_names": lambda *_: ()}
 
 
 class Outside:
@@ -211,7 +212,7 @@ def test_preview_reports_price_route_tool_problems_and_secret_names(outside: Out
     tool = asked(0, "mcp.call-tool", CALLS["mcp.call-tool"]).call
     for why in (None, "it has changed"):
         ports.tools = SimpleNamespace(
-            pin_problem=lambda *_, why=why: why, is_reading=lambda *_: False
+            pin_problem=lambda *_, why=why: why, is_reading=lambda *_: False, **HARMLESS
         )
         assert tool.preview("writer", ports).problem == (why and Fault(FaultCode.NOT_ALLOWED, why))
 
@@ -306,7 +307,9 @@ def test_call_is_irreversible_if_it_pays_or_acts_outside(name, is_irreversible):
 
 @pytest.mark.parametrize(("is_reading", "fields"), [(True, (mcp.READS,)), (False, ())])
 def test_preview_says_whether_a_tool_only_reads(is_reading, fields):
-    tools = SimpleNamespace(pin_problem=lambda *_: None, is_reading=lambda *_: is_reading)
+    tools = SimpleNamespace(
+        pin_problem=lambda *_: None, is_reading=lambda *_: is_reading, **HARMLESS
+    )
     tool = asked(0, "mcp.call-tool", CALLS["mcp.call-tool"]).call
     assert tool.preview("writer", SimpleNamespace(tools=tools)).fields == fields
 

@@ -446,7 +446,7 @@ def proposed_reads(
         return []
     dialog.note(f"the server says that these tools are read-only: {', '.join(proposed)}")
     question = "Allow them without approval, and ask before every other tool?"
-    is_agreed = yes or (dialog.can_ask and click.confirm(question, default=True, err=True))
+    is_agreed = yes or (dialog.can_ask and click.confirm(question, err=True))
     return proposed if is_agreed else None
 
 

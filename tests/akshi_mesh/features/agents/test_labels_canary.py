@@ -107,6 +107,9 @@ class World:
     def is_reading(self, *_):
         return False
 
+    def is_destructive(self, *_):
+        return False
+
     def argument_names(self, *_):
         return {"to", "body"}
 

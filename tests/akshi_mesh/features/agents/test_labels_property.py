@@ -120,6 +120,9 @@ class World:
     def is_reading(self, _agent, request):
         return request.tool == "inbox"
 
+    def is_destructive(self, *_):
+        return False
+
     def argument_names(self, *_):
         return {"to", "body"}
 

@@ -35,6 +35,12 @@ class Files:
     def is_reading(self, *_: object) -> bool:
         return False
 
+    def is_destructive(self, *_: object) -> bool:
+        return False
+
+    def argument_names(self, *_: object) -> tuple[str, ...]:
+        return ()
+
     def pin_problem(self, *_: object) -> None:
         return None
 
