@@ -70,7 +70,6 @@ class ConfiguredSchedules:
     _: KW_ONLY
     clock: ScheduleClock
     author_of: Callable[[str], bytes]  # returns the key that signs an agent's entries
-    is_assistant: Callable[[str], bool]
     _recent: dict[str, deque[bytes]] = field(default_factory=dict, init=False)  # newest first
     _paused_until_s: dict[str, float] = field(default_factory=dict, init=False)
 

@@ -43,7 +43,6 @@ from akshi_mesh.features.schedule.stored import StoredSchedules
 from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.machine_clock import now, now_with_sleep
 from sandbox.agent_spec import AgentSpec
-from sandbox.builtin import ASSISTANT
 from sandbox.errors import MalformedInput
 from sandbox.formats.plain_text import truncate
 from sandbox.formats.schedule_words import describe_rule
@@ -507,7 +506,6 @@ def build(node: NodeContext) -> ScheduleService:
         schedules,
         clock=clock,
         author_of=lambda name: node.agent_keys[name].public_key,
-        is_assistant=lambda name: name in node.agents and node.agents[name].builtin == ASSISTANT,
     )
     stored = StoredSchedules(
         runs,

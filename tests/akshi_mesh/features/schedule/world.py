@@ -152,7 +152,6 @@ class Node:
             self.schedules,
             clock=clock,
             author_of=lambda _: DIGEST.public_key,
-            is_assistant=lambda _name: False,
         )
         listing = ScheduleListing(
             self.configured,
