@@ -39,8 +39,8 @@ KEPT_DEFAULTS: Final = """CREATE TABLE IF NOT EXISTS kept_defaults (
 SMALL_RESPONSES: Final = "small-responses"
 DECODED_GZIP: Final = "decoded-gzip"
 SEVEN_FIELDS: Final = "seven-fields"
-# The row in `consumer_sizing` of a consumer from release 0.9; see `BatchSizer.was_whole`.
-WHOLE_BATCHES: Final = '{"was_whole": true}'
+# The kind of the row that marks a home of release 0.11 or older, until it has been upgraded.
+OLD_HOME: Final = "before-0.12"
 _FOUND: Final = """
     SELECT t.name, group_concat(c.name, ' ') FROM sqlite_schema t, pragma_table_info(t.name) c
     WHERE t.type = 'table' AND t.name NOT LIKE 'sqlite~_%' ESCAPE '~' GROUP BY t.name"""
@@ -119,7 +119,7 @@ def _questions(database: "Database") -> None:
     """Format 7: the outbox may hold questions and replies, which an older release cannot read.
 
     Only databases from release 0.1 run this migration, so it also records that they keep that
-    release's default settings. See akshi_mesh/compat/kept_defaults.py.
+    release's default settings. See akshi_mesh/upgrade/marks.py.
     """
     database.execute(KEPT_DEFAULTS)
     database.execute("INSERT OR IGNORE INTO kept_defaults VALUES ('home 0.1', '')")
@@ -158,7 +158,7 @@ def _labels(database: "Database") -> None:
     An upgraded node keeps the default settings of its previous release, so this also records
     whether that was 0.2 or 0.3. Both wrote format 9, but only 0.3 created the `kept_defaults`
     table, so they must be told apart before startup creates that table. See
-    akshi_mesh/compat/kept_defaults.py.
+    akshi_mesh/upgrade/marks.py.
     """
     is_unstarted = not _columns(database, "peer_support")  # only offline commands have run
     has_records = is_unstarted and _columns(database, "agent_records")
@@ -358,18 +358,10 @@ def _erasures_and_batches(database: "Database") -> None:
 def _journal_peers(database: "Database") -> None:
     """Format 19: the schema creates `journal_peers`.
 
-    Only homes of release 0.9 or earlier run this migration, so it also records two things that
-    release 0.10 changed. Their agents keep journal entries with seven fields, and their consumers
-    keep whole batches.
+    Only homes of release 0.9 or earlier run this migration, so it also marks their agents, whose
+    journal entries had seven fields.
     """
     _mark_agents(database, SEVEN_FIELDS)
-    if _columns(database, "consumers"):
-        database.execute(
-            "CREATE TABLE IF NOT EXISTS consumer_sizing"
-            " (consumer TEXT PRIMARY KEY, json TEXT NOT NULL) STRICT, WITHOUT ROWID"
-        )
-        sql = "INSERT OR IGNORE INTO consumer_sizing SELECT name, ? FROM consumers"
-        database.execute(sql, (WHOLE_BATCHES,))
 
 
 def _journal_marks(_database: "Database") -> None:
@@ -495,6 +487,17 @@ def _record_queries(database: "Database") -> None:
     discard_index(database, keep_ranks=True)
 
 
+def _release_0_12(database: "Database") -> None:
+    """Format 36: mark the home for `akshi_mesh/upgrade/`, and let all consumers size batches."""
+    database.execute(KEPT_DEFAULTS)
+    database.execute("INSERT OR IGNORE INTO kept_defaults VALUES (?, '')", (OLD_HOME,))
+    if _columns(database, "consumer_sizing"):
+        database.execute(
+            "UPDATE consumer_sizing SET json = json_remove(json, '$.was_whole', '$.was_limited')"
+            " WHERE json_valid(json)"
+        )
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -552,6 +555,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _release_0_11,
     _tallies,
     _record_queries,
+    _release_0_12,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format
