@@ -137,8 +137,8 @@ class NotifyCommandProvider(Protocol):
 
 
 class ServiceCommandProvider(Protocol):
-    def offer_boot(self, session: Session) -> str:
-        """Offer to start the node at boot. Return the typed line if it was not an answer."""
+    def offer_boot(self, session: Session) -> None:
+        """Offer to start the node at boot."""
 
 
 class AssistantCommandProvider(Protocol):

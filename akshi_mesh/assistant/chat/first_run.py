@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from akshi_mesh.assistant.chat.keyboard import type_ahead
 from akshi_mesh.cli import init, output
 from akshi_mesh.cli.background_node import (
     has_chosen_address,
@@ -87,14 +86,8 @@ def _create_assistant(session: Session, *, is_node_unused: bool) -> None:
     if session.home.revocation_path.exists():
         init.hint_revocation(session.home)
     _offer_messenger(session)
-    # A script may not expect these two questions, and send its first chat message instead of an
-    # answer. Each offer returns such a line, which is then passed on to the chat.
-    if message := offer_ask_less(session):
-        output.hint("to run the node as a service: akshi-node service install")
-    else:
-        message = command_hooks().service.offer_boot(session)
-    if message:
-        type_ahead(message)
+    offer_ask_less(session)
+    command_hooks().service.offer_boot(session)
 
 
 def _listings(session: Session, *, wait_s: float) -> "list[AgentListing]":

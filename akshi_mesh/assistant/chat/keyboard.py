@@ -12,10 +12,8 @@ from prompt_toolkit.completion import CompleteEvent, Completer, Completion, Path
 from prompt_toolkit.document import Document
 from prompt_toolkit.filters import is_searching
 from prompt_toolkit.history import InMemoryHistory
-from prompt_toolkit.input import create_input
-from prompt_toolkit.input.typeahead import clear_typeahead, store_typeahead
-from prompt_toolkit.key_binding import KeyBindings, KeyPress, KeyPressEvent
-from prompt_toolkit.keys import Keys
+from prompt_toolkit.input.typeahead import clear_typeahead
+from prompt_toolkit.key_binding import KeyBindings, KeyPressEvent
 from prompt_toolkit.output import create_output
 from prompt_toolkit.output.vt100 import Vt100_Output
 from prompt_toolkit.shortcuts import CompleteStyle
@@ -91,11 +89,6 @@ class Keyboard:
             return prompt.prompt([("bold", question)], pre_run=begin).strip()
         except EOFError:
             return None
-
-
-def type_ahead(line: str) -> None:
-    """Pass a line that another prompt has read on to the next `Keyboard.message`."""
-    store_typeahead(create_input(), [*map(KeyPress, line), KeyPress(Keys.Enter, "\r")])
 
 
 def _enter_sends() -> KeyBindings:

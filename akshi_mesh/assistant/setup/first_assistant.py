@@ -10,7 +10,6 @@ from akshi_mesh.assistant.setup import dialog
 from akshi_mesh.assistant.setup.budget import ask_budget, model_of
 from akshi_mesh.authoring.compiling import noting_compilation
 from akshi_mesh.cli import output
-from akshi_mesh.cli.late_question import ask_late
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations
@@ -55,22 +54,16 @@ def set_up_assistant(session: Session) -> None:
         output.note("without a GPU, its first answer can take a few minutes")
 
 
-def offer_ask_less(session: Session) -> str:
-    """Ask whether to turn on `ask_less`, which makes the new assistant request fewer approvals.
-
-    Scripts for release 0.7 do not expect this question, so it comes last. Return the typed line if
-    it is not a yes or a no, so that the caller can treat it as the first chat message.
-    Otherwise, return an empty string.
-    """
-    answer = ask_late(
+def offer_ask_less(session: Session) -> None:
+    """Ask whether to turn on `ask_less`, which makes the new assistant request fewer approvals."""
+    question = (
         f"The assistant can ask for approval less often. {operations.ASK_LESS_EFFECT}\n"
         f"{operations.ASK_LESS_COST}\nAsk less?"
     )
-    if answer.is_yes:
+    if click.confirm(question, default=False, err=True):  # Enter must not weaken a check
         session.call(operations.change_labels, ASSISTANT, ask_less=True)
-        return ""
-    output.hint(f"for fewer approvals: akshi-node agents labels {ASSISTANT} --ask-less")
-    return answer.other_text
+    else:
+        output.hint(f"for fewer approvals: akshi-node agents labels {ASSISTANT} --ask-less")
 
 
 def _ask_notes_folder(session: Session) -> str | None:

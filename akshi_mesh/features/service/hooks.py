@@ -11,10 +11,10 @@ if TYPE_CHECKING:
     from akshi_mesh.process.home import Home
 
 
-def offer_boot(session: Session) -> str:
+def offer_boot(session: Session) -> None:
     from akshi_mesh.features.service import offer
 
-    return offer.offer_boot(session)
+    offer.offer_boot(session)
 
 
 def findings(home: Home, config: Config | None) -> list[Finding]:

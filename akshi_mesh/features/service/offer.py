@@ -7,7 +7,6 @@ import click
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.background_node import with_last_config
-from akshi_mesh.cli.late_question import LateAnswer, ask_late
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.service import commands, wsl
@@ -17,30 +16,24 @@ WSL_QUESTION: Final = "Start the node with WSL, as a systemd service?"
 _CONSEQUENCE: Final = "after a reboot, the node stays off and sends no reminders"
 
 
-def offer_boot(session: Session) -> str:
+def offer_boot(session: Session) -> None:
     """Offer to install the systemd service, or explain what to do without it.
 
     The node works without the service, so a failure is reported and not raised.
-
-    Returns:
-        The line that the user typed if it was neither yes nor no, or else an empty string. `chat`
-        sends that line as the first message.
     """
     if commands.unit_path(session.home).exists():
-        return ""
+        return
     if not commands.has_manager():
         output.note(f"systemd is not available here, so {_CONSEQUENCE}")
         output.hint("after each reboot: akshi-node run --detach")
-        return ""
+        return
     session = with_last_config(session)
-    answer = LateAnswer(is_yes=False)
     try:
         config = session.config()
         commands.require_replaceable(session, config)
-        answer = ask_late(WSL_QUESTION if wsl.is_wsl() else QUESTION)
-        if answer.is_yes:
+        if click.confirm(WSL_QUESTION if wsl.is_wsl() else QUESTION, default=True, err=True):
             commands.install_unit(session, config)
-            return ""
+            return
     except click.Abort:  # Ctrl-C only declines, because the calling command has succeeded
         print(file=sys.stderr)
     except OperatorError as failure:
@@ -49,4 +42,3 @@ def offer_boot(session: Session) -> str:
             output.hint(failure.hint)
     output.note(_CONSEQUENCE)
     output.hint("to run it as a service: akshi-node service install")
-    return answer.other_text

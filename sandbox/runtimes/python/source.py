@@ -185,22 +185,16 @@ def runtime_digest() -> bytes:
 
 
 def sdk_files() -> dict[str, str]:
-    """Return the text of each file of the Python SDK, by its path within the SDK.
-
-    This includes a generated module for each old module name in aliases.json.
-    """
-    paths = [*sorted(SDK.rglob("*.py")), SDK / "aliases.json"]
-    files = {str(path.relative_to(SDK)): path.read_text("utf-8") for path in paths}
-    for old, new in json.loads(files["aliases.json"]).items():
-        files[f"{old}.py"] = f"import sys\n\nimport {new}\n\nsys.modules[__name__] = {new}\n"
-    return files
+    """Return the text of each file of the Python SDK, by its path within the SDK."""
+    paths = sorted(SDK.rglob("*.py"))
+    return {str(path.relative_to(SDK)): path.read_text("utf-8") for path in paths}
 
 
 @cache
 def _sdk() -> dict[str, Module]:
     files = {path.name: path.read_text("utf-8") for path in sorted(GUEST.glob("akshi_*.py"))}
     files |= sdk_files()
-    del files["akshi_testing.py"], files["aliases.json"]
+    del files["akshi_testing.py"]
     return dict(_module(Path(file), text) for file, text in files.items())
 
 

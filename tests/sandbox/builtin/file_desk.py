@@ -57,7 +57,10 @@ class FileDesk(Desk):
 
     @property
     def attached(self):
-        return {part["filename"]: self._bytes_of(part) for part in self.akshi._attached}
+        return {
+            part["filename"]: self._bytes_of(part)
+            for part in self.akshi._host.runtime.state().attached
+        }
 
     def _file(self, path):
         return json.dumps({"base64": json.loads(self._piece(path, "0", 1 << 20))["base64"]})
@@ -93,9 +96,9 @@ class FileDesk(Desk):
             return "null"
         (id,) = json.loads(ids)
         task = {"id": id, "from": "did:key:zTest", "message": {"parts": self.requests[int(id)]}}
-        attached = list(self.akshi._attached)  # both agents share this process
+        attached = list(self.akshi._host.runtime.state().attached)  # both agents share this process
         parts = json.loads(self.testing.run_here(AGENT, json.dumps(task)))
-        self.akshi._attached[:] = attached
+        self.akshi._host.runtime.state().attached[:] = attached
         status = {"state": "TASK_STATE_COMPLETED"}
         return json.dumps({"id": id, "status": status, "artifacts": [{"parts": parts}]})
 

@@ -193,8 +193,6 @@ if not TYPE_CHECKING:  # mypy would accept any misspelled name in this module
 
         Importing them eagerly would take about a seventh of a short task's running time.
         """
-        if name == "_attached":
-            return _host.runtime.state().attached
         if name in {"Add", "Exclude", "Include"}:
             from akshi_schema import record_operations
 

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from akshi_mesh.assistant.chat import first_run
+from akshi_mesh.assistant.setup.first_assistant import offer_ask_less
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.features.directory.operations import AgentHealth, AgentListing, ListedAgent
 from akshi_mesh.process.home import Home, shared_cache
@@ -71,7 +72,7 @@ def test_enter_throughout_leads_to_an_answer_and_interruptions_resume(home):
                 screen.see("revocation")
                 screen.say("", at="messenger")
                 screen.see("reversible")
-                screen.say("", at="Ask less? [Y/n]")
+                screen.say("", at="Ask less? [y/N]")
                 screen.see("after each reboot")
                 screen.say("Add milk to my shopping list")
                 screen.see("Noted.")
@@ -89,29 +90,15 @@ def test_enter_throughout_leads_to_an_answer_and_interruptions_resume(home):
     assert "milk" in note.read_text()
     assert (spec.memory, spec.shared_memory) == (True, True)
     assert (spec.timezone, spec.spend, spec.endpoints) == ("local", None, ())
-    assert spec.labels.ask_less
-
-
-@pytest.mark.parametrize("is_typed_ahead", [True, False])
-def test_answers_for_the_dialog_of_release_0_7_keep_their_meaning(home, is_typed_ahead):
-    home.mkdir(mode=0o700)
-    (home / "runtime.toml").write_text('[mesh]\nlisten = "off"\n')
-    (home / "runtime.toml").chmod(0o600)
-    with serving(script) as servers:
-        servers.ollama = {"llama3.2:latest": TOOLS}
-        own = {"HOME": str(home.parent), "XDG_CACHE_HOME": str(shared_cache(os.environ).parent)}
-        environment = {**os.environ, **servers.environment, **own}
-        try:
-            with Terminal("chat", "--home", str(home), env=environment) as screen:
-                screen.see("Set up an assistant, on a node")
-                screen.press("\n" * 6 + ("yes\n" if is_typed_ahead else ""))
-                if not is_typed_ahead:
-                    screen.say("Are you there?", at="Ask less?")
-                screen.see("| ready")
-        finally:
-            world.typed(home, "stop")
-    (spec,) = ConfigEdit(home / "runtime.toml").check().agents
     assert not spec.labels.ask_less
+
+
+@pytest.mark.parametrize(("answer", "calls"), [("", 0), ("n", 0), ("y", 1)])
+def test_only_a_yes_turns_on_ask_less(answer, calls):
+    session = Mock()
+    with terminal(answer):
+        offer_ask_less(session)
+    assert [call.kwargs for call in session.call.call_args_list] == [{"ask_less": True}] * calls
 
 
 @pytest.mark.parametrize("arguments", [(), ("--continue",), ("self/assistant",)])
@@ -157,9 +144,9 @@ NONE_HERE = AgentListing("self", (), "")
 ABSENT = AgentListing("server", (), "there is no link to the node", is_absent=True)
 
 
-def prepare(monkeypatch, results, *answers, is_running=True, hooks=None):
+def prepare(monkeypatch, results, *answers, is_running=True):
     """Run `prepare` on a node whose calls return `results`. Return the steps that it took."""
-    hooks = hooks or Mock()
+    hooks = Mock()
     session = Mock(call=Mock(side_effect=results))
     session.home.is_held.return_value = is_running
     monkeypatch.setattr(first_run, "command_hooks", lambda: hooks)
@@ -188,12 +175,9 @@ def test_started_node_waits_for_the_assistant_on_another_device(monkeypatch):
     assert prepare(monkeypatch, results, is_running=False) == ["offer_node"]
 
 
-@pytest.mark.parametrize(("typed", "is_offered"), [("", True), ("a first message", False)])
-def test_chat_that_creates_the_assistant_offers_the_service_last(monkeypatch, typed, is_offered):
-    hooks = Mock(**{"offer_ask_less.return_value": typed, "service.offer_boot.return_value": ""})
-    monkeypatch.setattr(first_run, "type_ahead", hooks.type_ahead)
-    steps = prepare(monkeypatch, [[NONE_HERE], [listing("self")]], "", hooks=hooks)
-    assert steps[-2:] == ["offer_ask_less", "service.offer_boot" if is_offered else "type_ahead"]
+def test_chat_that_creates_the_assistant_offers_the_service_last(monkeypatch):
+    steps = prepare(monkeypatch, [[NONE_HERE], [listing("self")]], "")
+    assert steps[-2:] == ["offer_ask_less", "service.offer_boot"]
 
 
 def test_enter_adds_no_second_assistant_while_a_device_is_offline(monkeypatch):

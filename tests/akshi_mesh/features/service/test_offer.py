@@ -3,7 +3,6 @@
 import json
 import os
 import subprocess
-from unittest.mock import patch
 
 import pytest
 
@@ -71,11 +70,9 @@ def start(session):
     return session.home.lock_holder()
 
 
-def offer(session, *answers, is_typed_ahead=False):
-    waiting = (["stdin"] if is_typed_ahead else [], [], [])
-    with terminal(*answers), patch("akshi_mesh.cli.late_question.select") as select:
-        select.select.return_value = waiting
-        return command_hooks().service.offer_boot(session)
+def offer(session, *answers):
+    with terminal(*answers):
+        command_hooks().service.offer_boot(session)
 
 
 def test_install_takes_over_from_a_background_node(session, systemd):
@@ -87,7 +84,7 @@ def test_install_takes_over_from_a_background_node(session, systemd):
 
 def test_enter_hands_the_node_over_and_is_not_asked_again(session, systemd):
     start(session)
-    assert offer(session, "") == ""
+    offer(session, "")
     assert systemd.verbs[-1] == "restart"
     assert not session.home.is_held()
     offer(session)
@@ -143,11 +140,9 @@ def test_failed_takeover_restores_the_earlier_unit(session, systemd, is_enabled,
     assert world.typed(session.home.path, "status").code == 0
 
 
-@pytest.mark.parametrize(
-    ("answers", "message"), [(("n",), ""), (("Hello",), "Hello"), ((EOFError,), ""), ((), "")]
-)
-def test_anything_but_yes_installs_nothing(session, systemd, capsys, answers, message):
-    assert offer(session, *answers, is_typed_ahead=not answers) == message
+@pytest.mark.parametrize("answers", [("n",), ("Hello", "n"), (EOFError,)])
+def test_anything_but_yes_installs_nothing(session, systemd, capsys, answers):
+    offer(session, *answers)
     assert systemd.verbs == ["show"]
     assert "service install" in capsys.readouterr().err
 

@@ -124,7 +124,7 @@ def _total_table(
 
 def _attach(file: Json) -> None:
     """Attach a file to the answer, unless the node would then refuse the whole answer."""
-    urls = [part.get("url", "") for part in (*akshi._attached, file)]
+    urls = [part.get("url", "") for part in (*akshi._host.runtime.state().attached, file)]
     size_bytes = sum(blob_size_bytes(url) for url in urls if url.startswith("akshi-blob:"))
     if len(urls) > ATTACHED_MAX or size_bytes > ATTACHED_BYTES_MAX:
         raise NotCalled("this answer cannot carry more files; the user must ask again for the rest")

@@ -1,1 +1,0 @@
-"""The defaults that the homes of earlier releases keep."""
