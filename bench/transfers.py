@@ -20,7 +20,7 @@ from unittest import mock
 
 import httpx
 
-from akshi_mesh.authoring.limits import NEW_MEMORY_MB
+from akshi_mesh.config.limits import PYTHON_MEMORY_MB
 from akshi_mesh.features.task import operations as tasks
 from bench.figure import NO_GOAL, Promise, Sample
 from bench.local_node import echo, pss_mb, temporary_directory
@@ -157,7 +157,7 @@ def _beside_downloads() -> tuple[Sample, Sample]:
     """
     with temporary_directory() as path, _serving(os.urandom(DOWNLOAD_BYTES)) as server:
         url = f"http://127.0.0.1:{server.server_port}"
-        limits = f"[agents.limits]\nmemory_mb = {NEW_MEMORY_MB}\n"
+        limits = f"[agents.limits]\nmemory_mb = {PYTHON_MEMORY_MB}\n"
         config = echo(is_python=True) + _PYTHON_AGENT + _allowing(f"private {url}") + limits
         node = NodeProcess.create("a", path / "a", config)
         with running_nodes([node], listen="off"), ThreadPoolExecutor(DOWNLOADS) as pool:

@@ -66,12 +66,11 @@ __all__ = [
 VERSION_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.+!-]{0,39}")
 
 MEMORY_MB_MAX = 2_048  # in WebAssembly; beyond this, pointers do not fit a signed 32-bit integer
-# What a deployed agent gets by default, and the most that a package of format 1 can request.
+# What every deploy permission allows, and the most that a package of format 1 can request.
 PACKAGE_MEMORY_MB: Final = 64
-PYTHON_MEMORY_MB = 64  # the default for a `source`; only memory in use counts
 NATIVE_MEMORY_MB = 512  # the default for a `command`; common Python frameworks use 90 to 120
 NATIVE_MEMORY_MB_MAX = 65_536
-SCRATCH_MB: Final = 64  # the default size of a native agent's /tmp, and of its /dev/shm
+SCRATCH_MB: Final = 64  # the size of a native agent's /tmp and /dev/shm; see config/limits.py
 NATIVE_WALL_CLOCK_S = 300.0  # the default for a `command`; imports alone take 3 to 5 s
 WORKSPACE_MEMORY_MB: Final = 4_096  # the default with a `workspace`; agents use 300 to 900 alone
 WORKSPACE_WALL_CLOCK_S: Final = 3_600.0  # the default with a `workspace`; builds can be slow

@@ -39,6 +39,13 @@ class WouldInherit(BadRequest):
     """
 
 
+class LabelsUndecided(BadRequest):
+    """A grant would turn labels on for an agent with stored data, so the owner has to choose.
+
+    The dashboard offers that choice. Other clients see a plain `BadRequest`.
+    """
+
+
 class PositionLost(BadRequest):
     """The journal's feed does not have this position, for example after a restore.
 

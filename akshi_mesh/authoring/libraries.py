@@ -34,7 +34,6 @@ from packaging.version import Version
 
 from akshi_mesh.authoring.confined_pip import RUNTIME, pip, run_python
 from akshi_mesh.authoring.environments.survey import index_notes, require_access, survey
-from akshi_mesh.authoring.limits import NEW_MEMORY_MB
 from akshi_mesh.authoring.own_packages import is_ours
 from akshi_mesh.authoring.package_index import (
     IndexUnreachable,
@@ -58,6 +57,7 @@ from akshi_mesh.authoring.sources import (
     unchecked_lock_note,
 )
 from akshi_mesh.cli import output
+from akshi_mesh.config.limits import PYTHON_MEMORY_MB
 from akshi_mesh.errors import UsageError
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.folders import replacing_folder
@@ -562,7 +562,7 @@ def try_imports(libraries: Path, lines: Iterable[str]) -> list[str]:
         except (InvalidAgent, host.Failed) as failure:
             why = failure.why if isinstance(failure, InvalidAgent) else str(failure)
             if "unreachable" in why:  # the runtime traps like this when it runs out of memory
-                why = f"they need over {NEW_MEMORY_MB} MiB of memory"
+                why = f"they need over {PYTHON_MEMORY_MB} MiB of memory"
             found = sorted(path.name.partition("-")[0] for path in libraries.glob("*.dist-info"))
             why += f" ({', '.join(found)})"
             raise _LibraryRefused(f"could not load the libraries into an agent: {why}") from failure

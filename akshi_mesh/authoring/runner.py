@@ -16,12 +16,12 @@ from akshi_mesh.authoring.environments.resolve import locked_sources, update_loc
 from akshi_mesh.authoring.environments.store import CodeStore, StoredCode
 from akshi_mesh.authoring.environments.uv_project import UV_TOML
 from akshi_mesh.authoring.libraries import ImportFailed
-from akshi_mesh.authoring.limits import with_new_limits
 from akshi_mesh.authoring.requirements import FILES
 from akshi_mesh.authoring.specs import spec_of, with_mounts
 from akshi_mesh.authoring.testing import JailedAgents
 from akshi_mesh.authoring.trial import ProgramTrial
 from akshi_mesh.cli import output
+from akshi_mesh.config.limits import with_default_limits
 from akshi_mesh.config.model import Config
 from akshi_mesh.errors import UsageError
 from akshi_mesh.presentation.escape import escape_text
@@ -128,7 +128,7 @@ class RunnerAgents(JailedAgents):
 
     def __init__(self, host: Any, home: Home, mounts: Sequence[str] = ()) -> None:
         super().__init__(host)
-        spec = with_new_limits(spec_of("tested", "agent.py", {Capability.INFERENCE: ()}), 2)
+        spec = with_default_limits(spec_of("tested", "agent.py", {Capability.INFERENCE: ()}), 2)
         self._spec = with_mounts(spec, mounts, home.path)
         self._home = home
         self._native = NativeRuntime(lines=self, code=StoredCode(CodeStore(home)))

@@ -7,9 +7,10 @@ from typing import Final
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.config.agents import why_reserved
+from akshi_mesh.config.limits import SMALL_MEMORY_MB
 from akshi_mesh.errors import UsageError
 from identity.trust import Capability
-from sandbox.agent_spec import PYTHON_MEMORY_MB, AgentSpec
+from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities import DECLARATIONS, RISKS
 from sandbox.errors import InvalidAgent, MalformedInput
 from sandbox.rules.approvals import RULE_DEFAULT, ApprovalRule, RiskTable
@@ -52,7 +53,7 @@ def spec_of(name: str, source: str, allowed: Allowed) -> AgentSpec:
         peers_allowed=allowed.get(Capability.A2A, ()),
         filesystem_allowed=allowed.get(Capability.FILESYSTEM, ()),
         endpoints=tuple(map(EndpointRule.parse, allowed.get(Capability.HTTP_FETCH, ()))),
-        memory_mb=PYTHON_MEMORY_MB,  # the output of many compilers also needs this much
+        memory_mb=SMALL_MEMORY_MB,
     )
 
 

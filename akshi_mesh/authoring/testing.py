@@ -20,10 +20,10 @@ from typing import Any, Self
 
 import trio
 
-from akshi_mesh.authoring.limits import with_new_limits
 from akshi_mesh.authoring.specs import spec_of
 from akshi_mesh.authoring.start_check import own_runtime
 from akshi_mesh.cli import output
+from akshi_mesh.config.limits import with_default_limits
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.presentation.escape import escape_text
 from sandbox.agent_spec import AgentSpec
@@ -121,7 +121,7 @@ class JailedAgents:
         return trio.from_thread.run(self._run, path, task, trio_token=self._token)
 
     async def _start(self, path: str) -> tuple[AgentSpec, Worker]:
-        spec = replace(with_new_limits(spec_of("tested", path, {})), renews_fuel=True)
+        spec = replace(with_default_limits(spec_of("tested", path, {})), renews_fuel=True)
         if path not in self._images:
             self._images[path] = await self._runtime.prepare(spec)
             if spec.is_python and b"typed" in read_source(Path(path)).order:

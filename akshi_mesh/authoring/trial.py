@@ -23,10 +23,10 @@ import trio
 
 from akshi_mesh.authoring.editable import why_not_importable
 from akshi_mesh.authoring.libraries import ImportFailed
-from akshi_mesh.authoring.limits import NEW_MEMORY_MB
 from akshi_mesh.authoring.start_check import try_start_offline
 from akshi_mesh.authoring.testing import show_progress
 from akshi_mesh.cli import output
+from akshi_mesh.config.limits import PYTHON_MEMORY_MB
 from akshi_mesh.errors import UsageError
 from akshi_mesh.presentation.escape import escape_text
 from identity.trust import Capability
@@ -83,7 +83,7 @@ def try_agent(source: Path, minimum: Level = "jail") -> None:
         why = trio.run(
             partial(try_start_offline, minimum=minimum, on_warning=_note_union),
             source,
-            NEW_MEMORY_MB,
+            PYTHON_MEMORY_MB,
             show_progress,
         )
     except JailMissing as missing:

@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,19 +17,13 @@ class Choices:
     inherits: bool = False
     signer: str | None = None
     takes_settings: bool = False
-    has_labels: bool = False
-    approval_s: int | None = None
+    has_labels: bool | None = None
     instructions: str | None = None
     model: str | None = None
     has_python: bool = False
     has_indexes: bool | None = None
-    resumes: bool = False
+    resumes: bool | None = None
     copy_files: Sequence[str] = ()
     env_files: Sequence[str] = ()
     url_env: Sequence[str] = ()
     accepts_recipe: bool = False
-
-    @property
-    def reserved(self) -> dict[str, Any]:
-        """`url_env` as a setting or an argument, unless it is empty."""
-        return {"url_env": list(self.url_env)} if self.url_env else {}

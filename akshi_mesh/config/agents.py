@@ -11,6 +11,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import Annotated, Any, ClassVar, Final
 
 from akshi_mesh.config.labels import check_sources, read_labels
+from akshi_mesh.config.limits import default_limits
 from akshi_mesh.config.postgres import password_binding, read_postgres
 from akshi_mesh.config.section import ConfigFiles, Fits, Parsed, Section, WrongValue
 from identity.cbor import Between, Length
@@ -21,14 +22,9 @@ from sandbox.agent_spec import (
     ENV_MAX,
     FUEL_MAX,
     MEMORY_MB_MAX,
-    NATIVE_MEMORY_MB,
     NATIVE_MEMORY_MB_MAX,
-    NATIVE_WALL_CLOCK_S,
-    PYTHON_MEMORY_MB,
     SERVERS_MAX,
     SERVICES,
-    WORKSPACE_MEMORY_MB,
-    WORKSPACE_WALL_CLOCK_S,
     AgentSpec,
     McpServerSpec,
     download_error,
@@ -65,7 +61,6 @@ VARIABLE_KEY: Final = "secret_env_var"
 VARIABLE: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")
 Variable = Annotated[str, Fits(VARIABLE.fullmatch, "the name of an environment variable")]
 AGENTS_MAX = 64
-SERVER_WALL_CLOCK_S: Final = 3_600.0  # default time limit for a task on an external A2A server
 Timeout = Annotated[int, Between(1, TIMEOUT_S_MAX)]
 
 # TOML key paths of the `AgentSpec` fields whose key differs from the field name.
@@ -275,20 +270,9 @@ def _with_defaults(spec: AgentSpec, limits: Section, chosen: DefaultLimits) -> A
     `limits` is the agent's [agents.limits] table. `chosen` is its `default_limits` table, which
     takes precedence over the built-in defaults for this kind of agent.
     """
-    memory_mb = spec.memory_mb
-    wall_clock_s = spec.wall_clock_s
-    if spec.source and "memory_mb" not in limits:
-        memory_mb = NATIVE_MEMORY_MB if spec.is_native else PYTHON_MEMORY_MB
-    if spec.is_native and "wall_clock_s" not in limits:
-        wall_clock_s = NATIVE_WALL_CLOCK_S
-    if spec.url and "wall_clock_s" not in limits:
-        wall_clock_s = SERVER_WALL_CLOCK_S
-    own = BUILTINS[spec.builtin].limits if spec.builtin in BUILTINS else ()
-    if spec.workspace:
-        own = (("memory_mb", WORKSPACE_MEMORY_MB), ("wall_clock_s", WORKSPACE_WALL_CLOCK_S))
-    own += tuple((key, value) for key, value in asdict(chosen).items() if value is not None)
-    defaults: dict[str, Any] = {"memory_mb": memory_mb, "wall_clock_s": wall_clock_s}
-    return replace(spec, **defaults | {key: value for key, value in own if key not in limits})
+    written = {key: value for key, value in asdict(chosen).items() if value is not None}
+    defaults = default_limits(spec) | written
+    return replace(spec, **{key: value for key, value in defaults.items() if key not in limits})
 
 
 def _with_builtin_settings(spec: AgentSpec, section: Section) -> AgentSpec:

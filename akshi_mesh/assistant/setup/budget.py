@@ -48,7 +48,7 @@ def ask_new_agent_budget(session: Session, model: str | None = None, *, who: str
     """Ask for the budget of the new agent `who`, if its `model` or any other model is paid."""
     route = model_of(session, model)
     if route is None or route.price_in is None:
-        return asked_budget(session, is_dialog=True)  # only asks if another model is paid
+        return asked_budget(session)  # only asks if another model is paid
     return ask_budget(route, who=who)
 
 

@@ -99,7 +99,6 @@ def write_builtin(session: Session, builtin: str, choices: Choices) -> Installed
             budget=budget,
             inherit=choices.inherits,
             labels=choices.has_labels,
-            approval_s=choices.approval_s,
             instructions=choices.instructions,
             model=choices.model,
             python=choices.has_python,
@@ -110,7 +109,7 @@ def write_builtin(session: Session, builtin: str, choices: Choices) -> Installed
     if tool_rights:
         grant(session, name, tool_rights)
     if builtin == ASSISTANT:
-        offer_tools(session, name, has_labels=choices.has_labels)
+        offer_tools(session, name, has_labels=choices.has_labels is not False)
     note_missing_model(session, ConfigEdit(config_path(session)), name)
     output.hint(f"to chat with it: akshi-node chat self/{name}")
     return done
@@ -119,7 +118,7 @@ def write_builtin(session: Session, builtin: str, choices: Choices) -> Installed
 def _asked_budget(session: Session, builtin: str, model: str | None) -> str | None:
     if builtin == ASSISTANT and is_watched(session):
         return ask_new_agent_budget(session, model, who="the assistant")
-    return asked_budget(session, is_dialog=False)
+    return asked_budget(session)
 
 
 def _describe(session: Session, builtin: str, choices: Choices, folders: Sequence[str]) -> None:

@@ -3,13 +3,12 @@
 from collections.abc import Sequence
 
 from akshi_mesh.assistant.setup.settings import AssistantChange, write_change
-from akshi_mesh.authoring.limits import write_new_limits
 from akshi_mesh.config.builtin import add_builtin
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.changes.create import refuse_taken
 from akshi_mesh.features.agents.changes.install import run_new
 from akshi_mesh.features.agents.changes.local import EditedNode
-from akshi_mesh.features.agents.changes.rights import add_labels, set_approval_timeout
+from akshi_mesh.features.agents.changes.rights import choose_labels, set_approval_timeout
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.operations import InstalledAgent
 from akshi_mesh.features.agents.rights import (
@@ -19,7 +18,7 @@ from akshi_mesh.features.agents.rights import (
     require_absolute,
 )
 from identity.trust import Capability
-from sandbox.builtin import ASSISTANT, BUILTINS, FOLDER
+from sandbox.builtin import BUILTINS, FOLDER
 
 
 def from_builtin(
@@ -30,13 +29,13 @@ def from_builtin(
     budget: str | None,
     *,
     inherits: bool,
-    labels: bool,
+    labels: bool | None,
     approval_s: int | None,
     change: AssistantChange,
 ) -> InstalledAgent:
     """Add the built-in agent `builtin` as `name`, with the capabilities it needs, and start it.
 
-    It may read `folders`, and spend `budget` a day. `labels` turns on data flow checks,
+    It may read `folders`, and spend `budget` a day. `labels` overrides its default labels,
     `approval_s` is the timeout of its approval requests, and `change` has an assistant's settings.
     `inherits` lets it take over the data of an earlier agent with this name.
 
@@ -55,11 +54,8 @@ def from_builtin(
 
     edit = node.edit()
     add_builtin(edit, builtin, name=name, folders=directories, budget=daily)
-    if builtin == ASSISTANT:
-        write_new_limits(edit, name)  # photos and tool results exceed the default memory limit
     set_approval_timeout(edit, name, approval_s)
-    if labels:
-        add_labels(edit, name)
+    choose_labels(edit, name, labels)
     if change != AssistantChange():  # `write_change` refuses the other built-in agents
         write_change(node, edit, name, change)
 

@@ -31,8 +31,18 @@ def note_grant(session: Session, given: operations.RightsGiven) -> None:
     for address in given.documents:
         output.note(escape_text(f"asking your documents agent {address} needs no approval"))
     note_warnings(given.warnings)
+    if given.has_new_labels:
+        note_new_labels(given.agent)
     if Capability.A2A in read_allowed(given.allow):
         note_repeated_calls(session, given.agent)
+
+
+def note_new_labels(name: str) -> None:
+    output.note(
+        "labels are on: you are asked before untrusted text influences an action or "
+        "private data is sent out"
+    )
+    output.note(f"to turn them off: akshi-node agents labels {name} --off")
 
 
 def note_repeated_calls(session: Session, name: str) -> None:

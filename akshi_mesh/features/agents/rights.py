@@ -19,7 +19,7 @@ from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.home import Home
 from identity.permissions import POSTGRES
 from identity.trust import Capability
-from sandbox.agent_spec import PYTHON_MEMORY_MB, AgentSpec
+from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities import DECLARATIONS
 from sandbox.errors import MalformedInput
 from sandbox.rules.budget import Money
@@ -149,8 +149,6 @@ def entry(name: str, source: str, allowed: Allowed, **native: Any) -> dict[str, 
     """
     is_compiled = source.endswith(COMPILED) and "command" not in native
     section = {"name": name, "wasm_path" if is_compiled else "source": source, **native}
-    if is_compiled:  # use the default for `source`, which many compiled components also need
-        section["limits"] = {"memory_mb": PYTHON_MEMORY_MB}
     allowed, journals = split_journals(allowed)
     if journals:
         section["journals"] = {"allowed": list(journals)}

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any, Final
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.readiness import Lack
 from akshi_mesh.api.shapes import AgentInfo, Done
-from akshi_mesh.authoring.limits import NEW_SCRATCH_MB, with_new_limits
 from akshi_mesh.authoring.specs import allowance, spec_of, with_mounts
+from akshi_mesh.config.limits import with_default_limits
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.database_status import database_infos
 from akshi_mesh.features.agents.history import erase_history
@@ -114,8 +114,7 @@ def _program_spec(
     if not native.command or native.workspace:
         raise BadRequest("native: expected a command, and no workspace")
     refuse_program_folder(node.home, folder)
-    spec = with_agent(node.edit(), name, folder, read_allowed(allow), **native.settings)
-    return replace(spec, scratch_mb=NEW_SCRATCH_MB)
+    return with_agent(node.edit(), name, folder, read_allowed(allow), **native.settings)
 
 
 async def _hash_code(spec: AgentSpec) -> str:
@@ -465,7 +464,7 @@ class AgentService(StoppedAgents):
             )
         if tier not in (1, 2):
             raise BadRequest(f"tier: expected 1 or 2, not {tier}")
-        spec = with_new_limits(spec_of(name, source, read_allowed(allow)), tier)
+        spec = with_default_limits(spec_of(name, source, read_allowed(allow)), tier)
         if native is not None:
             spec = await self.local.run(partial(_program_spec, name, Path(source), allow, native))
         spec = replace(

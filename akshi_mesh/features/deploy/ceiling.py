@@ -5,25 +5,46 @@ from dataclasses import dataclass
 from typing import Annotated, Final
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.authoring.limits import RUNNER_LIMITS
+from akshi_mesh.config.limits import (
+    NATIVE_SCRATCH_MB,
+    PYTHON_FUEL,
+    PYTHON_MEMORY_MB,
+    RUNNER_MEMORY_MB,
+)
 from identity.cbor import OPTIONAL, Length, Record
 from identity.permissions import POSTGRES
 from identity.trust import Capability, matches
-from sandbox.agent_spec import ALLOWED_MAX, FUEL_DEFAULT, NATIVE_WALL_CLOCK_S, PACKAGE_MEMORY_MB
+from sandbox.agent_spec import (
+    ALLOWED_MAX,
+    FUEL_DEFAULT,
+    NATIVE_WALL_CLOCK_S,
+    PACKAGE_MEMORY_MB,
+    SCRATCH_MB,
+)
 from sandbox.capabilities.a2a import AgentPattern
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.rules.names import NAME_PATTERN
 
-# The resource limits that any deployed agent may have. A deploy permission can raise them.
+# The resource limits that any deployed agent may have. No deploy permission is lower.
 LIMITS_FREE: Final = {
     "memory_mb": PACKAGE_MEMORY_MB,
     "fuel": FUEL_DEFAULT,
     "wall_clock_s": 30,
     "workers": 1,
     "queue": 256,
+    "scratch_mb": SCRATCH_MB,
 }
-NATIVE_LIMITS_FREE: Final = LIMITS_FREE | RUNNER_LIMITS | {"wall_clock_s": int(NATIVE_WALL_CLOCK_S)}
+NATIVE_LIMITS_FREE: Final = LIMITS_FREE | {
+    "memory_mb": RUNNER_MEMORY_MB,
+    "wall_clock_s": int(NATIVE_WALL_CLOCK_S),
+}
+# The ceiling of a deploy permission that does not name these limits: an agent's own defaults.
+_LIMITS_DEFAULT: Final = {
+    "memory_mb": PYTHON_MEMORY_MB,
+    "fuel": PYTHON_FUEL,
+    "scratch_mb": NATIVE_SCRATCH_MB,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +103,16 @@ class DeployCeiling(Record):
         return any(covers(allowed, target) for allowed in ours)
 
     def limit(self, key: str, tier: int) -> int:
-        return max(free_limit(key, tier), dict(map(read_limit, self.limits)).get(key, 0))
+        limits = _LIMITS_DEFAULT | dict(map(read_limit, self.limits))
+        return max(free_limit(key, tier), limits.get(key, 0))
+
+    def lowered_limits(self, tier: int) -> dict[str, int]:
+        """Return the limits that are below an agent's defaults, and therefore replace them."""
+        return {
+            key: self.limit(key, tier)
+            for key, default in _LIMITS_DEFAULT.items()
+            if self.limit(key, tier) < default
+        }
 
 
 def free_limit(key: str, tier: int) -> int:

@@ -387,7 +387,10 @@ class OrderInstaller:
         terms: dict[str, Any] = {"signer": seen.signer, "allow": found.given, "tier": seen.tier}
         terms |= {"budget": found.budget, "settings": found.has_settings}
         terms["deployer"] = str(Did(row.peer))
-        terms["labels"] = self.node.config.section(DeployConfig).require_labels
+        if found.ceiling:  # an approval covers only what its text lists, and not these
+            terms["default_limits"] = found.ceiling.lowered_limits(seen.tier)
+        if self.node.config.section(DeployConfig).require_labels:
+            terms["labels"] = True
         try:
             if seen.source:
                 terms["mounts"] = seen.mounts

@@ -31,6 +31,7 @@ BLANKS: Final = {
     "filesystem": ("Folder", "~/Documents"),
     "http_fetch": ("Host", "example.org"),
 }
+LABEL_CHOICES: Final = {"on": True, "off": False}  # the values of `choose_labels` in ui.j2
 _FIELDS: Final = {"--allow": "allow", "--cap": "caps", "--tag": "tag"}
 _MONEY: Final = ("Daily amount", "2.00USD")
 

@@ -4,8 +4,8 @@ from unittest.mock import AsyncMock, Mock
 
 import trio
 
-from akshi_mesh.authoring.limits import with_new_limits
 from akshi_mesh.authoring.specs import spec_of, with_mounts
+from akshi_mesh.config.limits import with_default_limits
 from sandbox.agents.data_guard import DataGuard
 from sandbox.errors import AuditUnavailable
 
@@ -13,7 +13,7 @@ from sandbox.errors import AuditUnavailable
 def test_task_does_not_run_while_the_audit_log_is_unavailable(tmp_path):
     data = tmp_path / "patients"
     data.mkdir()
-    spec = with_new_limits(spec_of("stats", "stats.py", {}), 2)
+    spec = with_default_limits(spec_of("stats", "stats.py", {}), 2)
     context = Mock(spec=["spec", "host_context", "audit_writer"])
     context.spec = with_mounts(spec, [str(data)], tmp_path / "home")
     context.host_context.ports.permissions = None

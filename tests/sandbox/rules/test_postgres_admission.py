@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from akshi_mesh.authoring.limits import with_new_limits
 from akshi_mesh.authoring.specs import spec_of
+from akshi_mesh.config.limits import with_default_limits
 from identity.trust import CapRight
 from sandbox.errors import Fault, FaultCode
 from sandbox.postgres.address import DatabaseAddress
@@ -16,7 +16,7 @@ from sandbox.rules.postgres_grants import PostgresGrant
 
 GRANT = PostgresGrant("stock", DatabaseAddress.parse("postgresql://q@db.example/shop"), "password")
 AGENT = replace(
-    with_new_limits(spec_of("quoter", "quoter.py", {}), 2),
+    with_default_limits(spec_of("quoter", "quoter.py", {}), 2),
     postgres=(GRANT,),
     labels=LabelRules(allow=("use postgres:stock",)),
 )

@@ -93,7 +93,7 @@ async def add_builtin(
     folders: Sequence[str] = (),
     budget: str | None = None,
     inherit: bool = False,
-    labels: bool = False,
+    labels: bool | None = None,
     approval_s: int | None = None,
     instructions: str | None = None,
     model: str | None = None,

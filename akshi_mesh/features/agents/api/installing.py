@@ -13,7 +13,7 @@ from akshi_mesh.features.agents.api.timeouts import INSTALL_S, LIBRARIES_S
 if TYPE_CHECKING:
     from akshi_mesh.features.agents.service import StoppedAgents
 
-# Approval timeout for agents added interactively; the user may be away.
+# The approval timeout of an agent that its owner adds, because the owner may be away.
 PERSON_APPROVAL_S = 24 * 3_600
 
 
@@ -215,7 +215,7 @@ async def add_file(
     trial: bool = True,
     native: NativeStart | None = None,
     cid: str | None = None,
-    labels: bool = False,
+    labels: bool | None = None,
     approval_s: int | None = None,
     url_env: Sequence[str] = (),
 ) -> InstalledAgent:
@@ -224,9 +224,9 @@ async def add_file(
     The agent is granted only `allow` and `budget`. By default it is named after the file, or after
     the directory if the file is `agent.py`. With `once`, which `agents add` and the dashboard use,
     the default is always the file name, and code that is already an agent is refused. With `cid`,
-    the code must match that CID. A `native` program gets no test run. `labels` adds
-    [agents.labels], and `approval_s` is the timeout for approval requests. `url_env` reserves
-    environment variables for the URLs of databases.
+    the code must match that CID. A `native` program gets no test run. `labels` turns labels on or
+    off; by default, an agent with `inference` has them. `approval_s` is the timeout for approval
+    requests, by default a day. `url_env` reserves environment variables for the URLs of databases.
     """
     from akshi_mesh.features.agents.changes import create
 
@@ -310,19 +310,21 @@ async def add(
     inherit: bool = False,
     trial: bool = True,
     deployer: str = "",
-    labels: bool = False,
+    labels: bool | None = None,
     approval_s: int | None = None,
     tier: int | None = None,
     url_env: Sequence[str] = (),
+    default_limits: dict[str, int] | None = None,
 ) -> InstalledAgent:
     """Add a packaged agent to runtime.toml, and start it if the node is running.
 
     The agent is granted only `allow` and `budget`, plus its requested limits and schedule if
     `settings` is true. `inherit` reuses the data of an earlier agent with the same name. `deployer`
-    is the node that sent the package; a deployed agent is only kept if it becomes ready. `labels`
-    adds [agents.labels]. `tier` is the owner's consent to the package's tier, if that is not the
-    agent's current tier or, at first, 1. `url_env` reserves environment variables for the URLs of
-    databases.
+    is the node that sent the package; a deployed agent is only kept if it becomes ready. With
+    `deployer`, `default_limits` has the limits that the sender's ceiling sets below their defaults.
+    `tier` is the owner's consent to the package's tier, if that is not the agent's current tier or,
+    at first, 1. A package that another node signed has labels by default. See `add_file` for the
+    other arguments.
     """
     from akshi_mesh.features.agents.changes import install
 
@@ -337,6 +339,7 @@ async def add(
         tier=tier,
         approval_s=approval_s,
         url_env=url_env,
+        default_limits=default_limits or {},
     )
     return await install.apply(agents.local, install.add, upload, name, terms, inherits=inherit)
 
@@ -355,10 +358,11 @@ async def update(
     trial: bool = True,
     replaces: str | None = None,
     deployer: str = "",
-    labels: bool = False,
+    labels: bool | None = None,
     tier: int | None = None,
     mounts: Sequence[str] = (),
     databases: Sequence[str] = (),
+    default_limits: dict[str, int] | None = None,
 ) -> InstalledAgent:
     """Update an agent from a package, keeping its data and all permissions except `deny`.
 
@@ -375,6 +379,7 @@ async def update(
         deny=deny,
         mounts=mounts,
         databases=databases,
+        default_limits=default_limits or {},
         budget=budget,
         settings=settings,
         trial=trial,

@@ -119,7 +119,7 @@ async def labels(agents: "StoppedAgents", agent: str) -> AgentLabels:
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def set_labels(agents: "StoppedAgents", agent: str, *, on: bool) -> Done:
-    """Add an agent's [agents.labels] table, or remove it along with all of its rules."""
+    """Add an agent's [agents.labels] table, or replace it and its rules with `labels = false`."""
     from akshi_mesh.features.agents.changes import labels
 
     return await agents.local.run(labels.switch, agent, on=on)

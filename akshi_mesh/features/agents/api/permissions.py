@@ -38,7 +38,8 @@ class RightsGiven:
     """The permissions that were added to the configuration file `file`.
 
     `pinned` has the agents whose descriptions were copied there. `documents` has the owner's
-    documents agents among them, which may now be asked without approval.
+    documents agents among them, which may now be asked without approval. `has_new_labels` is true
+    if the grant turned labels on by default.
     """
 
     agent: str
@@ -48,6 +49,7 @@ class RightsGiven:
     pinned: tuple[AskableAgent, ...] = ()
     warnings: tuple[GrantWarning, ...] = ()
     documents: tuple[str, ...] = ()
+    has_new_labels: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +74,7 @@ async def allow(
     budget: str | None = None,
     write: bool = False,
     mount: bool = False,
+    labels: bool | None = None,
 ) -> RightsGiven:
     """Grant an agent more capabilities or a budget.
 
@@ -81,10 +84,15 @@ async def allow(
     `write`, the owner's tasks may also write notes in those directories, and labels are turned on.
     For ``journal:NAME``, `write` lets the agent append, and leaves labels as they are. With
     `mount`, the libraries of a tier 2 agent can open the directories, and labels are turned on.
+
+    ``inference`` turns labels on too, unless the owner has turned them off. If the agent has stored
+    data, `labels` must say whether to do that.
     """
     from akshi_mesh.features.agents.changes.rights import allow
 
-    return await agents.local.run(allow, agent, rights, budget, write=write, mount=mount)
+    return await agents.local.run(
+        allow, agent, rights, budget, write=write, mount=mount, labels=labels
+    )
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S, urgent=True)

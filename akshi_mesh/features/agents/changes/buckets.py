@@ -15,6 +15,7 @@ from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.changes.private_sources import rules_to_report
+from akshi_mesh.features.agents.changes.rights import label_after_grant
 from akshi_mesh.features.agents.operations import BucketGiven, RightsTaken
 from akshi_mesh.features.secrets import operations as secrets
 from akshi_mesh.http.s3 import try_key
@@ -132,8 +133,10 @@ def _store(
     )
     try:
         with changing(node.path()) as edit:
+            before = edit.check().agent(agent)
             _drop_table(edit, agent, grant.path)
             edit.append((*edit.agent(agent), "s3"), asdict(grant))
+            label_after_grant(node, edit, agent, before)
     except (OperatorError, OSError):
         if is_new:
             with suppress(OperatorError):  # the first error is more useful

@@ -11,14 +11,14 @@ from typing import Any
 
 import trio
 
-from akshi_mesh.authoring.limits import with_new_limits, write_new_limits, write_new_scratch
 from akshi_mesh.authoring.specs import spec_of
 from akshi_mesh.config.load import placed
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.changes.install import run_new
 from akshi_mesh.features.agents.changes.local import EditedNode
-from akshi_mesh.features.agents.changes.rights import add_labels, set_approval_timeout
+from akshi_mesh.features.agents.changes.rights import choose_labels, set_approval_timeout
 from akshi_mesh.features.agents.cid import file_cid
+from akshi_mesh.features.agents.default_labels import needs_labels
 from akshi_mesh.features.agents.operations import InstalledAgent, NativeStart
 from akshi_mesh.features.agents.rights import (
     checked_rights,
@@ -41,7 +41,7 @@ class FileTerms:
     trial: bool
     native: NativeStart | None
     cid: str | None
-    labels: bool
+    labels: bool | None
     approval_s: int | None
     url_env: Sequence[str] = ()
 
@@ -88,18 +88,14 @@ def from_file(
     reserved = {"url_env": list(terms.url_env)} if terms.url_env else {}
     edit = node.edit()
     spec = with_agent(edit, name, source, allowed, **native, **reserved)
-    if spec.is_own_python:
-        write_new_limits(edit, name, spec.tier)
-        spec = with_new_limits(spec, spec.tier)
-    elif spec.command and not spec.workspace:
-        write_new_scratch(edit, name)
-    edit.set((*edit.agent(name), "drop_unneeded_headers"), True)
     if terms.budget is not None:
         edit.set((*edit.agent(name), "spend", "daily"), read_budget(terms.budget))
     set_approval_timeout(edit, name, terms.approval_s)
-    if terms.labels:
-        add_labels(edit, name)
-    if terms.labels and terms.native and terms.native.unasked:
+    labels = terms.labels
+    if labels is None and needs_labels(spec, is_deployed=False):
+        labels = True
+    choose_labels(edit, name, labels)
+    if labels and terms.native and terms.native.unasked:
         edit.set((*edit.agent(name), "labels", "allow"), list(terms.native.unasked))
     cid = file_cid(spec)
     if terms.cid not in (None, cid):

@@ -17,9 +17,8 @@ from akshi_mesh.config.toml_text import KeyPath
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.changes.private_sources import rules_to_report
-from akshi_mesh.features.agents.changes.rights import add_labels, allow_databases
+from akshi_mesh.features.agents.changes.rights import add_labels, allow_databases, is_deployed
 from akshi_mesh.features.agents.operations import DatabaseGiven, RightsTaken
-from akshi_mesh.features.agents.packages.records import RecordUnreadable
 from akshi_mesh.features.secrets import operations as secrets
 from akshi_mesh.process.config_change import changing
 from identity.permissions import POSTGRES, CapRight
@@ -135,7 +134,7 @@ def _store(
     rights: RoleRights,
 ) -> DatabaseGiven:
     before = node.spec(agent)
-    is_deployed = _is_deployed(node, before)
+    was_deployed = is_deployed(node, agent)
     stored = node.call(
         secrets.set_,
         grant.secret,
@@ -147,7 +146,7 @@ def _store(
     with _deleted_on_failure(node, before, grant), changing(node.path()) as edit:
         if write_grant(edit, agent, terms) != grant:
             raise UsageError(f"{agent} changed during the login; run the command again")
-        if is_deployed:
+        if was_deployed:
             add_labels(edit, agent)
         allow_databases(edit, agent, [grant.name])
     node.reload()
@@ -168,13 +167,6 @@ def _store(
         needed_rules=rules_to_report(node, spec),
         file=str(edit.path),
     )
-
-
-def _is_deployed(node: EditedNode, spec: AgentSpec) -> bool:
-    with suppress(RecordUnreadable):
-        deployer, _ = node.on_loop(node.records.deployer, spec.name)
-        return bool(deployer)
-    return True  # the safe answer
 
 
 @contextmanager

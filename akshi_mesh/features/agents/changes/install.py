@@ -1,18 +1,18 @@
 """Install, update and roll back packaged agents. A failed change is undone."""
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Concatenate, Final, ParamSpec
 
 import trio
 
 from akshi_mesh.api.errors import Denied
-from akshi_mesh.authoring.limits import with_new_limits, write_new_limits
-from akshi_mesh.authoring.specs import COMPILED, spec_of
+from akshi_mesh.authoring.specs import spec_of
 from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.config.limits import with_default_limits
 from akshi_mesh.errors import OperatorError, Refused, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.changes.local import EditedNode
@@ -24,9 +24,10 @@ from akshi_mesh.features.agents.changes.preview import (
     settings_of,
 )
 from akshi_mesh.features.agents.changes.rights import (
-    add_labels,
     add_rights,
+    choose_labels,
     drop_rights,
+    label_after_grant,
     set_approval_timeout,
     set_budget,
 )
@@ -51,7 +52,8 @@ from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.process.config_change import commit, undo
 from akshi_mesh.process.home import Home
 from identity.errors import AkshiError
-from sandbox.agent_spec import FUEL_DEFAULT, PACKAGE_MEMORY_MB, AgentSpec
+from identity.trust import Capability
+from sandbox.agent_spec import PACKAGE_MEMORY_MB, AgentSpec
 from sandbox.errors import InvalidAgent, JailMissing
 from sandbox.runtimes.native.runner.code import RunnerCode
 
@@ -70,13 +72,14 @@ class Terms:
     settings: bool
     trial: bool
     deployer: str
-    labels: bool
+    labels: bool | None
     approval_s: int | None = None
     deny: Sequence[str] = ()
     tier: int | None = None
     mounts: Sequence[str] = ()
     databases: Sequence[str] = ()
     url_env: Sequence[str] = ()
+    default_limits: Mapping[str, int] = field(default_factory=dict)
 
 
 @dataclass(eq=False)
@@ -130,10 +133,11 @@ def add(
     if not inherits:
         refuse_inheritance(node, name, store.source_of(package))
     edit.append(("agents",), entry(name, package.manifest.main or name, {}))
-    if not terms.deployer and not package.manifest.main.endswith(COMPILED):
-        write_new_limits(edit, name)
     if not terms.deployer:
-        edit.set((*edit.agent(name), "drop_unneeded_headers"), True)
+        set_approval_timeout(edit, name, terms.approval_s)
+        has_model = Capability.INFERENCE in read_allowed(terms.allow)
+        if terms.labels is None and (has_model or package.manifest.signer != node.me()):
+            terms = replace(terms, labels=True)
     if terms.url_env:
         edit.set((*edit.agent(name), "url_env"), list(terms.url_env))
     return _install(node, edit, name, package, terms, old=None, prepared=prepared)
@@ -207,7 +211,7 @@ def with_tier(home: Home, edit: ConfigEdit, name: str, tier: int) -> AgentSpec:
     if not spec.is_own_python or PackageStore(home, name).manifest(spec.path):
         raise UsageError(f"{name} cannot change its tier: it was not added from Python SDK source")
     edit.set((*edit.agent(name), "tier"), tier)
-    write_new_limits(edit, name, tier)
+    edit.remove((*edit.agent(name), "default_limits"))  # they were meant for the other tier
     return edit.check().agent(name)
 
 
@@ -229,7 +233,7 @@ def _refuse_unfinished(node: EditedNode, name: str) -> None:
 
 
 def _write_tier(
-    node: EditedNode, edit: ConfigEdit, name: str, tier: int, *, has_new_limits: bool
+    node: EditedNode, edit: ConfigEdit, name: str, tier: int, *, is_deployed: bool
 ) -> None:
     """Give an agent the tier of its next version, and the default limits of that tier."""
     agent = edit.agent(name)
@@ -243,9 +247,26 @@ def _write_tier(
     if tier == 1:
         _refuse_unfinished(node, name)
     edit.set((*agent, "tier"), tier)
-    edit.remove((*agent, "default_limits"))
-    if tier == 2 or has_new_limits:
-        write_new_limits(edit, name, tier, is_deployed=not has_new_limits)
+    if is_deployed:  # the other values come from the sender's ceiling, and hold in both tiers
+        edit.remove((*agent, "default_limits", "memory_mb"))
+    else:
+        edit.remove((*agent, "default_limits"))
+
+
+def _limit_deployed(edit: ConfigEdit, name: str, lowered: Mapping[str, int]) -> None:
+    """Keep the limits that a package does not request within its sender's ceiling.
+
+    `lowered` has the ceiling's limits that are below the defaults.
+    """
+    agent = edit.agent(name)
+    if lowered:
+        written = edit.get((*agent, "default_limits"), {})
+        edit.remove((*agent, "default_limits"))
+        edit.set((*agent, "default_limits"), {**lowered, **written}, inline=True)
+    spec = edit.check().agent(name)
+    if spec.tier == 1 and spec.renews_fuel:
+        # Default fuel resets on progress, so only an explicit value bounds a task.
+        edit.set((*agent, "limits", "fuel"), min(spec.fuel, lowered.get("fuel", spec.fuel)))
 
 
 def _require_consent(tier: int, terms: Terms, old: AgentSpec | None) -> None:
@@ -268,8 +289,7 @@ def rollback(node: EditedNode, prepared: str, name: str) -> InstalledAgent:
     tier = manifest.tier if manifest else _tier_of_source(spec, previous)
     if not spec.command:
         deployer, _ = node.on_loop(node.records.deployer, name)
-        has_new_limits = not deployer and not previous.path.endswith(COMPILED)
-        _write_tier(node, edit, name, tier, has_new_limits=has_new_limits)
+        _write_tier(node, edit, name, tier, is_deployed=bool(deployer))
     _write_version(edit, name, previous, spec)
     if tier == 2:
         _require_prepared(node, prepared, edit.check().agent(name), trial=False)
@@ -280,7 +300,7 @@ def rollback(node: EditedNode, prepared: str, name: str) -> InstalledAgent:
 def _tier_of_source(spec: AgentSpec, version: AgentVersion) -> int:
     """Return the tier of a version that was not packaged. The tiers' CIDs always differ."""
     with suppress(AkshiError, OSError):  # the switch reports files that are missing or changed
-        native = with_new_limits(spec_of(spec.name, version.path, {}), 2)
+        native = with_default_limits(spec_of(spec.name, version.path, {}), 2)
         native = replace(
             native, filesystem_allowed=spec.filesystem_allowed, mcp_servers=spec.mcp_servers
         )
@@ -308,12 +328,9 @@ def _install(
             f"a permission of {name} was denied during the deployment; deploy the package again"
         )
     _require_consent(manifest.tier, terms, old)
-    has_new_limits = not terms.deployer and not manifest.main.endswith(COMPILED)
-    _write_tier(node, edit, name, manifest.tier, has_new_limits=has_new_limits)
+    _write_tier(node, edit, name, manifest.tier, is_deployed=bool(terms.deployer))
     add_rights(node, edit, name, terms.allow)
-    set_approval_timeout(edit, name, terms.approval_s)
-    if terms.labels:
-        add_labels(edit, name)
+    choose_labels(edit, name, terms.labels)
     if terms.budget:
         set_budget(edit, name, terms.budget)
     elif terms.budget is not None:
@@ -324,18 +341,21 @@ def _install(
         if manifest.schedule:
             edit.remove((*agent, "schedule"))
             edit.set((*agent, "schedule"), table_of(manifest.schedule))
-    if terms.deployer and manifest.tier == 1 and edit.get((*agent, "limits", "fuel")) is None:
-        # Deploy limits only bound values that are written in the file.
-        edit.set((*agent, "limits", "fuel"), FUEL_DEFAULT)
     current = _current(node, old) if old else None
     with _unpacked(node, store, package) as new:
         _write_version(edit, name, new, old)
+        if terms.deployer:
+            _limit_deployed(edit, name, terms.default_limits)
+        has_new_labels = label_after_grant(
+            node, edit, name, old, is_deployment=bool(terms.deployer)
+        )
         spec = edit.check().agent(name)
         if spec.uses_runner:
             _require_prepared(node, prepared, spec, trial=terms.trial)
         note = _test_run(node, spec) if terms.trial and not spec.uses_runner else ""
         _switch(node, edit, name, new.cid, back=current, deployer=terms.deployer)
-    return _installed(node, name, new.cid, old, manifest, note=note)
+    notes = [note, "labels are now on" if has_new_labels else ""]
+    return _installed(node, name, new.cid, old, manifest, notes=notes)
 
 
 def _drop_settings(edit: ConfigEdit, name: str, before: Manifest) -> None:
@@ -345,12 +365,7 @@ def _drop_settings(edit: ConfigEdit, name: str, before: Manifest) -> None:
     """
     agent = edit.agent(name)
     for key, value in table_of(before.limits).items():
-        if edit.get((*agent, "limits", key)) != value:
-            continue
-        if key == "memory_mb" and edit.get((*agent, "default_limits", key)) is None:
-            # A component's built-in default would be lower.
-            edit.set((*agent, "limits", key), PACKAGE_MEMORY_MB)
-        else:
+        if edit.get((*agent, "limits", key)) == value:
             edit.remove((*agent, "limits", key))
     if edit.get((*agent, "schedule")) == table_of(before.schedule):
         edit.remove((*agent, "schedule"))
@@ -368,7 +383,7 @@ def _unpacked(
     try:
         source = str(store.unpack(package).resolve())
         try:
-            cid = file_cid(with_new_limits(spec_of(store.path.name, source, {}), manifest.tier))
+            cid = file_cid(with_default_limits(spec_of(store.path.name, source, {}), manifest.tier))
         except InvalidAgent as unfit:
             raise DoesNotStart(manifest.name, manifest.version, why=unfit.why) from unfit
         yield AgentVersion(source, cid, manifest.version, manifest.description)
@@ -410,12 +425,6 @@ def _write_version(edit: ConfigEdit, name: str, to: AgentVersion, old: AgentSpec
             edit.set((*agent, key), keys[key])
         else:
             edit.remove((*agent, key))
-    if (
-        (old is None or old.source)
-        and path.suffix == COMPILED
-        and not edit.get((*agent, "limits", "memory_mb"))
-    ):
-        edit.set((*agent, "limits", "memory_mb"), PACKAGE_MEMORY_MB)
 
 
 def _switch(
@@ -525,7 +534,7 @@ def _installed(
     old: AgentSpec | None,
     manifest: Manifest | None,
     *,
-    note: str = "",
+    notes: Sequence[str] = (),
 ) -> InstalledAgent:
     spec = node.spec(name)
     lacks = AgentWishes()
@@ -539,7 +548,7 @@ def _installed(
             {} if has.schedule else wants.schedule,
             tuple(server for server in wants.servers if server not in has.servers),
         )
-    notes = [note] if note else []
+    notes = list(filter(None, notes))
     if old and old.tier != spec.tier:
         notes.append(f"{name} now runs in tier {spec.tier}")
     if spec.filesystem_mounted:

@@ -3,9 +3,11 @@
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from akshi_mesh.api.errors import LabelsUndecided
 from akshi_mesh.authoring.specs import split_journals, with_mounts
 from akshi_mesh.config.agents import EndpointTable
 from akshi_mesh.config.edit import ConfigEdit
@@ -17,7 +19,13 @@ from akshi_mesh.features.agents.changes import peers
 from akshi_mesh.features.agents.changes.grant_warnings import database_warnings, warnings_for
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.changes.private_sources import rules_to_report
-from akshi_mesh.features.agents.operations import AskableAgent, RightsGiven, RightsTaken
+from akshi_mesh.features.agents.default_labels import is_undecided, needs_labels, unlabeled_data
+from akshi_mesh.features.agents.operations import (
+    PERSON_APPROVAL_S,
+    AskableAgent,
+    RightsGiven,
+    RightsTaken,
+)
 from akshi_mesh.features.agents.packages.denials import BUDGET, spelled
 from akshi_mesh.features.agents.packages.records import AgentRecords, RecordUnreadable
 from akshi_mesh.features.agents.rights import (
@@ -26,6 +34,7 @@ from akshi_mesh.features.agents.rights import (
     read_budget,
     refuse_journal_of_others,
 )
+from akshi_mesh.features.secrets import operations as secrets
 from akshi_mesh.process.config_change import changing
 from akshi_mesh.process.home import Home
 from identity.trust import Capability
@@ -46,6 +55,7 @@ def allow(
     *,
     write: bool = False,
     mount: bool = False,
+    labels: bool | None = None,
 ) -> RightsGiven:
     """Grant permissions in runtime.toml, and reload the node if it is running.
 
@@ -54,10 +64,14 @@ def allow(
     """
     if not texts and budget is None:
         raise UsageError("nothing to allow: specify a capability, or --budget AMOUNT")
+    if labels is False and (mount or (write and not _journals_to_write(texts))):
+        raise UsageError("a writable or mounted folder needs labels; omit --no-labels")
     listings = peers.listings_for(node, name, texts)
     descriptions = peers.descriptions_for(node, name, texts, listings)
     documents = peers.documents_among(node, name, descriptions, listings)
     with changing(node.path()) as edit:
+        before = edit.check().agent(name)
+        choose_labels(edit, name, labels)
         add_rights(node, edit, name, texts)
         peers.pin(edit, name, descriptions, documents)
         _allow_documents(edit, name, documents)
@@ -67,6 +81,7 @@ def allow(
             make_writable(node, edit, name, _folders_in(checked_rights(node, texts)))
         if mount:
             _mount(node, edit, name, _folders_to_mount(checked_rights(node, texts)))
+        has_new_labels = label_after_grant(node, edit, name, before)
         daily = None if budget is None else set_budget(edit, name, budget)
     node.reload()
     granted = [*texts, BUDGET] if daily else texts
@@ -75,7 +90,9 @@ def allow(
     warnings = warnings_for(node.home, edit.check().agents, name, texts, listings)
     if texts:
         warnings += database_warnings(name, rules_to_report(node, edit.check().agent(name)))
-    return RightsGiven(name, tuple(texts), daily, str(edit.path), pinned, warnings, documents)
+    return RightsGiven(
+        name, tuple(texts), daily, str(edit.path), pinned, warnings, documents, has_new_labels
+    )
 
 
 def add_rights(node: EditedNode, edit: ConfigEdit, name: str, texts: Sequence[str]) -> None:
@@ -252,6 +269,58 @@ def remove_labels(edit: ConfigEdit, name: str) -> None:
     edit.set(key_path, False)
 
 
+def choose_labels(edit: ConfigEdit, name: str, labels: bool | None) -> None:
+    """Record in `edit` whether an agent has labels. None leaves that as it is."""
+    if labels:
+        add_labels(edit, name)
+    elif labels is not None:
+        remove_labels(edit, name)
+
+
+def label_after_grant(
+    node: EditedNode,
+    edit: ConfigEdit,
+    name: str,
+    before: AgentSpec | None,
+    *,
+    is_deployment: bool = False,
+) -> bool:
+    """Turn labels on if the permissions that `edit` adds call for them, and return whether it did.
+
+    `before` is the agent without that edit, or None if it is new. An agent that could already have
+    had labels for its permissions keeps running without them.
+
+    Raises:
+        LabelsUndecided: the owner grants `inference` to an agent that has stored data.
+    """
+    after = edit.check().agent(name)
+    if not is_undecided(edit, name) or Capability.INFERENCE not in after.capabilities:
+        return False
+    deployed = is_deployment or is_deployed(node, name)
+    known = node.call(secrets.list_) if deployed and after.endpoints else ()
+    hosts = [EndpointRule.parse(row.endpoint).host for row in known if row.agent in (None, name)]
+    needs = partial(needs_labels, is_deployed=deployed, secret_hosts=hosts)
+    if not needs(after) or (before and needs(before)):
+        return False
+    gains_model = before is not None and Capability.INFERENCE not in before.capabilities
+    if gains_model and not is_deployment and (stores := unlabeled_data(node, name)):
+        raise LabelsUndecided(
+            f"inference turns labels on, and the {stores} of {name} would then count as untrusted "
+            "and private; choose whether it gets labels",
+            hint="run the command again with --labels or --no-labels",
+        )
+    add_labels(edit, name)
+    return True
+
+
+def is_deployed(node: EditedNode, name: str) -> bool:
+    """Return whether another node deployed the agent. If that is unknown, assume so."""
+    with suppress(RecordUnreadable):
+        deployer, _ = node.on_loop(node.records.deployer, name)
+        return bool(deployer)
+    return True
+
+
 def allow_databases(edit: ConfigEdit, name: str, databases: Sequence[str]) -> None:
     """Add the rules without which an agent that has labels could not use these databases."""
     _add_label_rules(edit, name, map(use_rule, databases))
@@ -272,9 +341,9 @@ def _add_label_rules(edit: ConfigEdit, name: str, rules: Iterable[str]) -> None:
 
 
 def set_approval_timeout(edit: ConfigEdit, name: str, timeout_s: int | None) -> None:
-    """Set the timeout of an agent's approval requests in `edit`. None keeps the default."""
-    if timeout_s is not None:
-        edit.set((*edit.agent(name), "approval", "timeout_secs"), timeout_s)
+    """Set the timeout of a new agent's approval requests in `edit`. None means a day."""
+    timeout_s = PERSON_APPROVAL_S if timeout_s is None else timeout_s
+    edit.set((*edit.agent(name), "approval", "timeout_secs"), timeout_s)
 
 
 def drop_rights(edit: ConfigEdit, name: str, texts: Collection[str]) -> None:

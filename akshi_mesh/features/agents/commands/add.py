@@ -21,7 +21,6 @@ from akshi_mesh.authoring.libraries import (
     install_libraries,
     make_environment,
 )
-from akshi_mesh.authoring.limits import NEW_SCRATCH_MB, with_new_limits
 from akshi_mesh.authoring.outline import parsable
 from akshi_mesh.authoring.project import NativeProject
 from akshi_mesh.authoring.requirements import read_text, script_requirements
@@ -131,12 +130,12 @@ def write_tier_2_agent(session: Session, source: Path, choices: Choices) -> Inst
         source,
         tried,
         **native.settings,
-        **choices.reserved,
+        url_env=list(choices.url_env),
     )
     code = install_code(session.home, spec)
     if choices.has_trial:
         with advising_url_env(source, choices.url_env):
-            try_import(with_new_limits(spec, 2), code)
+            try_import(spec, code)
     uses: dict[Capability, tuple[str, ...]] = {}
     for file in sorted(code.source.rglob("*.py")):
         with suppress(SyntaxError, ValueError, RecursionError, MemoryError):  # it cannot run either
@@ -160,7 +159,7 @@ def asked_rights(session: Session, wanted: Uses, choices: Choices) -> tuple[list
     if sys.stdin.isatty():
         allowed = _asked(Path(choices.name), wanted, allowed, choices.name)
     if budget is None and Capability.INFERENCE in allowed.keys() - named:
-        budget = asked_budget(session, is_dialog=True)
+        budget = asked_budget(session)
     return from_here(session, _texts(allowed)), budget
 
 
@@ -239,9 +238,14 @@ def _test_run(
     allowed: Allowed = {Capability.INFERENCE: ()}
     edit = ConfigEdit(config_path(session))
     spec = with_agent(
-        edit, choices.name, project.folder, allowed, **native, **given, **choices.reserved
+        edit,
+        choices.name,
+        project.folder,
+        allowed,
+        **native,
+        **given,
+        url_env=list(choices.url_env),
     )
-    spec = replace(spec, scratch_mb=NEW_SCRATCH_MB)
     hidden = [str(session.home.path)]
     is_server = project.a2a_port() is not None
     gets = read_allowed(choices.allow)
@@ -318,7 +322,7 @@ def write_allowed(
     rights = from_here(session, _texts(allowed))
     if budget is None and Capability.INFERENCE in allowed.keys() - read_allowed(choices.allow):
         # A script that passed --cap inference is not prompted.
-        budget = asked_budget(session, is_dialog=True)
+        budget = asked_budget(session)
     with noting_compilation():
         done = session.call(
             operations.add_file,
@@ -332,8 +336,7 @@ def write_allowed(
             native=native,
             cid=cid,
             labels=choices.has_labels,
-            approval_s=choices.approval_s,
-            **choices.reserved,
+            url_env=choices.url_env,
         )
     edit = ConfigEdit(config_path(session))
     output.note(f"{name} is in {edit.path}, and may use {summary_of(allowed)}")

@@ -15,6 +15,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import grant_notes, operations
+from akshi_mesh.features.agents.default_labels import is_undecided, unlabeled_data
 from akshi_mesh.features.agents.rights import from_here, read_allowed, read_budget
 from akshi_mesh.process.config_change import config_file
 from identity.trust import Capability
@@ -30,11 +31,14 @@ def allow_more(
     *,
     write: bool = False,
     mount: bool = False,
+    labels: bool | None = None,
 ) -> None:
     session.require_home()
     placed = from_here(session, texts)
+    if labels is None and not (write or mount):
+        labels = asked_labels(session, name, placed)
     given = session.call(
-        operations.allow, name, placed, budget=budget, write=write, **_mount_flag(mount)
+        operations.allow, name, placed, budget=budget, write=write, mount=mount, labels=labels
     )
     rights = [f"use {text}" for text in texts]
     folders = read_allowed(placed).get(Capability.FILESYSTEM, ())
@@ -62,8 +66,22 @@ def allow_more(
         offer_to_devices(session, name)
 
 
-def _mount_flag(mount: bool) -> dict[str, bool]:
-    return {"mount": True} if mount else {}  # nodes of earlier releases do not know it
+def asked_labels(session: Session, name: str, texts: Sequence[str]) -> bool | None:
+    """Ask at a terminal whether an agent with stored data gets labels along with `inference`.
+
+    Return None if there is nothing to ask, or nobody. The node then decides, or refuses.
+    """
+    if Capability.INFERENCE not in texts or not sys.stdin.isatty():
+        return None
+    edit = ConfigEdit(config_path(session))
+    has_model = Capability.INFERENCE in edit.check().agent(name).capabilities
+    if has_model or not is_undecided(edit, name) or not (stores := unlabeled_data(session, name)):
+        return None
+    output.note(
+        "with labels, you are asked before untrusted text influences an action or private data "
+        f"is sent out; the {stores} of {name} would count as both"
+    )
+    return click.confirm(f"Turn labels on for {name}?", default=True, err=True)
 
 
 def deny(
@@ -82,7 +100,7 @@ def deny(
         budget=budget,
         cwd=str(Path.cwd()),
         write=write,
-        **_mount_flag(mount),
+        mount=mount,
     )
     verb = "write to" if write else "mount" if mount else "use"
     rights = [*(f"{verb} {text}" for text in texts), *(["spend money"] if budget else [])]
@@ -94,13 +112,9 @@ def deny(
             output.note(f"{name} may still use {cap}, which must be denied by name")
 
 
-def asked_budget(session: Session, *, is_dialog: bool) -> str | None:
-    """Prompt for a new agent's budget, if there is a terminal and the node has a paid model.
-
-    Followed models count only in a command that asks other questions too (`is_dialog`), because
-    scripts that were written for release 0.6 expect no question about them.
-    """
-    currency = _currency(session, ConfigEdit(config_path(session)), with_followed=is_dialog)
+def asked_budget(session: Session) -> str | None:
+    """Prompt for a new agent's budget, if there is a terminal and the node has a paid model."""
+    currency = _currency(session, ConfigEdit(config_path(session)))
     if currency is None or not sys.stdin.isatty():
         return None
     question = f"How much may the agent spend on models a day, such as 2.00{currency}"
@@ -141,11 +155,11 @@ def config_path(session: Session) -> Path:
     return config_file(config, session.home)
 
 
-def _currency(session: Session, edit: ConfigEdit, *, with_followed: bool = True) -> str | None:
+def _currency(session: Session, edit: ConfigEdit) -> str | None:
     """Return the currency of the first model that has a price."""
     routes = list(edit.get(("router", "routes"), []))
     # Followed models are not in the file.
-    if with_followed and edit.get(("router", "follow")):
+    if edit.get(("router", "follow")):
         from akshi_mesh.features.inference import operations as inference
 
         routes += [asdict(route) for route in session.call(inference.routes) if route.price_in]

@@ -1,6 +1,5 @@
 """Commands that change an agent's code or permissions: `agents add`, `update`, `deploy`, etc."""
 
-import sys
 import time
 from collections.abc import Sequence
 from dataclasses import replace
@@ -59,7 +58,7 @@ ResumeOption = Annotated[
     bool | None,
     Option(
         "--resume/--no-resume",
-        help="Resume a coding agent's tasks after a restart. On by default in a terminal.",
+        help="Resume a coding agent's tasks after a restart.",
     ),
 ]
 CopyFileOption = Annotated[
@@ -117,7 +116,7 @@ LabelsOption = Annotated[
         "--labels/--no-labels",
         help=(
             "Require approval before untrusted text influences an action or private data is "
-            "sent out. On by default in a terminal."
+            "sent out. On by default with inference, and when adding another node's package."
         ),
     ),
 ]
@@ -241,11 +240,8 @@ def add(
     _check_options(a2a_port, resume, workspace)
     daily = None if budget is None else read_budget(budget)
     choices = Choices(name or "", allow or (), tier, a2a_port or 0, trial, daily, inherit)
-    interactive = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
-    approval_s = operations.PERSON_APPROVAL_S if interactive else None
-    has_labels = interactive if labels is None else labels
     is_coding = workspace is not None
-    choices = replace(choices, has_labels=has_labels, approval_s=approval_s)
+    choices = replace(choices, has_labels=labels)
     if instructions is not None or python or (model is not None and not is_coding):
         is_other = signer is not None or command is not None or is_coding
         choices = require_assistant().for_assistant(
@@ -258,13 +254,13 @@ def add(
         from akshi_mesh.features.agents.commands.coding import missing_packages, write_coding_agent
 
         _refuse_variables(choices)
-        choices = replace(choices, model=model, resumes=interactive if resume is None else resume)
+        choices = replace(choices, model=model, resumes=resume)
         done = write_coding_agent(session, file, choices, workspace=workspace, command=command)
         missing = " and ".join(missing_packages(file, command))
     else:
         done = _add_other(session, file, choices, command)
         missing = ""
-    _print_added(session, done, notes_labels=interactive and labels is None, missing=missing)
+    _print_added(session, done, notes_labels=labels is None, missing=missing)
     assistant = command_hooks().assistant
     if assistant and not session.as_json:
         assistant.hint_assistant(session, done.name)
@@ -322,15 +318,11 @@ def _print_added(
 ) -> None:
     """Print a new agent's state. `missing` lists system packages that it still needs."""
     from akshi_mesh.features.agents.commands.allow import offer_to_devices
-    from akshi_mesh.features.agents.grant_notes import note_repeated_calls
+    from akshi_mesh.features.agents.grant_notes import note_new_labels, note_repeated_calls
 
     offer_to_devices(session, done.name)
-    if notes_labels:
-        output.note(
-            "labels are on: you are asked before untrusted text influences an action or "
-            "private data is sent out"
-        )
-        output.note(f"to turn them off: akshi-node agents labels {done.name} --off")
+    if notes_labels and session.last_config().agent(done.name).labels is not None:
+        note_new_labels(done.name)
     note_repeated_calls(session, done.name)
     if session.home.is_held():
         info = session.call(operations.show, done.name)
@@ -411,7 +403,7 @@ def pack(
     memory: Annotated[
         int | None,
         Option(
-            metavar="MIB", help="Request this much memory. The default is 64, or 2048 in tier 2."
+            metavar="MIB", help="Request this much memory. The default is 256, or 2048 in tier 2."
         ),
     ] = None,
 ) -> None:
@@ -442,6 +434,7 @@ def update(
     tier: Annotated[
         int | None, Option(metavar="N", help="Accept a package of another tier.")
     ] = None,
+    labels: LabelsOption = None,
     dry_run: Annotated[bool, Option("--dry-run", help="Only show what would change.")] = False,
     yes: YesOption = False,
 ) -> None:
@@ -460,7 +453,13 @@ def update(
         raise UsageError("expected one package, optionally preceded by the agent's name")
     agent = words[0] if len(words) == 2 else None
     choices = Choices(
-        "", allow or (), tier, has_trial=trial, signer=signer, takes_settings=settings
+        "",
+        allow or (),
+        tier,
+        has_trial=trial,
+        signer=signer,
+        takes_settings=settings,
+        has_labels=labels,
     )
     with packages.uploaded(session, words[-1]) as upload:
         changes = session.call(operations.preview, upload, agent=agent, signer=signer)
@@ -590,6 +589,7 @@ def allow_more(
         bool,
         Option(help="Let tier 2 libraries open each filesystem:DIR, which turns labels on."),
     ] = False,
+    labels: LabelsOption = None,
     url: ServiceUrlOption = None,
     url_env: UrlEnvOption = None,
     retry: RetryOption = False,
@@ -609,11 +609,12 @@ def allow_more(
 
     texts = capabilities or []
     options = services.ServiceOptions(url, url_env, retry, ca_file, region, write)
-    if services.names_service(texts, has_other_changes=mount or budget is not None):
+    has_other_changes = mount or budget is not None or labels is not None
+    if services.names_service(texts, has_other_changes=has_other_changes):
         services.allow_service(session, agent, texts[0], options)
         return
     services.refuse_service_options(options)
-    allow.allow_more(session, agent, texts, budget, write=write, mount=mount)
+    allow.allow_more(session, agent, texts, budget, write=write, mount=mount, labels=labels)
 
 
 def deny(

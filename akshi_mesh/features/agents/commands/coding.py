@@ -75,7 +75,8 @@ def write_coding_agent(
         else:
             folder, start = _from_folder(session, word, choices, command)
             choices = replace(choices, name=choices.name or folder.name)
-        start = replace(start, workspace=repository, resume=choices.resumes, copy_files=copied)
+        resumes = _asked_resume() if choices.resumes is None else choices.resumes
+        start = replace(start, workspace=repository, resume=resumes, copy_files=copied)
         cid = ProgramFolder(folder).cid(start.command)
         if choices.has_trial:
             edit = ConfigEdit(config_path(session))
@@ -87,13 +88,18 @@ def write_coding_agent(
             hosts = allowed.get(Capability.HTTP_FETCH, ())
             allowed[Capability.HTTP_FETCH] = (*hosts, *map(str, indexes.rules))
             start = _with_indexes(start, folder, indexes)
-        choices = replace(choices, budget=choices.budget or asked_budget(session, is_dialog=False))
+        choices = replace(choices, budget=choices.budget or asked_budget(session))
         choices = replace(choices, allow=(*choices.allow, Capability.INFERENCE))
         done = write_allowed(session, choices, folder, allowed, cid=cid, native=start)
         undo.pop_all()
     output.note(escape_text(f"each conversation gets a clone of what is committed in {repository}"))
     output.hint(f"to chat with it: akshi-node chat self/{done.name}")
     return done
+
+
+def _asked_resume() -> bool:
+    question = "Resume the agent's tasks after a restart, even if that repeats a command?"
+    return sys.stdin.isatty() and click.confirm(question, err=True)
 
 
 def _recipe(word: str, command: str | None) -> CodingRecipe | None:

@@ -16,7 +16,6 @@ from click.core import ParameterSource
 
 from akshi_mesh.api.errors import ControlError, NotFound
 from akshi_mesh.authoring.compiling import noting_compilation
-from akshi_mesh.authoring.limits import with_new_limits
 from akshi_mesh.authoring.specs import COMPILED, spec_of, split_journals
 from akshi_mesh.authoring.watch import TASK_POLL_S, FileWatch
 from akshi_mesh.cli import output
@@ -26,6 +25,7 @@ from akshi_mesh.cli.init import init
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import Client, NodeBug
+from akshi_mesh.config.limits import with_default_limits
 from akshi_mesh.config.load import placed
 from akshi_mesh.errors import OperatorError, Unreachable, UsageError
 from akshi_mesh.features.agents import operations
@@ -347,7 +347,7 @@ class DevLoop:
             spec = self._session.last_config().agent(self._name)
         else:
             spec = spec_of(self._name, str(self._source), read_allowed(self._agent.allow))
-        return install_code(self._session.home, with_new_limits(spec, 2)).cid
+        return install_code(self._session.home, with_default_limits(spec, 2)).cid
 
     def _reload(self) -> None:
         from akshi_mesh.features.agents.cid import file_cid

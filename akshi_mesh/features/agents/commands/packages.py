@@ -20,20 +20,20 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.agent_choices import Choices
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.config.limits import default_limits
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.commands.add import asked_rights, note_unallowed
 from akshi_mesh.features.agents.commands.allow import config_path, note_missing_model
 from akshi_mesh.features.agents.commands.library_advice import COST
 from akshi_mesh.features.agents.operations import AgentWishes, InstalledAgent, PackagePreview
-from akshi_mesh.features.agents.packages.contents import given_memory_mb
 from akshi_mesh.features.agents.packages.format import PACKAGE_BYTES_MAX, read_package
 from akshi_mesh.features.agents.rights import read_allowed, summary_of
 from akshi_mesh.process.uploads import Uploads
 from identity.files import replace_file
 from identity.keys import SignedFormat
 from identity.trust import Capability
-from sandbox.agent_spec import FUEL_DEFAULT, SCRATCH_MB, AgentSpec
+from sandbox.agent_spec import FUEL_DEFAULT, AgentSpec
 from sandbox.runtimes.files import read_file
 
 SUFFIX: Final = ".akshi"
@@ -93,7 +93,8 @@ def pack(
 def _note_limits(spec: AgentSpec, wishes: AgentWishes) -> None:
     """Warn if a deployed agent would have lower limits than here, or needs a higher ceiling."""
     memory_mb = wishes.limits.get("memory_mb", 0)
-    given_mb = given_memory_mb(spec)
+    deployed = replace(spec, **{"fuel": FUEL_DEFAULT} | default_limits(spec))
+    given_mb = deployed.memory_mb
     if memory_mb > given_mb:
         output.note(
             "each node must approve that much memory, or allow it with "
@@ -104,14 +105,15 @@ def _note_limits(spec: AgentSpec, wishes: AgentWishes) -> None:
             f"{spec.name} has {spec.memory_mb} MiB of memory here, but only {given_mb} "
             f"MiB when deployed; if it needs more, pack it with --memory {spec.memory_mb}"
         )
-    if spec.uses_runner and spec.scratch_mb > SCRATCH_MB:
+    if spec.uses_runner and spec.scratch_mb > deployed.scratch_mb:
         output.note(
-            f"{spec.name} has {spec.scratch_mb} MiB of scratch space here, but only {SCRATCH_MB} "
-            "MiB when deployed; each node's owner can raise scratch_mb in [agents.limits]"
+            f"{spec.name} has {spec.scratch_mb} MiB of scratch space here, but only "
+            f"{deployed.scratch_mb} MiB when deployed; each node's owner can raise scratch_mb in "
+            "[agents.limits]"
         )
-    if not spec.uses_runner and "fuel" not in wishes.limits and spec.fuel > FUEL_DEFAULT:
+    if not spec.uses_runner and "fuel" not in wishes.limits and spec.fuel > deployed.fuel:
         output.note(
-            f"when deployed, a task gets {FUEL_DEFAULT / spec.fuel:.0%} of the CPU time that it "
+            f"when deployed, a task gets {deployed.fuel / spec.fuel:.0%} of the CPU time that it "
             f"has here; if it needs more, set fuel = {spec.fuel} in [agents.limits] and pack again"
         )
 
@@ -210,14 +212,9 @@ def describe(seen: PackagePreview) -> None:
 
 def accept_tier(
     session: Session, upload: str, seen: PackagePreview, tier: int | None, *, is_asked: bool = True
-) -> int | None:
-    """Return the tier that the owner accepts. If it is the package's, install its libraries.
-
-    The result is None for the tier that the node assumes anyway. A node that has not restarted
-    since an upgrade may not know the parameter.
-    """
-    assumed = seen.old_tier or 1
-    accepted = tier or assumed
+) -> int:
+    """Return the tier that the owner accepts. If it is the package's, install its libraries."""
+    accepted = tier or seen.old_tier or 1
     if tier is None and accepted != seen.tier and is_asked and sys.stdin.isatty():
         click.confirm(f"Run {seen.name} in tier {seen.tier}?", abort=True, err=True)
         accepted = seen.tier
@@ -226,7 +223,7 @@ def accept_tier(
         lock = read_package(Uploads(session.home).path(upload).read_bytes()).lock
         assert lock is not None
         CodeStore(session.home).install_lock(lock, output.note)
-    return None if accepted == assumed else accepted
+    return accepted
 
 
 def add(session: Session, upload: str, choices: Choices, *, file: str) -> InstalledAgent:
@@ -258,9 +255,8 @@ def add(session: Session, upload: str, choices: Choices, *, file: str) -> Instal
             inherit=choices.inherits,
             trial=choices.has_trial,
             labels=choices.has_labels,
-            approval_s=choices.approval_s,
             tier=tier,
-            **choices.reserved,
+            url_env=choices.url_env,
         )
     given = read_allowed(allow)
     path = config_path(session)

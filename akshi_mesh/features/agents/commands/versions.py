@@ -10,6 +10,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.agent_choices import Choices
 from akshi_mesh.cli.session import Session
 from akshi_mesh.features.agents import operations
+from akshi_mesh.features.agents.commands.allow import asked_labels
 from akshi_mesh.features.agents.commands.packages import accept_tier, describe, note_missing
 from akshi_mesh.features.agents.operations import PackagePreview
 from akshi_mesh.features.agents.rights import from_here
@@ -51,6 +52,9 @@ def update(
     tier = choices.tier
     if is_signer_accepted:
         tier = accept_tier(session, upload, changes, tier, is_asked=is_asked)
+    labels = choices.has_labels
+    if labels is None and is_signer_accepted and is_asked:
+        labels = asked_labels(session, changes.name, choices.allow)
     with noting_compilation():
         done = session.call(
             operations.update,
@@ -62,6 +66,7 @@ def update(
             trial=choices.has_trial,
             replaces=changes.source,
             tier=tier,
+            labels=labels,
         )
     session.answer(changes, text=f"{done.name} has version {done.version}")
     note_missing(done)

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.authoring.limits import NEW_LIMITS, RUNNER_LIMITS
+from akshi_mesh.config.limits import RUNNER_MEMORY_MB, default_limits
 from akshi_mesh.features.agents.packages.format import (
     CONTENT_BYTES_MAX,
     DESCRIPTION_CHARS_MAX,
@@ -158,9 +158,9 @@ def _tier_2(spec: AgentSpec, include: Sequence[str]) -> Contents:
     return Contents("" if source.is_dir() else source.name, files, left_out)
 
 
-def given_memory_mb(spec: AgentSpec) -> int:
-    """Return the memory that a deployed agent gets if its package requests none."""
-    return RUNNER_LIMITS["memory_mb"] if spec.uses_runner else PACKAGE_MEMORY_MB
+def assured_memory_mb(spec: AgentSpec) -> int:
+    """Return the memory that every deploy permission allows, so that no package must request it."""
+    return RUNNER_MEMORY_MB if spec.uses_runner else PACKAGE_MEMORY_MB
 
 
 def _is_in(folder: Path, path: str) -> bool:
@@ -200,7 +200,7 @@ def manifest_of(
     limits = {key: math.ceil(value) for key, value in written.get("limits", {}).items()}
     for key in ("database_mb", "scratch_mb"):  # storage is up to each node's owner
         limits.pop(key, None)
-    if limits.get("memory_mb", 0) >= given_memory_mb(spec):
+    if limits.get("memory_mb", 0) >= assured_memory_mb(spec):
         del limits["memory_mb"]
     if memory_mb is not None:
         if not 1 <= memory_mb <= MEMORY_MB_MAX:
@@ -232,12 +232,9 @@ def not_packed(spec: AgentSpec, written: Mapping[str, Any], *, has_memory: bool)
         found.append("the time zone and notifications of its schedule")
     if "database_mb" in written.get("limits", {}):
         found.append("the size of its database")
-    if not has_memory and written.get("limits", {}).get("memory_mb", 0) > given_memory_mb(spec):
+    if not has_memory and written.get("limits", {}).get("memory_mb", 0) > assured_memory_mb(spec):
         found.append(f"memory_mb = {spec.memory_mb}")
-    new_limits = RUNNER_LIMITS if spec.uses_runner else NEW_LIMITS
-    defaults = dict(written.get("default_limits", new_limits))
-    defaults.pop("scratch_mb", None)  # `agents pack` has its own note for this
-    if defaults != new_limits:  # `agents add` writes those again
+    if not written.get("default_limits", {}).items() <= default_limits(spec).items():
         found.append("its default_limits")
     if spec.spend and len(written.get("spend", {})) > 1:
         found.append("everything in [agents.spend] except the daily budget")

@@ -78,15 +78,8 @@ def _chosen_server(file: str, *, can_ask: bool) -> str:
 
 def _add_assistant(session: Session) -> None:
     """Add the built-in assistant as `agents add assistant` does."""
-    interactive = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
     with output.progress(f"adding {ASSISTANT}"):
-        session.call(
-            agents_operations.add_builtin,
-            ASSISTANT,
-            ASSISTANT,
-            labels=interactive,
-            approval_s=agents_operations.PERSON_APPROVAL_S if interactive else None,
-        )
+        session.call(agents_operations.add_builtin, ASSISTANT, ASSISTANT)
     output.note(f"added the built-in agent {ASSISTANT}, which uses your model to call these tools")
 
 

@@ -4,7 +4,7 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
-from akshi_mesh.api.errors import BadRequest, NotFound
+from akshi_mesh.api.errors import BadRequest, LabelsUndecided, NotFound
 from akshi_mesh.api.readiness import describe_readiness, lacks_of, readiness
 from akshi_mesh.api.shapes import AgentInfo
 from akshi_mesh.features.agents import operations
@@ -16,7 +16,7 @@ from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.gateways.dashboard import assistant
 from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES, ShownCall, host_calls
 from akshi_mesh.gateways.dashboard.pages.workspaces import workspaces_of
-from akshi_mesh.gateways.dashboard.refusals import BLANKS, offers_of
+from akshi_mesh.gateways.dashboard.refusals import BLANKS, LABEL_CHOICES, offers_of
 from akshi_mesh.gateways.dashboard.view import Get, Post, View, pasted_path
 from akshi_mesh.gateways.dashboard.wording import capability
 
@@ -108,6 +108,7 @@ async def agent(view: View) -> Response:
     settings = await view.call(operations.settings, name)
     return view.page(
         "agent.j2",
+        asks_labels=isinstance(view.problem, LabelsUndecided),
         agent=info,
         state=_state(info, questions),
         question=questions.get(name, ""),
@@ -258,10 +259,16 @@ async def allow(view: View) -> Response:
     rights = [f"{wanted}:{target}" if target else wanted] if wanted else []
     write = wanted == "journal" and bool(view.typed("write"))
     given = await view.call(
-        operations.allow, name, rights, budget=view.typed("budget") or None, write=write
+        operations.allow,
+        name,
+        rights,
+        budget=view.typed("budget") or None,
+        write=write,
+        labels=LABEL_CHOICES.get(view.typed("labels")),
     )
     does = f"use {capability(rights[0])}" if rights else f"spend {given.daily} a day"
-    flash = assistant.with_warnings(f"{name} may {does}.", given)
+    labeled = " Labels are now on." if given.has_new_labels else ""
+    flash = assistant.with_warnings(f"{name} may {does}.{labeled}", given)
     return view.go(view.back(f"/agents/{name}"), flash=flash)
 
 

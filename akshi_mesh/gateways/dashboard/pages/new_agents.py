@@ -37,8 +37,7 @@ async def add_builtin(view: View) -> Response:
         folders=list(map(pasted_path, view.lines("folders"))),
         budget=view.typed("budget") or None,
         inherit="inherit" in view.form,
-        labels="no_labels" not in view.form,
-        approval_s=operations.PERSON_APPROVAL_S,
+        labels=False if "no_labels" in view.form else None,
         instructions=view.typed("instructions") or None,
         model=view.typed("model") or None,
         python="python" in view.form,
@@ -58,8 +57,7 @@ async def add_file(view: View) -> Response:
         name=name,
         inherit=inherit,
         once=True,
-        labels="no_labels" not in view.form,
-        approval_s=operations.PERSON_APPROVAL_S,
+        labels=False if "no_labels" in view.form else None,
     )
     flash = f"Added {added.name}. It has no permissions until you grant them."
     return view.go(f"/agents/{added.name}", flash=flash)

@@ -6,11 +6,11 @@ from typing import Final
 
 from starlette.responses import JSONResponse, Response
 
-from akshi_mesh.api.errors import BadRequest, WouldInherit
+from akshi_mesh.api.errors import BadRequest, LabelsUndecided, WouldInherit
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.operations import InstalledAgent, PackagePreview
 from akshi_mesh.features.deploy import operations as deploy_operations
-from akshi_mesh.gateways.dashboard.refusals import BLANKS
+from akshi_mesh.gateways.dashboard.refusals import BLANKS, LABEL_CHOICES
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.process.uploads import UPLOAD_BYTES_MAX
 
@@ -70,6 +70,7 @@ async def _shown(view: View, key: str, *, is_own: bool) -> Response:
         package=preview,
         wanted=_wanted(preview.missing if preview.source else preview.wishes.rights),
         is_other_signer=_is_other_signer(preview),
+        asks_labels=isinstance(view.problem, LabelsUndecided),
         would_inherit=isinstance(view.problem, WouldInherit),
     )
 
@@ -102,8 +103,7 @@ async def add(view: View) -> Response:
         budget=view.typed("budget") or None,
         settings="settings" in view.form,
         inherit="inherit" in view.form,
-        labels="no_labels" not in view.form,
-        approval_s=operations.PERSON_APPROVAL_S,
+        labels=False if "no_labels" in view.form else None,
     )
     return _done(view, added, "was added")
 
@@ -119,6 +119,7 @@ async def update(view: View) -> Response:
         budget=view.typed("budget") or None,
         settings="settings" in view.form,
         replaces=view.typed("replaces"),
+        labels=LABEL_CHOICES.get(view.typed("labels")),
     )
     return _done(view, updated, "now handles new tasks")
 

@@ -12,8 +12,8 @@ from unittest import mock
 
 import pytest
 
-from akshi_mesh.authoring.limits import RUNNER_LIMITS
 from akshi_mesh.authoring.project import is_sdk_agent
+from akshi_mesh.config.load import load_config
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.commands import add
 from testnet.processes import COMMAND
@@ -122,7 +122,8 @@ def test_refusal_of_a_library_gives_the_whole_command(node, tmp_path, wheels):
 
     assert run(hint_of(errors))[0] == 0
     agent = written(node, "mason")
-    assert (agent["tier"], agent["default_limits"]) == (2, RUNNER_LIMITS | {"scratch_mb": 256})
+    spec = load_config(node.process.config, home=node.home).agent("mason")
+    assert (spec.tier, spec.memory_mb, spec.scratch_mb) == (2, 2_048, 256)
     assert agent["capabilities"] == {"journal": True, "database": True}
     assert node.ask("self/mason", "hello")["text"] == "hello"
     (facts,) = node.must("agents", "inspect", "my agent.py", "--json").objects
@@ -178,7 +179,7 @@ def test_silent_command_is_added_with_a_warning(node, tmp_path):
     done = node.must("agents", "add", "silent.py", *TIER_2, "--command", "python3 silent.py")
     assert "every answer would be empty; define `answer`" in done.err
     assert written(node, "silent")["command"] == ["python3", "silent.py"]
-    assert written(node, "silent")["default_limits"] == {"scratch_mb": 256}
+    assert load_config(node.process.config, home=node.home).agent("silent").scratch_mb == 256
 
 
 def test_sdk_agent_is_a_program_in_tier_3_with_a_warning(node):

@@ -62,7 +62,7 @@ def test_request_within_ceiling_needs_no_approval():
         AgentWishes(daily="0.01EUR"),
         AgentWishes(limits={"workers": 3}),
         AgentWishes(limits={"wall_clock_s": 31}),
-        AgentWishes(limits={"memory_mb": 65}),
+        AgentWishes(limits={"memory_mb": 257}),
         AgentWishes(schedule={"every": "1h"}),
     ],
     ids=lambda wishes: wishes.in_words()[0],
@@ -181,3 +181,18 @@ def test_package_that_stops_requesting_the_url_of_a_bucket_still_needs_a_rule_fo
     assert found.beyond == [f"{bucket.rights[0]} is beyond the ceiling"]
     assert (found.taken, found.told) == ([], [])
     assert not review(update(bucket, NOTHING), AROUND).needs_approval  # an ordinary endpoint goes
+
+
+@pytest.mark.parametrize(
+    ("limits", "tier", "most"),
+    [
+        ((), 1, 256),
+        (("memory_mb=64",), 1, 64),
+        (("memory_mb=1",), 1, 64),
+        (("memory_mb=64",), 2, 2_048),
+    ],
+)
+def test_memory_ceiling_is_the_default_unless_the_rule_names_it(limits, tier, most):
+    around = under(native_agents={"clerk"}, limits=frozenset(limits))
+    assert not review(seen(AgentWishes(limits={"memory_mb": most}), tier=tier), around).beyond
+    assert review(seen(AgentWishes(limits={"memory_mb": most + 1}), tier=tier), around).beyond
