@@ -63,8 +63,12 @@ FUNCTIONS = {
     ),
 }
 _CONVERSATION = ("task.ask", "task.write", "task.history")
-# `Assistant` asks the node for its notes on a long conversation. The mock host keeps none.
-_LOAD_CONVERSATION = '{"url": "http://assistant.akshi.internal/load-conversation"'
+# `Assistant` asks the node about the conversation. The mock host knows nothing, and does not bother
+# the test's `http-fetch.fetch` handler with these calls.
+_ABOUT_CONVERSATION = (
+    "http://assistant.akshi.internal/load-conversation",
+    "http://assistant.akshi.internal/message-times",
+)
 _JOURNALS = "http://journal.akshi.internal/"
 _BLOBS = "http://blobs.akshi.internal/"
 _PIECE_BYTES = 240 << 10  # per read of a blob
@@ -158,9 +162,9 @@ class Host:
         try:
             if name in _CONVERSATION and name not in self.handlers:
                 return self._converse(name, arguments[0])
-            if name == "http-fetch.fetch" and str(arguments[0]).startswith(_LOAD_CONVERSATION):
-                return json.dumps({"status": 200, "headers": {}, "url": "", "body": "null"})
             url = _url_of(arguments[0]) if name == "http-fetch.fetch" else ""
+            if url in _ABOUT_CONVERSATION:
+                return json.dumps({"status": 200, "headers": {}, "url": "", "body": "null"})
             if self._blobs is not None and url.startswith(_BLOBS):
                 return _transfer_blob(self._blobs, json.loads(str(arguments[0])))
             self.calls.append((name, arguments))

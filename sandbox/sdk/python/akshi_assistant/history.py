@@ -131,7 +131,7 @@ class Conversation:
             elif ids[-1:] != [message.message_id for message in history[-1:]]:
                 history = akshi.task.history()  # a turn has ended in the meantime
         else:
-            entries = _entries_of_release_0_5(history) if calls and history else []
+            entries = []
         for message, entry in self._aligned(history, entries):
             if entry.get("number", 0) > self.notes.through or "number" not in entry:
                 text = text_of_message(message, reads=reads_attachments)
@@ -204,16 +204,6 @@ class Conversation:
             last.has_lost_calls = entry["calls"] is None
             last.calls += _neutral_calls(entry)
             last.calls_bytes += len((entry["calls"] or "").encode())
-
-
-def _entries_of_release_0_5(history: Sequence[Message]) -> list[Json]:
-    """Return entries with the tool calls of `history`, from a node without `load-conversation`."""
-    calls = ask_node("load-tool-history", purpose="load earlier tool results") or {}
-    entries: list[Json] = [{"id": message.message_id} for message in history]
-    for message, entry in zip(history, entries, strict=True):
-        if message.role == "user" and message.message_id in calls:
-            entry["calls"] = calls[message.message_id]
-    return entries
 
 
 def _neutral_calls(entry: Json) -> list[Json]:

@@ -21,7 +21,7 @@ def call_node(function: str, body: str | None = None) -> Any:
 
 
 def ask_node(function: str, body: str | None = None, *, purpose: str = "") -> Any:
-    """Like `call_node`, but return None if an older node or a mock host refuses the call.
+    """Like `call_node`, but return None if the node or a mock host refuses the call.
 
     A failure is logged as "could not `purpose`", unless `purpose` is empty.
 

@@ -310,9 +310,10 @@ async def test_only_a_direct_task_of_a_sandboxed_agent_gets_offers(new_world):
 
 
 async def test_agent_without_memory_gets_no_facts_and_no_offered_fact(new_world):
-    world = new_world(replace(ASSISTANT, timezone=""))
-    await world.turn("hello").remember("Lives in Utrecht")
-    world.spec = replace(world.spec, memory=False)
+    world = new_world(replace(ASSISTANT, timezone="", memory=False))
+    with world.database.transaction():
+        earlier = world.turn("hello").run
+        world.memory.remember_as_ordinary(earlier, "Lives in Utrecht")
     guest = await tainted(world, FACT)
     assert (await guest.post("offers", "remember"), world.prompts) == ([], [])
     prompt = await next_prompt(world)

@@ -60,6 +60,8 @@ async def test_reminder_needs_no_approval_and_keeps_the_tasks_label():
             add=lambda _task, _request, label, _urls: stored.append(label) or ""
         ),
     )
-    context = SimpleNamespace(task=SimpleNamespace(id=b"t"), agent=ASSISTANT, ports=ports)
+    context = SimpleNamespace(
+        task=SimpleNamespace(id=b"t"), agent=ASSISTANT, ports=ports, typed_text=""
+    )
     await reminder.perform(context, "")
     assert stored == [READ]
