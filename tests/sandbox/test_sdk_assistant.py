@@ -92,7 +92,7 @@ def test_wrong_tool_call_is_explained_to_the_model(
 ) -> None:
     model = play([(name, wish)], "sorry")
     assert akshi.Assistant("You count.", tools=[add]).run("go") == "sorry"
-    assert model.results == [told]
+    assert [result.partition(" Nothing was done.")[0] for result in model.results] == [told]
 
 
 def test_turns_are_limited(akshi: Any, play: Any) -> None:

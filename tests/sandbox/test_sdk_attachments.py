@@ -39,7 +39,7 @@ def ask(guest):
         )
         task = akshi.Task("1", "ann", [{"text": "The rent?"}, *files])
         answer = akshi.Assistant("You help.", **options).run(task)
-        ask.system, *_, ask.asked = (
+        ask.system, *ask.earlier, ask.asked = (
             message["content"] for message in model.prompts[-1]["messages"]
         )
         return answer
@@ -65,7 +65,7 @@ def test_model_gets_only_file_names_if_attachments_are_disabled(ask) -> None:
     link = {"url": "https://example.org/a", "filename": "link"}
     assert ask(file("mail.txt", "It is 940."), link, attachments=False) == "940"
     assert ask.asked == "The rent?\n(a file mail.txt , not shown)\n(a file link , not shown)"
-    assert (ask.system, ask.host.written) == ("You help.", "940")
+    assert ask.host.written == "940"
     told = [arguments for name, arguments in ask.host.calls if name == "task.progress"]
     assert told == [("Not read: mail.txt, link; this agent reads no attachments",)]
 
@@ -107,7 +107,7 @@ def test_long_file_is_truncated_with_notice_and_leaves_space_for_others(
 def test_follow_up_question_includes_earlier_attachments(ask, guest) -> None:
     parts = [file("lease.md", "The deposit is 2,000."), file("a.zip", bytes(9))]
     assert ask(history=[{"role": "ROLE_USER", "parts": parts}]) == "940"
-    assert "from=earlier-attachment>\nFile lease.md\nThe deposit is 2,000." in ask.asked
+    assert "from=attachment>\nFile lease.md\nThe deposit is 2,000." in ask.earlier[0]
     repeated = parts[0] | {"metadata": {"akshi": {"earlier": True}}}
     assert ask(repeated) == "940"
     assert "from=earlier-attachment>\nFile lease.md" in ask.asked

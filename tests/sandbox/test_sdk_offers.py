@@ -38,7 +38,6 @@ class Assistant:
             grants.tools(),
             ask_user=None,
             overlaps=True,
-            profile=grants.profile,
             reporter=Reporter(has_steps=False),
             record=None,
         )

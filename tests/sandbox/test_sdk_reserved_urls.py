@@ -31,7 +31,8 @@ def play(guest, *script):
 
     def fetch(request):
         urls.append(json.loads(request)["url"])
-        return json.dumps({"status": 404, "headers": {}, "url": urls[-1], "body": "0"})
+        body = "0" if urls[-1].startswith("http://assistant.") else ""
+        return json.dumps({"status": 404, "headers": {}, "url": urls[-1], "body": body})
 
     handlers = {"inference.prompt": model.prompt, "http-fetch.fetch": fetch}
     guest[1].host(handlers | {"task.now": lambda: "0"})

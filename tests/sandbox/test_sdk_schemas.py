@@ -195,6 +195,7 @@ def test_every_tool_of_the_builtin_assistant_has_a_schema_for_every_provider(gue
         monkeypatch.setattr(settings, name, value)
     grants = {"folders": ["/a"], "has_web": True, "has_schedules": True, "research": "self/r"}
     grants |= {"skills": {"a": "b"}, "agents": {"self/a": ""}}
+    grants |= {"has_memory": True, "writable": ["/a"]}
 
     def fetch(request):
         body = grants if json.loads(request)["url"].endswith("/grants") else []
@@ -205,7 +206,7 @@ def test_every_tool_of_the_builtin_assistant_has_a_schema_for_every_provider(gue
     guest[1].ask(str(FOLDER / "assistant" / "agent.py"), "Hello.")
     run(guest, asking := Model(["Hello."]), tools=[guest[0].agents("self/a")], ask_back=True)
     tools = model.prompts[0]["tools"] + asking.prompts[0]["tools"]
-    assert {"schedule", "list_schedules", "remember", "ask_user"} <= {t["name"] for t in tools}
+    assert {"set_reminder", "edit_note", "remember", "ask_user"} <= {t["name"] for t in tools}
     for tool in tools:
         check_everywhere(tool["inputSchema"])
 

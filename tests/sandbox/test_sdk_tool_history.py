@@ -14,16 +14,27 @@ def read(number: int) -> str:
 
 
 @pytest.mark.parametrize(("context_chars", "has_results"), [(30_000, True), (1_000, False)])
-def test_earlier_results_are_shortened_before_earlier_messages(guest, context_chars, has_results):
+def test_earlier_results_are_shortened_before_earlier_messages(
+    guest, monkeypatch, context_chars, has_results
+):
     akshi, testing = guest
+    monkeypatch.setattr(testing, "_ABOUT_CONVERSATION", ())  # `fetch` answers these calls
     unread = list(range(12))
     stored = {}
     prompts = []
 
     def fetch(request):
-        if body := json.loads(request).get("body"):
-            stored["first"] = body
-        return json.dumps({"status": 200, "headers": {}, "url": "", "body": json.dumps(stored)})
+        asked = json.loads(request)
+        result = None
+        if asked["url"].endswith("/save-tool-history"):
+            stored["first"] = asked["body"]
+        elif asked["url"].endswith("/load-conversation") and stored:
+            entries = [
+                {"id": "first", "number": 1, "bytes": 13, "calls": stored["first"]},
+                {"id": "answer", "number": 2, "bytes": 3},
+            ]
+            result = {"notes": None, "notes_number": 0, "messages": entries}
+        return json.dumps({"status": 200, "headers": {}, "url": "", "body": json.dumps(result)})
 
     def prompt(request):
         read_prompt(json.loads(request))  # the node accepts it

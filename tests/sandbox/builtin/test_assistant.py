@@ -111,7 +111,7 @@ def test_only_long_jobs_lifts_the_token_limit(guest, monkeypatch, long_jobs):
     testing = guest[1]
     tools = json.dumps({"tools": [{"name": "files", "inputSchema": {}}], "refused": []})
     handlers = {"mcp.list-tools": lambda _: tools, "mcp.call-tool": lambda *_: '{"content": []}'}
-    testing.host(handlers | {"inference.prompt": prompt})
+    testing.host(handlers | {"inference.prompt": prompt, "task.log": lambda *_: ""})
     if long_jobs:
         assert testing.ask(AGENT, "Read twelve files.") == "Done."
     else:

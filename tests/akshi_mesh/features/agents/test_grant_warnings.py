@@ -21,7 +21,7 @@ NO_EFFECT = "has no effect"
 def node(tmp_path):
     (tmp_path / "clerk.py").write_text("def answer(task):\n    return 'hi'\n")
     node = world.node(tmp_path, "ann", world.agent("clerk", tmp_path / "clerk.py"))
-    node.must("agents", "add", "assistant")
+    node.must("agents", "add", "assistant", "--no-labels")
     node.must("trust", "add", BOB, "--name", "bob")
     return node
 
@@ -52,7 +52,7 @@ def test_local_agent_with_the_web_is_a_way_out(node):
 
 def test_agents_add_warns_too(node):
     rights = ("--cap", "http_fetch:docs.example", "--cap", "a2a:self/clerc")
-    added = node.must("agents", "add", "assistant", "--name", "second", *rights)
+    added = node.must("agents", "add", "assistant", "--name", "second", "--no-labels", *rights)
     assert "akshi-node agents labels second --on" in added.err
     assert f"a2a:self/clerc {NO_EFFECT}" in added.err
     source = node.home.parent / "asker.py"
