@@ -91,7 +91,7 @@ def test_deployment_without_permission_needs_approval_and_is_audited_on_both_nod
     target = wait_state(ann, "asked", "running")
     assert section(bob, "asked")["capabilities"] == {"inference": True, "journal": True}
     assert section(bob, "asked")["spend"] == {"daily": "1.00USD"}
-    assert section(bob, "asked")["limits"] == {"workers": 2, "fuel": 10**10}
+    assert section(bob, "asked")["limits"] == {"workers": 2, "fuel": 5 * 10**10}
     assert "default_limits" not in section(bob, "asked")
     bob.must(*target.hint.split()[1:])
     assert ann.ask("bob/asked", "hi")["text"] == "version 1"

@@ -4,8 +4,6 @@ import tomllib
 
 import pytest
 
-from akshi_mesh.program.main import main
-from tests.akshi_mesh.features.agents.terminal import terminal
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("processes")
@@ -29,16 +27,7 @@ def section(node, name):
     return next(agent for agent in agents if agent["name"] == name).get("labels")
 
 
-def test_interactive_add_enables_labels_unless_declined(node):
-    home = ("--home", str(node.home))
-    with terminal("", "", "", "", ""):  # Enter skips each question about the assistant
-        assert main([*adding(node, "typed"), *home]) == 0
-        assert main([*adding(node, "declined", "--no-labels"), *home]) == 0
-        assert main(["agents", "add", "assistant", *home]) == 0
-    assert [section(node, name) for name in ("typed", "declined", "assistant")] == [{}, None, {}]
-
-
-def test_scripted_and_package_add_enable_labels_only_with_flag(node):
+def test_agent_without_inference_gets_labels_only_with_flag(node):
     node.must(*adding(node, "plain"))
     node.must(*adding(node, "wished", "--labels"))
     package = str(node.home.parent / "wished.akshi")

@@ -21,6 +21,7 @@ from akshi_mesh.features.agents.packages.format import (
     read_package,
     write_package,
 )
+from akshi_mesh.process.config_change import changing
 from akshi_mesh.program.main import main
 from identity.keys import SigningKey
 from tests.akshi_mesh.features.agents.terminal import terminal
@@ -278,12 +279,15 @@ def test_pack_warns_about_lower_limits_unless_memory_is_requested(nodes):
     ann, _ = nodes
     project(ann, "hungry")
     pack = ("agents", "pack", "hungry", "--out", str(ann.home.parent / "hungry.akshi"))
+    assert "when deployed" not in " ".join(ann.must(*pack).err.split())
+    with changing(ann.process.config) as edit:
+        edit.set((*edit.agent("hungry"), "default_limits"), {"memory_mb": 512, "fuel": 10**11})
     said = " ".join(ann.must(*pack).err.split())
-    assert "--memory 256" in said
-    assert "fuel = 50000000000" in said
-    said = " ".join(ann.must(*pack, "--memory", "128").err.split())
-    assert "--limit memory_mb=128" in said
-    assert "--memory 256" not in said
+    assert "--memory 512" in said
+    assert "fuel = 100000000000" in said
+    said = " ".join(ann.must(*pack, "--memory", "384").err.split())
+    assert "--limit memory_mb=384" in said
+    assert "--memory 512" not in said
     assert [ann.type(*pack, "--memory", size).code for size in ("0", "2049")] == [2, 2]
 
 
@@ -297,7 +301,7 @@ def test_memory_limit_above_default_is_not_packed(nodes):
     assert "memory_mb = 2048" in " ".join(said.split())
     bob.must("agents", "add", package, "--settings", "--no-trial")
     assert "limits" not in section(bob, "roomy")
-    assert section(bob, "roomy")["default_limits"]["memory_mb"] == 256
+    assert ConfigEdit(bob.process.config).check().agent("roomy").memory_mb == 256
 
 
 def test_pack_carries_limits_schedule_and_servers_as_requests_only(nodes, tmp_path):

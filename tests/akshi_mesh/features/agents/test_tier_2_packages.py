@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from akshi_mesh.api.errors import ControlError
+from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.packages.format import read_package
 from akshi_mesh.process.uploads import Uploads
@@ -38,6 +39,11 @@ def bob(wheels):
     node = world.node(wheels.parent, "bob")
     with world.running(node):
         yield node
+
+
+def limits_of(node, name):
+    spec = ConfigEdit(node.process.config).check().agent(name)
+    return spec.memory_mb, spec.scratch_mb
 
 
 def answer(node, name):
@@ -74,7 +80,7 @@ def test_packed_agent_runs_elsewhere_only_with_consent(bob, wheels):
     assert "fetching" not in refused.err
     assert section(bob, "model") is None
     bob.must("agents", "add", str(file), "--tier", "2")
-    assert section(bob, "model")["default_limits"] == section(ann, "model")["default_limits"]
+    assert limits_of(bob, "model") == limits_of(ann, "model")
     bob.must("agents", "reload", "model", "--approve")  # must not resolve the lock again
     assert answer(bob, "model") == "native17"
     bob.must("agents", "pack", "model", "--out", str(file))  # it has a lock, but no requirements
@@ -164,9 +170,9 @@ def test_rollback_restores_the_tier_of_local_source(bob, tmp_path):
     update = ("agents", "update", package(tmp_path, "own", "1"), "--signer", signer, "--no-trial")
     assert "--tier 1" in bob.type(*update).err
     bob.must(*update, "--tier", "1")
-    assert section(bob, "own")["default_limits"]["memory_mb"] == 256
+    assert limits_of(bob, "own") == (256, 64)
     assert "now runs in tier 2" in bob.must("agents", "rollback", "own").err
-    assert section(bob, "own")["default_limits"] == {"memory_mb": 2_048, "scratch_mb": 256}
+    assert limits_of(bob, "own") == (2_048, 256)
     assert answer(bob, "own") == "hi"
 
 

@@ -5,10 +5,10 @@ from contextlib import closing
 
 import pytest
 
+from akshi_mesh.config.limits import PYTHON_FUEL
 from akshi_mesh.config.load import load_config
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.agents.packages.records import AgentRecords
-from akshi_mesh.features.deploy.ceiling import LIMITS_FREE
 from sync.storage.database import Database
 from tests.akshi_mesh.features.deploy.packing import AUTHOR
 from tests.akshi_mesh.features.deploy.receiving_node import Bob
@@ -42,7 +42,7 @@ def test_deployed_agent_fuel_is_capped_and_not_renewed(bob):
     for wants in ((), ("journal",)):
         bob.deploy(*wants)
         (spec,) = load_config(home.config_path, home=home.path).agents
-        assert (spec.fuel, spec.renews_fuel) == (LIMITS_FREE["fuel"], False)
+        assert (spec.fuel, spec.renews_fuel) == (PYTHON_FUEL, False)
 
 
 def test_allow_or_purge_lifts_denial(bob):

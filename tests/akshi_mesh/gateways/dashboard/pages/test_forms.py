@@ -228,7 +228,7 @@ async def test_allow_form_redirects_only_to_local_path(back, to):
         form = {"csrf": await browser.csrf("/tasks"), "capability": "journal", "back": back}
         assert (await browser.ask("/agents/clerk/allow", form=form)).headers["location"] == to
     assert calls(api, agents.allow) == [
-        {"agent": "clerk", "rights": ["journal"], "budget": None, "write": False}
+        {"agent": "clerk", "rights": ["journal"], "budget": None, "write": False, "labels": None}
     ]
 
 
@@ -341,7 +341,7 @@ async def test_changed_tool_is_escaped_and_approved_by_displayed_pin():
             {"folders": ["/My Papers", "~/a", "/b", "/c d", "/Ann's '1'"]},
         ),
         ("/agents/~file", {"source": '"/a b.py"'}, agents.add_file, {"path": "/a b.py"}),
-        ("/agents/~file", {"source": "/a.py"}, agents.add_file, {"labels": True}),
+        ("/agents/~file", {"source": "/a.py"}, agents.add_file, {"labels": None}),
         ("/agents/~builtin", {"no_labels": "on"}, agents.add_builtin, {"labels": False}),
         ("/tools/new", {"world": "own"}, mcp.add, {"world": "own"}),
         (
