@@ -37,7 +37,6 @@ class CallReport:
         has_paid_late: The task paid after it may have changed something outside.
         unanswered: The outside calls that have not returned.
         missing_file: The journal, place and index of a file that had not arrived when it was read.
-        was_limited: The daily budget or a rate limit refused a call.
     """
 
     is_complete: bool = False
@@ -50,7 +49,6 @@ class CallReport:
     unanswered: set[int] = field(default_factory=set)
     problems: set[CallProblem] = field(default_factory=set)
     missing_file: tuple[str, str, int] | None = None
-    was_limited: bool = False
 
     def may_ask(self, number: int, *, request: bytes, target: bytes) -> bool:
         """Record a call that needs approval, by two hashes. Return False if it was denied before.
@@ -72,13 +70,11 @@ class CallReport:
 
     def note_fault(self, number: int, fault: Fault, *, is_local: bool) -> None:
         reason_code = fault.why.partition(":")[0]
-        self.was_limited |= fault.code is FaultCode.RATE_LIMITED
         if fault.code is FaultCode.APPROVAL_DENIED:
             self.denied.add(self.asked.get(number, ANY_CALL))
             self.problems.add("denied")
         elif fault.code is FaultCode.BUDGET_EXCEEDED and reason_code == BUDGET_EXCEEDED:
             self.problems.add("budget")
-            self.was_limited = True
         elif fault.code not in _REFUSALS or reason_code == KILL_SWITCH:
             self.problems.add("outage")
         elif not (is_local and fault.code is FaultCode.INVALID):

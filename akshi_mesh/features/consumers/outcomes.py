@@ -75,7 +75,8 @@ class BatchOutcomes:
         """Size the next batch, for the agent's code `code`."""
         sizer = self._sizer(consumer)
         if code and sizer.code not in ("", code):
-            sizer = self._sizers[consumer.name] = sizer.for_new_code()
+            # Estimates describe only the code that was measured.
+            sizer = self._sizers[consumer.name] = BatchSizer()
         sizer.code = code or sizer.code
         supplies = self.supplies_of(agent_of(consumer.schedule))
         backlog = self.consumers.waiting(consumer) if supplies else 0

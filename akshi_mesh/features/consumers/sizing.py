@@ -124,9 +124,6 @@ class BatchSizer:
         margin: See `CallReport`.
         has_changed: A task has changed something outside.
         pays_first: The agent pays for an entry before such a change. None until that was seen.
-        was_whole: The consumer ran under release 0.9, which did not size batches. This is the
-            default for its `whole_batches` setting.
-        was_limited: A budget or a rate limit has stopped a batch, which ends whole batches.
     """
 
     code: str = ""
@@ -137,8 +134,6 @@ class BatchSizer:
     has_changed: bool = False
     pays_first: bool | None = None
     estimates: dict[str, UseEstimate] = field(default_factory=dict)
-    was_whole: bool = False
-    was_limited: bool = False
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -150,10 +145,6 @@ class BatchSizer:
 
     def __str__(self) -> str:
         return json.dumps(asdict(self))
-
-    def for_new_code(self) -> "BatchSizer":
-        """Return a sizer without estimates, which describe only the code that was measured."""
-        return BatchSizer(was_whole=self.was_whole, was_limited=self.was_limited)
 
     def committed(self, report: CallReport, count: int, *, is_full: bool) -> None:
         self.limit = min(ENTRIES_MAX, max(self.limit, GROWTH * count))
@@ -172,7 +163,6 @@ class BatchSizer:
 
     def failed(self, report: CallReport, count: int) -> None:
         """Learn from a batch that would have used at least what `report` says."""
-        self.was_limited |= report.was_limited
         if report.used[MONEY]:
             self.streak = 0
         for name, estimate in self.estimates.items():
