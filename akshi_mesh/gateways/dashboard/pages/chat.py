@@ -71,8 +71,6 @@ def _rows(view: View, found: Sequence[ConversationInfo]) -> list[dict[str, Any]]
 async def chats(view: View) -> Response:
     if text := view.query.get("q", "").strip():
         found = _rows(view, await view.call(operations.search, text, limit=PAGE, of_devices=True))
-    elif view.query.get("before", "").isdigit():  # a link from 0.8 has a time instead of a cursor
-        found = await _conversations(view, None, before_ms=number_in(view, "before"))
     else:
         found = await _conversations(view, None, before=view.query.get("before", ""))
     return view.page(
