@@ -21,7 +21,7 @@ class NodeBug(ControlError):
 
 
 class BodyTooLarge(NodeBug):
-    """A proxy refused a request for its size. Earlier releases raised a plain `NodeBug`."""
+    """A proxy refused a request for its size."""
 
     def __init__(self) -> None:
         why = "a proxy refused the request as too large (http 413)"

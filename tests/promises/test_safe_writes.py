@@ -124,9 +124,9 @@ def test_pipe_keys_and_delivery_outlive_an_offline_restart(nodes):
 
 
 @pytest.mark.job("night")
-def test_previous_release_confirms_entries_and_serves_old_calls(tmp_path):
+def test_previous_release_confirms_entries_and_serves_our_client(tmp_path):
     new = record.new_node(tmp_path / "new")
-    old = record.new_node(tmp_path / "old", "0007e003")
+    old = record.new_node(tmp_path / "old", "0d406cc91")
     new.command("trust", "add", old.did, "--name", "old", "--allow", "journal:notes")
     old.command("trust", "add", new.did, "--allow", "journal:notes")
     with new.running(*LISTEN), old.running(*record.dialling(new)):
@@ -136,8 +136,6 @@ def test_previous_release_confirms_entries_and_serves_old_calls(tmp_path):
         type(new)(old.home).command("journal", "append", "notes", "-", "--lines", typed="d\n")
         with connect(home=old.home) as node:
             node.append("notes", "e")
-            with pytest.raises(BadRequest, match="older release"):
-                node.append("notes", "f", idempotency_key="k")
             assert [entry["text"] for entry in node.read("notes")] == list("abcde")
 
 

@@ -76,7 +76,7 @@ class InputAttempt:
 
 
 class StateFolderMissing(UsageError, FileNotFoundError):
-    """The state file's folder does not exist. Programs for 0.9 catch `FileNotFoundError`."""
+    """The state file's folder does not exist."""
 
 
 class BatchState:

@@ -89,10 +89,9 @@ def list_approvals(
         for info in infos:
             _print(brief(info, width))
     following = (skip or 0) + operations.CLOSED_MAX
-    with suppress(OperatorError):  # a node of an older release cannot skip
-        if state == "all" and session.call(operations.list_, state=state, skip=following):
-            rest = same_command(skip=following)
-            note_shortened(len(infos), "request", rest, is_certain=not (agent or capability))
+    if state == "all" and session.call(operations.list_, state=state, skip=following):
+        rest = same_command(skip=following)
+        note_shortened(len(infos), "request", rest, is_certain=not (agent or capability))
 
 
 def _note_unbound_rules(session: Session, agent: str | None) -> None:

@@ -335,8 +335,7 @@ class _Entry:
         ]
         given = {"url": table["url"], "tools": table["tools"], "headers": headers}
         found = self._setup.call(operations.try_url, agent.name, table["name"], **given)
-        # A node that still runs 0.4 or earlier reports the status only in its message.
-        if found.needs_login or "HTTP status 401" in found.why:
+        if found.needs_login:
             raise LoginRequired(found.why)
         if found.why:
             raise NotStarted(found.why)

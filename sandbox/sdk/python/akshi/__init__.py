@@ -55,7 +55,7 @@ except ModuleNotFoundError:  # ordinary Python, where only a test can provide th
     from componentize_py_types import Err  # noqa: F401
 
 # Each namespace has a module of its name. `_host` has what they share.
-from akshi import _files, _host, _http
+from akshi import _files, _http
 from akshi._a2a import a2a
 from akshi._agent import agent, typed
 from akshi._database import database
@@ -143,7 +143,6 @@ _loaded = _files._loaded
 _stored_file = _files._stored_file
 _written = _files._written
 _fetch = _http._fetch
-_attached: Parts  # of the current task; see `__getattr__`
 
 
 def _together(jobs: Sequence[Callable[[], _ResultT]]) -> list[_ResultT]:
