@@ -401,11 +401,10 @@ run_agent = run_here  # `akshi-node agents test` runs it in a jail instead
 
 
 def ask(
-    agent: type | str = "",
+    agent: type | str,
     text: str = "",
     sender: str = "did:key:zTest",
     *,
-    world: type | None = None,
     replies: Sequence[str | None] = (),
     history: Sequence[str] = (),
     context_id: str | None = None,
@@ -420,7 +419,6 @@ def ask(
         agent: The path of the agent's file, relative to the test file, or its `WitWorld` class.
         text: The message.
         sender: The sender's DID.
-        world: An older name for `agent`.
         replies: The replies to the agent's questions, in order. A question with a `timeout` times
             out immediately if its reply is None or missing.
         history: Earlier messages, alternating between the user (first) and the agent.
@@ -434,9 +432,6 @@ def ask(
     Raises:
         Failed: The agent failed the task.
     """
-    agent = world or agent
-    if not agent:
-        raise TypeError("ask() needs an agent")
     if isinstance(_HOST, Host):
         _HOST.begin(history, replies)
     batch = []
@@ -538,18 +533,6 @@ def _failed(why: object) -> Failed:
     return failed
 
 
-class _Aliases(importlib.abc.Loader):
-    """Imports the SDK's modules by the names that they had up to release 0.6."""
-
-    names: dict[str, str] = json.loads(Path(__file__).with_name("aliases.json").read_text())
-
-    def find_spec(self, name: str, *_: object) -> Any:
-        return importlib.util.spec_from_loader(name, self) if name in self.names else None
-
-    def exec_module(self, module: ModuleType) -> None:
-        sys.modules[module.__name__] = importlib.import_module(self.names[module.__name__])
-
-
 def install() -> None:
     """Install replacements for the modules that componentize-py generates."""
     _enter_test()
@@ -557,7 +540,6 @@ def install() -> None:
 
 
 def _install_modules() -> None:
-    sys.meta_path.append(_Aliases())  # last, so that a project's own copy of the SDK wins
     types = ModuleType("componentize_py_types")
     types.Err = Err  # type: ignore[attr-defined]
     sys.modules["componentize_py_types"] = types

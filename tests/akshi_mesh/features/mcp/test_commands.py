@@ -1,6 +1,5 @@
 """The user sees what a hostile server offers, and approves only what was shown."""
 
-from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
@@ -74,16 +73,6 @@ def test_pin_from_show_does_not_approve_later_definition(
     assert world.pins.row(AGENT, "files", "look").offered is not None
 
 
-@pytest.mark.parametrize("as_json", [False, True])
-def test_approve_yes_prints_approved_definition(world, session, capsys, as_json):
-    session = replace(session, as_json=as_json)
-    offer(world, '{"description":"newly offered"}')
-    commands.approve(session, WHOSE, "look", yes=True)
-    out, err = capsys.readouterr()
-    assert "newly offered" in (err if as_json else out)
-    assert world.pins.row(AGENT, "files", "look").offered is None
-
-
 @pytest.mark.parametrize("depth", [30, 400, 5_000])
 def test_deeply_nested_definition_is_not_inflated_by_indentation(
     world: World, session: Session, capsys: pytest.CaptureFixture[str], depth: int
@@ -133,9 +122,12 @@ def test_list_shows_server_state_and_pending_tools(
 
 
 @pytest.mark.parametrize("tool", ["look", "another"])
-def test_approve_warns_that_always_rule_covers_new_definition(session, capsys, monkeypatch, tool):
+def test_approve_warns_that_always_rule_covers_new_definition(
+    world, session, capsys, monkeypatch, tool
+):
     rule = ApprovalRule(allow=(f"call-tool files/{tool}",))
     config = Mock(agents=[AgentSpec(AGENT, "a.wasm", approval={Capability.MCP: rule})])
     monkeypatch.setattr(Session, "last_config", lambda _: config)
-    commands.approve(session, WHOSE, "look", yes=True)
+    pin = world.pins.row(AGENT, "files", "look").info.pin.hex()
+    commands.approve(session, WHOSE, "look", pin=pin)
     assert ("will also run without approval" in capsys.readouterr().err) == (tool == "look")

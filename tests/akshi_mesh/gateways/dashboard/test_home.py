@@ -28,7 +28,7 @@ from tests.akshi_mesh.gateways.dashboard.audit_records import line
 from tests.akshi_mesh.gateways.dashboard.pages.world import TASK_INFO, peer
 from tests.akshi_mesh.gateways.dashboard.serving import NOTHING_SPENT, STATUS, FakeApi, serving
 
-AGENT = {"name": "clerk", "state": "ready", "why": "", "hint": ""}
+AGENT = {"name": "clerk", "state": "ready", "why": "", "hint": "", "lacks": []}
 PEER = {
     "did": "did:key:z6MkPeer",
     "name": "studio",

@@ -21,7 +21,14 @@ async def test_each_agent_is_counted_under_its_own_jail() -> None:
     report = {"at_ms": 0, "isolation": [JAIL, native], "findings": []}
     status = STATUS | {
         "agents": [
-            {"name": "coder", "tier": 2, "state": "ready", "hint": "", "capabilities": ["mcp"]}
+            {
+                "name": "coder",
+                "tier": 2,
+                "state": "ready",
+                "hint": "",
+                "lacks": [],
+                "capabilities": ["mcp"],
+            }
         ]
     }
     servers = [

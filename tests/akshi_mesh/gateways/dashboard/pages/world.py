@@ -53,6 +53,7 @@ def peer(name: str = EVIL, **fields: Any) -> dict[str, Any]:
 AGENT = {
     "name": "clerk",
     "state": "stopped",
+    "lacks": [],
     "why": EVIL,
     "hint": "akshi-node agents start clerk",
     "capabilities": ["journal"],
@@ -74,6 +75,7 @@ TASK_INFO = {
     "agent": "clerk",
     "title": EVIL,
     "state": "TASK_STATE_WORKING",
+    "wait_reason": "",
     "final": False,
     "why": EVIL,
     "hint": "",
