@@ -50,6 +50,7 @@ def info(state: str = "TASK_STATE_COMPLETED", *, final: bool = True) -> TaskInfo
         "state": state,
         "final": final,
         "why": "",
+        "wait_reason": "",
         "hint": "",
         "text": "sunny" if final else "",
         "created_ms": 1_000,
