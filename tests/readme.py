@@ -21,8 +21,14 @@ from tests.testnet.pair import reserved_port
 
 ROOT = Path(__file__).parent.parent
 README = (ROOT / "README.md").read_text(encoding="utf-8")
-BLOCKS = re.findall(r"```sh\n(.*?)```", README, flags=re.S)
-AGENT, LIBRARY_AGENT = re.findall(r"```python\n(.*?)```", README, flags=re.S)
+
+
+def blocks(language, text):
+    return re.findall(rf"```{language}\n(.*?)```", text, flags=re.S)
+
+
+BLOCKS = blocks("sh", README)
+AGENT = blocks("python", README)[0]
 CLERK = """\
 def answer(task):
     if task.text == "shout":
@@ -31,7 +37,7 @@ def answer(task):
         return task.history[-1].text + "!"
     return task.text.upper()
 """
-# The quickstart of release 0.6. The tutorial's test answers the questions of a bare `chat`.
+# The setup without questions. The tutorial's test answers the questions of a bare `chat`.
 FIRST_CHAT = """\
 akshi-node run --init --detach
 akshi-node models add ollama --model llama3.2
@@ -69,41 +75,43 @@ def first_answer() -> Iterator[Callable[[str], Terminal]]:
             run([*COMMAND, "stop"])
 
 
-def assert_agent_example_works(directory, environment, **identity):
-    (script,) = (block for block in BLOCKS if "agents dev shipping.py" in block)
-    assert "6.0" in run_script(script, directory, environment, **identity)
+def assert_agent_example_works(directory, environment, *, text=README, **identity):
+    (script,) = (block for block in blocks("sh", text) if "agents dev shipping.py" in block)
+    assert "6.0" in run_script(script, directory, environment, text, **identity)
 
 
-def assert_library_example_works(directory, environment, **identity):
-    (script,) = (block for block in BLOCKS if "--tier 2" in block)
-    (directory / "median.py").write_text(LIBRARY_AGENT)
-    assert "2.0" in run_script(script, directory, environment, **identity)
+def assert_library_example_works(directory, environment, *, text=README, **identity):
+    (script,) = (block for block in blocks("sh", text) if "--tier 2" in block)
+    (directory / "median.py").write_text(blocks("python", text)[1])
+    assert "2.0" in run_script(script, directory, environment, text, **identity)
 
 
-def assert_two_node_example_works(directory, environment=None, **identity):
+def assert_two_node_example_works(directory, environment=None, *, text=README, **identity):
     """Run the example with trust, a task and a record outside a clone of the repository."""
-    script = "".join(block for block in BLOCKS if "--home bob" in block)
+    script = "".join(block for block in blocks("sh", text) if "--home bob" in block)
     stop = "for node in alice bob; do akshi-node stop --home $node || true; done"
     with reserved_port() as port:
         script = script.replace("4821", str(port.getsockname()[1])).replace("sleep 1\n", ARRIVED)
-        output = run_script(script, directory, environment, on_failure=stop, **identity)
+        output = run_script(script, directory, environment, text, on_failure=stop, **identity)
     assert re.search(r'city +"Oslo"\s+status +"packed"', output)
     assert re.search(r"^17 .*Oslo", output, flags=re.M), "the query finds the record"
 
 
-def assert_testnet_example_works(directory, environment, **identity):
-    (script,) = (block for block in BLOCKS if "testnet up" in block)
+def assert_testnet_example_works(directory, environment, *, text=README, **identity):
+    (script,) = (block for block in blocks("sh", text) if "testnet up" in block)
     down = script.splitlines()[-1]
-    assert "hello, mesh" in run_script(script, directory, environment, on_failure=down, **identity)
+    assert "hello, mesh" in run_script(
+        script, directory, environment, text, on_failure=down, **identity
+    )
 
 
-def run_script(script, directory, environment, *, on_failure="true", **identity):
-    """Run `script` beside the agent, check its "# prints" comments, and return its output.
+def run_script(script, directory, environment, text=README, *, on_failure="true", **identity):
+    """Run `script` beside `text`'s agent, check its "# prints" comments, and return its output.
 
     Without an `environment`, the script uses this checkout's commands. `identity` has the
     arguments of `subprocess.run` that select another user.
     """
-    (directory / "shipping.py").write_text(AGENT)
+    (directory / "shipping.py").write_text(blocks("python", text)[0])
     if environment is None:
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         environment = {**os.environ, "PATH": path, "AKSHI_HOME_DIR": str(directory / "home")}

@@ -1,4 +1,4 @@
-"""The README's targets and links exist, and its quickstart from earlier releases still works.
+"""The README's targets and links exist, and a chat can be set up without questions.
 
 `test_install.py` runs the README's examples.
 """
@@ -12,7 +12,7 @@ from tests.readme import BLOCKS, README, ROOT, first_answer
 pytestmark = pytest.mark.slow
 
 
-def test_quickstart_and_chat_of_earlier_releases_work() -> None:
+def test_chat_works_after_a_scripted_setup() -> None:
     script = "akshi-node agents add clerk.py\nakshi-node chat self/clerk"
     with first_answer() as chat_after, chat_after(script) as terminal:
         terminal.say("shout", at="you>")

@@ -1,33 +1,13 @@
 """The PostgreSQL part of the guide to databases works as it is written, with psycopg."""
 
-import os
-import re
-from contextlib import closing
-from dataclasses import replace
-
 import pytest
 
-from tests.howto.page import Page
-from tests.howto.workbench import ROOT, Workbench
-from tests.postgres import needs_postgres, running_postgres
-from tests.promises import world
+from tests.howto import databases_guide
+from tests.howto.workbench import ROOT
+from tests.postgres import needs_postgres
 
 pytestmark = [pytest.mark.slow("services"), needs_postgres]
 
 
 def test_postgres_guide_works_as_written(monkeypatch):
-    text = (ROOT / "docs/howto/databases.md").read_text().partition("\n## S3")[0]
-    (sql,) = re.findall(r"```sql\n(.*?)```", text, re.S)
-    (password,) = re.findall(r"PASSWORD '(.*)'", sql)
-    monkeypatch.setenv("PATH", f"{ROOT / '.venv/bin'}{os.pathsep}{os.environ['PATH']}")
-    with running_postgres() as server, world.directory() as directory:
-        server.sql(f"DROP OWNED BY quoter; DROP ROLE quoter; {sql}")
-        (directory / "guide.md").write_text(text)
-        page = replace(Page.read(directory / "guide.md"), name="databases")
-        (directory / "password.txt").write_text(f"{password}\n")
-        monkeypatch.chdir(directory)
-        monkeypatch.setenv("AKSHI_HOME_DIR", str(directory / "home"))
-        ports = dict.fromkeys(page.ports, str(server.port))
-        with closing(Workbench(page, directory, ports)) as bench:
-            for step in page.steps:
-                bench.do(step)
+    databases_guide.follow((ROOT / "docs/howto/databases.md").read_text(), monkeypatch)

@@ -1,10 +1,7 @@
 """docs/howto/models.md works with a real local language model."""
 
 import os
-import tempfile
 import threading
-from contextlib import ExitStack
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -14,11 +11,9 @@ from akshi_mesh.client import connect
 from akshi_mesh.features.dashboard import operations as dashboard
 from tests.akshi_mesh.gateways.dashboard.browser import CHROMIUM, PATIENT
 from tests.akshi_mesh.gateways.dashboard.chat_page import say
-from tests.howto import small_model
-from tests.howto.model_tap import model_tap
+from tests.howto import models_guide
 from tests.howto.page import Page
-from tests.howto.workbench import ROOT, Workbench, ports_for
-from tests.testnet.pair import reserved_port
+from tests.howto.workbench import ROOT
 
 pytestmark = pytest.mark.slow
 
@@ -30,38 +25,11 @@ MODEL_MS = 240_000  # for one answer on a busy machine
 def test_real_model_calls_tools_and_returns_structured_data(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    server = small_model.server()
-    if server is None or not small_model.FILE.exists() or CHROMIUM is None:
-        assert not os.environ.get("AKSHI_TOOLCHAINS"), "no model or browser: make model browser"
-        pytest.skip("no model or browser: make model browser")
-    with ExitStack() as stack:
-        short = stack.enter_context(tempfile.TemporaryDirectory(prefix="akshi"))
-        directory = Path(short).resolve()
-        ports, keepers = ports_for([PAGE])
-        for keeper in keepers:
-            stack.enter_context(keeper)
-        monkeypatch.chdir(directory)
-        monkeypatch.setenv("AKSHI_HOME_DIR", str(directory / "home"))
-        monkeypatch.delenv("XDG_RUNTIME_DIR", raising=False)
-        monkeypatch.setenv("PYTHONUNBUFFERED", "1")
-        monkeypatch.setenv("LLAMA_ARG_THREADS", "1")  # more threads would contend on a busy machine
-        monkeypatch.setenv("LLAMA_ARG_N_PREDICT", "100")  # a small model may never end
-        monkeypatch.setenv("LLAMA_ARG_TOP_K", "1")  # the same answer each time
-        folders = (str(ROOT / ".venv/bin"), str(Path(server).parent), os.environ["PATH"])
-        monkeypatch.setenv("PATH", os.pathsep.join(folders))
-        bench = Workbench(PAGE, directory, ports)
-        stack.callback(bench.close)
-        bench.do(PAGE.steps[0])
-        Path("model.gguf").symlink_to(small_model.FILE)
-        assert os.system("akshi-node init > /dev/null") == 0
-        serve, *steps, stop = PAGE.steps[1:]
-        model_port = stack.enter_context(reserved_port()).getsockname()[1]
-        may_end = stack.enter_context(model_tap(int(ports["8080"]), model_port))
-        bench.do(replace(serve, typed=serve.typed.replace("--port 8080", f"--port {model_port}")))
-        for step in steps:
-            bench.do(step)
-        chat_in_a_browser(directory / "home", may_end)
-        bench.do(stop)
+    if CHROMIUM is None:
+        assert not os.environ.get("AKSHI_TOOLCHAINS"), "no browser: make browser"
+        pytest.skip("no browser: make browser")
+    with models_guide.followed(PAGE, monkeypatch) as (home, may_end):
+        chat_in_a_browser(home, may_end)
 
 
 def chat_in_a_browser(home: Path, may_end: threading.Event) -> None:

@@ -12,8 +12,8 @@ def photo():
     return noise_png(2_000, 1_000)
 
 
-def follow(bench, directory):
-    for step in PAGE.steps:
+def follow(bench, directory, page=PAGE):
+    for step in page.steps:
         bench.do(step)
     assert (directory / "received.jpg").read_bytes() == photo()
     assert jpeg_size((directory / "small.jpg").read_bytes()) == (320, 160)

@@ -94,6 +94,8 @@ def running_homes(directory: Path) -> list[Path]:
 class Workbench:
     """Runs one page, replacing the ports and ids in its commands with real ones."""
 
+    examples = ROOT / "examples"
+
     def __init__(self, page: Page, directory: Path, ports: Mapping[str, str]) -> None:
         self._page = page
         self._directory = directory
@@ -102,7 +104,7 @@ class Workbench:
         self._back = {other: port for port, other in ports.items()}
         self._elision = Elision()
         self._running: list[subprocess.Popen[bytes]] = []
-        (directory / "examples").symlink_to(ROOT / "examples")
+        (directory / "examples").symlink_to(self.examples)
 
     def do(self, step: File | Step) -> None:
         if isinstance(step, File):
@@ -120,13 +122,17 @@ class Workbench:
         while True:
             code, printed = self._ran(typed)
             printed = self._shown(printed)
-            if self._elision.fits(step.printed, printed):
-                break
+            if self._fits(step, code, printed):
+                return
             told = f"docs/howto/{self._page.name}.md: $ {step.typed}\n{printed}= {code}"
             assert time.monotonic() < end, told
             time.sleep(POLL_S)
-        if typed.startswith("akshi-node "):
-            assert (code != 0) == ("akshi-node: error: " in printed), f"{typed}: {code}"
+
+    def _fits(self, step: Step, code: int, printed: str) -> bool:
+        """Return whether a command ended as the page shows."""
+        is_ours = step.typed.startswith("akshi-node ")
+        has_right_code = not is_ours or (code != 0) == ("akshi-node: error: " in printed)
+        return has_right_code and self._elision.fits(step.printed, printed)
 
     def _ran(self, typed: str) -> tuple[int, str]:
         if begun := _BEGIN.fullmatch(typed):
@@ -197,7 +203,9 @@ class Workbench:
 
 
 @contextlib.contextmanager
-def workbench_for(page: Page, monkeypatch) -> Iterator[tuple[Workbench, Path, dict[str, str]]]:
+def workbench_for(
+    page: Page, monkeypatch, kind: type[Workbench] = Workbench
+) -> Iterator[tuple[Workbench, Path, dict[str, str]]]:
     """Yield a workbench in a new working directory, that directory, and the real ports."""
     monkeypatch.setenv("PATH", f"{ROOT / '.venv/bin'}{os.pathsep}{os.environ['PATH']}")
     ports, reserved = ports_for([page])
@@ -205,5 +213,5 @@ def workbench_for(page: Page, monkeypatch) -> Iterator[tuple[Workbench, Path, di
         for port in reserved:
             stack.enter_context(port)
         monkeypatch.chdir(directory)
-        bench = stack.enter_context(contextlib.closing(Workbench(page, directory, ports)))
+        bench = stack.enter_context(contextlib.closing(kind(page, directory, ports)))
         yield bench, directory, ports
