@@ -12,6 +12,7 @@ import pytest
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.client import connect
+from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.features.agents.packages.format import WantedLimits, WantedSchedule
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.dashboard import operations as dashboard
@@ -116,6 +117,22 @@ def test_require_labels_applies_to_new_agents_and_new_versions(nodes, tmp_path):
     with changing(bob.process.config) as edit:
         edit.remove(("deploy",))
     bob.must("reload")
+    bob.must("deploy", "deny", "ann")
+
+
+def test_agent_gets_the_default_limits_unless_its_deploy_permission_is_lower(nodes, tmp_path):
+    ann, bob = nodes
+
+    def deployed(name):
+        assert deploy(ann, package(tmp_path, name, "1"))["state"] == "running"
+        spec = ConfigEdit(bob.process.config).check().agent(name)
+        return spec.memory_mb, spec.fuel
+
+    allow = ("deploy", "allow", "ann", "--agent", "sized*")
+    bob.must(*allow)
+    assert deployed("sized") == (256, 5 * 10**10)
+    bob.must(*allow, "--limit", "memory_mb=64", "--limit", f"fuel={10**10}")
+    assert deployed("sized2") == (64, 10**10)
     bob.must("deploy", "deny", "ann")
 
 

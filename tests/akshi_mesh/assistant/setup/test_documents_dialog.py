@@ -73,9 +73,10 @@ def test_script_is_told_who_gets_the_passages_and_is_not_asked(directory):
     assert ConfigEdit(node.home / "runtime.toml").check().agent("documents").spend is None
 
 
-def test_complete_command_asks_nothing_although_a_followed_model_is_paid(directory, capsys):
+def test_terminal_asks_for_a_budget_if_a_followed_model_is_paid(directory):
     follow = f'[[router.follow]]\nname = "server"\nnode = "{SigningKey(bytes(32)).did}"\n'
-    home = ["--home", str(world.node(directory, "ann", follow).home)]
+    node = world.node(directory, "ann", follow)
+    home = ["--home", str(node.home)]
     paid = RouteInfo("server.big", "openai", "big", "", "", False, False, "1EUR", "2EUR", 1, (), "")
     call = Session.call
 
@@ -83,9 +84,9 @@ def test_complete_command_asks_nothing_although_a_followed_model_is_paid(directo
         return [paid] if operation is routes else call(session, operation, *arguments, **options)
 
     folder = f"filesystem:{directory / 'papers'}"
-    with terminal(), patch.object(Session, "call", with_paid_model):
+    with terminal("3"), patch.object(Session, "call", with_paid_model):
         assert main(["agents", "add", "documents", "--cap", folder, *home]) == 0
-    assert "agents allow documents --budget 2.00EUR" in capsys.readouterr().err
+    assert str(ConfigEdit(node.process.config).check().agent("documents").spend.daily) == "3.00EUR"
 
 
 def test_last_hint_lets_the_local_assistant_ask_the_agent(directory):
