@@ -23,6 +23,7 @@ from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.model import Config
 from akshi_mesh.config.toml_text import KeyPath
 from akshi_mesh.errors import OperatorError, UsageError
+from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.mcp import operations
 from akshi_mesh.features.mcp.adding import packages, permissions
 from akshi_mesh.features.mcp.adding.browsers import warn_of_browser
@@ -93,6 +94,7 @@ def add(setup: ServerSetup, new: NewServer, read_recipe: Callable[[], Recipe]) -
         if recipe.url or "network" in table:
             world = new.world or permissions.world(tools or (), reading, setup.dialog, yes=new.yes)
             table |= {} if world == "both" else {"world": world}
+        _grant_mcp(setup, agent)
         # Write the file first: that can be undone, but replacing a secret cannot.
         with changing(setup.config_path) as edit:
             old = entry.put(edit, table)
@@ -131,6 +133,7 @@ def give(setup: ServerSetup, agent: str, name: str, other: str) -> None:
     with ExitStack() as undo:
         if data in table.get("write", ()):
             _make_directory(Path(data), undo)
+        _grant_mcp(setup, other)
         with changing(setup.config_path) as edit:
             _append(edit, other, table)
             _forget_rules(edit, other, name)
@@ -528,6 +531,16 @@ def _take_old(edit: ConfigEdit, agent: str, new: NewServer, dialog: Dialog) -> M
     old: Mapping[str, Any] = edit.get(key_path)
     edit.remove(key_path)
     return old
+
+
+def _grant_mcp(setup: ServerSetup, agent: str) -> None:
+    """Grant `mcp` as `agents allow` does, if this first private source may turn labels on."""
+    spec = ConfigEdit(setup.config_path).check().agent(agent)
+    has_model = Capability.INFERENCE in spec.capabilities
+    if has_model and spec.labels is None and not spec.reaches_private_data:
+        given = setup.call(agents_operations.allow, agent, [Capability.MCP.value])
+        if given.has_new_labels:
+            setup.dialog.note(f"labels are now on for {agent}")
 
 
 def _append(edit: ConfigEdit, agent: str, table: Mapping[str, Any]) -> None:

@@ -14,10 +14,12 @@ from akshi_mesh.features.agents.commands import coding as command
 from akshi_mesh.process import npm
 from akshi_mesh.process.indexes import Indexes
 from akshi_mesh.process.toolchains import HostToolchain
+from akshi_mesh.program.main import main
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.runtimes.native import workspace_jail
 from sandbox.runtimes.obstacles import Obstacle
 from tests import coding
+from tests.akshi_mesh.features.agents.terminal import terminal
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("processes")
@@ -73,7 +75,7 @@ def adding(start, *options):
 
 
 def test_add_custom_coding_agent_writes_accepted_package_indexes(node, at):
-    done = node.must(*adding("./agent http://akshi.internal/v1/responses", "--indexes", "--labels"))
+    done = node.must(*adding("./agent http://akshi.internal/v1/responses", "--indexes"))
     assert "exfiltration channel" in done.err
     (agent,) = agents_of(node)
     assert (agent["protocol"], agent["workspace"]) == ("acp", str(at / "shop"))
@@ -104,6 +106,14 @@ def test_noninteractive_add_grants_no_index_without_flag(node):
 def test_resume_flag_is_written_to_config(node):
     node.must(*adding("./agent dies", "--no-trial", "--resume"))
     assert agents_of(node)[0]["resume"] is True
+
+
+@pytest.mark.parametrize(("answer", "resumes"), [("", False), ("y", True)])
+def test_terminal_turns_resume_on_only_with_a_yes(node, answer, resumes):
+    command_line = adding("./agent dies", "--no-trial", "--no-indexes", "--home", str(node.home))
+    with terminal(answer):
+        assert main(list(command_line)) == 0
+    assert agents_of(node)[0].get("resume", False) is resumes
 
 
 @pytest.mark.parametrize(

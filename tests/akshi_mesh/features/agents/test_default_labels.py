@@ -11,6 +11,7 @@ from akshi_mesh.program.main import main
 from tests.akshi_mesh.features.agents.terminal import terminal
 from tests.akshi_mesh.features.deploy.packing import package
 from tests.akshi_mesh.features.deploy.receiving_node import Bob
+from tests.akshi_mesh.features.mcp.world import SERVER
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -148,6 +149,14 @@ def test_deployed_agent_with_inference_gets_labels_with_its_first_private_source
     store_data(bob)
     assert not has_labels(bob)
     bob.node.must("agents", "allow", "clerk", source)
+    assert has_labels(bob)
+
+
+def test_deployed_agent_with_inference_gets_labels_with_its_first_mcp_server(bob, monkeypatch):
+    monkeypatch.setenv("XDG_DATA_HOME", str(bob.folder / "data"))
+    bob.deploy("inference")
+    server = ("--read", str(SERVER), "--yes", "--", "/usr/bin/python3", str(SERVER))
+    bob.node.must("mcp", "add", "tools", "--agent", "clerk", *server)
     assert has_labels(bob)
 
 

@@ -160,7 +160,7 @@ def test_scratch_mb_changes_without_approval_and_stays_out_of_packages(bob, tmp_
     assert answer(bob, "roomy") == "300"
     file = tmp_path / "roomy.akshi"
     packed = bob.must("agents", "pack", "roomy", "--out", str(file))
-    assert "300 MiB of scratch space here, but only 64 MiB when deployed" in packed.err
+    assert "300 MiB of scratch space here, but only 256 MiB when deployed" in packed.err
     assert read_package(file.read_bytes()).manifest.limits is None
 
 
