@@ -194,8 +194,8 @@ class LabelTracker:
 
     def before(self, flow: Flow) -> None:
         """Propagate the task's data flow label to the store that a host call is about to write."""
-        # The call may create the store. Initialize its label first, or it would look like unlabeled
-        # legacy data.
+        # The call may create the store. Initialize its label first, or it would look like data
+        # from before the agent had labels.
         if flow.reads:
             self._port.of_store(self._task.agent, flow.reads)
         if flow.writes:

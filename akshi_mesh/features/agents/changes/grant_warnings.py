@@ -1,7 +1,7 @@
 """Warn about new permissions that name a missing agent, or let private data out without approval.
 
-These are only warnings. A missing agent may be added later, and automatically turning on labels
-(the data flow checks) would make the owner's existing scripts wait for approvals.
+These are only warnings. A missing agent may be added later, and the owner may have chosen to run an
+agent without labels (the data flow checks).
 """
 
 import shlex

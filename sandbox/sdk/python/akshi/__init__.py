@@ -20,9 +20,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, overload
 
-# Agents may also import the unused names from here.
 from akshi_values import (
-    BAD_INPUT_PREFIX,  # noqa: F401
     BadInput,
     Charge,
     Document,
@@ -44,15 +42,12 @@ from akshi_values import (
     ToolAnswer,
     ToolCall,
     Value,
-    is_file,  # noqa: F401
-    joined,  # noqa: F401
 )
 
 try:
-    from componentize_py_types import Err
+    __import__("componentize_py_types")
 except ModuleNotFoundError:  # ordinary Python, where only a test can provide the host
     __import__("akshi_testing")._install_modules()
-    from componentize_py_types import Err  # noqa: F401
 
 # Each namespace has a module of its name. `_host` has what they share.
 from akshi import _files, _http
@@ -134,11 +129,9 @@ __all__ = [
     "task",
     "typed",
 ]
-# For `akshi_assistant` and `akshi_testing`. They use these names because a project's copy of the
-# SDK may be from a release in which `akshi` was one file.
+# For `akshi_assistant` and `akshi_testing`.
 _READER = _files._READER
 _ask_reader = _files._ask_reader
-_document = _files._document
 _loaded = _files._loaded
 _stored_file = _files._stored_file
 _written = _files._written

@@ -45,7 +45,7 @@ class RecordEdit:
             self._complete()
 
     def new_keys(self) -> Json:
-        """Return `apply` and `replace` only if they are used, because release 0.10 has neither."""
+        """Return `apply` and `replace` only if they are used, as in stored requests."""
         keys = {"apply": self.apply, "replace": self._replace}
         return {key: value for key, value in keys.items() if value}
 
