@@ -45,7 +45,8 @@ def answer(task):
     except (Exception, SystemExit) as why:
         place = traceback.extract_tb(why.__traceback__)[-1]
         where = "" if place.filename.startswith("<") else f"{place.filename} line {place.lineno}: "
-        return f"{'' if isinstance(why, ImportError) else where}{type(why).__name__}: {why}"
+        is_located = isinstance(why, (ImportError, SyntaxError))
+        return f"{'' if is_located else where}{type(why).__name__}: {why}"
     if signature := getattr(getattr(agent, "answer", None), "__dict__", {}).get("_akshi_signature"):
         return signature.schemas["input_schema"].get("$comment", "")
     can_answer = callable(getattr(agent, "answer", None)) or hasattr(agent, "WitWorld")

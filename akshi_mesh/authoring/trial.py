@@ -73,7 +73,13 @@ def _note_union(warning: str) -> None:
     output.note(f"{warning}; {ADD_TAG}")
 
 
-def try_agent(source: Path, minimum: Level = "jail") -> None:
+def try_agent(
+    source: Path,
+    minimum: Level = "jail",
+    *,
+    memory_mb: int = PYTHON_MEMORY_MB,
+    hint: str = f"fix it, or {_SKIP_HINT}",
+) -> None:
     """Check that a Python agent can start, by importing its code in the sandboxed runtime.
 
     Raises:
@@ -83,14 +89,14 @@ def try_agent(source: Path, minimum: Level = "jail") -> None:
         why = trio.run(
             partial(try_start_offline, minimum=minimum, on_warning=_note_union),
             source,
-            PYTHON_MEMORY_MB,
+            memory_mb,
             show_progress,
         )
     except JailMissing as missing:
         output.note(f"skipped the test run: {missing}")
         return
     if why:
-        raise ImportFailed(f"{source.name} cannot start: {why}", hint=f"fix it, or {_SKIP_HINT}")
+        raise ImportFailed(f"{source.name} cannot start: {why}", hint=hint)
 
 
 # --- tier 2 ---------------------------------------------------------------------------------------

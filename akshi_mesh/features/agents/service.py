@@ -416,12 +416,26 @@ class AgentService(StoppedAgents):
 
         self.kept_log.warn_again(name)
         spec = await trio.to_thread.run_sync(self.configured, name)
+        if spec is not None and spec.is_own_python:
+            await self._refuse_broken_import(spec, cid)
         if spec is not None and spec != self.specs.get(name):
             return await self._restart_agent(spec, cid)
         runner = self.supervisor.agent(name)
         taken = await runner.reload(approved=cid)
         self._note(name, "reloaded", detail=taken)
         return self._info(runner.status)
+
+    async def _refuse_broken_import(self, spec: AgentSpec, cid: str | None) -> None:
+        """Try the code that a reload would switch to. Code that is not approved never runs."""
+        from akshi_mesh.features.agents.changes.import_check import refuse_broken_import
+
+        found = await _hash_code(spec)
+        is_approved = found == cid if cid else self.components.changed(spec, found) is None
+        is_running = (
+            spec.name in self.specs and self.supervisor.agent(spec.name).status.cid == found
+        )
+        if is_approved and not is_running:
+            await refuse_broken_import(self.local, spec)
 
     async def _restart_agent(self, spec: AgentSpec, cid: str | None) -> AgentInfo:
         """Start an agent that is new, or whose configuration has changed.
@@ -467,9 +481,7 @@ class AgentService(StoppedAgents):
         spec = with_default_limits(spec_of(name, source, read_allowed(allow)), tier)
         if native is not None:
             spec = await self.local.run(partial(_program_spec, name, Path(source), allow, native))
-        spec = replace(
-            spec, journals_writable=tuple(writable_journals), drop_unneeded_headers=spec.tier == 2
-        )
+        spec = replace(spec, journals_writable=tuple(writable_journals))
         if mount:
             spec = await self.local.run(lambda node: with_mounts(spec, mount, node.home.path))
         await self.approve_code(spec, await _hash_code(spec))

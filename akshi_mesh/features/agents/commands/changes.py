@@ -156,7 +156,7 @@ def reload(
             from akshi_mesh.features.agents.commands.add import warn_of_outside_files
 
             warn_of_outside_files(Path(spec.source), spec.command)
-        elif spec.name == agent and spec.uses_runner and cid and not approve:
+        elif spec.name == agent and spec.is_own_python and cid and not approve:
             from akshi_mesh.features.agents.commands.reloading import refuse_broken_import
 
             refuse_broken_import(session, spec, cid)

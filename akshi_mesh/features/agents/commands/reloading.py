@@ -4,10 +4,9 @@ from pathlib import Path
 
 from akshi_mesh.authoring.compiling import noting_compilation
 from akshi_mesh.authoring.environments.store import CodeStore
-from akshi_mesh.authoring.libraries import ImportFailed, imported_modules, install_libraries
+from akshi_mesh.authoring.libraries import imported_modules, install_libraries
 from akshi_mesh.authoring.runner import install_code, require_jail, try_import
 from akshi_mesh.authoring.trial import try_agent
-from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.wasm_only import trial_minimum
 from akshi_mesh.config.edit import ConfigEdit
@@ -34,15 +33,14 @@ def prepare_reload(session: Session, agent: str, tier: int | None) -> str:
             try_import(spec, install_code(session.home, spec))
         elif spec.is_python:
             install_libraries(source)
-        if spec.is_python and spec.is_own_python and imported_modules(source):
-            try:
-                try_agent(source, trial_minimum(session))
-            except ImportFailed as failure:
-                if spec.tier != before.tier:
-                    raise
-                # Scripts rely on a reload in tier 1 to succeed, even if the import fails.
-                output.note(str(failure))
-                advice.note(str(failure))
+        # A running node tries the code itself, but cannot give advice about libraries.
+        is_node_enough = session.home.is_held() and spec.tier == before.tier
+        if (
+            spec.is_python
+            and spec.is_own_python
+            and (imported_modules(source) or not is_node_enough)
+        ):
+            _try_tier_1(session, spec)
     cid = file_cid(spec)
     if spec.tier != before.tier:
         with noting_compilation():
@@ -50,8 +48,17 @@ def prepare_reload(session: Session, agent: str, tier: int | None) -> str:
     return cid
 
 
+def _try_tier_1(session: Session, spec: AgentSpec) -> None:
+    minimum = trial_minimum(session)
+    try_agent(Path(spec.source), minimum, memory_mb=spec.memory_mb, hint="fix it, and reload again")
+
+
 def refuse_broken_import(session: Session, spec: AgentSpec, cid: str) -> None:
-    """Try the version `cid` of a tier 2 agent, unless the node must first install its libraries."""
+    """Try the version `cid` of a Python agent, unless the node must first install its libraries."""
+    if not spec.uses_runner:
+        if not session.home.is_held() and file_cid(spec) == cid:  # a running node tries it itself
+            _try_tier_1(session, spec)
+        return
     store = CodeStore(session.home)
     code = store.copy(spec)
     if code.cid == cid and store.is_installed(code):

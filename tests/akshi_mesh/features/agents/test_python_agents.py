@@ -13,6 +13,10 @@ from typing import Any
 
 import pytest
 
+from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.config.load import load_config
+from akshi_mesh.features.agents import operations
+from akshi_mesh.features.agents.cid import file_cid
 from tests.akshi_mesh.features.agents import everyday
 from tests.akshi_mesh.features.agents.http_client_agent import write_client
 from tests.akshi_mesh.features.agents.ordinary import THINGS
@@ -303,13 +307,32 @@ def test_changed_source_runs_only_after_approval(node: Node) -> None:
     changing.write_text("def answer(task:\n")
     refused = node.type("agents", "reload", "changing", "--approve")
     assert "SyntaxError" in refused.err
-    assert 'File "changing.py", line 1' in refused.err
+    assert "changing.py, line 1" in refused.err
     changing.write_text("def answer(task):\n    return 'second'\n")
     refused = node.type("agents", "reload", "changing")
     assert "has changed" in refused.err
     assert node.ask("self/changing", "x")["text"] == "first"
     node.must("agents", "reload", "changing", "--approve")
     assert node.ask("self/changing", "x")["text"] == "second"
+    changing.write_text("def answer(task):\n    return 'first'\n")
+    node.must("agents", "reload", "changing", "--approve")
+
+
+@pytest.mark.parametrize("start", ["import absent", "1 / 0"])
+def test_reload_refuses_code_that_cannot_be_imported(node: Node, start: str) -> None:
+    changing = node.home / "changing.py"
+    working = changing.read_text()
+    changing.write_text(f"{start}\n{working}")
+    try:
+        cid = file_cid(load_config(None, home=node.home).agent("changing"))
+        for approval in (["--approve"], ["--cid", cid]):
+            assert node.type("agents", "reload", "changing", *approval).code == 2
+        with pytest.raises(BadRequest, match="cannot start"):
+            node.process.client.call(operations.reload, "changing", cid=cid)
+        assert node.ask("self/changing", "x")["text"] == "first"
+    finally:
+        changing.write_text(working)
+    node.must("agents", "reload", "changing")  # the old code is still the approved one
 
 
 @pytest.mark.parametrize("thing", THINGS)

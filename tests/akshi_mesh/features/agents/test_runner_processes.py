@@ -2,8 +2,10 @@
 
 import pytest
 
+from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.config.load import load_config
 from akshi_mesh.errors import OperatorError
+from akshi_mesh.features.agents import operations as agent_operations
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.task import operations as tasks
@@ -103,6 +105,8 @@ def test_reload_by_cid_refuses_a_broken_import(node):
         cid = file_cid(load_config(None, home=node.home).agent("clerk"))
         refused = node.type("agents", "reload", "clerk", "--cid", cid)
         assert (refused.code, "SyntaxError" in refused.err) == (2, True)
+        with pytest.raises(BadRequest, match="SyntaxError"):
+            node.process.client.call(agent_operations.reload, "clerk", cid=cid)
         node.must("task", "send", "self/clerk", "hi")
     finally:
         load(node, SOURCE)
@@ -112,8 +116,13 @@ def test_broken_import_shows_in_reload_list_and_status(node, monkeypatch):
     monkeypatch.setattr("akshi_mesh.features.agents.commands.reloading.try_import", lambda *_: None)
     monkeypatch.setattr("akshi_mesh.features.agents.commands.changes.IMPORT_REPORT_S", 120)
     try:
+        # A reload would refuse this code, but a restart runs whatever is approved.
+        (node.home.parent / "clerk.py").write_text(SOURCE + "1 / 0")
+        cid = file_cid(load_config(None, home=node.home).agent("clerk"))
+        node.process.client.call(agent_operations.approve, "clerk", cid)
+        node.type("agents", "restart", "clerk")
+        world.wait_until(lambda: "ZeroDivision" in node.type("agents", "list").out, "the failure")
         assert "ZeroDivisionError" in load(node, SOURCE + "1 / 0")
-        assert "ZeroDivisionError" in node.type("agents", "list").out
         assert "ZeroDivisionError" in node.type("status").err
     finally:
         assert load(node, SOURCE) == "clerk ready\n"
