@@ -225,8 +225,6 @@ class AgentSpec:
     renews_clock: bool = field(default=False, metadata=NOT_HASHED)
     database_mb: int = field(default=DATABASE_MB_DEFAULT, metadata=NOT_HASHED)
     scratch_mb: int = field(default=SCRATCH_MB, metadata=NOT_HASHED, kw_only=True)
-    # Whether to remove request headers that no server needs, before the request's risk is rated.
-    drop_unneeded_headers: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
 
     def __post_init__(self) -> None:
         self._check_name()

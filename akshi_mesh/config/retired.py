@@ -31,6 +31,7 @@ RETIRED: Final = {
     "agents.*.tool_history": "the assistant always sees the tool calls of recent turns",
     "agents.*.hide_reasoning": "a model's reasoning is always removed from its replies",
     # Switches that are always on.
+    "agents.*.drop_unneeded_headers": "placeholder and tracing headers are always dropped",
 }
 
 

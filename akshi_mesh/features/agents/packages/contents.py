@@ -39,7 +39,6 @@ VERSION_DEFAULT: Final = "0.0.0"
 _PACKED: Final = frozenset(
     {"name", "source", "wasm_path", "wasm_cid", "tier", "version", "description"}
     | {"capabilities", "endpoints", "peers", "spend", "limits", "default_limits", "schedule"}
-    | {"drop_unneeded_headers"}  # `agents add` writes it again
 )
 _LOCAL_SCHEDULE_KEYS: Final = frozenset(
     {"timezone", "notify", "conversation", "watch", "wait_for_model"}
