@@ -14,6 +14,7 @@ from akshi_mesh.features.inference.providers import (
     PROVIDERS,
     Dialect,
     ProviderName,
+    has_paid_name,
     usual_dialect,
 )
 from akshi_mesh.features.inference.routes import RouterSpec, RouteSpec, is_loopback
@@ -46,6 +47,11 @@ BORROWED_CONCURRENCY: Final = 64  # half of the streams that a peer accepts
 _NO_URL: Final = Url.parse("https://peer.invalid")
 _OLLAMA_SETTINGS: Final = ("num_ctx", "omit_fields", "keep_alive")
 _LENDER_SETTINGS: Final = ("base_url", "api_key", "local", "silence_secs", *_OLLAMA_SETTINGS)
+SET_PRICES: Final = "set them in runtime.toml, then: akshi-node reload"
+_NEEDS_PRICES: Final = (
+    "it needs 'price_in' and 'price_out' per million tokens, such as \"3.00USD\", or "
+    '"0.00USD" if it is free'
+)
 _VARIABLE: Final = re.compile(r"\$\{([A-Za-z_][A-Za-z0-9_]{0,63})\}")
 _PATH: Final = re.compile(r"(/[A-Za-z0-9_-]{1,64}){1,8}")
 _PREFIX: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]*")
@@ -199,21 +205,19 @@ class RouteConfig:
                 raise WrongValue(
                     key, why=f"{key!r} expects {self.price_in.currency}, the currency of 'price_in'"
                 )
-        # A remote model needs a price, or no spending limit would apply to it. The exception is a
-        # loopback route that only its model name marks as remote, since existing homes have those.
-        if self.lacks_prices and (self.local is not None or not is_loopback(self.url)):
-            raise WrongValue(why=self.why_prices)
+        # A remote model needs a price, or no spending limit would apply to it. If only its name
+        # suggests that, the node still starts, and refuses its prompts (`why_unpriced`).
+        is_remote = self.local is False or not is_loopback(self.url)
+        if self.price_in is None and self.node is None and is_remote:
+            raise WrongValue(why=f"route {self.name!r} is not on this machine, so {_NEEDS_PRICES}")
 
     @property
-    def lacks_prices(self) -> bool:
-        return self.price_in is None and self.node is None and not self.spec().is_local
-
-    @property
-    def why_prices(self) -> str:
-        return (
-            f"route {self.name!r} is not on this machine, so it needs 'price_in' and 'price_out' "
-            'per million tokens, such as "3.00USD", or "0.00USD" if it is free'
-        )
+    def why_unpriced(self) -> str:
+        """Why the route refuses prompts until it has prices, or empty if it does not."""
+        is_paid = has_paid_name(self.model) or has_paid_name(self.like or "")
+        if not is_paid or self.price_in is not None or self.node is not None:
+            return ""
+        return f"route {self.name!r} has the name of a paid model, so {_NEEDS_PRICES}"
 
     @property
     def url(self) -> Url:
@@ -260,6 +264,7 @@ class RouteConfig:
             timeout_s=timeout_s or math.inf,
             silence_s=self.silence_secs,
             price=self.price,
+            refusal=self.why_unpriced,
             needs_key=self.api_key is not None,
             plain_key=((header, form.format(self.plain_key)),) if self.plain_key else (),
             dialect=self.dialect or dialect,
@@ -449,8 +454,8 @@ def check(root: Section, config: Config) -> None:
     router = config.section(RouterConfig)
     routes = router.routes
     for number, route in enumerate(routes):
-        if route.lacks_prices:
-            why = f"{route.why_prices}; until then, no budget limits it"
+        if route.why_unpriced:
+            why = f"{route.why_unpriced}; until then, its prompts are refused"
             root.note("router", "routes", number, "model", why=why)
     profiles = config.of_agents(RouteProfile)
     for number, spec in enumerate(config.agents):

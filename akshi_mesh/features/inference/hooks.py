@@ -28,7 +28,8 @@ def local_routes(config: Config) -> list[str]:
 
 
 def findings(config: Config) -> list[Finding]:
-    from akshi_mesh.features.inference.config import RouterConfig
+    from akshi_mesh.api.findings import failed
+    from akshi_mesh.features.inference.config import SET_PRICES, RouterConfig
 
     section = config.section(RouterConfig)
     if not section.routes:
@@ -40,6 +41,8 @@ def findings(config: Config) -> list[Finding]:
 
     found = trio.run(ollama.findings, section.spec.routes)
     for route in section.routes:
+        if route.why_unpriced:
+            found.append(failed(f"model {route.name}", route.why_unpriced, SET_PRICES))
         if notes := price_notes(route):  # not a failure: the owner may have a discount
             why = f"{'; '.join(notes)}; the route's prices are set in runtime.toml"
             found.append({"what": f"model {route.name}", "ok": True, "why": why, "remedy": ""})

@@ -11,6 +11,7 @@ from typing import Final, NoReturn
 import trio
 
 from akshi_mesh.api.readiness import Lack
+from akshi_mesh.features.inference.config import SET_PRICES
 from akshi_mesh.features.inference.router import Router
 from akshi_mesh.features.inference.routes import RouteSpec, is_loopback
 from identity.trust import Capability
@@ -69,6 +70,8 @@ class ModelNeeds:
         if route.needs_key and not self.secrets.names_for(route.user, route.url, "POST"):
             why = f"the API key for model {route.name} is missing"
             return Lack(state="no-secret", why=why, hint="akshi-node secrets list")
+        if route.refusal and not route.node:
+            return Lack(state="no-model", why=route.refusal, hint=SET_PRICES)
         price = route.price
         has_budget = agent.spend or agent.world  # a web agent spends the budget of its asker
         if price and (price.million_in.micro or price.million_out.micro) and not has_budget:

@@ -1,5 +1,6 @@
 """Operations to add, list, test and remove the models in `[router]`, and to call them."""
 
+import re
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any
@@ -12,6 +13,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.inference.service import InferenceService
 
 TIMEOUT_S = 3_700.0  # the maximum `timeout_secs` of a route, plus time for an approval
+_ZERO = re.compile(r"0+([.]0*)?[A-Za-z]+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,6 +190,17 @@ def with_prices(route: dict[str, Any], *, price_in: str, price_out: str) -> dict
     if not typed["price_in"].endswith("USD"):
         stale |= {"price_cached", "price_cache_write"}
     return {key: value for key, value in route.items() if key not in stale} | typed
+
+
+def with_gateway_prices(route: dict[str, Any], *, price_in: str, price_out: str) -> dict[str, Any]:
+    """Return a route that seemed free, with the prices that the user entered because it has a key.
+
+    A server that charges passes prompts on, so it is not local. Zero prices change nothing.
+    """
+    priced = with_prices(route, price_in=price_in, price_out=price_out)
+    if all(_ZERO.fullmatch(priced[key]) for key in ("price_in", "price_out")):
+        return route
+    return {"local": False, **priced}
 
 
 operations = Operations("inference")

@@ -15,6 +15,7 @@ from akshi_mesh.features.inference.operations import ProposedRoute
 from akshi_mesh.features.inference.providers import (
     PROVIDERS,
     ProviderName,
+    has_paid_name,
     is_embedding_model,
     plain_name,
     provider_at,
@@ -27,7 +28,6 @@ from sandbox.rules.endpoint import Url
 from sandbox.rules.names import NAME_PATTERN
 
 THINKING_TOKENS: Final = 16_384  # `max_tokens` for reasoning models
-PATIENT_S: Final = 600  # reasoning can take minutes, as can loading a model from a slow disk
 _ALIASES: Final[Mapping[str, ProviderName]] = {
     "claude": "anthropic",
     "google": "gemini",
@@ -37,8 +37,6 @@ _ALIASES: Final[Mapping[str, ProviderName]] = {
 }
 _ENDPOINT: Final = re.compile(r"/(chat/completions|responses|messages|api/chat)/?$")
 _CLAUDE_POINT_RELEASE: Final = re.compile(r"(claude-[a-z]+-[0-9]{1,2})-([0-9]{1,2})(?:-[0-9]{8})?")
-# These models cannot be self-hosted, so a local server that offers one must be a proxy.
-_CLOSED: Final = re.compile(r"(^|/)(gpt-[3-9]|o[1-9](-|$)|claude-|gemini-|grok-)|[-:]cloud$")
 NO_PRICES: Final = {"price_in": "0.00USD", "price_out": "0.00USD"}
 
 
@@ -166,13 +164,13 @@ def _settings(
 ) -> tuple[dict[str, Any], bool]:
     """Return the suggested settings for a new model, and whether using the model costs money."""
     known = PROVIDERS[provider]
-    is_elsewhere = is_service or is_passed_on or _CLOSED.search(model)
+    is_elsewhere = is_service or is_passed_on or has_paid_name(model)
     is_own = (is_loopback(url) or not known.prices) and not is_elsewhere
     if is_own and is_loopback(url):
-        return {"silence_secs": PATIENT_S}, False
-    found: dict[str, Any] = {**NO_PRICES, "silence_secs": PATIENT_S} if is_own else {}
+        return {}, False
+    found: dict[str, Any] = dict(NO_PRICES) if is_own else {}
     if thinks(model):
-        found |= {"max_tokens": THINKING_TOKENS, "silence_secs": PATIENT_S}
+        found["max_tokens"] = THINKING_TOKENS
     if is_loopback(url):
         found["local"] = False
     if is_service and provider_at(url) is None and provider in {"openai", "anthropic"}:
@@ -244,6 +242,6 @@ def _listed_exactly(
 
     model = plain_name("gemini", model)  # a gateway may keep Gemini's names
     found = listed_prices(model, provider=provider or None, url=str(url), today=today)
-    if not found and _CLOSED.search(model):  # a gateway most likely charges the vendor's prices
+    if not found and has_paid_name(model):  # a gateway most likely charges the vendor's prices
         found = listed_prices(model, provider=None, url=None, today=today)
     return found

@@ -65,16 +65,14 @@ _OTHER_MEDIA: Final = re.compile(
     r"image|dall-e|whisper|transcribe|audio|speech|realtime|moderation|rerank|video"
     r"|(^|[/-])(tts|sora|veo)(-|$)"
 )
-# These names lengthen the default timeout of existing routes, so add new ones to `_THINKS` instead.
-_LONG_TIMEOUT: Final = re.compile(
-    r"gpt-[5-9]|(^|/)o[1-9]|claude-[a-z]+-[4-9]|gemini-[2-9]|grok-[3-9]|reason"
-)
 # The price data mentions reasoning only in prose, which also praises models such as GPT-4 for it.
 _THINKS: Final = re.compile(
-    r"thinking|gpt-oss|grok-(code|build)"
+    r"gpt-[5-9]|(^|/)o[1-9]|claude-[a-z]+-[4-9]|gemini-[2-9]|grok-[3-9]|reason"
+    r"|thinking|gpt-oss|grok-(code|build)"
     r"|deepseek-(r[1-9]|v[4-9]|flash|pro)|kimi-k(2[.][5-9]|[3-9])|glm-(4[.][5-9]|[5-9])"
     r"|(claude|gemini|gpt|grok)(-(?!chat)[a-z]{1,12}){0,2}-latest"  # an alias for the newest model
 )
+_PAID: Final = re.compile(r"(^|/)(gpt-[3-9]|o[1-9](-|$)|claude-|gemini-|grok-)|[-:]cloud$")
 _SEES: Final = re.compile(
     r"gpt-(4o|4[.]|[5-9])|claude-|gemini-|grok-[4-9]|vision|llava|[0-9-]vl([:-]|$)"
 )
@@ -109,13 +107,12 @@ def is_chat_model(model: str) -> bool:
 
 def thinks(model: str) -> bool:
     """Guess from its name whether `model` is a reasoning model."""
-    name = model.lower()
-    return has_long_timeout(name) or _THINKS.search(name) is not None
+    return _THINKS.search(model.lower()) is not None
 
 
-def has_long_timeout(model: str) -> bool:
-    """Return whether a route to `model` gets a reasoning model's idle timeout by default."""
-    return _LONG_TIMEOUT.search(model) is not None
+def has_paid_name(model: str) -> bool:
+    """Return whether `model` cannot be self-hosted, so that a local server can only be a proxy."""
+    return _PAID.search(model.lower()) is not None
 
 
 def sees_images(model: str) -> bool:

@@ -102,8 +102,7 @@ def add_route(session: Session, new: NewRoute) -> AddedRoute:
         new, name, is_needed=proposed.needs_key, may_ask=proposed.takes_key
     )
     plain = {}
-    is_typed = sys.stdin.isatty() and not new.key_env
-    if key and len(key) < VALUE_BYTES_MIN and is_loopback(url) and is_typed:
+    if key and len(key) < VALUE_BYTES_MIN and is_loopback(url) and not new.key_env:
         output.note("this key is too short to be kept secret, so it goes into runtime.toml")
         plain["plain_key"] = key
         key = None
@@ -113,8 +112,11 @@ def add_route(session: Session, new: NewRoute) -> AddedRoute:
         with output.progress(f"loading {proposed.route['model']}"):
             proposed = propose(proposed.route["model"], may_load=True)
     route = proposed.route | plain
-    if proposed.has_price and not new.settings.keys() & PRICES.keys():
+    has_given_prices = bool(new.settings.keys() & PRICES.keys())
+    if proposed.has_price and not has_given_prices:
         route = _priced(route, yes=new.yes)
+    elif (key or plain or new.key_env) and not (has_given_prices or new.yes):
+        route = _priced_if_gateway(route)
     if new.key_env:
         route["api_key"] = f"${{{new.key_env}}}"
     with output.progress(f"adding {route['model']}"):  # a local model has to load first
@@ -196,12 +198,7 @@ def _priced(route: dict[str, Any], *, yes: bool) -> dict[str, Any]:
     """Return the model settings `route` with the suggested or user-entered prices."""
     is_known = "price_in" in route
     if sys.stdin.isatty() and not (yes and is_known):
-        question = "price per million tokens of {}".format
-        typed = {
-            key: click.prompt(question(what), default=route.get(key), err=True)
-            for key, what in PRICES.items()
-        }
-        return operations.with_prices(route, **typed)
+        return operations.with_prices(route, **_typed_prices(route))
     if not is_known:
         why = f"the price of {route.get('like', route['model'])} is not known, and budgets need it"
         is_passed_on = route["provider"] == "ollama" and route.get("local") is False
@@ -210,6 +207,22 @@ def _priced(route: dict[str, Any], *, yes: bool) -> dict[str, Any]:
             hint="add --price-in 3.00USD --price-out 15.00USD (per million tokens; or 0.00USD)",
         )
     return route
+
+
+def _priced_if_gateway(route: dict[str, Any]) -> dict[str, Any]:
+    """Ask whether a server that seems free, but has a key, charges. If so, ask for its prices."""
+    question = "This server has an API key. Does it pass prompts on to a provider that charges?"
+    if not (sys.stdin.isatty() and click.confirm(question, err=True)):
+        return route
+    return operations.with_gateway_prices(route, **_typed_prices({}))
+
+
+def _typed_prices(suggested: Mapping[str, Any]) -> dict[str, str]:
+    question = "price per million tokens of {}".format
+    return {
+        key: click.prompt(question(what), default=suggested.get(key), err=True)
+        for key, what in PRICES.items()
+    }
 
 
 def _print_added(session: Session, added: AddedRoute) -> None:

@@ -169,6 +169,15 @@ class Router:
 
         The prompt's model takes precedence, then the agent's profile, then the default route.
         """
+        route = self._select(agent, prompt)
+        state = self.states.get(route.name)
+        # A missing price is the owner's to fix, so no fallback hides it. A peer's model is refused
+        # when it is asked, which lets the fallback take over.
+        if state is not None and state.spec.refusal and not state.spec.node:
+            raise ActFailed(FaultCode.NOT_ALLOWED, state.spec.refusal)
+        return route
+
+    def _select(self, agent: str, prompt: Prompt) -> Route:
         profile = self._profiles.get(agent)
         if prompt.model is None and profile is not None:
             return self._chosen(agent, profile, prompt)
@@ -206,17 +215,17 @@ class Router:
         profile = None if name in self.states else self._profiles.get(agent)
         if profile is None:
             prompt = Prompt((), name if name in self.states else None)
-            states = [self.states[self.route(agent, prompt).name]]
+            states = [self.states[self._select(agent, prompt).name]]
         else:
             prompts = [Prompt((), route) for route in (profile.prefer, profile.fallback) if route]
-            states = [self.states[self.route(agent, prompt).name] for prompt in prompts]
+            states = [self.states[self._select(agent, prompt).name] for prompt in prompts]
         found = [
             await state.traits.get(state.spec, self._secrets, self.open_stream) for state in states
         ]
         return reduce(ModelTraits.shared_with, found)
 
     def _chosen(self, agent: str, profile: RouteProfile, prompt: Prompt) -> Route:
-        preferred = self.route(agent, replace(prompt, model=profile.prefer))
+        preferred = self._select(agent, replace(prompt, model=profile.prefer))
         # Try a cheaper request on the same route before falling back.
         if profile.max_cost is not None:
             cheaper = preferred.within(Headroom(at_once=profile.max_cost.micro))
@@ -227,7 +236,7 @@ class Router:
             return replace(preferred, why="preferred")
         if self._is_avoided(agent, profile.fallback):
             return replace(preferred, why=f"preferred, as {profile.fallback} is unavailable, too")
-        other = self.route(agent, replace(prompt, model=profile.fallback))
+        other = self._select(agent, replace(prompt, model=profile.fallback))
         return replace(other, why=f"{preferred.name} {why}")
 
     def _why_not(self, agent: str, profile: RouteProfile, preferred: Route) -> str | None:

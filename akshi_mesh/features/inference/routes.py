@@ -5,7 +5,12 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
-from akshi_mesh.features.inference.providers import CONCURRENCY_DEFAULT, Dialect, is_embedding_model
+from akshi_mesh.features.inference.providers import (
+    CONCURRENCY_DEFAULT,
+    Dialect,
+    has_paid_name,
+    is_embedding_model,
+)
 from sandbox.capabilities.inference.route import Price
 from sandbox.models.provider_requests import Provider
 from sandbox.rules.endpoint import Url
@@ -99,10 +104,12 @@ class RouteSpec:
     @property
     def is_local(self) -> bool:
         """Return True if prompts stay on this machine."""
-        stays = (
-            not self.model.lower().endswith(CLOUD_SUFFIXES) if self.local is None else self.local
-        )
+        stays = not self.has_paid_name if self.local is None else self.local
         return stays and is_loopback(self.base_url)
+
+    @property
+    def has_paid_name(self) -> bool:
+        return has_paid_name(self.model) or has_paid_name(self.like)
 
     @property
     def url(self) -> Url:

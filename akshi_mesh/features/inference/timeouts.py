@@ -12,7 +12,7 @@ from typing import Final
 
 import trio
 
-from akshi_mesh.features.inference.providers import has_long_timeout
+from akshi_mesh.features.inference.providers import thinks
 from akshi_mesh.features.inference.routes import RouteSpec
 from sandbox.capabilities.inference.prompt import Prompt
 
@@ -51,7 +51,7 @@ class Timeouts:
     def begin(self, request_bytes: int) -> None:
         """Start the timeouts. Call this when the request is sent."""
         self._end_s = trio.current_time() + self._spec.timeout_s
-        if self._spec.is_local or self._spec.price is None:  # self-hosted, so prefill may be slow
+        if _is_self_hosted(self._spec):  # prefill may be slow
             self._reading_s = 60 * min(request_bytes // READ_BYTES_A_MINUTE, READING_MINUTES_MAX)
         self._allow(self._silence_s + self._reading_s)
 
@@ -82,5 +82,10 @@ def _silence_s(spec: RouteSpec, prompt: Prompt) -> float:
     if math.isfinite(spec.timeout_s):
         return math.inf
     effort = prompt.reasoning_effort
-    is_thinking = has_long_timeout(spec.like or spec.model) if effort is None else effort != "none"
-    return THINKING_S if is_thinking else SILENCE_S
+    is_thinking = thinks(spec.like or spec.model) if effort is None else effort != "none"
+    # A self-hosted model may first have to load from a slow disk.
+    return THINKING_S if is_thinking or _is_self_hosted(spec) else SILENCE_S
+
+
+def _is_self_hosted(spec: RouteSpec) -> bool:
+    return spec.is_local or spec.price is None

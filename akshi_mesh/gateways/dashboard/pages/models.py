@@ -47,7 +47,13 @@ async def new(view: View, **step: Any) -> Response:
     `step` has extra template variables for later steps: models to choose from, or prices to
     confirm.
     """
-    shown = {"offered": None, "prices": None, "seen": view.typed("seen"), **step}
+    shown = {
+        "offered": None,
+        "prices": None,
+        "seems_free": False,
+        "seen": view.typed("seen"),
+        **step,
+    }
     return view.page("model_new.j2", providers=PROVIDERS, has_key=_has_key(view), **shown)
 
 
@@ -78,11 +84,14 @@ async def add(view: View) -> Response:
     given["may_load"] = "no_test" not in view.form
     proposed = await view.call(operations.propose, provider, model=model, **given)
     route = dict(proposed.route)
-    if proposed.has_price:
+    if proposed.has_price or (key and "node" not in route):  # a key suggests a paid gateway
         seen = f"{model} at {route['base_url']}"
         if view.typed("seen") != seen:
-            return await new(view, prices=[route.get(field, "") for field in PRICES], seen=seen)
-        route = operations.with_prices(route, **{field: view.typed(field) for field in PRICES})
+            usual = "" if proposed.has_price else "0.00USD"
+            prices = [route.get(field, usual) for field in PRICES]
+            return await new(view, prices=prices, seen=seen, seems_free=not proposed.has_price)
+        priced = operations.with_prices if proposed.has_price else operations.with_gateway_prices
+        route = priced(route, **{field: view.typed(field) for field in PRICES})
     how = {"default": "default" in view.form, "test": "no_test" not in view.form}
     added = await view.call(operations.add, route, key, replace=replace, **how)
     view.session.keys.clear()

@@ -83,7 +83,7 @@ def test_offer_explains_why_there_is_no_model(servers, session, capsys, models, 
 def test_enter_picks_a_local_model_with_tools_and_a_large_enough_window(servers, session):
     servers.ollama = {"big:cloud": TOOLS, "gemma2": ["completion"], "qwen3": TOOLS, "old": None}
     route = offer(session, "")
-    assert (route["model"], route["num_ctx"], route["silence_secs"]) == ("qwen3", 8192, 600)
+    assert (route["model"], route["num_ctx"]) == ("qwen3", 8192)
     assert offer(session) == route  # nothing is asked again
 
 
@@ -351,14 +351,16 @@ def test_script_gives_the_assistant_no_budget(servers, session):
     assert session.config().agent("assistant").spend is None
 
 
-def test_short_key_is_accepted_at_the_prompt_for_a_local_server(servers, session):
+def test_short_key_is_accepted_for_a_local_server(servers, session):
     servers.key = "abc"
     servers.listing = listing_of("model.gguf")
     words = ("models", "add", "llama.cpp", "--url", servers.url)
     piped = world.typed(session.home.path, *words, stdin=b"abc\n")
-    assert (piped.code, routes_of(session)) == (2, [])
+    assert piped.code == 0
+    scripted = routes_of(session)
     with patch("getpass.getpass", return_value="abc"):
-        run(session, words)
+        run(session, (*words, "--replace"), "")
+    assert routes_of(session) == scripted
     assert routes_of(session)[0]["plain_key"] == "abc"
     assert world.typed(session.home.path, "models", "test").code == 0
     listed = world.typed(session.home.path, "models", "list", "--json").out

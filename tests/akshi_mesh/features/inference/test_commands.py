@@ -108,7 +108,7 @@ def test_models_add_tests_route_and_stores_prices_and_key(node, providers):
         (("--model", "missing", *PRICES), KEY, 5, "The model `missing` does not exist"),
         (("--model", "unheard-of"), KEY, 2, "--price-in"),
         (("--model", "grok-4"), "", 2, "needs an API key"),
-        (("--model", "grok-4"), "short", 2, "invalid API key"),
+        (("--model", "grok-4"), "sk-with\x01a-control-character", 2, "invalid API key"),
         (("--model", "grok-4", "--effort", "much"), KEY, 2, "one of none"),
         (("--model", "grok-4", "--key-env", "NO_SUCH_VARIABLE"), "", 2, "is not set"),
         ((), KEY, 2, "the provider offers first-model, second-model"),

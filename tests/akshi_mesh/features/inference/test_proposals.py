@@ -33,9 +33,9 @@ async def proposed(provider, model):
         ("https://models.example/v1", "deepseek-ai/DeepSeek-V4-Pro"),
     ],
 )
-async def test_reasoning_model_gets_more_tokens_and_time(provider, model):
+async def test_reasoning_model_gets_more_tokens(provider, model):
     route = await proposed(provider, model)
-    assert (route.get("max_tokens"), route.get("silence_secs")) == (16_384, 600)
+    assert (route.get("max_tokens"), route.get("silence_secs")) == (16_384, None)
 
 
 @pytest.mark.parametrize(

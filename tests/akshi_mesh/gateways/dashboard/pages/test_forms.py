@@ -126,6 +126,25 @@ def test_key_placeholders_round_trip_any_text():
         assert with_keys(without_keys(text, keys), keys) == text
 
 
+@pytest.mark.parametrize(
+    ("price", "added"),
+    [("0.00USD", {}), ("3", {"price_in": "3USD", "price_out": "3USD", "local": False})],
+)
+async def test_key_of_a_local_server_makes_the_form_ask_for_prices(price, added):
+    route = {"name": "m", "base_url": "http://127.0.0.1:4000/v1"}
+    proposed = ProposedRoute(route, False, takes_key=True, has_price=False, is_taken=False)
+    result = inference.AddedRoute(route, "runtime.toml", None, "", {})
+    api = node({inference.propose: proposed, inference.add: result})
+    async with serving(api) as browser:
+        await browser.log_in()
+        form = {"csrf": await browser.csrf("/tasks"), "url": route["base_url"], "model": "fast"}
+        assert "price_in" in (await browser.ask("/models/new", form=form | {"key": KEY})).text
+        assert calls(api, inference.add) == []
+        form |= {"has_key": "1", "seen": f"fast at {route['base_url']}"}
+        await browser.ask("/models/new", form=form | {"price_in": price, "price_out": price})
+    assert [call["route"] for call in calls(api, inference.add)] == [route | added]
+
+
 async def test_remembered_key_is_sent_only_to_its_original_url():
     def proposed(url):
         route = {"name": "m", "base_url": url}
