@@ -17,6 +17,7 @@ from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
 from sync.hook import Hook
 from sync.storage.database import MEMORY, Database
+from sync.storage.migrations import is_old_home
 
 if TYPE_CHECKING:
     from akshi_mesh.config.model import Config
@@ -109,10 +110,13 @@ def call_offline(
     read_config: "Callable[[], Config]",
     operation: Operation[..., ResultT],
     arguments: Mapping[str, Any],
+    *,
+    upgrade: "Callable[[Home, Database, Callable[[], Config]], None] | None" = None,
 ) -> ResultT:
     """Run `operation` on the database of a stopped node, and return its result.
 
-    The caller holds the lock of `home` if the operation changes anything.
+    The caller holds the lock of `home` if the operation changes anything. `upgrade` is called
+    before such an operation if release 0.11 or older wrote the home.
     """
     import trio
 
@@ -121,6 +125,8 @@ def call_offline(
     may_use_reserve = operation.urgent or not operation.changes
     room = DiskReserve(home.reserve_path).released_if_full() if may_use_reserve else nullcontext()
     with room, closing(open_database(home, writes=operation.changes)) as database:
+        if upgrade and operation.changes and is_old_home(database):
+            upgrade(home, database, read_config)
         service = StoppedNode(home, read_config, database).service(operation.feature)
         result: ResultT = trio.run(operation.run, service, OWNER, arguments)
         return result

@@ -67,7 +67,13 @@ def _call_offline(*arguments: Any) -> Any:
     # This import is slow, and most commands do not need it.
     from akshi_mesh.context.stopped_node import call_offline
 
-    return call_offline(*arguments)
+    return call_offline(*arguments, upgrade=_upgrade)
+
+
+def _upgrade(*arguments: Any) -> None:
+    from akshi_mesh.upgrade.home import upgrade_before_command
+
+    upgrade_before_command(*arguments)
 
 
 def explain(failure: BaseException, *, with_traceback: bool) -> int:

@@ -170,6 +170,7 @@ def _run_locked(
     # often start nodes that never run Python.
     precompile = sys.stderr.isatty() and not config.agents and not hold
     output.detach()
+    last_file = session.home.last_config()
     session.home.remember_config(config.source)
     with logging_to(session.home.log_path) if detach else nullcontext() as log:
         configure_logs(config.telemetry, log.stream if log else None)
@@ -183,6 +184,7 @@ def _run_locked(
             passphrase=ask,
             ready=ready,
             restart=Restart(refusal, after_crash=detach, crashes=crashes),
+            last_file=last_file,
             hold=hold,
             precompile=precompile,
         )

@@ -587,6 +587,12 @@ def migrate(
     return kept
 
 
+def is_old_home(database: "Database") -> bool:
+    """Return whether `akshi_mesh/upgrade/` has yet to upgrade the home of this database."""
+    sql = "SELECT 1 FROM kept_defaults WHERE kind = ?"
+    return database.has_table("kept_defaults") and bool(database.value(sql, (OLD_HOME,)))
+
+
 def copy_into(source: apsw.Connection, path: Path, target: apsw.Connection) -> None:
     """Copy all pages of `source` into the empty database `target`, which is the file at `path`."""
     with target.backup("main", source, "main") as copying:

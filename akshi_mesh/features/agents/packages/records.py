@@ -6,6 +6,7 @@
     change     the version change in progress
 
 The memory feature keeps more kinds in the same table; see its `hidden_facts.py` and `copies.py`.
+The kind `upgrade` belongs to `akshi_mesh/upgrade/old_agents.py`.
 
 A version change writes both runtime.toml and node.db, and the node can crash in between. The change
 is therefore recorded first, and after a crash runtime.toml decides the outcome:
@@ -13,22 +14,19 @@ is therefore recorded first, and after a crash runtime.toml decides the outcome:
     begin ─▶ replace runtime.toml ─▶ approve, run ─▶ finish
       └────────────── crash ──────────────┴─▶ `settle` approves the version in the file
 
-Release 0.2 stored the first three as packages/AGENT/KIND.json. Such a file is used if there is no
-row, and is kept for downgrades. An unreadable record raises and is never treated as empty.
+An unreadable record raises and is never treated as empty.
 """
 
 import json
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import asdict, dataclass
-from pathlib import Path
 from typing import Any, Final, Literal
 
 from akshi_mesh.errors import Refused
 from akshi_mesh.process.home import Home
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import MalformedInput
-from sandbox.rules.names import NAME_PATTERN
 from sync.storage.database import Database
 
 TABLE: Final = """
@@ -40,18 +38,16 @@ CREATE TABLE IF NOT EXISTS agent_records (
 ) STRICT, WITHOUT ROWID
 """
 Kind = Literal["denied", "deployer", "previous", "change"]
-_IN_FILES: Final[tuple[Kind, ...]] = ("denied", "deployer", "previous")
+_OF_PACKAGES: Final[tuple[Kind, ...]] = ("denied", "deployer", "previous")
 
 
 class RecordUnreadable(Refused):
     """An agent's stored record is corrupt."""
 
-    def __init__(self, agent: str, file: Path | None) -> None:
-        fix = "restore an intact copy of the file, or delete it to discard its contents"
+    def __init__(self, agent: str) -> None:
         super().__init__(
-            f"{file or 'a row of node.db'} cannot be read, and may contain your decisions "
-            f"about {agent}",
-            hint=fix if file else f"akshi-node agents remove {agent} --purge",
+            f"a row of node.db cannot be read, and may contain your decisions about {agent}",
+            hint=f"akshi-node agents remove {agent} --purge",
         )
 
 
@@ -111,7 +107,7 @@ class AgentRecords:
 
     def has(self, agent: str) -> bool:
         """Return whether the database has a package or deployment record for `agent`."""
-        return any(self._row(agent, kind) for kind in _IN_FILES)
+        return any(self._row(agent, kind) for kind in _OF_PACKAGES)
 
     def purge(self, agent: str) -> None:
         """Delete an agent's rows. The caller must already have deleted its package directory."""
@@ -122,6 +118,10 @@ class AgentRecords:
 
     def begin(self, agent: str, change: VersionChange) -> None:
         """Record a version change before it is written to runtime.toml."""
+        if change.old is None:  # a new agent, even if an older release had one of this name
+            with self._database.transaction():
+                sql = "DELETE FROM agent_records WHERE agent = ? AND kind = 'upgrade'"
+                self._database.execute(sql, (agent,))
         # Otherwise the code is the same.
         if change.old is None or change.old.path != change.new.path:
             new = self._stored(change.new)
@@ -172,54 +172,31 @@ class AgentRecords:
         sql = "DELETE FROM agent_records WHERE agent = ? AND kind = 'change'"
         self._database.execute(sql, (agent,))
 
-    # --- the files of release 0.2 -----------------------------------------------------------------
-
-    def import_files(self) -> None:
-        """Copy the agent records that release 0.2 kept in files into the database.
-
-        Files that are unreadable or already imported are skipped.
-        """
-        with self._database.transaction():
-            for agent, kind in self._only_in_files():
-                with suppress(RecordUnreadable):  # reported by `unreadable`
-                    self._write(agent, kind, self._read(agent, kind))
+    # --- rows -------------------------------------------------------------------------------------
 
     def unreadable(self) -> Iterator[RecordUnreadable]:
-        """Yield an error for each unreadable, not yet imported record file from release 0.2."""
-        for agent, kind in self._only_in_files():
-            try:
-                self._read(agent, kind)
-            except RecordUnreadable as damage:
-                yield damage
-
-    def _only_in_files(self) -> list[tuple[str, Kind]]:
-        return [
-            (path.parent.name, kind)
-            for kind in _IN_FILES
-            for path in _files(self._home, kind)
-            if self._row(path.parent.name, kind) is None
-        ]
-
-    # --- rows -------------------------------------------------------------------------------------
+        """Yield an error for each corrupt package or deployment record."""
+        if not self._database.has_table("agent_records"):
+            return
+        for agent, kind in self._database.rows("SELECT agent, kind FROM agent_records"):
+            if kind in _OF_PACKAGES:
+                try:
+                    self._read(agent, kind)
+                except RecordUnreadable as damage:
+                    yield damage
 
     def _read(self, agent: str, kind: Kind) -> Any:
         """Read and validate an agent's record of type `kind`, or return None if it has none."""
-        data: str | bytes | None = self._row(agent, kind)
-        file = None
-        try:
-            if data is None:
-                file = self._home.packages_path / agent / f"{kind}.json"
-                data = file.read_bytes()
-            elif data == "null":
-                return None
-            value = json.loads(data)
-            if _is_valid(kind, value):
-                return value
-        except FileNotFoundError:
+        data = self._row(agent, kind)
+        if data is None or data == "null":
             return None
-        except (OSError, ValueError, RecursionError, MalformedInput) as failure:
-            raise RecordUnreadable(agent, file) from failure
-        raise RecordUnreadable(agent, file)
+        try:
+            value = json.loads(data)
+            if is_valid_record(kind, value):
+                return value
+        except (ValueError, RecursionError, MalformedInput) as failure:
+            raise RecordUnreadable(agent) from failure
+        raise RecordUnreadable(agent)
 
     def _row(self, agent: str, kind: Kind) -> str | None:
         if not self._database.has_table("agent_records"):
@@ -229,11 +206,6 @@ class AgentRecords:
         return found
 
     def _write(self, agent: str, kind: Kind, value: object) -> None:
-        """Store `value` as an agent's record of type `kind`.
-
-        A `value` of None is stored too. Otherwise `_read` would fall back to the file in which
-        release 0.2 kept this record.
-        """
         row = (agent, kind, json.dumps(value))
         with self._database.transaction(fsync=True):
             self._database.execute("INSERT OR REPLACE INTO agent_records VALUES (?, ?, ?)", row)
@@ -249,13 +221,7 @@ class AgentRecords:
         return AgentVersion(**stored | {"path": self._home.package_source(stored["path"])})
 
 
-def _files(home: Home, kind: Kind) -> list[Path]:
-    """Return the record files of one kind that were written by release 0.2."""
-    found = home.packages_path.glob(f"*/{kind}.json")
-    return sorted(path for path in found if NAME_PATTERN.fullmatch(path.parent.name))
-
-
-def _is_valid(kind: Kind, value: object) -> bool:
+def is_valid_record(kind: Kind, value: object) -> bool:
     """Return whether `value` is a valid `kind` record. A bad permission raises MalformedInput."""
     from akshi_mesh.features.agents.packages.denials import is_deniable_permission
 
@@ -273,5 +239,7 @@ def _is_valid(kind: Kind, value: object) -> bool:
         }:
             return not rest
         case "change", {"new": new, "old": old, "deployer": str()}:
-            return _is_valid("previous", new) and (old is None or _is_valid("previous", old))
+            return is_valid_record("previous", new) and (
+                old is None or is_valid_record("previous", old)
+            )
     return False

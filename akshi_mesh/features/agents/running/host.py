@@ -224,7 +224,6 @@ class AgentHost:
         node = self.node
         records = AgentRecords(node.database, node.home)
         with as_store_error():
-            records.import_files()
             self._components.settle(records, node.config.agents)
         node.warnings.append(lambda: (f"{error}; {error.hint}" for error in records.unreadable()))
         return records

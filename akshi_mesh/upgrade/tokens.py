@@ -1,0 +1,32 @@
+"""Stop sending Markdown images, which can leak data, to the tokens that release 0.2 created."""
+
+from akshi_mesh.features.client.service import TABLES
+from akshi_mesh.upgrade.marks import OF_0_2, Marks
+from sync.storage.database import Database
+
+
+def disable_images(database: Database, marks: Marks) -> list[str]:
+    """Treat those tokens like other ones, in the caller's transaction. Return the notes."""
+    if not database.has_table("clients"):
+        return []
+    for table in TABLES:
+        database.execute(table)
+    notes = []
+    sql = "SELECT name, name NOT IN clients_without_images FROM clients ORDER BY name"
+    for name, gets_images in database.rows(sql):
+        is_old = marks.release_of("client", name) in OF_0_2
+        if is_old:
+            notes.append(f"token {name}: a refusal after 10 s is now an error event in its stream")
+        if is_old and gets_images:
+            database.execute("INSERT INTO clients_without_images VALUES (?)", (name,))
+            notes.append(
+                f"token {name}: no longer gets Markdown images; to allow them, replace it with: "
+                f"akshi-node client add {name} --images"
+            )
+        elif gets_images:
+            # Release 0.3 did not mark tokens, so nothing tells one of 0.2 from one with --images.
+            notes.append(
+                f"token {name}: gets Markdown images; if you did not create it with --images, "
+                f"replace it with: akshi-node client add {name}"
+            )
+    return notes
