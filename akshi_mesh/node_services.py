@@ -91,6 +91,7 @@ class NodeServices(NodeContext):
         stopping: Callable[[float], None],
     ) -> None:
         super().__init__(home, config, database, key)
+        self.read_config = read_config
         self._random = Random(secrets.randbits(128))  # noqa: S311 - no secret depends on it
         self._services: dict[str, Any] = {}  # by feature
         self._build_mesh(known)

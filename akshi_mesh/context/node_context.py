@@ -61,6 +61,7 @@ class NodeContext(Providers, ABC):
     """
 
     # `node_services.py` sets these in this order, before it builds the remaining features.
+    read_config: Callable[[], Config]  # rereads the configuration file, and blocks
     cleaned: Callable[[str], str]  # redacts secrets
     cleaned_for_others: Callable[[str], str]  # redacts secrets for readers other than the owner
     all_secrets: Callable[[], Search]

@@ -487,7 +487,7 @@ def _record_queries(database: "Database") -> None:
     discard_index(database, keep_ranks=True)
 
 
-def _release_0_12(database: "Database") -> None:
+def mark_old_home(database: "Database") -> None:
     """Format 36: mark the home for `akshi_mesh/upgrade/`, and let all consumers size batches."""
     database.execute(KEPT_DEFAULTS)
     database.execute("INSERT OR IGNORE INTO kept_defaults VALUES (?, '')", (OLD_HOME,))
@@ -555,9 +555,10 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _release_0_11,
     _tallies,
     _record_queries,
-    _release_0_12,
+    mark_old_home,
 )
 FORMAT: Final = len(STEPS)
+OLD_HOME_FORMAT_MAX: Final = STEPS.index(mark_old_home)  # the format of release 0.11
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format
 # without migrating it. A node of the older release may still be running, and would reject a
 # migrated database.

@@ -9,7 +9,7 @@ from akshi_mesh.api.errors import BadRequest, Denied, WouldInherit
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.authoring.specs import COMPILED, Allowed, split_journals
 from akshi_mesh.config.agents import why_replaceable
-from akshi_mesh.config.load import DiskFiles, load_config
+from akshi_mesh.config.load import DiskFiles
 from akshi_mesh.config.model import Config
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations as agents_operations
@@ -252,13 +252,16 @@ class ConfiguredAgents:
 
     Args:
         running: returns the running configuration.
+        read: reads the configuration file as a reload does.
         home: the node's home; its runtime.toml is used if the node started without a file.
     """
 
-    def __init__(self, running: Callable[[], Config], home: Home) -> None:
+    def __init__(
+        self, running: Callable[[], Config], read: Callable[[], Config], home: Home
+    ) -> None:
         self._running = running
+        self._read_config = read
         self._read = config = running()
-        self._home = home
         self._path = config_file(config, home)
         self._state: object = None
 
@@ -284,7 +287,7 @@ class ConfiguredAgents:
             state = self._path.stat()
             key = state.st_mtime_ns, state.st_size, state.st_ino
             if key != self._state:
-                self._read = load_config(self._path, home=self._home.path)
+                self._read = self._read_config()
                 self._state = key
         except FileNotFoundError:
             return self._running()

@@ -25,6 +25,7 @@ from sync.errors import DatabaseDamaged
 from sync.journal.check import UNREADABLE, JournalCheck, LogCheck, check_journals, salvage_journals
 from sync.record_tables import discard_index
 from sync.storage.database import Database
+from sync.storage.migrations import OLD_HOME_FORMAT_MAX, mark_old_home
 
 GARBLED: Final = (*UNREADABLE, apsw.Error)  # disk failures are other `StoreError`s
 _SIGNED_TABLES: Final = ("journal_entries", "journal_checkpoints", "journal_subtrees")
@@ -143,6 +144,8 @@ def _copy_rows(
                 with suppress(*GARBLED):
                     if _copy_table(damaged, fresh, table):
                         incomplete.remove(table)
+            if damaged.value("PRAGMA user_version") <= OLD_HOME_FORMAT_MAX:
+                mark_old_home(fresh)  # its rows were copied without a migration
             require_journal_columns(damaged, fresh)
             found = salvage_journals(damaged, fresh, network=network)
             return incomplete, [*map(finding_of, found.shown), *unreadable_logs(found)]

@@ -392,7 +392,7 @@ class AgentHost:
             for on_stopped in node.agent_stopped:
                 on_stopped(name)
 
-        in_file = ConfiguredAgents(lambda: node.config, node.home)
+        in_file = ConfiguredAgents(lambda: node.config, node.read_config, node.home)
         service = AgentService(
             node.agents,
             self._components,

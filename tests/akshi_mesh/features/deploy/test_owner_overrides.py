@@ -8,8 +8,8 @@ import pytest
 from akshi_mesh.config.limits import PYTHON_FUEL
 from akshi_mesh.config.load import load_config
 from akshi_mesh.errors import Refused
-from akshi_mesh.features.agents.packages.records import AgentRecords
 from sync.storage.database import Database
+from sync.storage.migrations import mark_old_home
 from tests.akshi_mesh.features.deploy.packing import AUTHOR
 from tests.akshi_mesh.features.deploy.receiving_node import Bob
 
@@ -86,14 +86,18 @@ def test_denials_of_removed_agent_survive_backup_and_restore(bob, tmp_path, monk
     assert old.read_text() == '["journal"]'
 
 
+def as_old_home(bob):
+    bob.node.must("spend", "resume")  # creates node.db
+    with closing(Database.open(str(bob.node.home / "node.db"), schemas=())) as database:
+        with database.transaction():
+            mark_old_home(database)
+    bob.node.must("spend", "resume")  # upgrades the home
+
+
 def test_release_0_2_denials_apply_and_are_imported(bob):
     (file := bob.node.home / "packages/clerk/denied.json").parent.mkdir(parents=True)
     file.write_text('["a2a", "http_fetch"]')
-    assert bob.deploy(*WANTS) == {"journal"}
-    bob.remove()
-    home = bob.node.process.home
-    with closing(Database.open(str(home.database_path), schemas=())) as database:
-        AgentRecords(database, home).import_files()
+    as_old_home(bob)
     file.write_text("")
     assert bob.deploy(*WANTS) == {"journal"}
 
@@ -105,15 +109,15 @@ def test_release_0_2_denials_apply_and_are_imported(bob):
         *(("deployer.json", text) for text in ("", '"ab"')),
     ],
 )
-def test_unreadable_record_blocks_deployment_and_fsck_names_it(bob, name, text):
-    bob.node.must("spend", "resume")  # creates node.db
+def test_unreadable_record_blocks_deployment_and_fsck_names_its_agent(bob, name, text):
     (file := bob.node.home / "packages/clerk" / name).parent.mkdir(parents=True)
     file.write_text(text)
-    with pytest.raises(Refused, match=f"{name} cannot be read"):
+    as_old_home(bob)
+    with pytest.raises(Refused, match="cannot be read"):
         bob.deploy(*WANTS)
     checked = bob.node.type("fsck")
     assert checked.code
-    assert str(file) in checked.out
+    assert "your decisions about clerk" in checked.out
 
 
 def test_repair_that_loses_records_revokes_deploy_rights_and_halts_spend(bob):
