@@ -5,7 +5,9 @@ import tomllib
 
 import pytest
 
+from akshi_mesh.features.consumers.sizing import BatchSizer
 from akshi_mesh.features.deploy.ceiling import DeployCeiling
+from sync.storage.migrations import mark_old_home
 from tests.akshi_mesh.upgrade.old_home import ASSISTANT, ECHO, OldHome
 
 COMPONENT = '[[agents]]\nname = "echo"\n'
@@ -140,11 +142,8 @@ def test_route_and_webhook_that_lose_old_defaults_are_named(tmp_path, capsys, ha
 
 
 def test_whole_batches_are_dropped_from_the_file_and_the_stored_sizes(tmp_path, capsys):
-    from akshi_mesh.features.consumers.sizing import BatchSizer
-    from sync.storage.migrations import mark_old_home
-
     text = ECHO + "capabilities.journal = true\n"
-    text += '[agents.schedule]\njournal = "echo"\nentries = true\nwhole_batches = true\n'
+    text += '[agents.schedule]\non_journal = "echo"\nentries = true\nwhole_batches = true\n'
     old = OldHome(tmp_path, text, is_old=False)
     row = {"limit": 8, "was_whole": True, "was_limited": False}
     old.insert("consumer_sizing", "echo", json.dumps(row))
