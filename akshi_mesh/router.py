@@ -37,6 +37,7 @@ import trio
 from akshi_mesh.transport.base import Messages
 from akshi_mesh.transport.errors import BUG
 from akshi_mesh.transport.links import Links
+from akshi_mesh.transport.screening import HelloScreen, HelloVerdict
 from identity.envelope import Envelope, Kind
 from identity.errors import IdentityError, Malformed
 from identity.keys import Did
@@ -47,7 +48,7 @@ from sync.errors import DatabaseDamaged, StorageUnavailable, StoreFull, StoreUnr
 from sync.hook import Hook
 from sync.journal.messages import ForkFound
 from sync.messages import ENVELOPE, HELLO, SYNC, Hello, unpack_hello
-from sync.support import Feature, WriteFailure
+from sync.support import OLDEST_RELEASE, UNNAMED_RELEASE, WriteFailure, is_before, release_refusal
 from sync.tasks.events import StartAttempt
 
 log = structlog.get_logger()
@@ -107,6 +108,7 @@ class MessageRouter:
         growths: how often a journal has gained entries.
         growth_observers: each is called with the name of a journal that has new entries.
         on_fork: called with the proof that an author has forked a journal.
+        screen_for: returns the check that a hello must pass before its link is used, if any.
         on_hello: called with each hello on a link; returns False if it has closed that link.
         window: batches the engine's database changes into shared commits. It is only available once
             the router has been connected to the engine.
@@ -135,6 +137,7 @@ class MessageRouter:
         self.on_revocation: Hook[[bytes, bytes], bool] = Hook(lambda _author, _proof: False)
         self.growth_observers: list[Callable[[str], None]] = []
         self.on_fork: Hook[[ForkFound], None] = Hook(lambda _: None)
+        self.screen_for: Hook[[bytes], HelloScreen | None] = Hook(lambda _peer: None)
         self.on_hello: Hook[[bytes, Hello], bool] = Hook(lambda _peer, _hello: True)
         self.on_message: dict[int, Callable[[bytes, bytes], None]] = {}
 
@@ -142,6 +145,7 @@ class MessageRouter:
         """Attach the sync engine, the peer links and the task runner. Call once, before `run`."""
         self._engine = engine
         self._links = links
+        links.screen_for.fill(self._screen_for)
         self._attempts = attempts
         self.window = CommitWindow(engine, is_busy=self._is_busy)
 
@@ -232,6 +236,39 @@ class MessageRouter:
         self._engine.report_write_failure(WriteFailure.DISK_FULL if is_full else WriteFailure.OTHER)
         self._work.notify()  # `run` then tries the disk again
 
+    def _screen_for(self, peer: bytes) -> HelloScreen | None:
+        """Return the check that a new connection with `peer` must pass before it is used.
+
+        Queued tasks leave as soon as a link is up, and a peer that is too old would run them.
+        Waiting for the hello costs a round trip, so a peer with a recent release is spared.
+        """
+        other = self.screen_for(peer)
+        if self._engine.support.is_recent(peer):
+            return other
+
+        def judge(body: bytes) -> HelloVerdict:
+            # This comes first, because a superseded machine's release says nothing about its key.
+            verdict = other.judge(body) if other else HelloVerdict(None)
+            try:
+                why = None if verdict.refusal else self._refuse_release(peer, unpack_hello(body))
+            except Malformed as failure:
+                why = str(failure)
+            return HelloVerdict(why) if why else verdict
+
+        return HelloScreen(partial(self._engine.hello_for, peer), judge)
+
+    def _refuse_release(self, peer: bytes, hello: Hello) -> str | None:
+        """If the release in `hello` is too old, store it for `peers` and return the refusal."""
+        if not is_before(hello.release, OLDEST_RELEASE):
+            return None
+        release = hello.release or UNNAMED_RELEASE
+        support = self._engine.support
+        if support.release_of(peer) != release:
+            log.warning("peer.too_old", did=str(Did(peer)), why=release_refusal(release))
+            with suppress(StorageUnavailable), self._engine.transaction():
+                support.remember(peer, hello)
+        return release_refusal(release)
+
     # --- LinkSink ---------------------------------------------------------------------------------
 
     def link_up(self, peer: bytes) -> None:
@@ -276,18 +313,13 @@ class MessageRouter:
         if messages[0][0] == HELLO:  # the first message on each link
             with suppress(Malformed):
                 hello = unpack_hello(messages[0][1])
-                if link := self._links.link_to(peer):
-                    link.note_features(
-                        reads_fragments=Feature.FRAGMENTS.wire_name in hello.features
-                    )
                 if not self.on_hello(peer, hello):
                     return []
+                if why := self._refuse_release(peer, hello):  # the peer has been downgraded
+                    self._links.close(peer, why)
+                    return []
                 self._links.note_epoch(peer, hello.epoch)
-                has_streams = Feature.STREAMS.wire_name in hello.features
-                self._links.streams.note_hello(peer, is_supported=has_streams)
-                if Feature.WINDOWS.wire_name in hello.features:
-                    is_wide = Feature.WIDE_CIRCUITS.wire_name in hello.features
-                    self._links.widen(peer, has_wide_circuits=is_wide)
+                self._links.widen(peer)
         # The engine does not time `on_message` handlers, so end the batch at the first such
         # message.
         ends = (at for at, (kind, _) in enumerate(messages, 1) if kind in self.on_message)

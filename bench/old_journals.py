@@ -18,7 +18,7 @@ from identity.envelope import NETWORK, Author
 from identity.keys import SigningKey
 from sync.clock import Moment
 from sync.journal.engine import JournalEngine
-from sync.journal.messages import Effect, PeerSupports, Received, SendSync
+from sync.journal.messages import Effect, Received, SendSync
 from sync.journal.store import JournalStore
 from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
@@ -86,9 +86,7 @@ def _sync(station: Replica, base: Replica, entries: int) -> tuple[float, int]:
 
     began_s = time.process_time()
     for node, peer in ((station.id, base.id), (base.id, station.id)):
-        supports = PeerSupports(peer, windows=True, holes=True, members=True, ranges=True)
-        for event in (LinkUp(peer), supports):
-            send(node, engines[node].handle(event, now))
+        send(node, engines[node].handle(LinkUp(peer), now))
     sent_bytes = 0
     while queue:
         sender, message = queue.popleft()

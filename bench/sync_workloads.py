@@ -6,7 +6,6 @@ virtual time. A link's handshake, framing and keepalives are not counted. They a
 releases, and would only bring the ratios closer to 1.
 """
 
-import dataclasses
 import random
 import shutil
 import sys
@@ -20,7 +19,7 @@ from identity.envelope import NETWORK, Author
 from identity.keys import SigningKey
 from sync.clock import Moment
 from sync.journal.engine import JournalEngine
-from sync.journal.messages import Effect, PeerSupports, Received, SendSync
+from sync.journal.messages import Effect, Received, SendSync
 from sync.journal.store import JournalStore
 from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
@@ -110,12 +109,10 @@ class _VirtualMesh:
         self._queue.extend((sender.id, found) for found in effects if isinstance(found, SendSync))
 
     def link(self, first: _Site, second: _Site) -> None:
-        features = [True] * (len(dataclasses.fields(PeerSupports)) - 1)  # all of this release
         for site, peer in ((first, second), (second, first)):
             site.peers.add(peer.id)
             with site.database.transaction():
-                for event in (LinkUp(peer.id), PeerSupports(peer.id, *features)):
-                    self.send(site, site.engine.handle(event, self.now))
+                self.send(site, site.engine.handle(LinkUp(peer.id), self.now))
 
     def run(self, seconds: float) -> None:
         """Deliver all messages, and run the engines' timers for `seconds`."""

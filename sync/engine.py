@@ -55,12 +55,15 @@ from sync.peer_clocks import PeerClocks
 from sync.storage.database import Database
 from sync.support import (
     FEATURE_NAMES,
+    OLDEST_RELEASE,
     RELEASE,
     SCHEMA,
+    UNNAMED_RELEASE,
     Announces,
-    Feature,
     PeerSupport,
     WriteFailure,
+    is_before,
+    release_refusal,
 )
 from sync.tasks import events as task_events
 from sync.tasks.engine import TaskEngine
@@ -486,21 +489,6 @@ class SyncEngine:
         """Pass an event to the task or journal engine. Return False on a protocol violation."""
         if isinstance(event, _HelloArrived):
             self.support.remember(event.peer, event.hello)
-            supports = journal_events.PeerSupports(
-                event.peer,
-                windows=Feature.WINDOWS.wire_name in event.hello.features,
-                holes=Feature.JOURNAL_HOLES.wire_name in event.hello.features,
-                members=Feature.MEMBER_JOURNALS.wire_name in event.hello.features,
-                devices=Feature.DEVICE_JOURNALS.wire_name in event.hello.features,
-                ranges=Feature.JOURNAL_RANGES.wire_name in event.hello.features,
-                all_writers=Feature.ALL_WRITERS.wire_name in event.hello.features,
-                record_erasures=Feature.RECORD_ERASURES.wire_name in event.hello.features,
-                erasures=Feature.JOURNAL_ERASURES.wire_name in event.hello.features,
-                held=Feature.JOURNAL_DELIVERY.wire_name in event.hello.features,
-                tallies=Feature.JOURNAL_TALLIES.wire_name in event.hello.features,
-                mutual=event.hello.reads_mutual,
-            )
-            self.after_commit(self.journals.handle(supports, now))
             return True
         if not isinstance(event, journal_events.Received | journal_events.Informed):
             self.after_commit(self.tasks.handle(event, now))
@@ -605,7 +593,14 @@ class SyncEngine:
             try:
                 if self.tasks.mail.serves(peer):  # if there is a link, its hello is more recent
                     greeting = unpack_hello(hello)
-                    self.support.remember(peer, greeting)
+                    # Mail can be older than the last link, and must not undo a known upgrade.
+                    is_old = is_before(greeting.release, OLDEST_RELEASE)
+                    if not (is_old and self.support.is_recent(peer)):
+                        self.support.remember(peer, greeting)
+                    if self.support.is_too_old(peer):  # it posts again until it gets a receipt
+                        raise Malformed(
+                            "hello", release_refusal(greeting.release or UNNAMED_RELEASE)
+                        )
                     self._dispatch(task_events.PeerHello(peer, greeting.epoch), now)
                 for data in envelopes:
                     handled += 1

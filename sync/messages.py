@@ -58,7 +58,6 @@ class Hello:
     """The first message on every link, in both directions."""
 
     epoch: bytes
-    reads_mutual: bool
     release: str | None = None
     features: frozenset[str] = frozenset()
     wall_ms: int | None = None
@@ -94,14 +93,12 @@ def unpack_hello(body: bytes) -> Hello:
             "current run",
         )
     assert isinstance(fields, dict)
-    newest = fields.get(_ATTESTATIONS, 1)
     release = fields.get(_RELEASE)
     names = fields.get(_FEATURES)
     wall_ms = fields.get(_TIME)
     generation = fields.get(_GENERATION)
     return Hello(
         epoch,
-        reads_mutual=type(newest) is int and newest >= MUTUAL,
         release=release if _is_word(release) else None,
         features=frozenset(filter(_is_word, names[:FEATURES_MAX] if type(names) is list else ())),
         wall_ms=wall_ms if type(wall_ms) is int else None,

@@ -8,8 +8,6 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Final
 
-from sync.support import Feature
-
 METERED: Final = "metered"  # in a hello; unlike a `Feature`, it comes and goes
 COMPARE_S: Final = 900.0  # a safety net, since the node whose logs change starts a comparison
 
@@ -19,11 +17,10 @@ class Metering:
     """Whether this node pays for its traffic, and which connected peers do."""
 
     is_on: bool = False
-    peers: dict[bytes, bool] = field(default_factory=dict)  # only those that support quiet links
+    peers: dict[bytes, bool] = field(default_factory=dict)  # those whose hello has arrived
 
     def note_hello(self, peer: bytes, features: Collection[str]) -> None:
-        if Feature.QUIET_LINKS.wire_name in features:
-            self.peers[peer] = METERED in features
+        self.peers[peer] = METERED in features
 
     def is_quiet(self, peer: bytes) -> bool:
         return peer in self.peers and (self.is_on or self.peers[peer])

@@ -98,8 +98,7 @@ def sync_state(peer: "PeerInfo") -> str:
 
 def sync_remarks(peer: "PeerInfo") -> str:
     """Say what "up to date" does not cover on this link, or return an empty string."""
-    partial = ["partial comparison"] if peer.get("comparison") == "partial" else []
-    return ", ".join((*partial, *peer.get("remarks", ())))
+    return ", ".join(peer.get("remarks", ()))
 
 
 def needs_comparison(peer: "PeerInfo") -> bool:

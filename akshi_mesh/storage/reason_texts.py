@@ -15,7 +15,7 @@ from typing import Final, Literal
 
 from sandbox.errors import MissingRight
 from sandbox.rules import destinations
-from sandbox.rules.approvals import WHY_BYTES_MAX, Approval, ApprovalState, bounded
+from sandbox.rules.approvals import WHY_BYTES_MAX, Approval, ApprovalState
 from sandbox.rules.objections import Objection
 from sandbox.rules.remedies import BUDGET, MissingTrust
 from sync.tasks.messages import INTERRUPTED_CALL
@@ -81,17 +81,6 @@ def with_reason_fields(approval: Approval) -> Approval:
     if why.startswith(_READ):
         return replace(approval, objection=_objection_in(approval))
     return replace(approval, always=always_in(why)) if why else approval
-
-
-def without_reason_fields(approval: Approval) -> Approval:
-    """Convert `approval` to the text-only form that release 0.3 and older understand."""
-    why = approval.why
-    if approval.state is not ApprovalState.WITHDRAWN:
-        if approval.always:
-            why = bounded(_ALWAYS + approval.always)
-        elif approval.objection:
-            why = _objection_text(approval.objection, approval.subject.agent)
-    return replace(approval, why=why, objection=None, always="", is_public=False)
 
 
 def _objection_in(approval: Approval) -> Objection:

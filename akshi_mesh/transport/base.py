@@ -24,7 +24,9 @@ REGISTRAR_PREFIX: Final = b"akshi registrar1"
 
 Messages: TypeAlias = Sequence[tuple[int, bytes]]  # (type, body) pairs
 # The code for a peer's problem, or "" for none. The API reports it as `PeerInfo.cause`.
-LinkCause = Literal["", "silent", "refused", "unanswered", "address", "disk", "clock", "other"]
+LinkCause = Literal[
+    "", "silent", "refused", "unanswered", "address", "disk", "clock", "release", "other"
+]
 
 
 @dataclass(frozen=True, slots=True)

@@ -52,7 +52,7 @@ class DialFailed(AkshiError):
         topic: the kind of failure, by default its message. Consecutive failures with the same topic
             are logged only once.
         address: the address that was dialed, or empty if the attempt was not direct.
-        is_refusal: whether the peer seems not to trust this node.
+        is_refusal: whether the peer seems not to trust this node, or its HELLO was refused.
     """
 
     is_refusal = False

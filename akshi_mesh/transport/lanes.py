@@ -105,7 +105,7 @@ class _SendLane:
     def is_slow(self) -> bool:
         return self.slow_start is not None and self.slow_start.window_bytes < WINDOW_BYTES
 
-    def take(self, out: list[bytes], budget: int, now: float, *, may_split: bool) -> int:
+    def take(self, out: list[bytes], budget: int, now: float) -> int:
         """Move as many messages to `out` as `budget` and flow control allow; return their size."""
         allowed = paced = min(budget, self.flight_max - self.in_flight)
         if self.slow_start is not None and self.is_slow:
@@ -119,7 +119,7 @@ class _SendLane:
             if len(message) <= room:
                 queue.popleft()
                 quota.queued_bytes -= len(message)
-            elif may_split and self.is_slow and not is_hello and room >= FRAGMENT_BYTES_MIN:
+            elif self.is_slow and not is_hello and room >= FRAGMENT_BYTES_MIN:
                 end = room - 1  # a fragment also has the message's type
                 queue[0] = pack(message[0], message[end:]), quota
                 quota.queued_bytes -= end - HEADER_BYTES
@@ -144,8 +144,6 @@ class SendQueue:
 
     def __init__(self) -> None:
         self.pace: Pace | None = None  # limits unacknowledged sync bytes, once the window is wide
-        self.wide_bytes_max = WIDE_WINDOW_BYTES  # the upper bound for that limit
-        self.awaits_features = False  # between `start_slowly` and `note_features`
         self.is_room_for_streams = False  # `has_room_again` last reported space only for them
         self._is_draining = False  # sync is paused until the path has drained
         self._transport: deque[bytes] = deque(maxlen=_PONGS_MAX)
@@ -180,17 +178,9 @@ class SendQueue:
         )
 
     def start_slowly(self) -> None:
-        """Assume a slow path. Messages that would need fragments wait for `note_features`."""
-        self.awaits_features = True
+        """Assume a slow path."""
         for lane in self._lanes:
             lane.slow_start = SlowStart()
-
-    def note_features(self, *, reads_fragments: bool) -> None:
-        """Send fragments from now on if the peer reads them, and otherwise use the full windows."""
-        self.awaits_features = False
-        if not reads_fragments:
-            for lane in self._lanes:
-                lane.slow_start = None
 
     def put(self, message_type: int, body: bytes) -> bool:
         """Queue an application message. Return False if the queue for its type is full."""
@@ -232,7 +222,7 @@ class SendQueue:
         if pace is None or not (lane.own or lane.relayed):
             return False
         message, _ = lane.next_queue[0]
-        needed_bytes = min(lane.in_flight + len(message), self.wide_bytes_max)
+        needed_bytes = min(lane.in_flight + len(message), WIDE_WINDOW_BYTES)
         is_held = lane.flight_max < needed_bytes and not lane.is_slow
         self._is_draining = not is_pinging and (self._is_draining or (is_held and pace.is_due(now)))
         if not self._is_draining or lane.in_flight >= CREDIT_THRESHOLD_BYTES:
@@ -256,7 +246,7 @@ class SendQueue:
         if lane.slow_start is not None:
             lane.slow_start.granted(amount, now)
         if number == SYNC_LANE and self.pace is not None:
-            lane.flight_max = min(self.pace.flight_bytes_max(amount, now), self.wide_bytes_max)
+            lane.flight_max = min(self.pace.flight_bytes_max(amount, now), WIDE_WINDOW_BYTES)
 
     def take(self, budget: int, now: float = 0) -> bytes:
         """Dequeue up to `budget` bytes of messages to encrypt and send together, possibly none."""
@@ -269,7 +259,7 @@ class SendQueue:
         first_of_node = len(out)
         for number, lane in enumerate(self._lanes):
             if (lane.own or lane.relayed) and not (number == SYNC_LANE and self._is_draining):
-                budget -= lane.take(out, budget, now, may_split=not self.awaits_features)
+                budget -= lane.take(out, budget, now)
         # Add credit if a record is sent anyway, or if enough bytes were handled.
         for number, handled in enumerate(self._handled):
             is_due = out or handled >= CREDIT_THRESHOLD_BYTES

@@ -185,13 +185,8 @@ class Link:
         )
 
     def start_slowly(self) -> None:
-        """Send little until the path has proven to be fast. Call `note_features` next."""
+        """Send little until the path has proven to be fast."""
         self._outbox.start_slowly()
-
-    def note_features(self, *, reads_fragments: bool) -> None:
-        """Release the large messages that have waited for the peer's HELLO."""
-        self._outbox.note_features(reads_fragments=reads_fragments)
-        self._queued.wake()
 
     def send(self, message_type: int, body: bytes, *, has_more: bool = False) -> bool:
         """Queue a message for the peer. Return False if the queue is full or the link is closing.
@@ -209,16 +204,9 @@ class Link:
         return True
 
     def widen(self) -> None:
-        """Let the peer send more journal sync data before it has to wait for an acknowledgment.
-
-        The peer must support the WIDEN message, which announces the larger flow control window.
-        """
+        """Let the peer send more journal sync data before it has to wait for an acknowledgment."""
         if self._inbox.widen():
             self._send_transport(pack(WIDEN, b""))
-
-    def limit_flight(self, bytes_max: int) -> None:
-        """Cap unacknowledged journal sync data at `bytes_max`, even if the peer allows more."""
-        self._outbox.wide_bytes_max = bytes_max
 
     def close(self, why: str, *, send_bye: bool = True) -> None:
         """End the link. Send the reason to the peer if that is possible without waiting."""
@@ -237,8 +225,6 @@ class Link:
             self._ping(now)  # the silence so far was agreed, and must not close the link
         self._quiet_s = quiet_s
         is_busy = self.is_busy
-        if self._outbox.awaits_features and now - self._began >= SILENT_S:
-            self.note_features(reads_fragments=False)
         moved_bytes = self.bytes_sent + self.bytes_received
         is_pinging = self._pings_unanswered > 0
         if self._transit.tick(now, moved_bytes=moved_bytes, is_busy=is_busy, is_pinging=is_pinging):
@@ -438,8 +424,8 @@ class Link:
 
     async def _serve_sync(self) -> None:
         # The peer's HELLO and its first journal message may both have arrived with the handshake,
-        # and trio starts tasks in a random order. Let `_serve` deliver the HELLO first, because the
-        # answer to that journal message depends on the peer's features.
+        # and trio starts tasks in a random order. Let `_serve` deliver the HELLO first, because it
+        # may get the peer refused.
         await trio.lowlevel.checkpoint()
         while True:
             while not self._inbox.queues[SYNC_LANE]:

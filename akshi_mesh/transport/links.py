@@ -452,18 +452,10 @@ class Links:
             live.used_at = trio.current_time()
         return live is not None and live.link.send(message_type, body, has_more=has_more)
 
-    def widen(self, peer: bytes, *, has_wide_circuits: bool) -> None:
-        """Enlarge the flow control window for journal sync with `peer`, if the network path allows.
-
-        Call this only if the peer has announced support for large windows. `has_wide_circuits` is
-        whether it also supports them on connections relayed by a third node, both as an endpoint
-        and as the relay. On such a connection, the window is enlarged only if the peer or the relay
-        has that support.
-        """
+    def widen(self, peer: bytes) -> None:
+        """Enlarge the flow control window for journal sync with `peer`, if the path allows."""
         if live := self._current.get(peer):
-            live.has_wide_circuits = has_wide_circuits
-            relay = self._current.get(live.via) if live.via else None
-            live.widen(relay=relay, all_links=self._live.values())
+            live.widen(self._live.values())
 
     def charge(self, peer: bytes, used_ms: float) -> None:
         """Deduct `used_ms` from the event loop time that `peer` may consume.
@@ -589,7 +581,9 @@ class Links:
             if why is not None:
                 await trio.aclose_forcefully(connection.stream)
         if why is not None and dialled_by_us:
-            self._dial_failed(peer, DialFailed(why), had_way=True)
+            failure = DialFailed(why)
+            failure.is_refusal = True  # the next dial will probably end the same way, so slow down
+            self._dial_failed(peer, failure, had_way=True)
         return why is None
 
     def _share_of(self, peer: bytes) -> LoopShare:

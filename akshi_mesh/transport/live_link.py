@@ -8,7 +8,7 @@ from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.base import Connection
 from akshi_mesh.transport.iroh_relay import IrohStream
 from akshi_mesh.transport.link import Link
-from akshi_mesh.transport.relay import NARROW_FLIGHT_BYTES, WIDE_BYTES_MAX, RelayStream
+from akshi_mesh.transport.relay import WIDE_BYTES_MAX, RelayStream
 from akshi_mesh.transport.wire import ADDRESS, HELLO, SYNC
 
 # How many links through NATS brokers may be wide. nats-server drops a client with 64 MB pending.
@@ -32,7 +32,6 @@ class LiveLink:
     upgrade_at: float  # the next attempt to replace this link, if it is not direct
     used_at: float  # time of the last message other than maintenance traffic
     is_wide_at_broker: bool = False
-    has_wide_circuits: bool = False  # advertised in the peer's hello
 
     @property
     def peer(self) -> bytes:
@@ -61,20 +60,12 @@ class LiveLink:
         address = self.connection.address  # an incoming connection's address has no port
         return Address.parse(address).host if self.dialled_by_us else address
 
-    def widen(self, *, relay: "LiveLink | None", all_links: Iterable["LiveLink"]) -> None:
-        """Enlarge the flow control window for journal sync, if the network path can buffer it.
-
-        `relay` is this node's link to the peer `via`. A circuit is only widened if its other end or
-        its relay supports wide circuits.
-        """
+    def widen(self, all_links: Iterable["LiveLink"]) -> None:
+        """Enlarge the flow control window for journal sync, if the network path can buffer it."""
         stream = self.connection.stream
         if isinstance(stream, RelayStream):
-            is_relay_wide = relay is not None and relay.has_wide_circuits
-            if not is_relay_wide:
-                self.link.limit_flight(NARROW_FLIGHT_BYTES)
-            if is_relay_wide or self.has_wide_circuits:
-                stream.unread_bytes_max = WIDE_BYTES_MAX
-                self.link.widen()
+            stream.unread_bytes_max = WIDE_BYTES_MAX
+            self.link.widen()
         elif self.is_direct or isinstance(stream, IrohStream):
             self.link.widen()
         # Any other link runs through a NATS broker, which has to buffer the data in flight.

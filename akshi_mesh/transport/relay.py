@@ -34,9 +34,6 @@ DATA_BYTES_MAX: Final = 16_384  # payload per message
 WAITING_BYTES_MAX: Final = 4 * 65_536
 WIDE_BYTES_MAX: Final = WAITING_BYTES_MAX + WIDE_WINDOW_BYTES  # the same with WIDEN
 POOL_BYTES_MAX: Final = 8 * WIDE_WINDOW_BYTES  # shared by circuits that exceed WAITING_BYTES_MAX
-# The limit on sync bytes in flight through a relay without a buffer pool. The rest of its buffer is
-# for tasks and record overhead.
-NARROW_FLIGHT_BYTES: Final = 176 << 10
 CIRCUITS_PER_PEER_MAX: Final = 32  # circuits that one peer may open
 # A node accepts few concurrent handshakes through one relay, and each can take six seconds. So
 # limit each peer's circuits to one target to this burst, and then to the normal redial rate.

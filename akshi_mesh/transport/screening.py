@@ -1,6 +1,6 @@
 """Read a peer's HELLO before its connection replaces a link or carries any other message.
 
-Spec: docs/spec/generations.md §2.
+Spec: docs/spec/handshake.md §5.2, and docs/spec/generations.md §2.
 """
 
 from collections.abc import Callable

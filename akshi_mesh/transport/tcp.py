@@ -234,9 +234,7 @@ def _failure(why: str, address: Address) -> NoAddressAnswers:
         # The machine is up, but its node is stopped or listens elsewhere, such as on loopback.
         listen = address if address.is_local else WildcardAddress("", address.port)
         again = f"if it runs, start it again with --listen {listen} --keep"
-        wildcard = Address("::" if ":" in address.host else "0.0.0.0", address.port)  # noqa: S104
-        older = "" if address.is_local else f" (before release 0.4: {wildcard})"
-        hint = f"{RunOn.OTHER_MACHINE} akshi-node run --detach; {again}{older}"
+        hint = f"{RunOn.OTHER_MACHINE} akshi-node run --detach; {again}"
         return PortClosed(f"{address}: {why}", hint=hint)
     if why == os.strerror(errno.ENETUNREACH).lower():
         hint = f"connect this machine to its network; {ELSEWHERE}"

@@ -96,7 +96,7 @@ class ErasureConfirmations:
         self.awaited = {key for key in self.awaited if key[1] != journal}
         log_ids = self._newest_log(journal)
         for link in links if log_ids else ():
-            if link.reads_tallies and name in link.shared and (name, self.me) not in link.refused:
+            if name in link.shared and (name, self.me) not in link.refused:
                 self.awaited.add((link.peer, journal))
                 effects.append(link.send_effect(AskApplied(log_ids[0])))
         return effects
@@ -127,8 +127,6 @@ class ErasureConfirmations:
         if self.store.database.value(sql, (log.id,)):
             self.postponed[log.id] = link.peer
             return []
-        if not link.reads_tallies:
-            kept = ()
         if kept is None and self._starts_check(log):
             return []
         applied = self.store.database.value(
@@ -165,12 +163,6 @@ class ErasureConfirmations:
             return
         # A peer must not confirm records before they are written.
         applied = min(answer.applied, log.size)
-        if not link.erases_records:  # the peer confirms a missing patch, and may store it later
-            applied = self.store.database.value(
-                "SELECT coalesce(min(source_seq), ?1) FROM erasures"
-                " WHERE journal = ?2 AND record IS NOT NULL AND source = ?3 AND source_seq < ?1",
-                (applied, base_journal(log.name.journal), log.id),
-            )
         row = (log.id, link.peer, min(answer.size, log.size), applied)
         self.store.database.execute("REPLACE INTO journal_confirmations VALUES (?, ?, ?, ?)", row)
         key = (link.peer, base_journal(log.name.journal))

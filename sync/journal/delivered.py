@@ -25,10 +25,6 @@ A confirmation can also become false, because the peer may be restored from a ba
 notices that when the peer requests entries that it had confirmed. `note_want` then marks the copy
 as doubted from the requested index on, and asks. Only the peer's answer ends the doubt.
 
-A peer from before release 0.10 does not understand `AskHeld`. Its sizes are accepted, except for
-the entries that this node could not have sent. As a question, it gets a `Probe` for the first
-unconfirmed entry, which it answers only if it has no gap from there on (`note_leaf`).
-
 Spec: docs/spec/journal.md, "Confirming delivery".
 """
 # ruff: noqa: S608 - only constants are interpolated into SQL
@@ -40,8 +36,8 @@ from typing import Final, NamedTuple
 
 from sync.hook import Hook
 from sync.journal.entry import is_erasures
-from sync.journal.link import DeliveryPhase, HeldQuestion, JournalLink
-from sync.journal.messages import AskHeld, Digest, Effect, HeldEntries, Probe, Want
+from sync.journal.link import DeliveryPhase, JournalLink
+from sync.journal.messages import AskHeld, Digest, Effect, HeldEntries, Want
 from sync.journal.sharing import Sharing
 from sync.journal.spans import Span, merged
 from sync.journal.store import JournalStore
@@ -148,20 +144,16 @@ class DeliveredLogs:
         for log in map(self._store.log, islice(log_ids, CHECKED_MAX)):
             if not (log and self._sharing.is_shared(link, log.name)):
                 continue
-            # An older peer answers a probe only if it has no gap from that index on.
-            first = 0 if link.reads_held else max(self.copy_of(peer, log.id).end, log.whole_from)
-            question = HeldQuestion(first, log.size)
-            if first < log.size and (again or link.asked_held.get(log.id) != question):
-                link.asked_held[log.id] = question
-                message = AskHeld(log.id, log.size) if link.reads_held else Probe(log.id, first)
-                effects.append(link.send_effect(message))
+            if log.size and (again or link.asked_held.get(log.id) != log.size):
+                link.asked_held[log.id] = log.size
+                effects.append(link.send_effect(AskHeld(log.id, log.size)))
         return effects
 
     def ask_refusing(self, link: JournalLink, log: Log) -> Effect:
         """Ask a peer about a log whose author it refuses. Its copy is doubted until it answers."""
         copy = self.copy_of(link.peer, log.id)
         self._keep(link, log, copy._replace(doubted_from=copy.end))
-        link.asked_held[log.id] = HeldQuestion(0, log.size)
+        link.asked_held[log.id] = log.size
         return link.send_effect(AskHeld(log.id, log.size))
 
     def note_growth(self, log: Log) -> None:
@@ -188,18 +180,15 @@ class DeliveredLogs:
             size = min(size_of(log_id), log.size)
             was_sent = log_id in link.pushed or log_id in link.answered
             is_whole = was_sent and copy.size >= log.whole_from and not digest.has_discarded
-            if link.reads_held and not is_whole:
+            if not is_whole:
                 unsure.append(log_id)
                 link.undelivered[log_id] = _UNEXAMINED  # ask again if the answer is lost
                 continue
             if size > copy.size:
-                # This node could not have sent what precedes the end of its own last gap. That
-                # span is empty if `is_whole`, so it only matters for an older peer.
-                gaps = [*copy.gaps, (copy.size, log.whole_from)]
-                self._keep(link, log, PeerCopy(size, gaps, copy.doubted_from))
+                self._keep(link, log, copy._replace(size=size))
             if copy.is_doubted:
                 unsure.append(log_id)
-        return self.ask(link.peer, unsure, again=link.reads_held)
+        return self.ask(link.peer, unsure, again=True)
 
     def note_want(self, link: JournalLink, want: Want) -> list[Effect]:
         """Doubt the entries that the peer requests because of a gap or a restore."""
@@ -229,16 +218,6 @@ class DeliveredLogs:
         gaps = zip(held.gaps[::2], held.gaps[1::2], strict=True)
         self.discards.keep(link.peer, log.id, [seq for seq in held.discarded if seq < size])
         self._keep(link, log, PeerCopy(size, [*earlier, *gaps]))
-
-    def note_leaf(self, link: JournalLink, log_id: bytes, span: Span) -> None:
-        """Record an older peer's answer to a probe, which shows that it has `span`."""
-        log = self._shared_log(link, log_id)
-        question = link.asked_held.get(log_id)
-        if log is None or link.reads_held or question is None or question.first != span[0]:
-            return
-        copy = self.copy_of(link.peer, log_id)
-        size = min(max(span[1], link.progress.size_of(log_id)), log.size)
-        self._keep(link, log, PeerCopy(size, copy.lacking(span[0])))
 
     def _shared_log(self, link: JournalLink, log_id: bytes) -> Log | None:
         log = self.own_log(log_id)

@@ -30,7 +30,6 @@ from sync.journal.entry import (
     ERASURES,
     NONCE_BYTES,
     SIZE_MAX,
-    Checkpoint,
     Entry,
     EntryPlace,
     base_journal,
@@ -50,7 +49,6 @@ from sync.journal.messages import (
     Informed,
     LevelAsked,
     Misbehaved,
-    PeerSupports,
     Policy,
     PolicyChanged,
     Received,
@@ -119,7 +117,7 @@ class JournalEngine(JournalWriter):
         self._held_answers = HeldAnswers(store, self._sharing)
         self.refused = RefusedEntries(store, self._sharing, policy, self.delivered)
         self._network = network
-        copies = FileCopies(store.database, policy.may_sync, admission.admits_node)
+        copies = FileCopies(store.database, policy.may_sync)
         self.retention = JournalRetention(store, quotas, copies)
         self.peers = JournalPeers(store, self._sharing, policy)
         # Returns the journals to announce to a peer as shared with all own devices.
@@ -186,8 +184,6 @@ class JournalEngine(JournalWriter):
             case Received(peer, body):
                 self._sharing.logs.refresh(beyond=CHANGED_MAX)
                 return self._received(peer, body, now)
-            case PeerSupports():
-                return self._on_supports(event)
             case Informed(peer, node, journals):
                 self.store.permits.inform(peer, (JournalNode(name, node) for name in journals))
                 return self.update_terms()
@@ -221,9 +217,8 @@ class JournalEngine(JournalWriter):
 
     def _review_terms(self, link: JournalLink, now: Moment) -> list[Effect]:
         """End the permits whose time is over, and send `Names` if any of the terms has changed."""
-        if link.reads_tallies:
-            self.store.permits.start_time(link.peer, link.my_terms.permits, now.wall_ms)
-            self.store.permits.expire(link.peer, now.wall_ms)
+        self.store.permits.start_time(link.peer, link.my_terms.permits, now.wall_ms)
+        self.store.permits.expire(link.peer, now.wall_ms)
         return self._sharing.update_terms(link)
 
     def _reconcile(self, link: JournalLink, now: Moment) -> list[Effect]:
@@ -308,7 +303,7 @@ class JournalEngine(JournalWriter):
         self.note_room()
         self._deadline = None
         for link in self._sharing.links.values():
-            if link.reads_tallies and journal in link.mine:
+            if journal in link.mine:
                 self._reconciler.reconcile_soon(link.peer, self._now)
 
     def _step_erasures(self, now: Moment) -> list[Effect]:
@@ -366,7 +361,7 @@ class JournalEngine(JournalWriter):
     def ask_progress(self, peer: bytes, now: Moment, *, must_ask: bool = False) -> list[Effect]:
         """Ask a connected `peer` to confirm its entries now, unless it was just asked."""
         link = self._sharing.links.get(peer)
-        if link is None or not link.reads_members or self._wants.is_asking(peer):
+        if link is None or self._wants.is_asking(peer):
             return []
         asked_at = link.progress.asked_at
         if asked_at is not None and now.mono_s - asked_at < ASK_AGAIN_S:
@@ -433,29 +428,6 @@ class JournalEngine(JournalWriter):
         self._search.lost(peer)
         self._ranges.end(peer)
 
-    def _on_supports(self, supports: PeerSupports) -> list[Effect]:
-        link = self._sharing.links.get(supports.peer)
-        if link is None:
-            return []
-        self._sharing.on_change(link.peer)
-        link.reads_holes = supports.holes
-        link.reads_ranges = supports.ranges
-        link.reads_erasures = supports.erasures
-        link.erases_records = supports.record_erasures
-        link.reads_held = supports.held
-        link.reads_tallies = supports.tallies
-        link.reads_members = supports.members
-        link.reads_mutual = supports.mutual
-        if supports.windows:
-            self._wants.widen(link.peer)
-        announced = self._sharing.names_for_devices(link)
-        link.reads_devices = supports.devices
-        link.reads_all_writers = supports.all_writers
-        # The first `Names` was sent before the peer's features were known.
-        is_outdated = announced != self._sharing.names_for_devices(link)
-        is_outdated |= link.takes_all != self._sharing.names_for_all_writers(link)
-        return [self._sharing.send_names(link)] if is_outdated else self._sharing.update_terms(link)
-
     def _policy_changed(self) -> list[Effect]:
         self._wants.clear_skips()  # an author may now fall under a different quota
         self.patches.is_due |= self.patches.has_work()
@@ -506,20 +478,13 @@ class JournalEngine(JournalWriter):
         if not any(isinstance(effect, EntriesAppended) for effect in effects):
             return effects
         stored = self.store.log(message.log)
-        if link.reads_tallies and stored and is_erasures(stored.name.journal):
+        if stored and is_erasures(stored.name.journal):
             link.tally.verdict = TallyVerdict.PENDING  # only one side may apply these erasures
             self._reconciler.reconcile_soon(link.peer, now)
         if log := self.delivered.own_log(message.log):  # it returns after a restore
             self.delivered.note_growth(log)
             note_returned(self.store.database, log.name, message.entries)
         return effects + self._held_answers.report_arrival(message.log)
-
-    def _on_leaf(self, link: JournalLink, leaf: messages.Leaf, now: Moment) -> list[Effect]:
-        effects = self._reconciler.on_leaf(link, leaf, now)
-        if link.asked_held and not effects:  # so the checkpoint is valid
-            signed = Checkpoint.open(leaf.checkpoint, network=self._network)
-            self.delivered.note_leaf(link, signed.log.id, (leaf.index, signed.size))
-        return effects
 
     def _dispatch(self, link: JournalLink, message: messages.Message, now: Moment) -> list[Effect]:
         match message:
@@ -548,7 +513,7 @@ class JournalEngine(JournalWriter):
             case messages.Probe(log_id, index):
                 return self._reconciler.on_probe(link, log_id, index)
             case messages.Leaf():
-                return self._on_leaf(link, message, now)
+                return self._reconciler.on_leaf(link, message, now)
             case messages.Refuse():
                 link.note_refusal(message)
                 self.delivered.on_change()

@@ -6,13 +6,12 @@ peer once listed the file is not enough, because this node must be able to fetch
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from functools import cache, partial
+from functools import cache
 
-from sync.journal.tables.authors import AuthorTable
 from sync.journal.tables.files import FileRow, FileTable
 from sync.journal.tables.rows import Log
 from sync.sql import SqlConnection
-from sync.support import Feature, PeerSupport
+from sync.support import PeerSupport
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,35 +20,23 @@ class FileCopies:
 
     Attributes:
         may_sync: Returns whether a peer is trusted with a journal.
-        admits: Returns whether a journal accepts the entries of a node.
     """
 
     database: SqlConnection
     may_sync: Callable[[bytes, str], bool]
-    admits: Callable[[str, bytes], bool]
 
     def holders(self, rows: Iterable[FileRow]) -> Iterator[tuple[FileRow, list[bytes]]]:
         """Yield each file with the trusted peers that hold it, and can be expected to serve it.
 
-        A peer with `journal-tallies` serves the files of every entry that it shows. An older peer
-        does not serve those of a former writer. This node cannot see whom such a peer admits, and
-        assumes that they agree.
+        A peer whose release is too old for a link can serve nothing.
         """
         may_sync = cache(self.may_sync)
-        authors = AuthorTable(self.database, set())
         support = PeerSupport(self.database, me=b"")  # this node is never its own holder
-        serves_all = cache(partial(support.supports, feature=Feature.JOURNAL_TALLIES))
-
-        @cache
-        def is_admitted(journal: str, log: bytes) -> bool:
-            author = self.database.value("SELECT author FROM journal_logs WHERE key = ?", (log,))
-            return author is not None and self.admits(journal, authors.node_of(author))
-
+        is_too_old = cache(support.is_too_old)
         for row in rows:
-            is_served = row.is_own or is_admitted(row.journal, row.log)
             sql = "SELECT peer FROM journal_file_holders WHERE file = ?"
             listed = self.database.rows(sql, (row.id,))
-            serving = [peer for (peer,) in listed if is_served or serves_all(peer)]
+            serving = [peer for (peer,) in listed if not is_too_old(peer)]
             yield row, [peer for peer in serving if may_sync(peer, row.journal)]
 
     def first_only_here(self, log: Log, end: int) -> int:

@@ -70,9 +70,7 @@ class HeldAnswers:
         )
         if len(gaps) == GAPS_MAX:  # there may be more, so leave the rest of the log unconfirmed
             gaps.append((gaps[-1][0], log.size))
-        discarded = []
-        if link.reads_tallies:
-            discarded = self._discards.latest(link.peer, log_id, DISCARDED_MAX + 1)
+        discarded = self._discards.latest(link.peer, log_id, DISCARDED_MAX + 1)
         if len(discarded) > DISCARDED_MAX:  # leave unconfirmed what the list cannot cover
             gaps.append((0, discarded.pop(0) + 1))
         bounds = tuple(chain.from_iterable(merged(gaps)))

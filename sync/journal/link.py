@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from sync.journal import messages
 from sync.journal.differences import Difference
-from sync.journal.entry import ERASURES, LogName
+from sync.journal.entry import ERASURES
 from sync.journal.members import EntrySource
 from sync.journal.messages import ROWS_MAX, Message, SendSync
 from sync.journal.progress import PeerProgress
@@ -35,7 +35,6 @@ class TallyVerdict(Enum):
     PENDING = auto()  # the digests have not matched since the last change
     SAME = auto()
     DIFFERENT = auto()
-    UNSUPPORTED = auto()  # the peer has no tallies, so equal digests are all that can be known
 
 
 @dataclass(slots=True)
@@ -70,13 +69,6 @@ class DeliveryPhase(Enum):
 
     AWAITING_DIGEST = auto()  # one side has sent `Names`, so the shared journals may have changed
     TRACKING = auto()  # a digest has arrived since, and `JournalLink.undelivered` is maintained
-
-
-class HeldQuestion(NamedTuple):
-    """This node's question whether a peer has a log's entries from `first` to `size`."""
-
-    first: int
-    size: int
 
 
 class AwaitedLog(NamedTuple):
@@ -136,10 +128,8 @@ class JournalLink:
     only_mine: frozenset[str] = frozenset()
     only_theirs: frozenset[str] = frozenset()
     for_devices: frozenset[str] = frozenset()  # which of `theirs` it shares with all own devices
-    reads_devices: bool = False  # supports that field of `Names`
     takes_all: frozenset[str] = frozenset()  # journals for which we asked it for all writers
     sends_all: frozenset[str] = frozenset()  # journals for which it asked us for all writers
-    reads_all_writers: bool = False  # supports that field of `Names`
     is_level: bool = False  # a matching digest arrived since `LevelAsked`
     progress: PeerProgress = field(default_factory=PeerProgress)  # outlives the link
     quiet_digests: QuietDigests = field(default_factory=QuietDigests)
@@ -153,33 +143,20 @@ class JournalLink:
     former_writers: dict[Writer, bool] = field(default_factory=dict)
     asked: dict[Writer, None] = field(default_factory=dict)  # attestation requested
     attested: set[bytes] = field(default_factory=set)  # authors whose attestation we sent
-    # Whether the peer reads attestations signed by the agent's key; otherwise it gets none.
-    reads_mutual: bool = True
-    reads_members: bool = False  # supports memberships in entries, and `wants_answer`
 
-    reads_ranges: bool = False  # supports `AskRange`, `Want.fills_hole` and `Refuse.held`
-    reads_holes: bool = False  # supports entries that start after a gap
     asked_holes: int = 0  # the ID of the last gap requested from the peer
     filling_at: float | None = None  # when the rest of a partly filled gap was requested
     has_filled: bool = False  # the peer filled a gap since `asked_holes` was last reset
 
-    reads_erasures: bool = False  # supports erasure logs and tombstones
-    erases_records: bool = False
     asked_withheld: tuple[int, int] = (0, 0)  # the log's row ID and index of the last request
-    # For older peers, by log: the last index at which tombstones were skipped, and how often.
-    skips: dict[LogName, tuple[int, int]] = field(default_factory=dict)
-    # The unerased entries that were skipped with them, by log and by the end of the skip.
-    omitted: dict[tuple[LogName, int], int] = field(default_factory=dict)
     recorded: set[str] = field(default_factory=set)  # see `ErasureConfirmations.note_sharing`
 
-    reads_held: bool = False  # supports `AskHeld`
     delivery: DeliveryPhase = DeliveryPhase.AWAITING_DIGEST
     # This node's logs that the peer may be missing, and their last examined size on the peer.
     undelivered: dict[bytes, int] = field(default_factory=dict)
-    asked_held: dict[bytes, HeldQuestion] = field(default_factory=dict)  # our last questions
+    asked_held: dict[bytes, int] = field(default_factory=dict)  # the size in our last question
     awaited: dict[bytes, AwaitedLog] = field(default_factory=dict)  # its open questions
 
-    reads_tallies: bool = False  # supports `LinkTerms`, `Digest.tally` and `AskTally`
     my_terms: LinkTerms = NO_TERMS
     their_terms: LinkTerms = NO_TERMS
     are_marks_stored: bool = False  # those in `their_terms`
@@ -202,8 +179,8 @@ class JournalLink:
 
     @property
     def shared(self) -> frozenset[str]:
-        """The `journals`, and the hidden journals of their erasures if the peer supports them."""
-        return _with_erasures(self.journals) if self.reads_erasures else self.journals
+        """The `journals`, and the hidden journals of their erasures."""
+        return _with_erasures(self.journals)
 
     @property
     def digest_prefix(self) -> bytes:
@@ -213,8 +190,6 @@ class JournalLink:
         its keeper sent just before would match, and pass for a confirmation of the whole journal.
         """
         write_only = self.only_mine | self.only_theirs
-        if not (write_only and self.reads_tallies):
-            return b""
         return b"".join(name.encode() + b"\0" for name in sorted(write_only & self.journals))
 
     def reset_delivery(self) -> None:
@@ -251,15 +226,6 @@ class JournalLink:
         self.held.pop(writer, None)
         if refusal.held and len(self.held) < REFUSED_MAX:
             self.held[writer] = refusal.held
-
-    def can_follow(self, log: bytes, whole_from: int) -> bool:
-        """Return whether the peer can sync from our copy of `log`, which may be missing entries.
-
-        Our copy is complete from index `whole_from` onward. A peer that does not support gaps must
-        already have all earlier entries. Otherwise the log must not be advertised, because the
-        peer's requests would fail and it would mark this node as unreliable.
-        """
-        return self.reads_holes or self.known.get(log, 0) >= whole_from
 
     def note_size(self, log: bytes, size: int) -> None:
         """Remember that the peer has at least `size` entries of `log`."""

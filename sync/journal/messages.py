@@ -473,24 +473,6 @@ class Received:
 
 
 @dataclass(frozen=True, slots=True)
-class PeerSupports:
-    """The optional journal protocol features that the peer advertised when it connected."""
-
-    peer: bytes
-    windows: bool
-    holes: bool
-    members: bool = False
-    devices: bool = False
-    mutual: bool = True  # reads attestations that the agent has countersigned
-    ranges: bool = False
-    all_writers: bool = False
-    erasures: bool = False
-    record_erasures: bool = False
-    held: bool = False
-    tallies: bool = False
-
-
-@dataclass(frozen=True, slots=True)
 class Informed:
     """`peer` was the first to report that `node` is revoked or lost. See `tables/permits.py`.
 
@@ -559,9 +541,7 @@ class EntriesAppended:
     journal: str
 
 
-Event: TypeAlias = (
-    LinkUp | LinkDown | LinkRoom | Received | PeerSupports | Informed | LevelAsked | PolicyChanged
-)
+Event: TypeAlias = LinkUp | LinkDown | LinkRoom | Received | Informed | LevelAsked | PolicyChanged
 Effect: TypeAlias = SendSync | Misbehaved | EntryNotKept | ForkFound | EntriesAppended
 
 

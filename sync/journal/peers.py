@@ -2,10 +2,9 @@
 
 from collections import Counter
 from dataclasses import replace
-from itertools import islice
 from typing import Final
 
-from sync.journal.entry import ERASURES, base_journal, is_erasures
+from sync.journal.entry import base_journal
 from sync.journal.link import DeliveryPhase, JournalLink
 from sync.journal.messages import Policy
 from sync.journal.progress import Backlog, PeerProgress
@@ -13,16 +12,10 @@ from sync.journal.sharing import Sharing
 from sync.journal.store import JournalStore
 from sync.journal.summaries import FIRST_LOG, LAST_LOG
 
-LEFT_OUT_MAX: Final = 64  # refused authors that `left_out` looks up for each peer
 FORMER_LINKS_MAX: Final = 256  # disconnected peers whose progress is kept
 # The most logs that `backlog` scans, which takes about 1 ms. It runs on the event loop for every
 # peer, and a single peer can create thousands of authors.
 BACKLOG_LOGS_MAX: Final = 2_048
-# A peer on release 0.8 or earlier refuses new logs beyond these limits.
-EPOCHS_PER_AUTHOR_MAX: Final = 4_096
-LOGS_PER_NODE_MAX: Final = 16_384  # including those of the node's agents
-STALLED_SKIPS: Final = 3  # a peer asks once for a batch, and once more to fill the gap
-WARNED_SHARE: Final = 0.8  # a month's notice for a node that restarts every hour
 
 
 class JournalPeers:
@@ -162,44 +155,6 @@ class JournalPeers:
         links = (*self._sharing.links.values(), *self.former.values())
         return [link.progress for link in links if journal in link.shared]
 
-    def left_out(self, peer: bytes) -> list[tuple[str, bytes]]:
-        """Return (journal, node) for the authors that `peer` has, and this node never accepted."""
-        link = self._sharing.links.get(peer) or self.former.get(peer)
-        admission = self._sharing.admission
-        found = {
-            (journal, admission.claims.get(author, author))
-            for journal, author in islice(link.refusals_sent if link else (), LEFT_OUT_MAX)
-            if not self._store.has_log(journal, author) and not is_erasures(journal)
-        }
-        return sorted(pair for pair in found if not admission.admits_node(*pair))
-
-    def nears_old_limits(self, peer: bytes) -> bool:
-        """Return whether `peer` would soon refuse this node's logs if it ran release 0.8."""
-        epochs = round(WARNED_SHARE * EPOCHS_PER_AUTHOR_MAX)
-        if self._sharing.log_count < epochs:
-            return False
-        counts = self._sharing.own_sources(self._sharing.names(peer))
-        logs = sum(counts.values())
-        if logs >= WARNED_SHARE * LOGS_PER_NODE_MAX:
-            return True
-        return logs >= epochs and any(
-            self._store.epochs(source.author) >= epochs for source in counts
-        )
-
-    def misses_own_erasures(self, peer: bytes, journal: str) -> bool:
-        """Return whether `peer` is too old for the erasures that this node signed in `journal`."""
-        link = self._sharing.links.get(peer)
-        is_older = link is not None and not link.reads_erasures
-        return is_older and bool(self._sharing.own_sources([journal + ERASURES]))
-
-    def omitted(self, peer: bytes) -> Counter[str]:
-        """Count by journal the entries that an older `peer` was not sent because of tombstones."""
-        link = self._sharing.links.get(peer) or self.former.get(peer)
-        counts = Counter[str]()
-        for (name, _), count in link.omitted.items() if link else ():
-            counts[name.journal] += count
-        return counts
-
     def over_quota(self, peer: bytes) -> Counter[tuple[str, bytes]]:
         """Count by journal and quota the entries that `peer` has, and that did not fit here."""
         counts = Counter[tuple[str, bytes]]()
@@ -214,17 +169,6 @@ class JournalPeers:
                 if (lacking := theirs - (log.size if log else 0)) > 0:
                     counts[base_journal(full.journal), full.sponsor] += lacking
         return counts
-
-    def stalled(self, journal: str) -> list[bytes]:
-        """Return the older peers that cannot get past an erased entry of `journal`."""
-        return [
-            link.peer
-            for link in (*self._sharing.links.values(), *self.former.values())
-            if any(
-                name.journal == journal and count >= STALLED_SKIPS
-                for name, (_, count) in link.skips.items()
-            )
-        ]
 
     def offers_of(self, peer: bytes) -> list[str]:
         """Return the journals that `peer` offers but this node does not share with it."""

@@ -82,7 +82,7 @@ class RangeSearch:
 
     def begin(self, link: JournalLink, mine: Summary) -> bool:
         """Make sure that a search is running. Return False if `mine` should be listed instead."""
-        if not link.reads_ranges or len(mine) <= FEW_ROWS:
+        if len(mine) <= FEW_ROWS:
             return False
         self._searches.setdefault(link.peer, _Search(invites=True))
         return True
@@ -119,7 +119,7 @@ class RangeSearch:
         return [link.send_effect(request) for request in search.asked.values()]
 
     def on_request(self, link: JournalLink, request: AskRange) -> list[Effect]:
-        if not link.reads_ranges or not self._has_budget(link):
+        if not self._has_budget(link):
             return []
         if request.invites:
             self._searches.setdefault(link.peer, _Search(invites=False))

@@ -60,7 +60,7 @@ class JournalReconciler:
         if link is None:
             return []
         link.is_level = False
-        if link.theirs is None or not link.reads_members or self.wants.is_asking(peer):
+        if link.theirs is None or self.wants.is_asking(peer):
             return []  # a digest will be sent anyway, or is certain to differ
         return [link.send_effect(self._digest(link, self.sharing.comparison(link), asks=True))]
 
@@ -69,7 +69,7 @@ class JournalReconciler:
     ) -> messages.Digest:
         tally = self.tallies.hash_for(link, comparison)
         discards = DiscardTable(self.store.database)
-        has_discarded = link.reads_tallies and discards.has_any_of(link.peer)
+        has_discarded = discards.has_any_of(link.peer)
         digest = comparison.rows.digest(link.digest_prefix)
         return messages.Digest(digest, asks, tally, has_discarded)
 
@@ -109,9 +109,9 @@ class JournalReconciler:
         """
         comparison = self.sharing.comparison(link)
         link.progress.last_unconfirmed = link.progress.unconfirmed(comparison.rows)
-        is_pending = link.reads_tallies and link.tally.verdict is TallyVerdict.PENDING
+        is_pending = link.tally.verdict is TallyVerdict.PENDING
         is_unsure = must_ask or link.progress.last_unconfirmed > 0 or is_pending
-        digest = self._digest(link, comparison, asks=link.reads_members and is_unsure)
+        digest = self._digest(link, comparison, asks=is_unsure)
         if digest.wants_answer:
             link.progress.ask(digest.digest, comparison.rows, now.mono_s)
         return link.send_effect(digest)
@@ -141,7 +141,6 @@ class JournalReconciler:
     ) -> list[Effect]:
         rows = comparison.rows
         link.is_level = True
-        link.skips.clear()
         self.ranges.end(link.peer)
         link.progress.confirm_all(rows, now.wall_ms)
         if len(rows) <= KNOWN_MAX:  # additional rows would be evicted immediately
@@ -149,7 +148,7 @@ class JournalReconciler:
                 link.note_size(row.log, row.size)
         before = link.tally.verdict
         effects = self.tallies.on_match(link, comparison, theirs.tally, now)
-        is_same = not link.reads_tallies or link.tally.verdict is TallyVerdict.SAME
+        is_same = link.tally.verdict is TallyVerdict.SAME
         link.quiet_digests.note_match(_quiet_state(theirs.digest, is_same=is_same), now.mono_s)
         # The peer's digest makes ours unnecessary: idle links cost one message per period. Thanks
         # to the jitter, the two sides take turns, so each sees the other's tally now and then.

@@ -69,6 +69,4 @@ class RefusedEntries:
     def _all_refuse(self, log: Log, peers: Collection[bytes]) -> bool:
         writer = (log.name.journal, log.name.author)
         links = [self.sharing.links.get(peer) for peer in peers]
-        return bool(links) and all(
-            link is not None and link.reads_held and writer in link.refused for link in links
-        )
+        return bool(links) and all(link is not None and writer in link.refused for link in links)

@@ -102,7 +102,7 @@ class Sharing:
 
     def terms_for(self, link: JournalLink) -> LinkTerms:
         """Return the terms that this node should now announce on `link`."""
-        if not link.reads_tallies or not link.mine:
+        if not link.mine:
             return NO_TERMS
         peer = link.peer
         own_writers_only = self._store.differences.own_writers_only().intersection(link.mine)
@@ -172,13 +172,14 @@ class Sharing:
 
     def names_for_devices(self, link: JournalLink) -> tuple[str, ...]:
         """Return the journals to announce on `link` as shared with all own devices."""
-        shared = self.device_journals(link.peer) if link.reads_devices else ()
+        shared = self.device_journals(link.peer)
         return tuple(name for name in link.mine if name in shared)
 
     def names_for_all_writers(self, link: JournalLink) -> frozenset[str]:
         """Return the journals in which the peer on `link` may relay anyone's entries."""
-        names = link.mine if link.reads_all_writers else ()
-        return frozenset(name for name in names if self._policy.takes_all_writers(link.peer, name))
+        return frozenset(
+            name for name in link.mine if self._policy.takes_all_writers(link.peer, name)
+        )
 
     def offers(self, link: JournalLink, journal: str, author: bytes) -> bool:
         """Return whether this node's policy lets it send `author`'s logs over `link`."""
@@ -265,9 +266,6 @@ class Sharing:
             else:
                 left_out.append(source)
         rows = self.logs.summary(compared, first, last)
-        gaps = self.logs.whole_from
-        if gaps and not link.reads_holes:
-            rows = Summary.of(row for row in rows if link.can_follow(row.log, gaps.get(row.log, 0)))
         return Comparison(rows, compared, left_out)
 
     def refused_entries(self, link: JournalLink) -> int:
@@ -300,7 +298,7 @@ class Sharing:
     def refusal(self, link: JournalLink, name: LogName) -> Effect:
         """Build the message that refuses the author of the log `name`."""
         held = 0
-        if link.reads_ranges and self._store.authors.node_of(name.author) == link.peer:
+        if self._store.authors.node_of(name.author) == link.peer:
             self.logs.refresh()
             held = self.logs.summary({LogSource(name.journal, name.author, link.peer)}).entries
         refusal = messages.Refuse(name.journal, name.author, min(held, SIZE_MAX) or None)
@@ -378,13 +376,10 @@ class Sharing:
         """
         attestation = membership = None
         # A peer that takes all writers would mistake an agent without an attestation for a node.
-        may_relay = link.reads_all_writers or bool(link.sends_all)
-        may_begin_log = may_relay and (not message.start or message.proof is not None)
+        may_begin_log = not message.start or message.proof is not None
         if again or may_begin_log or author not in link.attested:
-            # Older peers cannot parse it.
-            if link.reads_mutual or not self._store.authors.is_mutual(author):
-                attestation = self._store.authors.attestation(author)
-            if link.reads_members and message.has_room_for_membership:
+            attestation = self._store.authors.attestation(author)
+            if message.has_room_for_membership:
                 membership = self._store.authors.membership(self._store.authors.node_of(author))
         if (attestation or membership) and len(link.attested) < messages.ROWS_MAX:
             link.attested.add(author)
@@ -436,9 +431,7 @@ class Sharing:
         for link in sharing:
             if link.peer == but or writer in link.refused:
                 continue
-            if link.known.get(log.id, 0) >= message.end or not link.can_follow(
-                log.id, log.whole_from
-            ):
+            if link.known.get(log.id, 0) >= message.end:
                 continue
             if link.peer not in eager:
                 lazy.append(link.peer)

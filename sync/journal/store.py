@@ -24,7 +24,6 @@ from sync.journal.entry import (
     Previous,
     has_tombstones,
     is_erasures,
-    is_tombstone,
     leaves_of,
     tombstone_of,
 )
@@ -153,10 +152,6 @@ class JournalStore:
             (author, journal),
         )
         return None if row is None else Previous(*row)
-
-    def epochs(self, author: bytes) -> int:
-        sql = "SELECT count(DISTINCT epoch) FROM journal_logs WHERE author = ?"
-        return int(self._db.value(sql, (author,)))
 
     def log_count(self, author: bytes) -> int:
         return int(self._db.value("SELECT count(*) FROM journal_logs WHERE author = ?", (author,)))
@@ -364,15 +359,6 @@ class JournalStore:
             return None
         first, *rest = self.entries.read(log, start, over.size)
         return Stretch((first, *map(tombstone_of, rest)), over.raw, None, base)
-
-    def after_tombstones(self, log: Log, start: int, stretch: Stretch) -> Stretch | None:
-        """Return the part of `stretch` after its last tombstone, as if that ended a gap."""
-        if stretch.checkpoint is None:
-            return None
-        skipped = max(at for at, data in enumerate(stretch.entries, 1) if is_tombstone(data))
-        first = start if stretch.base is None else stretch.base.size
-        base = self.entries.frontier(log, first + skipped)
-        return Stretch(stretch.entries[skipped:], stretch.checkpoint, None, base)
 
     def checkpoint_over(self, log: Log, index: int) -> Checkpoint | None:
         """Return the earliest stored checkpoint that covers entry `index` of `log`, or None.

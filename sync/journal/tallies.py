@@ -101,8 +101,6 @@ class JournalTallies:
 
     def hash_for(self, link: JournalLink, comparison: Comparison) -> bytes | None:
         """Return the value for `Digest.tally`."""
-        if not link.reads_tallies:
-            return None
         mine = self.own_tally(link, comparison)
         if mine is None:
             self.counting.add(link.peer)
@@ -135,8 +133,6 @@ class JournalTallies:
     ) -> list[Effect]:
         """Compare the tallies, after a digest that matches `comparison` and has `peer_hash`."""
         state = link.tally
-        if not link.reads_tallies:
-            return self._settle(link, [], now)  # the peer may have returned to an older release
         state.peer_hash = peer_hash
         mine = self.own_tally(link, comparison)
         if mine is None:
@@ -177,7 +173,7 @@ class JournalTallies:
         return [link.send_effect(AskTally())]
 
     def answer(self, link: JournalLink) -> list[Effect]:
-        if not link.reads_tallies or not link.may_look(link.rows + TALLY_LOOK_ROWS):
+        if not link.may_look(link.rows + TALLY_LOOK_ROWS):
             return []
         mine = self.own_tally(link, self._sharing.comparison(link))
         return [] if mine is None else [link.send_effect(mine.message())]
@@ -229,7 +225,7 @@ class JournalTallies:
             changed = set(before).symmetric_difference(differences)
             for journal in sorted({old.author.journal for old in changed if old.is_short_here}):
                 self.on_change(journal)
-        if not (link.reads_tallies and self._store.permits.of(link.peer)):
+        if not self._store.permits.of(link.peer):
             return []
         self._confirm_permits(link, differences)
         return self._review_permits(link, differences, now)
@@ -286,8 +282,6 @@ class JournalTallies:
         link = self._sharing.links.get(peer) or self._peers.former.get(peer)
         if link is None or link.theirs is None:
             return TallyVerdict.PENDING
-        if not link.reads_tallies:
-            return TallyVerdict.UNSUPPORTED
         state = link.tally
         is_cheap = self._sharing.log_count <= BACKLOG_LOGS_MAX
         if state.verdict is not TallyVerdict.PENDING and is_cheap:

@@ -11,9 +11,7 @@ from sync.journal.entry import (
     HybridClock,
     LogName,
     base_journal,
-    has_tombstones,
     is_erasures,
-    is_tombstone,
 )
 from sync.journal.fork_search import ForkSearch
 from sync.journal.link import JournalLink, remember
@@ -31,12 +29,12 @@ from sync.journal.receiver import (
 )
 from sync.journal.sharing import Sharing
 from sync.journal.store import JournalStore
-from sync.journal.tables.rows import Log, Stretch
+from sync.journal.tables.rows import Log
 from sync.journal.wants import Wants
 
 HOLES_ASKED_MAX: Final = 32  # gaps requested per reconciliation
 WITHHELD_ASKED_MAX: Final = 8  # the same for withheld entries, which may all be in one batch
-NOTED_MAX: Final = 256  # logs over quota, and skips per older peer, that are counted for `peers`
+NOTED_MAX: Final = 256  # logs over quota that are counted for `peers`
 
 
 @dataclass(eq=False, repr=False)
@@ -70,15 +68,7 @@ class EntryTransfer:
             self.sharing.set_eager(link, log, is_eager=True)  # GRAFT: no other peer sent them
         link.note_size(want.log, want.start)
         stretch = self.store.stretch(log, start)
-        skipped_at, skips = link.skips.get(log.name, (0, 0))
-        if want.start > skipped_at:
-            link.skips.pop(log.name, None)
-            skips = 0
-        if stretch is not None and not link.reads_erasures and has_tombstones(stretch.entries):
-            stretch = self._skip_tombstones(link, log, start, stretch)  # it would drop the link
-            if want.until is None and start >= skipped_at:
-                link.skips[log.name] = (start, skips + 1)
-        if stretch is None or (stretch.base is not None and not link.reads_holes):
+        if stretch is None:
             # For a forked log, this node may have only the proof.
             return [] if log.frozen_at is None else [self.sharing.send_proof(link, log)]
         if want.fills_hole and not stretch.entries:
@@ -88,17 +78,6 @@ class EntryTransfer:
         if stretch.base is not None:
             entries = replace(entries, start=stretch.base.size, peaks=bytes(stretch.base))
         return [link.answer_effect(entries, has_more=entries.end < log.size)]
-
-    def _skip_tombstones(
-        self, link: JournalLink, log: Log, start: int, stretch: Stretch
-    ) -> Stretch | None:
-        """Return what an older peer can take of `stretch`, and count the entries that it loses."""
-        rest = self.store.after_tombstones(log, start, stretch)
-        if rest is not None and rest.base is not None and len(link.omitted) < NOTED_MAX:
-            skipped = stretch.entries[: len(stretch.entries) - len(rest.entries)]
-            if count := sum(not is_tombstone(data) for data in skipped):
-                link.omitted[log.name, rest.base.size] = count
-        return rest
 
     def on_entries(self, link: JournalLink, message: messages.Entries, now: Moment) -> list[Effect]:
         known = self.store.shared_log(message.log, link.shared)
@@ -190,7 +169,7 @@ class EntryTransfer:
             return effects + self.sharing.fork_found(log, stored.proof.raw, is_new=is_new)
         if message.peaks is not None:
             return effects  # do not push across a gap; peers will request what they need
-        # The message may have the text of an erased entry, or a hash that older peers reject.
+        # The message may have the text of an erased entry.
         is_complete = not self.wants.expects_more(log.id) and not stored.has_tombstones
         return effects + self.sharing.spread(
             log, message, now.mono_s, but=link.peer, is_complete=is_complete
@@ -230,7 +209,7 @@ class EntryTransfer:
         for _, key, start in holes:
             log = self.store.log(key)
             if log is not None and self.sharing.is_shared(link, log.name):
-                want = messages.Want(key, start, fills_hole=link.reads_ranges)
+                want = messages.Want(key, start, fills_hole=True)
                 effects.append(link.send_effect(want))
         return effects
 
@@ -286,14 +265,13 @@ class EntryTransfer:
         for _ in range(count):
             place = self.store.tombstones.next_withheld(link.asked_withheld)
             if place is None:
-                if link.reads_erasures:  # an older peer could send a useless batch each time
-                    link.asked_withheld = (0, 0)
+                link.asked_withheld = (0, 0)
                 break
             log = self.store.log(place.log)
             assert log is not None, "a log with tombstones exists"
             if self.sharing.is_shared(link, log.name) and not self.is_closed_to(link, log):
                 link.asked_withheld = (log.row, place.seq)
-                want = messages.Want(*place, is_withheld=link.reads_erasures)
+                want = messages.Want(*place, is_withheld=True)
                 effects.append(link.send_effect(want))
             else:
                 link.asked_withheld = (log.row, SIZE_MAX)

@@ -9,8 +9,8 @@ The next reconciliation rediscovers any dropped log that is still incomplete.
 In Plumtree terms (see `push_tree.py`), `note` handles IHAVE, and a request is a GRAFT. Invariant:
 every wanted log has a holder, and is either idle or requested from exactly one peer.
 
-Requests are pipelined for peers with the `windows` feature. The window is twice the number of
-responses in the last second, so it grows with each round trip but stays small on a slow link.
+Requests are pipelined. The window is twice the number of responses in the last second, so it grows
+with each round trip but stays small on a slow link.
 """
 
 import math
@@ -27,7 +27,7 @@ WANTS_MAX: Final = 4_096
 OF_A_PEER_MAX: Final = 1_024
 SKIPPED_MAX: Final = 65_536  # all logs of four nodes, about 6 MB; past this, the set is cleared
 ASKED_MAX: Final = 8  # concurrent log requests per peer
-WIDE_ASKED_MAX: Final = 32  # the limit for a fast peer that supports pipelining
+WIDE_ASKED_MAX: Final = 32  # the limit for a fast peer
 AHEAD_MAX: Final = 48  # pipelined requests per peer; their responses fill a link's window
 # A request confirms the entries before it, and so costs an fsync. A full window is therefore
 # refilled with this many requests at a time.
@@ -116,16 +116,12 @@ class Wants:
         if want is not None and peer in want.holders:
             self._unreliable.add(peer)
 
-    def widen(self, peer: bytes) -> None:
-        """Enable request pipelining for `peer` until its link closes."""
-        self._recent.setdefault(peer, deque(maxlen=AHEAD_MAX))
-
     def answered(self, log: bytes, peer: bytes, start: int, now_s: float) -> None:
         """Record a response with entries from `start`, if it matches an outstanding request."""
         want = self._wants.get(log)
-        if want is None or want.asked != peer or start >= want.until or peer not in self._recent:
+        if want is None or want.asked != peer or start >= want.until:
             return
-        self._recent[peer].append(now_s)
+        self._recent.setdefault(peer, deque(maxlen=AHEAD_MAX)).append(now_s)
         if want.ahead:
             want.ahead -= 1
             _decrement(self._ahead, peer)
@@ -139,7 +135,7 @@ class Wants:
         which they stop. Call this before `arrived`.
         """
         want = self._wants.get(log)
-        if want is None or want.asked != peer or peer not in self._recent or not count:
+        if want is None or want.asked != peer or not count:
             return 0, 0
         want.asked_at = now_s
         want.retry_at = now_s + RETRY_S

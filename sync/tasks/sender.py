@@ -15,7 +15,6 @@ from identity.envelope import Author, Envelope, Kind
 from identity.trust import Scope
 from sync.clock import DAY_MS, ClockStep, Moment
 from sync.errors import MalformedTask, OutboxFull, SubmitRefused, UnknownTask
-from sync.support import Feature, PeerSupport
 from sync.tasks import dialogue, messages
 from sync.tasks.conversations import sent_conversation
 from sync.tasks.delegated import is_for_owner
@@ -57,7 +56,7 @@ from sync.tasks.states import (
 from sync.tasks.steps import steps_in
 from sync.tasks.store import TaskStore
 
-SHORT_LIFE_MS = 7 * DAY_MS  # the longest task lifetime that every release accepts
+SHORT_LIFE_MS = 7 * DAY_MS  # the lifetime of a lasting task, once it is delivered
 _SWEEP_ROWS = 500  # rows handled in one transaction
 _LABEL_BYTES = 80  # with less space left, the label is omitted and treated as unknown
 _CLIENT_METADATA_BYTES = 64  # overhead for metadata keys and a longer CBOR length prefix
@@ -156,7 +155,6 @@ class TaskSender:
         self._outbox = outbox
         self._clock = clock
         self._limits = limits
-        self._support = PeerSupport(store.database, me=author.public_key)
         self.replying = Replying(store, store.questions, outbox, limits)
         self.placing = Placing(store, outbox)
         self.previews = IncomingPreviews()
@@ -562,9 +560,7 @@ class TaskSender:
         message = dialogue.with_metadata(bare, metadata)
         title = messages.check_message(message).title
         placement = Placement(tag, may_move=True) if (tag := tag_of(order.peer)) else None
-        task = TaskBody(
-            order.agent, message_id, order.chain, message, self._scope(order), placement
-        )
+        task = TaskBody(order.agent, message_id, order.chain, message, order.scope, placement)
         body = task.encode()
         if len(body) > BODY_BYTES_MAX:
             too_long = f"{len(body)} bytes, but the limit is {BODY_BYTES_MAX}"
@@ -581,11 +577,7 @@ class TaskSender:
             metadata[dialogue.NODE_KEY] = ours | order.label.metadata[dialogue.NODE_KEY]
             task = replace(task, message=dialogue.with_metadata(bare, metadata))
             body = task.encode()
-        if (
-            order.is_attended
-            and not order.chain
-            and self._support.supports(order.peer, Feature.ATTENDED)
-        ):
+        if order.is_attended and not order.chain and not tag_of(order.peer):
             marked = replace(task, message=dialogue.as_attended(task.message))
             if len(marked.encode()) <= BODY_BYTES_MAX:  # otherwise the stricter rules apply
                 task = marked
@@ -597,27 +589,6 @@ class TaskSender:
             if len(traced) <= BODY_BYTES_MAX:  # otherwise omit the trace context
                 body = traced
         return body, body_hash, title
-
-    def _scope(self, order: NewTask) -> Scope | None:
-        """Return the permission limits to send with a task, or None if it has none.
-
-        Capabilities that refer to a pool are omitted if the peer is too old to parse them. Named
-        journals and PostgreSQL databases are omitted unless it is known to parse them, which a pool
-        never is.
-        """
-        if order.scope is None:
-            return None
-        caps = order.scope.caps
-        pools = {cap for cap in caps if cap.names_pool}
-        if pools and self._support.lacks(order.peer, Feature.POOLS):
-            caps -= pools
-        journals = {cap for cap in caps if cap.names_journal}
-        if journals and not self._support.supports(order.peer, Feature.NAMED_JOURNALS):
-            caps -= journals
-        databases = {cap for cap in caps if cap.names_database}
-        if databases and not self._support.supports(order.peer, Feature.POSTGRES):
-            caps -= databases
-        return Scope(caps, order.scope.spend)
 
     def _expiry(self, order: NewTask, now: Moment) -> int:
         from_ms = self._clock.ms(now)
@@ -636,17 +607,7 @@ class TaskSender:
             raise SubmitRefused(
                 f"the task's expiry is in the past or too far ahead: {expires_ms} ms is not {span}"
             )
-        short_ms = now.wall_ms + SHORT_LIFE_MS
-        peer = order.peer
-        is_pool = bool(tag_of(peer))  # every release with pools supports long tasks
-        if expires_ms <= short_ms or is_pool or self._support.supports(peer, Feature.LONG_TASKS):
-            return expires_ms
-        if order.origin is None:
-            raise SubmitRefused(
-                "the peer is not known to accept tasks that last more than 7 days",
-                hint="send it with --expires 7d, or upgrade the peer and connect to it once",
-            )
-        return short_ms  # a subtask only inherited its expiry, so shorten it
+        return expires_ms
 
     def _require_capacity(self, order: NewTask, size: int) -> None:
         account = self._store.peer(order.peer)

@@ -6,7 +6,6 @@ from typing import Final
 
 from sync.clock import Moment
 from sync.errors import MalformedTask
-from sync.support import PeerSupport
 from sync.tasks.dialogue import NODE_KEY, state_update, with_fields
 from sync.tasks.events import Changed, Effect
 from sync.tasks.outbox import Outbox
@@ -29,7 +28,6 @@ class StepDelivery:
         self._store = store
         self._outbox = outbox
         self._me = me
-        self._support = PeerSupport(store.database, me=me)
         self._due: dict[bytes, float] = {}  # the next send time for each peer with unsent steps
         self._lossy: set[bytes] = set()  # peers whose link dropped an envelope
 
@@ -87,7 +85,7 @@ class StepDelivery:
     def _send(self, peer: bytes, now: Moment) -> list[Effect]:
         self._due.pop(peer, None)
         is_ready = self._outbox.delivery.is_up(peer) and peer not in self._lossy
-        if not (is_ready and self._support.supports(peer, self._table.series.feature)):
+        if not is_ready:
             return []
         key = self._table.series.key
         effects: list[Effect] = []

@@ -16,7 +16,6 @@ from typing import Final, NamedTuple, Self
 
 from sync.errors import MalformedTask
 from sync.sql import SqlConnection
-from sync.support import Feature
 from sync.tasks.dialogue import compact, node_metadata
 
 
@@ -30,12 +29,11 @@ class StepSeries(NamedTuple):
 
     table: str
     key: str
-    feature: Feature
 
 
-STEPS: Final = StepSeries("task_steps", "steps", Feature.STEPS)
+STEPS: Final = StepSeries("task_steps", "steps")
 # Only the node writes these, so an agent can neither imitate them nor evict them with its steps.
-CONFIRMATIONS: Final = StepSeries("task_confirmations", "confirmations", Feature.CONFIRMATIONS)
+CONFIRMATIONS: Final = StepSeries("task_confirmations", "confirmations")
 _SCHEMA: Final = (
     """
     CREATE TABLE IF NOT EXISTS {table} (

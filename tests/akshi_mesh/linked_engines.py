@@ -120,7 +120,6 @@ class LinkedNode:
             me=self.me,
             send=router.send,
             deliver=lambda peer, data: router.messages(peer, [(wire.ENVELOPE, data)]),
-            has_windows=lambda _: True,
             is_in_transit=router.is_in_transit,
         )
         await self._nursery.start(exchange.run)

@@ -75,7 +75,6 @@ class End:
             me=self.me,
             send=router.send,
             deliver=self.deliver,
-            has_windows=lambda peer: not self.mesh.support.lacking(peer),
         )
         await nursery.start(exchange.run)
         exchange._share = unlimited
@@ -94,7 +93,7 @@ class End:
     def send(self, _peer: bytes, message_type: int, body: bytes, *, has_more: bool) -> bool:
         return self.link.send(message_type, body)
 
-    def widen(self, _peer: bytes, **_: bool) -> None:
+    def widen(self, _peer: bytes) -> None:
         self.link.widen()
 
     def link_to(self, _peer: bytes) -> Link:

@@ -198,18 +198,6 @@ def test_a_full_link_is_tried_again(alice: Node) -> None:
     assert any(kind == ENVELOPE for _, kind, _ in alice.heard.sent)
 
 
-@pytest.mark.parametrize(
-    ("hello", "reads_mutual"),
-    [(cbor.dumps({1: bytes(16)}), False), (pack_hello(bytes(16)), True)],
-    ids=["only an epoch", "current"],
-)
-def test_hello_decides_whether_peer_is_sent_mutual_attestations(
-    alice: Node, hello: bytes, reads_mutual: bool
-) -> None:
-    alice.mesh.message(BOB.public_key, HELLO, hello)
-    assert alice.mesh.journals._sharing.links[BOB.public_key].reads_mutual is reads_mutual
-
-
 def test_hello_with_unknown_fields_is_accepted(alice: Node) -> None:
     body = cbor.dumps({1: bytes(16), 2: "newer"})
     alice.mesh.message(BOB.public_key, HELLO, body)

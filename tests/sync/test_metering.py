@@ -2,8 +2,7 @@
 
 import pytest
 
-from sync.journal.messages import PeerSupports
-from sync.messages import HELLO, pack_hello
+from sync.messages import HELLO
 from sync.metering import COMPARE_S, METERED
 from tests.sync.engine_node import ALICE, BOB, Node
 from tests.sync.journal_mesh import Mesh
@@ -15,9 +14,6 @@ def mesh():
     for node, other in (mesh.nodes, reversed(mesh.nodes)):
         node.engine.metering.note_hello(other.id, {"quiet-links", METERED})
     mesh.connect_all()
-    for node, other in (mesh.nodes, reversed(mesh.nodes)):
-        supports = PeerSupports(other.id, windows=False, holes=True, members=True)
-        mesh.perform(node, node.handle(supports, mesh.now))
     mesh.write(mesh.nodes[0], "first")
     mesh.settle(30)
     mesh.sent.clear()
@@ -32,13 +28,6 @@ def test_one_metered_node_makes_both_ends_quiet_until_it_stops_asking():
         bob.mesh.messages(ALICE.public_key, [alice.heard.sent[-1][1:]])
         assert alice.mesh.metering.is_quiet(BOB.public_key) is is_on
         assert bob.mesh.metering.is_quiet(ALICE.public_key) is is_on
-
-
-def test_link_to_a_peer_without_the_feature_is_not_quiet():
-    alice = Node(ALICE)
-    alice.mesh.set_metered(is_on=True)
-    alice.mesh.messages(BOB.public_key, [(HELLO, pack_hello(bytes(16), "0.9.0", ["mail"]))])
-    assert not alice.mesh.metering.is_quiet(BOB.public_key)
 
 
 def test_idle_quiet_link_exchanges_one_pair_of_digests_per_period(mesh):

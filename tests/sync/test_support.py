@@ -11,13 +11,25 @@ from identity import cbor
 from sync.errors import PeerTooOld
 from sync.messages import FEATURES_MAX, pack_hello, unpack_hello
 from sync.storage.database import Database
-from sync.support import FEATURE_NAMES, RELEASE, SCHEMA, Feature, PeerSupport
+from sync.support import (
+    BASE_FEATURES,
+    FEATURE_NAMES,
+    RELEASE,
+    SCHEMA,
+    Feature,
+    PeerSupport,
+    is_before,
+)
 
 ROOT = Path(__file__).parents[2]
 ME, BOB, EPOCH = b"m" * 32, b"b" * 32, bytes(16)
 FIRST_RELEASE = unpack_hello(cbor.dumps({1: EPOCH}))
-SECOND_RELEASE = unpack_hello(cbor.dumps({1: EPOCH, 2: 2}))
+PREVIOUS_RELEASE = unpack_hello(pack_hello(EPOCH, "0.11.0", BASE_FEATURES))
 TODAY = unpack_hello(pack_hello(EPOCH, RELEASE, FEATURE_NAMES))
+
+
+class Planned(Feature):
+    FLYING = ("flying", "fly")
 
 
 @pytest.fixture
@@ -27,27 +39,41 @@ def database(tmp_path):
     database.close()
 
 
-def test_old_peer_is_refused_with_upgrade_hint_until_it_advertises_feature(database):
-    with database.transaction():
-        PeerSupport(database, me=ME).remember(BOB, FIRST_RELEASE)
+def test_peer_is_refused_with_upgrade_hint_until_it_advertises_feature(database):
     support = PeerSupport(database, me=ME)
-    with pytest.raises(PeerTooOld, match=r"bob runs release 0\.1\.0, which cannot exch") as refused:
-        support.require(BOB, Feature.AGENT_ENTRIES, name="bob")
+    support.remember(BOB, PREVIOUS_RELEASE)
+    with pytest.raises(PeerTooOld, match=r"bob runs release 0\.11\.0, which cannot fly") as refused:
+        support.require(BOB, Planned.FLYING, name="bob")
     assert f"upgrade bob to akshi-mesh {RELEASE}" in refused.value.hint
 
-    support.remember(BOB, SECOND_RELEASE)
-    assert [feature for feature in Feature if support.supports(BOB, feature)] == [
-        Feature.AGENT_ENTRIES
-    ]
-    support.remember(BOB, TODAY)
-    assert (support.release_of(BOB), support.lacking(BOB)) == (RELEASE, [])
+    support.remember(BOB, unpack_hello(pack_hello(EPOCH, RELEASE, ["flying"])))
+    assert support.supports(BOB, Planned.FLYING)
 
 
 def test_support_is_unknown_for_a_peer_that_never_connected(database):
     support = PeerSupport(database, me=ME)
-    assert not support.supports(BOB, Feature.AGENT_ENTRIES)
-    assert not support.lacks(BOB, Feature.AGENT_ENTRIES)
-    assert all(support.supports(ME, feature) for feature in Feature)
+    assert not support.supports(BOB, Planned.FLYING)
+    assert not support.lacks(BOB, Planned.FLYING)
+    assert not support.is_too_old(BOB)
+    assert not support.is_recent(BOB)
+
+
+def test_peer_is_too_old_until_its_next_hello_names_a_recent_release(database):
+    support = PeerSupport(database, me=ME)
+    support.remember(BOB, FIRST_RELEASE)
+    assert (support.is_too_old(BOB), support.is_recent(BOB)) == (True, False)
+    support.remember(BOB, PREVIOUS_RELEASE)
+    assert (support.is_too_old(BOB), support.is_recent(BOB)) == (False, True)
+
+
+def test_releases_are_compared_as_numbers():
+    assert all(is_before(release, "0.11") for release in (None, "x", "9", "0.2.0", "0.10.9"))
+    assert not any(is_before(release, "0.11") for release in ("0.11.0", "0.100.0", "1.0.0rc1"))
+
+
+def test_hello_has_all_that_release_0_11_checks_for():
+    assert len(BASE_FEATURES) == 52
+    assert cbor.loads(pack_hello(EPOCH, RELEASE, FEATURE_NAMES))[2] == 2
 
 
 @given(st.text() | st.integers(0, 9), st.lists(st.text() | st.binary()) | st.text())

@@ -11,7 +11,6 @@ from sync.journal.engine import JournalEngine
 from sync.journal.messages import Informed
 from sync.journal.remedies import Remedies, Remedy
 from sync.journal.tallies import JournalTallies
-from sync.support import Feature
 from testnet.world.oracle import PromiseBroken
 from testnet.world.splits.world import SplitWorld
 
@@ -36,12 +35,6 @@ def test_a_seed_determines_the_run() -> None:
     first, second = run(0), run(0)
     assert first.counts["ended"] > 0
     assert first.trace.digest == second.trace.digest
-
-
-def test_world_notices_nodes_without_tallies(monkeypatch) -> None:
-    names = sync_engine.FEATURE_NAMES - {Feature.JOURNAL_TALLIES.wire_name}
-    monkeypatch.setattr(sync_engine, "FEATURE_NAMES", names)
-    assert_noticed("says UNSUPPORTED")
 
 
 def test_world_notices_a_tally_that_ignores_erasures(monkeypatch) -> None:

@@ -6,6 +6,7 @@ from identity import envelope
 from identity.envelope import Kind
 from sync.clock import Moment
 from sync.messages import ENVELOPE, HELLO, pack_hello
+from sync.support import RELEASE
 from sync.tasks.engine import MAIL_PAUSE_S, TaskEngine
 from sync.tasks.events import AgentReady, AttemptEnded, MailRead, TaskLimits
 from sync.tasks.mail import MAY_BE_DONE
@@ -195,7 +196,7 @@ class ByMail(TwoNodes):
         self._was_known |= self._bob.store.received.get(self._id) is not None
 
     def _deliver(self, node, *envelopes):
-        reader, hello = self._other[node].engine, pack_hello(self._epoch.to_bytes(16))
+        reader, hello = self._other[node].engine, pack_hello(self._epoch.to_bytes(16), RELEASE)
         assert reader.receive_mail(node.me, hello, envelopes, is_late=bool) == len(envelopes)
         reader.handle_task_event(MailRead())
         self._listen()

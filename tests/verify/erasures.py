@@ -41,9 +41,7 @@ class Receiver:
         node.database.restore(script.empty_disk)
         node.policy.blocked.clear()
         node.start(script.mesh.now)
-        supports = messages.PeerSupports(script.ann.id, windows=True, holes=True, erasures=True)
-        for event in (LinkUp(script.ann.id), supports):
-            node.handle(event, script.mesh.now)
+        node.handle(LinkUp(script.ann.id), script.mesh.now)
         self._deliver(messages.Names(("notes",)))
 
     def close(self): ...

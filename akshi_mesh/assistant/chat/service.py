@@ -24,7 +24,6 @@ from identity.errors import AkshiError
 from identity.keys import Did
 from sandbox.builtin import ASSISTANT
 from sandbox.formats.hints import run_on
-from sync.support import Feature
 
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
@@ -174,12 +173,9 @@ class ChatService:
             raise Denied(f"the agent is on {device}, which is not one of your devices")
         may_change = bool(request.argument) or request.name == "undo"
         try:
-            node.mesh.support.require(peer, Feature.CHAT_COMMANDS, name=device)
             with trio.fail_after(COMMAND_S if may_change else READ_S):
                 response = await self._exchange(peer, request)
         except StreamRefused as refusal:
-            # The device's features may only have become known when the link was opened.
-            node.mesh.support.require(peer, Feature.CHAT_COMMANDS, name=device)
             raise PeerSilent(f"could not ask {device}: {refusal}") from None
         except (StreamReset, trio.TooSlowError):
             doubt = "; it may still have made the change" if may_change else ""

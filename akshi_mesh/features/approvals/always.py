@@ -29,7 +29,6 @@ from akshi_mesh.features.approvals.views import ApprovalViews
 from identity.keys import Did
 from sandbox.errors import ApprovalRefused
 from sandbox.formats.hints import run_on
-from sync.support import Feature
 
 # Queued calls become requests as others close. `release` waits this long for the next one.
 QUEUED_S: Final = 2.0
@@ -45,7 +44,6 @@ class AlwaysAllow:
     _: KW_ONLY
     # Returns the rule for a question to one of the owner's documents agents, or "".
     documents_rule: Callable[[ApprovalInfo], str]
-    supports: Callable[[bytes, Feature], bool]  # whether a peer has advertised a feature
 
     def __post_init__(self) -> None:
         self._me = str(self.views.me)
@@ -88,7 +86,7 @@ class AlwaysAllow:
             raise Denied(f"this request is no longer pending: {info['state']}", hint=LIST_HINT)
         if (seen := self.views.remote.find(peer, info["id"])) and (seen.offer or seen.choices):
             return seen
-        raise _why_no_offer(info, has_choices=self.supports(peer, Feature.CHOICES))
+        raise _why_no_offer(info)
 
     async def approve(
         self, id: str, subject: bytes, *, after: str, note: str, by: str | None = None
@@ -145,11 +143,10 @@ class AlwaysAllow:
             await trio.sleep(CHECK_S)
 
 
-def _why_no_offer(info: ApprovalInfo, *, has_choices: bool) -> Denied:
+def _why_no_offer(info: ApprovalInfo) -> Denied:
     """Explain why a peer offered no rule. The peer does not say, so this repeats its checks."""
-    build_rules = choices_of if has_choices else rule_of
     try:
-        build_rules(info)
+        choices_of(info)
     except Denied as no_rule_fits:
         return no_rule_fits
     if info["quorum"] > 1:

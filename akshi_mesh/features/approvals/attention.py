@@ -5,7 +5,6 @@
 The user may have walked away from an open chat, so the delay is limited.
 """
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -14,7 +13,6 @@ from akshi_mesh.features.approvals.operations import ATTEND_S
 from akshi_mesh.features.approvals.remote import RemoteApprovals
 from sandbox.pacing.signal import Signal
 from sandbox.rules.approvals import Approval, ApprovalState
-from sync.support import Feature
 
 HELD_MS_MAX: Final = 60_000  # measured from the request; capped at half of its timeout
 TASKS_MAX: Final = 256  # watched tasks; the oldest is evicted first
@@ -26,7 +24,6 @@ class Attention:
 
     local: LocalApprovals
     remote: RemoteApprovals
-    supports: Callable[[bytes, Feature], bool]  # whether a peer has advertised a feature
     changed: Signal
 
     def __post_init__(self) -> None:
@@ -72,6 +69,5 @@ class Attention:
     def _hold_remote(self) -> None:
         if max(self._tasks.values(), default=0) > self.local.now_ms():
             for seen in self.remote.all():
-                is_held = self._hold_if_attended(seen.approval)
-                if is_held and self.supports(seen.peer, Feature.CHOICES):  # includes "shown"
+                if self._hold_if_attended(seen.approval):
                     self.remote.notify_viewed(seen)

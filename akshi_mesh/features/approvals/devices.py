@@ -24,7 +24,6 @@ from identity.errors import AkshiError
 from identity.keys import Did
 from sandbox.pacing.signal import Signal
 from sandbox.rules.approvals import Approval, ApprovalState
-from sync.support import Feature
 
 NOT_OFFERED: Final = "'always' is not available for this request from this device; answer it once"
 
@@ -37,7 +36,6 @@ class DeviceRules:
     always: AlwaysAllow
     _: KW_ONLY
     is_own_device: Callable[[bytes], bool]
-    supports: Callable[[bytes, Feature], bool]  # whether a peer has advertised a feature
     reload: Callable[[], Awaitable[object]]  # activates a new rule
     offered: Callable[[], None]  # called when another request is ready to send
     refuse: Callable[[bytes, str, str], None]  # tells a peer why its answer was rejected
@@ -55,12 +53,11 @@ class DeviceRules:
         Return None while they are still being computed.
         """
         # A single device must not be able to bypass a quorum by writing a rule.
-        if row.state is not ApprovalState.PENDING or row.quorum > 1 or not self._may_write(peer):
+        if row.state is not ApprovalState.PENDING or row.quorum > 1 or not self.is_own_device(peer):
             return AlwaysOffer()
         if (offer := self._offers.setdefault(row.id, None)) is None:
             self._has_work.notify()
-            return None
-        return offer if self.supports(peer, Feature.CHOICES) else AlwaysOffer(offer.scope)
+        return offer
 
     def take(self, peer: bytes, row: Approval, answer: ApprovalAnswer) -> None:
         """Queue an "always allow" answer from the device `peer` to the approval request `row`.
@@ -111,11 +108,10 @@ class DeviceRules:
         id = f"self/{answer.approval}"
         try:
             # Recompute the rules. The device only selects one, and never supplies its text.
-            may_choose = self.supports(peer, Feature.CHOICES)
-            choices = await self.always.choices_for(id) if may_choose else []
+            choices = await self.always.choices_for(id)
             rule = next((choice for choice in choices if choice.scope == answer.always), None)
             rule = rule or await self.always.rule_for(id)
-            if rule.scope != answer.always or not self._may_write(peer):
+            if rule.scope != answer.always or not self.is_own_device(peer):
                 raise Denied(NOT_OFFERED)
             by = str(Did(peer))
             await self.always.approve(id, answer.subject, after=rule.after, note=answer.note, by=by)
@@ -123,9 +119,6 @@ class DeviceRules:
                 await self.reload()
         except (OperatorError, AkshiError) as refusal:
             self.refuse(peer, answer.approval, str(refusal))
-
-    def _may_write(self, peer: bytes) -> bool:
-        return self.is_own_device(peer) and self.supports(peer, Feature.ALWAYS)
 
     def _changed(self, row: Approval) -> None:
         if row.state is not ApprovalState.PENDING:

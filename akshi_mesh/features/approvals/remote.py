@@ -21,7 +21,6 @@ import trio
 from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.features.approvals.local import LocalApprovals
 from akshi_mesh.features.approvals.store import no_approval
-from akshi_mesh.storage.reason_texts import without_reason_fields
 from identity.cbor import AS_BYTES, OPTIONAL, Length, Record, Utf8Length
 from identity.envelope import Envelope, Kind
 from identity.errors import Malformed
@@ -40,7 +39,6 @@ from sandbox.rules.approvals import (
 from sync.clock import DAY_MS
 from sync.errors import StorageUnavailable
 from sync.storage.database import Database
-from sync.support import Feature
 
 log = structlog.get_logger()
 
@@ -478,7 +476,6 @@ class OperatorNotifier:
     Attributes:
         send: Sends a signed message. Returns False if there is no link, or its queue is full.
         operators: Returns the public keys of the current operators.
-        supports, lacks: Whether a peer is known to have, or not to have, a protocol feature.
         offer: Returns the "always allow" rules that a remote operator may choose from, or None if
             they are not ready yet.
         take_always: Queues an operator's choice of such a rule.
@@ -490,8 +487,6 @@ class OperatorNotifier:
     seal: Seal
     send: Callable[[bytes, bytes], bool]
     operators: Callable[[], Iterable[bytes]]
-    supports: Callable[[bytes, Feature], bool]
-    lacks: Callable[[bytes, Feature], bool]
     offer: Callable[[bytes, Approval], AlwaysOffer | None]
     take_always: Callable[[bytes, Approval, ApprovalAnswer], None]
     hold: Callable[[Approval], object]
@@ -530,7 +525,7 @@ class OperatorNotifier:
             owed.clear()
         for id in list(owed):
             row = self.approvals.table.get_if_readable(id)
-            if row is not None and self._can_take(peer, row):
+            if row is not None and self._can_take(row):
                 if (offer := self.offer(peer, row)) is None:
                     continue  # `send_queued_requests` is called once the offer is ready
                 if not self._send(peer, ApprovalNotice(row, owed.get(id, ""), *offer)):
@@ -602,7 +597,7 @@ class OperatorNotifier:
         operator again. The reply contains the request without its votes, so it is only sent if the
         peer has proved, by quoting the hash, that it already saw the request.
         """
-        has_seen = answer.subject == row.subject.hash and self._can_take(peer, row)
+        has_seen = answer.subject == row.subject.hash and self._can_take(row)
         if has_seen and row.state is ApprovalState.PENDING:
             self._send(peer, ApprovalNotice(replace(row, votes=()), RIGHT_ENDED))
 
@@ -612,16 +607,12 @@ class OperatorNotifier:
                 self._backlog.setdefault(peer, {})[approval.id] = ""
                 self.link_room(peer)
 
-    def _can_take(self, peer: bytes, row: Approval) -> bool:
+    def _can_take(self, row: Approval) -> bool:
         if row.subject.is_deployment:
             return False
-        if row.expires_ms - row.asked_ms > DAY_MS and self.lacks(peer, Feature.LONG_TASKS):
-            return False  # the peer would reject the request
         return not _is_too_far_ahead(row, self.approvals.now_ms())
 
     def _send(self, peer: bytes, notice: ApprovalNotice) -> bool:
-        if not self.supports(peer, Feature.REASONS):  # such a peer gets the reasons as text
-            notice = replace(notice, approval=without_reason_fields(notice.approval))
         end_ms = max(notice.approval.expires_ms, self.approvals.now_ms()) + NOTICE_LIFE_MS
         data = self.seal(peer, Kind.APPROVAL_REQUEST, notice.encode(), expires_ms=end_ms)
         return self.send(peer, data)

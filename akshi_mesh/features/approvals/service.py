@@ -45,7 +45,6 @@ from sandbox.ports import AuditPort
 from sync.clock import Moment, SteadyClock
 from sync.messages import ENVELOPE
 from sync.storage.database import Database
-from sync.support import Feature
 
 TABLES = (*TABLE_SCHEMA, SEEN_SCHEMA)
 POLL_S = 5.0  # how often a watch checks for expired requests
@@ -76,8 +75,6 @@ class ApprovalService:
     name_of: Callable[[bytes], str]  # returns the name of the node with a public key
     key_of: Callable[[str], bytes]  # returns the public key of a DID or a name
     client_of: Callable[[bytes], str]  # returns the client that sent a task, or ""
-    supports: Callable[[bytes, Feature], bool]  # for a peer that never connected, both are false
-    lacks: Callable[[bytes, Feature], bool]
     rules: RuleFile
     rules_by: Callable[[str], Awaitable[list[SavedRule]]]
     prompts: PromptFiles | None = None
@@ -119,16 +116,13 @@ class ApprovalService:
             name_of=self.name_of,
             key_of=self.key_of,
             client_of=self.client_of,
-            lacks=self.lacks,
         )
         self.changes = ChangeFeed(self.views)
-        self.always = AlwaysAllow(
-            self.views, self.rules, documents_rule=self.documents_rule, supports=self.supports
-        )
+        self.always = AlwaysAllow(self.views, self.rules, documents_rule=self.documents_rule)
         self._changed = Signal()
         self.local.listen(lambda _: self._changed.notify())
         self.remote.listen(self._changed.notify)
-        self.attention = Attention(self.local, self.remote, self.supports, self._changed)
+        self.attention = Attention(self.local, self.remote, self._changed)
         self._connect_operators()
 
     def _connect_operators(self) -> None:
@@ -136,7 +130,6 @@ class ApprovalService:
             self.local,
             self.always,
             is_own_device=self.operators.is_own_device,
-            supports=self.supports,
             reload=self.reload,
             offered=lambda: self._notifier.send_queued_requests(),  # late binding
             refuse=lambda peer, id, why: self._notifier.refuse(peer, id, why),
@@ -146,8 +139,6 @@ class ApprovalService:
             seal=self._signed,
             send=self._send_envelope,
             operators=self.operators.all,
-            supports=self.supports,
-            lacks=self.lacks,
             offer=self._devices.offer,
             take_always=self._devices.take,
             hold=self.attention.hold,
@@ -321,8 +312,6 @@ def build(node: NodeContext) -> ApprovalService:
         client_of=node.tasks.sent.client_of,
         prompts=PromptFiles(node.home.cache_path / "prompts"),
         wake=node.tasks.parked.wake,
-        supports=node.mesh.support.supports,
-        lacks=node.mesh.support.lacks,
         reload=partial(node.call, node_operations.reload),
         rules=RuleFile(config_file(node.config, node.home)),
         rules_by=partial(rules_by, node),

@@ -16,8 +16,6 @@ from akshi_mesh.features.approvals.local import ONLY_THE_OWNER, LocalApprovals
 from akshi_mesh.features.approvals.long_prompts import PromptSummary
 from akshi_mesh.features.approvals.operations import (
     CLOSED_MAX,
-    NOT_PRIVATE,
-    PRIVATE,
     ApprovalAnswered,
     ApprovalInfo,
     Decision,
@@ -36,7 +34,6 @@ from sandbox.rules.approvals import DEPLOYMENT, HASH_BYTES, Approval, ApprovalSt
 from sandbox.rules.objections import Objection
 from sandbox.rules.permissions import claimed_hops
 from sync.errors import StoreError
-from sync.support import Feature
 
 PREFIX_CHARS_MIN: Final = 8  # `apr-` and four digits
 MATCHES_MAX: Final = 4  # requests that the error for an ambiguous ID names
@@ -58,7 +55,6 @@ class ApprovalViews:
     name_of: Callable[[bytes], str]  # returns the name of the node with a public key
     key_of: Callable[[str], bytes]  # returns the public key of a DID or a name
     client_of: Callable[[bytes], str]  # returns the client that sent a task, or ""
-    lacks: Callable[[bytes, Feature], bool]  # whether a peer is known not to support a feature
     redact: Callable[[str], str] = lambda text: text  # removes the node's secrets
     schedule_of: Callable[[bytes], str] = lambda _task_id: ""  # describes a scheduled task
 
@@ -124,10 +120,6 @@ class ApprovalViews:
                 full_id, str(self.me), approves=approves, subject=subject, note=note
             )
             return row.state.value
-        # A peer of an earlier release may not understand the note that chooses a fact's kind.
-        needed = {NOT_PRIVATE: Feature.PUBLIC_FACTS, PRIVATE: Feature.PRIVATE_FACTS}.get(note)
-        if approves and needed and self.lacks(node, needed):
-            raise Denied(f"{self.name_of(node)} cannot {needed.ability}; upgrade it")
         self.remote.answer(node, full_id, approves=approves, subject=subject, note=note)
         return VOTE_QUEUED
 

@@ -72,13 +72,11 @@ class CallsExchange:
     Attributes:
         read: returns this node's audit records for the given tasks.
         send: queues a message body for a peer, and returns False if it cannot.
-        answers: returns whether a peer supports this message type.
     """
 
     read: Callable[..., Awaitable[Sequence[AuditLine]]]
     _: KW_ONLY
     send: Callable[[bytes, bytes], bool]
-    answers: Callable[[bytes], bool]
     is_own_device: Callable[[bytes], bool]
 
     def __post_init__(self) -> None:
@@ -93,7 +91,7 @@ class CallsExchange:
     ) -> list[AuditLine] | None:
         """Return the calls that `peer` reports for a task, or None if it does not respond."""
         question = CallsMessage(task_id, since_ms, until_ms).encode()
-        if not (self.answers(peer) and self.send(peer, question)):
+        if not self.send(peer, question):
             return None
         sender, receiver = trio.open_memory_channel[CallsMessage](1)
         self._waiting[sender] = peer, task_id

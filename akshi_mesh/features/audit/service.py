@@ -51,7 +51,6 @@ from sync.clock import DAY_MS, is_correction
 from sync.errors import StoreError
 from sync.journal.messages import ForkFound
 from sync.storage.database import Database
-from sync.support import Feature
 
 if TYPE_CHECKING:
     from akshi_mesh.context.stopped_node import StoppedNode
@@ -502,7 +501,6 @@ def _calls(node: NodeContext, service: AuditService) -> CallsExchange:
     exchange = CallsExchange(
         service.of_tasks,
         send=lambda peer, body: node.links.send(peer, CALLS, body),
-        answers=lambda peer: node.mesh.support.supports(peer, Feature.CALLS),
         is_own_device=lambda peer: node.trust.is_own_device(peer),  # built later
     )
     node.router.on_message[CALLS] = exchange.take

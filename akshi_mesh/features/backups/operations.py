@@ -60,7 +60,7 @@ class RemoteCopies:
     """The copies of one device that the device named `holder` says it has.
 
     Attributes:
-        has_answered: false if the holder is offline, or runs a release before 0.9.
+        has_answered: false if the holder is offline or silent.
         newest_ms: when its newest copy was made, or 0.
         complete_ms: when its newest complete copy was made, or 0.
     """

@@ -17,7 +17,6 @@ from akshi_mesh.transport.streams.stream import LinkStream
 from identity.device_records import TIME_MS_MAX
 from identity.errors import AkshiError, IdentityError
 from identity.keys import Did
-from sync.support import Feature
 
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
@@ -41,10 +40,9 @@ async def ask_devices(node: "NodeContext", device: bytes) -> list[RemoteCopies]:
                 if max(times) <= TIME_MS_MAX:
                     answers[peer] = RemoteCopies(group.name_of(peer), True, *times)
 
-    support = node.mesh.support
     async with trio.open_nursery() as nursery:
         for peer in peers:
-            if peer in node.router.is_linked and support.supports(peer, Feature.COPY_LABELS):
+            if peer in node.router.is_linked:
                 nursery.start_soon(ask, peer)
     return list(answers.values())
 

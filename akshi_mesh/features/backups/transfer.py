@@ -28,7 +28,6 @@ from akshi_mesh.transport.pace import crossing_s
 from akshi_mesh.transport.streams.errors import StreamRefused, StreamReset
 from akshi_mesh.transport.streams.stream import LinkStream
 from identity.keys import Did
-from sync.support import Feature
 
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
@@ -76,15 +75,13 @@ class OutgoingCopy:
         """Send the copy until `peer` has verified it. Return whether it is on this machine.
 
         Raises:
-            AkshiError: The peer is unreachable or too old, or has not accepted the copy.
+            AkshiError: The peer is unreachable, or has not accepted the copy.
             trio.TooSlowError: The peer has stopped responding.
         """
         parts = [[offer.id.hex(), offer.size_bytes] for offer in self._offers]
-        label = self._label  # a holder without `Feature.COPY_LABELS` ignores these two fields
+        label = self._label
         request = {"parts": parts, "complete": label.is_complete, "origin": label.origin.hex()}
         async with await node.links.streams.open(peer, SERVICE, request) as stream:
-            # The peer's current features are only known once a link is open.
-            node.mesh.support.require(peer, Feature.COPIES, name=node.name_of(peer))
             response = await receive_exactly(stream, _OFFSET.size * len(parts))
             offsets = [offset for (offset,) in _OFFSET.iter_unpack(response)]
             in_flight_bytes = 0

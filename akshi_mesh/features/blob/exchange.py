@@ -95,7 +95,6 @@ class BlobExchange:
     Attributes:
         send: sends a message to a peer; returns False if it is disconnected or its queue is full.
         deliver: passes a peer's task message on for processing.
-        has_windows: returns whether a peer accepts several chunk requests at a time.
     """
 
     store: BlobStore
@@ -105,7 +104,6 @@ class BlobExchange:
     me: bytes
     send: Callable[[bytes, int, bytes], bool]
     deliver: Callable[[bytes, bytes], Awaitable[None]]
-    has_windows: Callable[[bytes], bool]
     is_in_transit: InTransit = nothing_in_transit
 
     def __post_init__(self) -> None:
@@ -203,13 +201,12 @@ class BlobExchange:
     async def _fetch(self, peer: bytes, fetches: _Fetches, upload: Upload) -> None:
         await self.store.begin_fetch(upload)
         offsets = iter(range(upload.offset, upload.size, PIECE_BYTES))
-        window = WINDOW if self.has_windows(peer) else 1
         while left := upload.size - upload.offset:
             self.store.keep(upload.number, for_s=math.inf)  # the link decides how long to wait
             await settle()
             new = [
                 BlobPiece(upload.holder, upload.cid, offset)
-                for offset in islice(offsets, window - len(fetches.asked))
+                for offset in islice(offsets, WINDOW - len(fetches.asked))
             ]
             fetches.asked.update(dict.fromkeys(new))
             self._request(peer, new)

@@ -26,7 +26,6 @@ from identity.keys import Did
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.pacing.ticks import wait_tick
 from sandbox.ports import TaskRun
-from sync.support import Feature
 from sync.tasks.store import TaskStore
 
 TABLES: Final = SCHEMA
@@ -252,7 +251,6 @@ def build(node: NodeContext) -> BlobService:
         me=node.key.public_key,
         send=node.router.send,
         deliver=deliver,
-        has_windows=lambda peer: node.mesh.support.supports(peer, Feature.WINDOWS),
         is_in_transit=node.router.is_in_transit,
     )
     service.has_secret = has_secret

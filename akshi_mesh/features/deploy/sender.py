@@ -34,8 +34,6 @@ AGAIN_S: Final = 10.0  # resend interval for an order in progress, in case a rep
 WAITING_S: Final = 600.0  # resend interval for an order that awaits approval
 SLOW_S: Final = 300.0  # after this, a canary no longer blocks the other nodes
 INSTALLING_S: Final = 7_200.0  # extra time for a canary that is installing its libraries
-HELLO_S: Final = 5.0  # time for a new link's hello to show whether the peer supports deployments
-POLL_S: Final = 0.25
 PAUSE_S: Final = 0.05  # reports within this interval are handled together
 DIALS_MAX: Final = 64  # offline nodes dialed at a time, in rotation
 DIAL_TURN_S: Final = 30.0
@@ -49,10 +47,8 @@ class DeploySender:
 
     Attributes:
         folder: the directory that stores the packages being deployed.
-        is_there: returns whether a node is connected and supports deployments.
         need: asks for a connection to a node to be opened.
         is_gone: returns whether a node was revoked or is no longer trusted.
-        lacks_native: returns whether a node is too old for packages of tier 2.
         dialled: the nodes with unfinished deployments, whose connections should stay open.
     """
 
@@ -62,11 +58,9 @@ class DeploySender:
     _: KW_ONLY
     send: Send
     is_linked: Callable[[bytes], bool]
-    is_there: Callable[[bytes], bool]
     need: Callable[[bytes], None]
     now_ms: Callable[[], int]
     is_gone: Callable[[bytes], bool] = lambda _peer: False
-    lacks_native: Callable[[bytes], bool] = lambda _peer: False
 
     def __post_init__(self) -> None:
         self._releases = RecordTable(self.database, RELEASES, AgentRelease)
@@ -83,7 +77,6 @@ class DeploySender:
         self._slow_at: dict[Place, float] = {}
         self._unheard: list[set[Place]] = []  # reports that each `refresh` is waiting for
         self._noted: dict[Place, set[OrderState]] = {}  # states already audited for the order
-        self._hello_until_s = -math.inf
         self._files = trio.Lock()
         self._changed = Signal()
 
@@ -97,8 +90,7 @@ class DeploySender:
             pause_s = AGAIN_S
             with contained("deploy.delayed"):
                 is_open = self._step()
-                is_new = trio.current_time() < self._hello_until_s
-                pause_s = math.inf if not is_open else POLL_S if is_new else AGAIN_S
+                pause_s = AGAIN_S if is_open else math.inf
             with trio.move_on_after(pause_s):
                 await self._changed.wait()
             await trio.sleep(PAUSE_S)
@@ -217,11 +209,8 @@ class DeploySender:
         is_usable = bool(report and report.state == OrderState.RUNNING and not report.is_closed)
         # The caller may have heard "no such agent" just before a report of the last AGAIN_S.
         is_recent = trio.current_time() < self._repeat_at.get((agent, peer), -math.inf)
-        is_pending = rollout.is_pending(peer, tags) and not self._is_too_old(rollout, peer)
+        is_pending = rollout.is_pending(peer, tags)
         return (is_usable and is_recent) or is_pending
-
-    def _is_too_old(self, rollout: Rollout, peer: bytes) -> bool:
-        return rollout.wants_native(peer) and self.lacks_native(peer)
 
     def _rollout_or_new(self, agent: str) -> Rollout:
         return self.rollouts.get(agent) or Rollout(agent, is_gone=self.is_gone)
@@ -293,7 +282,6 @@ class DeploySender:
         for agent, rollout in self.rollouts.items():
             if peer in rollout.targets:
                 self._repeat_at.pop((agent, peer), None)
-                self._hello_until_s = trio.current_time() + HELLO_S
                 self._changed.notify()
 
     def link_room(self, peer: bytes) -> None:
@@ -330,7 +318,7 @@ class DeploySender:
         absent = [peer for peer in dict.fromkeys(awaited) if not self.is_linked(peer)]
         first = int(now_s / DIAL_TURN_S) * DIALS_MAX % len(absent) if absent else 0
         turn = (absent[first:] + absent[:first])[:DIALS_MAX]
-        self.dialled = {*turn, *filter(self.is_there, awaited)}
+        self.dialled = {*turn, *filter(self.is_linked, awaited)}
         for peer in turn:
             self.need(peer)
         return is_open
@@ -342,10 +330,7 @@ class DeploySender:
                 slow_at_s += INSTALLING_S
             return slow_at_s <= now_s
 
-        def is_there(peer: bytes) -> bool:
-            return self.is_there(peer) and not self._is_too_old(rollout, peer)
-
-        while changed := rollout.step(is_there=is_there, is_slow=is_slow):
+        while changed := rollout.step(is_there=self.is_linked, is_slow=is_slow):
             notes = []
             for record in changed:
                 if isinstance(record, AgentRelease):
@@ -363,7 +348,7 @@ class DeploySender:
         rollout = self.rollouts.get(agent)
         target = rollout.targets.get(peer) if rollout else None
         order = rollout.order_of(target) if rollout and target else None
-        return order is not None and self.is_there(peer) and self.send(peer, order)
+        return order is not None and self.is_linked(peer) and self.send(peer, order)
 
     def _path_of(self, peer: bytes, request: PackagePiece) -> Path | None:
         """Return the path of the package that `peer` wants to download.

@@ -42,10 +42,7 @@ from akshi_mesh.features.deploy.view import DeploymentViews
 from akshi_mesh.process.uploads import Uploads
 from akshi_mesh.transport.errors import DialFailed
 from identity.errors import Malformed
-from sandbox.agent_spec import PACKAGE_MEMORY_MB
 from sandbox.formats.hints import RunOn
-from sync.errors import PeerTooOld
-from sync.support import Feature
 
 if TYPE_CHECKING:
     from akshi_mesh.context.stopped_node import StoppedNode
@@ -84,10 +81,6 @@ class DeployService(StoppedDeploy):
         names = await self._find(to)
         await self._dial(names)
         is_native = seen.tier == 2
-        if not is_native and seen.wishes.limits.get("memory_mb", 0) > PACKAGE_MEMORY_MB:
-            # An offline node may have been upgraded. If not, it refuses the package's format.
-            for peer in filter(self.sender.is_linked, names):
-                self.node.mesh.support.require(peer, Feature.PACKAGE_MEMORY, name=names[peer])
         try:
             file = Uploads(self.node.home).path(upload)
             await self.sender.deploy(
@@ -139,7 +132,6 @@ class DeployService(StoppedDeploy):
         await self._dial({peer: name})
         if peer not in self.node.router.is_linked:
             raise PeerSilent(f"{name} is not connected", hint="akshi-node peers")
-        self.node.mesh.support.require(peer, Feature.DEPLOY_ERRORS, name=name)
         answer = await self.exchange.ask(peer, agent)
         if answer.errors is None:
             words = f"{_deployer(self.node, peer)} --agent {agent} --errors"
@@ -280,10 +272,6 @@ def build(node: NodeContext) -> DeployService:
             case _:
                 assert_never(message)
 
-    def too_old(peer: bytes, name: str, feature: Feature) -> PeerTooOld | None:
-        return support.too_old(peer, feature, name=name) if support.lacks(peer, feature) else None
-
-    support = node.mesh.support
     is_linked = node.router.is_linked.__contains__
     rights = DeployRights(node.database, node.audit, node.trust)
     fetcher = PackageFetcher(send, node.router.is_in_transit)
@@ -294,11 +282,9 @@ def build(node: NodeContext) -> DeployService:
         node.home.sent_packages_path,
         send=send,
         is_linked=is_linked,
-        is_there=lambda peer: is_linked(peer) and support.supports(peer, Feature.DEPLOY),
         need=node.links.need,
         now_ms=node.trust.now_ms,
         is_gone=lambda peer: not node.trust.may_dial(peer),
-        lacks_native=lambda peer: support.lacks(peer, Feature.NATIVE_PACKAGES),
     )
     node.deploy = sender
     node.router.on_message[DEPLOY] = take
@@ -309,8 +295,7 @@ def build(node: NodeContext) -> DeployService:
     views = DeploymentViews(
         me=partial(_deployer, node),
         is_linked=is_linked,
-        too_old=too_old,
-        release_of=support.release_of,
+        release_of=node.mesh.support.release_of,
     )
     return DeployService(rights, node, sender, receiver, views, exchange)
 

@@ -17,8 +17,7 @@ from akshi_mesh.features.deploy.rollout import (
     RolloutTarget,
 )
 from identity.keys import Did
-from sync.errors import PeerTooOld
-from sync.support import RELEASE, Feature
+from sync.support import RELEASE
 
 _AT_WORK: Final = frozenset({"next", "sent", "fetching", "installing"})
 _OVER: Final = frozenset(
@@ -32,14 +31,12 @@ class DeploymentViews:
 
     Attributes:
         me: given a peer, returns how to refer to this node in a `trust add` command on that peer.
-        too_old: returns an error if a peer's software is too old to support a feature.
         state_there: returns the state of an agent on a peer, if this node has newer information
             than the peer's last deployment report; otherwise an empty string.
     """
 
     me: Callable[[bytes], str]
     is_linked: Callable[[bytes], bool]
-    too_old: Callable[[bytes, str, Feature], PeerTooOld | None]
     state_there: Callable[[bytes, str], str] = lambda _peer, _agent: ""
     release_of: Callable[[bytes], str | None] = lambda _peer: None
 
@@ -61,7 +58,7 @@ class DeploymentViews:
             rollout.due(target) == target.ordered
             and (target.ordered == NO_ORDER or target.state is not None)
             for target in rollout.targets.values()
-            if self.is_linked(target.peer) and not self._too_old(rollout, target)
+            if self.is_linked(target.peer)
         )
         return Deployment(
             rollout.agent,
@@ -90,10 +87,6 @@ class DeploymentViews:
             is_unable=state == "running" and self._readiness(target) in UNABLE,
             older_sdk=self._older_release(target.peer) if uses_sdk else "",
         )
-
-    def _too_old(self, rollout: Rollout, target: RolloutTarget) -> PeerTooOld | None:
-        feature = Feature.NATIVE_PACKAGES if rollout.wants_native(target.peer) else Feature.DEPLOY
-        return self.too_old(target.peer, target.name, feature)
 
     def _older_release(self, peer: bytes) -> str:
         from packaging.version import InvalidVersion, Version  # an idle node does not need it
@@ -128,8 +121,6 @@ class DeploymentViews:
         if report is not None and report.state.is_final:
             hint = purge_line(report.agent) if report.state == OrderState.REMOVED else ""
             return report.state.value, report.why, hint
-        if refusal := self._too_old(rollout, target):
-            return "refused", f"{refusal}; {refusal.hint}", ""
         if not self.is_linked(target.peer):
             return "absent", "", ""
         if report is not None:

@@ -87,11 +87,6 @@ def add(
     if replace:
         removal_commands.remove_for_replacement(session, name, retired=retired)
     identity = session.call(operations.check_add, name, paired=paired)
-    if identity.blocked:
-        output.note(
-            f"if {name} runs release 0.5, upgrade it before it joins: it would trust "
-            f"{', '.join(identity.blocked)}, which this device blocks"
-        )
     founder = _founder(identity, own_name, other=name)
     if anywhere or relay:
         command_hooks().invite.use_relay(session, relay, yes=yes)

@@ -14,7 +14,6 @@ from akshi_mesh.features.devices.exchange import BATCH_MAX, DEVICES, GroupMessag
 from akshi_mesh.features.devices.state import GroupState
 from akshi_mesh.transport.base import Messages
 from sync.clock import DAY_MS
-from sync.support import Feature
 
 # A dropped key may be a thief's, and a handshake reveals that this node is running, and where.
 ANSWERED_MS: Final = 30 * DAY_MS
@@ -42,8 +41,7 @@ class DroppedDevices:
         if group is None or not self.is_owed(key):
             return []
         messages = [GroupMessage(group.id, (roster,)) for roster in group.rosters()]
-        if self.node.mesh.support.supports(key, Feature.DEVICE_UPKEEP):
-            messages.insert(0, GroupMessage(group.id, tuple(group.retirements()[-BATCH_MAX:])))
+        messages.insert(0, GroupMessage(group.id, tuple(group.retirements()[-BATCH_MAX:])))
         return [(DEVICES, message.encode()) for message in messages]
 
     def dial(self, key: bytes) -> None:

@@ -86,7 +86,7 @@ class GroupMessage(Record):
 
 
 class JoinedGroup(NamedTuple):
-    """The result of a join. `welcome` is None if the sponsor is too old to send one."""
+    """The result of a join. `welcome` is None if the sponsor sent none."""
 
     group: DeviceGroup
     welcome: Welcome | None
@@ -98,7 +98,6 @@ class _Link:
     epoch: bytes = b""  # the epoch in which this node last requested the peer's records
     is_waiting: bool = False  # the peer's request has not been answered completely
     is_joining: bool = False  # the peer's last request was a request to join
-    has_upkeep: bool = False  # only set by the peer's messages, which follow its hello
 
 
 @dataclass(slots=True)
@@ -121,7 +120,6 @@ class GroupExchange:
         offer_for: returns an admission record for a peer to countersign, or None if the owner is
             not adding that peer.
         on_records: called after new records arrive. Its argument is True if the membership changed.
-        supports_upkeep: returns whether a peer advertised `device-upkeep` in its last hello.
         welcome: returns what to tell a device that is joining.
         on_review: called with a peer's request for a change report, or with its report.
     """
@@ -132,7 +130,6 @@ class GroupExchange:
     send: Callable[[bytes, bytes], bool]
     offer_for: Callable[[bytes], SignedStatement | None]
     on_records: Callable[[bool], None]
-    supports_upkeep: Callable[[bytes], bool] = lambda _peer: False
     welcome: Callable[[], Welcome | None] = lambda: None
     on_review: Callable[[bytes, GroupMessage], None] = lambda _peer, _message: None
 
@@ -188,7 +185,6 @@ class GroupExchange:
             link.sent.clear()
             link.is_waiting = True
             link.is_joining = not message.group
-            link.has_upkeep = self.supports_upkeep(peer)
             self.link_room(peer)
 
     async def join(self, sponsor: bytes, group_id: bytes | None) -> JoinedGroup | None:
@@ -226,14 +222,14 @@ class GroupExchange:
     def _send_records(
         self, peer: bytes, link: _Link, group: DeviceGroup, offer: SignedStatement | None
     ) -> None:
-        records = [record for record in group.records() if link.has_upkeep or not record.is_upkeep]
+        records = list(group.records())
         link.sent.intersection_update(records)
         unsent = [record for record in records if record not in link.sent]
         # A new roster can validate records that this node has discarded, so it asks again.
         while unsent or link.is_waiting or link.epoch != group.epoch:
             batch = _first_batch(unsent)
             del unsent[: len(batch)]
-            is_welcome = link.is_joining and link.has_upkeep and not unsent
+            is_welcome = link.is_joining and not unsent
             message = GroupMessage(
                 group.id,
                 batch,
@@ -260,8 +256,7 @@ class GroupExchange:
             group.add(record)
         me = self.key.public_key
         if message.is_complete and me in group.members():
-            is_owed = message.welcome is None and self.supports_upkeep(join.sponsor)
-            if is_owed and join.retries < WELCOME_RETRIES:
+            if message.welcome is None and join.retries < WELCOME_RETRIES:
                 # The sponsor wrote this before it had read this node's hello or its request.
                 join.retries += 1
                 join.unsent = GroupMessage(wants_all=True)

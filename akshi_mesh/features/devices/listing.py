@@ -26,7 +26,6 @@ from identity.errors import AkshiError
 from identity.keys import Did
 from sandbox.formats.hints import run_on
 from sync.clock import DAY_MS
-from sync.support import Feature
 
 ANNOUNCED_MS: Final = DAY_MS  # how long `status` mentions a new device
 DROPPED_MS: Final = 7 * DAY_MS  # how long a dropped device stays listed
@@ -193,32 +192,8 @@ class GroupListing:
         ]
         if new:
             yield f"recently added to your devices: {', '.join(new)}; see: akshi-node devices list"
-        for key, known in self.state.known.items():
-            if known.since_ms > recent_ms and (warning := self.missed_blocks(key)):
-                yield f"{self.name_of(key)} {warning}"
         if dropped := ", ".join(map(self.name_of, self._dropped())):
             yield f"dropped from your devices: {dropped}; see: akshi-node devices list"
-
-    def blocked_names(self) -> tuple[str, ...]:
-        """Return the names of the members that this node does not trust."""
-        others = (key for key in self.state.members() if key != self.node.me)
-        return tuple(self.name_of(key) for key in others if not self.node.trust.has_entry(key))
-
-    def missed_blocks(self, key: bytes) -> str:
-        """Return a warning if this node added the member `key`, but could not send it its blocks.
-
-        Only the sponsor can warn, because release 0.5 does not know that blocks are inherited.
-        """
-        device = self.state.members().get(key)
-        if device is None or device.sponsor != self.node.me or not self.node.trust.has_entry(key):
-            return ""
-        blocked = self.blocked_names()
-        if not blocked or not self.node.mesh.support.lacks(key, Feature.DEVICE_UPKEEP):
-            return ""
-        return (
-            f"is too old to take over this device's blocks, so it may trust {', '.join(blocked)}; "
-            f"{run_on('that device')} akshi-node trust remove NAME"
-        )
 
     def _dropped(self) -> list[bytes]:
         recent_ms = self.node.trust.now_ms() - DROPPED_MS
@@ -256,7 +231,7 @@ class GroupListing:
         elif not self.node.trust.has_entry(key):
             state = "blocked"
             note = f"not trusted here; if it is yours: akshi-node devices accept {Did(key)}"
-        elif self.node.mesh.support.lacks(key, Feature.DEVICE_GROUPS):
+        elif self.node.mesh.support.is_too_old(key):
             note = "needs an upgrade to receive removals"
         elif group.removed and not is_confirmed:
             note = "has not confirmed the latest removal"
@@ -265,8 +240,6 @@ class GroupListing:
                 f"shares the limits of {limited_by}, which added it; if it is yours: "
                 f"akshi-node devices accept {self.name_of(key)}"
             )
-        elif warning := self.missed_blocks(key):
-            note = warning
         elif state == "offline" and contact:
             note = self._missing_broker(contact.brokers)
         return replace(
@@ -297,7 +270,7 @@ class GroupListing:
         return f"to reach it through its broker, add {url} to [mesh] brokers"
 
     def _next_step(self, key: bytes) -> str:
-        if self.node.mesh.support.lacks(key, Feature.DEVICE_GROUPS):
+        if self.node.mesh.support.is_too_old(key):
             return "needs an upgrade to join the group and receive removals"
         if key in self.state.pending:
             return f"{run_on('that device')} akshi-node devices accept {self.node.did}"

@@ -47,16 +47,10 @@ class GroupDeviceInfo:
 
 @dataclass(frozen=True, slots=True)
 class GroupIdentity:
-    """The DIDs of this node and of its device group, if it is a member of one.
-
-    Attributes:
-        blocked: the members that this node blocks, but that the new device would trust if it runs
-            release 0.5. Empty if that device is known to run a later release.
-    """
+    """The DIDs of this node and of its device group, if it is a member of one."""
 
     did: str
     group: str | None
-    blocked: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,15 +73,10 @@ class RemovalPlan:
 
 @dataclass(frozen=True, slots=True)
 class RenamePlan:
-    """A rename that must be signed with the group's recovery key.
-
-    Attributes:
-        outdated: the devices that need an upgrade to apply it.
-    """
+    """A rename that must be signed with the group's recovery key."""
 
     group: str
     record: bytes
-    outdated: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)

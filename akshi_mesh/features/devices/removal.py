@@ -22,7 +22,6 @@ from identity.device_records import (
     SignedStatement,
 )
 from identity.keys import Did
-from sync.support import Feature
 
 POLL_S: Final = 0.25
 CONFIRM_S: Final = 5.0  # how long a command waits for the connected members
@@ -98,9 +97,8 @@ class GroupRemovals:
     def _send_ahead(self, after: DeviceGroup, roster: SignedStatement) -> None:
         """Send a roster before it is applied, since a removed device may be relaying the links."""
         for peer in self.state.members().keys() & self.node.router.is_linked - after.removed:
-            if self.node.mesh.support.supports(peer, Feature.DEVICE_UPKEEP):
-                for retirement in after.retirements():
-                    self.exchange.send(peer, GroupMessage(after.id, (retirement,)).encode())
+            for retirement in after.retirements():
+                self.exchange.send(peer, GroupMessage(after.id, (retirement,)).encode())
             self.exchange.send(peer, GroupMessage(after.id, (roster,)).encode())
 
     def plan_rename(self, who: str, name: str) -> RenamePlan:
@@ -119,11 +117,7 @@ class GroupRemovals:
             raise Denied(why, hint="choose another name")
         if not group.can_rename:
             raise Denied(f"the group has reached its limit of {RENAMES_MAX} renames")
-        support = self.node.mesh.support
-        outdated = (other for other in members if support.lacks(other, Feature.DEVICE_UPKEEP))
-        return RenamePlan(
-            str(Did(group.id)), rename.encode(), tuple(map(self.listing.name_of, outdated))
-        )
+        return RenamePlan(str(Did(group.id)), rename.encode())
 
     def rename(self, signed: bytes) -> str:
         group = require_group(self.state)

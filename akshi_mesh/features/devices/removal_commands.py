@@ -206,5 +206,3 @@ def rename(
     record = SignedStatement.sign(DeviceRename.decode(plan.record), key.public_key, key)
     done = session.call(operations.rename, record.encode())
     session.answer(done, text=done["note"])
-    if plan.outdated:
-        output.note(f"these devices use the old name until upgraded: {', '.join(plan.outdated)}")

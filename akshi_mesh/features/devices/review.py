@@ -29,7 +29,6 @@ from akshi_mesh.process.containment import contained
 from identity.keys import Did
 from sandbox.formats.plain_text import replace_unprintable, truncate
 from sandbox.pacing.signal import Signal
-from sync.support import Feature
 from sync.tasks.conversations import received_key
 from sync.tasks.device_context import DeviceContext
 from sync.tasks.rows import read_provenance
@@ -135,8 +134,6 @@ class DeviceReviews:
     def _why_not_asked(self, peer: bytes) -> str:
         if not self.node.links.is_linked(peer):
             return "it is offline"
-        if not self.node.mesh.support.supports(peer, Feature.DEVICE_UPKEEP):
-            return "it needs an upgrade"
         return ""
 
     def _review_of(self, peer: bytes, report: ChangeReport | None) -> DeviceReview:

@@ -44,7 +44,6 @@ from sandbox.errors import AuditUnavailable
 from sandbox.formats.hints import RunOn
 from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable
-from sync.support import Feature
 
 log = structlog.get_logger()
 
@@ -81,7 +80,6 @@ class DevicesService:
             send=lambda peer, body: node.router.send(peer, DEVICES, body),
             offer_for=self._offer_for,
             on_records=self._on_records,
-            supports_upkeep=lambda peer: node.mesh.support.supports(peer, Feature.DEVICE_UPKEEP),
             welcome=self._welcome,
             on_review=self.reviews.receive,
         )
@@ -195,11 +193,7 @@ class DevicesService:
         if not group.has_capacity:
             why = f"the group has reached its limit of {DEVICES_MAX} devices"
             raise Denied(why, hint="akshi-node devices remove NAME")
-        is_recent = paired and node.mesh.support.supports(
-            node.trust.find(name), Feature.DEVICE_UPKEEP
-        )
-        blocked = () if is_recent else self.listing.blocked_names()
-        return GroupIdentity(str(node.did), str(Did(group.id)), blocked)
+        return GroupIdentity(str(node.did), str(Did(group.id)))
 
     def create(self, group_did: str, roster: bytes) -> None:
         group = DeviceGroup(Did.parse(group_did).public_key, [SignedStatement.decode(roster)])
@@ -253,8 +247,6 @@ class DevicesService:
                     continue
                 if pending.is_invitation:
                     self._node.invite.undo(pending.id.hex())
-            elif peer and (warning := self.listing.missed_blocks(peer)):  # it has just joined
-                self._node.notify.announce_device(f"{self.listing.name_of(peer)} {warning}")
             self._state.pending.pop(pending.id, None)
 
     def _offer_for(self, peer: bytes) -> SignedStatement | None:
@@ -290,7 +282,6 @@ class DevicesService:
             with trio.fail_after(JOIN_S):
                 joined = await self.exchange.join(sponsor, group_id)
         except trio.TooSlowError:
-            self._node.mesh.support.require(sponsor, Feature.DEVICE_GROUPS, name=name)
             why = f"{name} did not admit this device within {JOIN_S:g} s"
             raise PeerSilent(why, hint="check that it is running, and try again") from None
         if joined is None:
@@ -326,7 +317,7 @@ class DevicesService:
     ) -> Iterator[str]:
         if not has_welcome:
             yield (
-                f"{sponsor} is too old to say which devices it has blocked, so this device trusts "
+                f"{sponsor} did not say which devices it has blocked, so this device trusts "
                 "all members; repeat any `trust remove` here, after: akshi-node devices list"
             )
         for key, name in distrusted.items():

@@ -1,7 +1,6 @@
 """Query peers for their agents, and serve their queries. Spec: docs/spec/directory.md.
 
-Older releases ignore the query. The first query on a link therefore waits only briefly, and after a
-timeout later queries do not wait at all.
+A query waits only briefly, and after a timeout later queries on that link do not wait at all.
 """
 
 import math
@@ -28,7 +27,7 @@ ANSWER_S: Final = 2.5  # response timeout; an agent card must be served within 3
 PAUSE_S: Final = 0.2  # delay between responses to the same peer
 HEALTH_S: Final = 10.0  # how long reported health stays valid
 NO_LINK: Final = "there is no link to the node"
-SILENT: Final = "the node did not list its agents; it may run an older release"
+SILENT: Final = "the node did not list its agents"
 CUT: Final = "the node has too many agents to list them all"
 
 

@@ -64,8 +64,7 @@ def _check_copies(table: FileTable, copies: StoredCopies) -> Iterator[Finding]:
     if count := sum(row not in fetchable for row in listed):
         why = (
             f"{count} only at peers that may not serve them, because this node does not share "
-            "their journal with that peer, or their author is a former writer and that peer has "
-            "an older release"
+            "their journal with that peer, or that peer's release is too old"
         )
         yield warned("files", why, "restore a backup that has them, or copy them at that peer")
     for why in copies.absent({**fetchable, **copies.for_backup()}):

@@ -59,7 +59,7 @@ class StoredCopies:
             return {}
         with suppress(IdentityError):
             policy = home_hooks().trust.stored_policy(self._home, self._config, self._db)
-            copies = FileCopies(self._db, policy.may_sync, policy.author_admitted)
+            copies = FileCopies(self._db, policy.may_sync)
             found = copies.holders(FileTable(self._db).select(condition))
             return {row: peers for row, peers in found if peers}
         return {}

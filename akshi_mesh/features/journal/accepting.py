@@ -6,7 +6,6 @@ from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from identity.keys import Did
 from identity.trust import Right
-from sync.support import Feature
 
 if TYPE_CHECKING:
     from sync.engine import SyncEngine
@@ -40,8 +39,6 @@ def choose_peer(
             f"{' and '.join(names)} offer {journal!r}; choose one of these peers with --from",
             hint=f"{hint} --all-writers" if all_writers else hint,
         )
-    if all_writers:
-        mesh.support.require(found[0], Feature.ALL_WRITERS, name=names[0])
     return found[0]
 
 

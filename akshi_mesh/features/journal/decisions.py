@@ -23,7 +23,6 @@ from identity.keys import Did
 from sandbox.audit import AuditEvent
 from sync.engine import SyncEngine
 from sync.journal.terms import JournalNode
-from sync.support import Feature
 
 # The first entry takes three round trips: the permit, a comparison and the request.
 SILENT_S: Final = 10.0  # `refetch` stops waiting after this long without a new entry
@@ -53,7 +52,6 @@ class DifferenceDecisions:
         Raises:
             NotFound: a name is unknown, or no report says that the peer has such entries.
             Denied: the author may only read the journal.
-            PeerTooOld: the peer does not support permits.
         """
         engine = self.mesh.journals
         peer = self.trust.find(source)
@@ -66,7 +64,6 @@ class DifferenceDecisions:
                 f"could not refetch the entries of {author_name}: it may only read {journal!r}",
                 hint=f"to let it write: {share}",
             )
-        self.mesh.support.require(peer, Feature.JOURNAL_TALLIES, name=peer_name)
         known = engine.tallies.with_peer(peer)
         count = sum(found.lacking for found in known if found.author == author)
         if not count:
@@ -133,7 +130,6 @@ class DifferenceDecisions:
         with self.mesh.transaction():
             count = self.gaps.acknowledge(journal)
             nodes = self.mesh.journals.tallies.acknowledge(journal)
-            nodes |= self._acknowledge_untallied(journal)
         missing = plural(count, "missing entry")
         if file_count := self.files().acknowledge(journal):
             files = plural(file_count, "missing file")
@@ -143,17 +139,6 @@ class DifferenceDecisions:
         authors = self.gaps.differences.names_of(sorted(nodes))
         text = f"{journal}: acknowledged that the entries by {authors} differ from a peer's"
         return f"{text}; {missing} acknowledged" if count or file_count else text
-
-    def _acknowledge_untallied(self, journal: str) -> set[bytes]:
-        """Acknowledge the authors that are left out on the links to older peers."""
-        engine = self.mesh.journals
-        nodes = set()
-        for peer in {*engine.sharing.links, *engine.peers.former}:
-            for found in self.gaps.untallied_strangers(peer):
-                if found.author.journal == journal:
-                    engine.store.differences.acknowledge(found)
-                    nodes.add(found.author.node)
-        return nodes
 
     def leave_out_other_writers(self, journal: str) -> str:
         """Stop comparing the authors of which this node has no log, and return a confirmation.

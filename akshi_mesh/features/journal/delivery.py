@@ -8,8 +8,7 @@ An entry has reached a peer if all of these hold:
 1. The peer has confirmed its index, and the confirmation is not in doubt. Confirmations are stored
    (`sync/journal/delivered.py`), so an offline peer can count too.
 2. The peer has not discarded the entry because of an erasure (`discarded_writes.py`). An entry that
-   the peer stored first and erased later did arrive. A peer on release 0.10 does not say which
-   came first, so there all patches of the erased record count as discarded.
+   the peer stored first and erased later did arrive.
 3. The peer has the entry's files, unless the caller passed ``files=False``.
 
 `wait` checks this again whenever a confirmation, a refusal or the trust changes. Each round ends in

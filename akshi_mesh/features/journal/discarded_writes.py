@@ -1,9 +1,9 @@
 """Find this node's writes that a peer has discarded, because it had erased them or their record.
 
-A current peer lists them in its confirmation (`sync/journal/tables/discards.py`), so the answer
-does not depend on when its erasure arrives. Release 0.10 confirms them like any others. For such a
-peer, the only evidence is its signed erasure of the record, which does not say whether a patch came
-too late. So all patches of that record count as discarded, once the erasure has arrived.
+A peer lists them in its confirmation (`sync/journal/tables/discards.py`), so the answer does not
+depend on when its erasure arrives. The stored confirmations of a peer that last ran a release
+before 0.11 have no such list. There, the only evidence is its signed erasure of the record, which
+does not say whether a patch came too late. So all patches of that record count as discarded.
 """
 
 from collections.abc import Collection, Sequence
@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 from akshi_mesh.api.errors import Denied
 from sync.journal.content import erasable_record
 from sync.journal.entry import EntryPlace
-from sync.support import Feature
 
 if TYPE_CHECKING:
     from sync.engine import SyncEngine
@@ -72,7 +71,7 @@ class DiscardedWrites:
     def _erases_silently(self, peer: bytes, journal: str) -> bool:
         """Return whether `peer` has erased a record, and is too old to list what it discards."""
         sql = "SELECT 1 FROM retired_records WHERE journal = ? AND eraser = ?"
-        is_older = self._mesh.support.lacks(peer, Feature.JOURNAL_TALLIES)
+        is_older = self._mesh.support.is_too_old(peer)
         return is_older and bool(self._db.value(sql, (journal, peer)))
 
     def _own(self, sql: str, journal: str, *values: str | bytes) -> set[EntryPlace]:

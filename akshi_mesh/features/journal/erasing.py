@@ -5,7 +5,7 @@
 
 import hashlib
 import re
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,7 +16,6 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.context.trusted_nodes import TrustedNodes
-from akshi_mesh.features.journal.notes import SHOWN_MAX
 from akshi_mesh.features.journal.operations import (
     ErasedEntry,
     ErasurePeer,
@@ -30,7 +29,6 @@ from sync.engine import SyncEngine
 from sync.journal.entry import EntryPlace, check_name
 from sync.journal.erasures import ERASED_MAX
 from sync.journal.view import JournalView
-from sync.support import Feature
 
 if TYPE_CHECKING:
     from akshi_mesh.features.journal.keepers import Keepers
@@ -46,8 +44,6 @@ _DETAILS: Final[dict[ErasureState, str]] = {
     "pending": "has not answered yet",
     "offline": "gets the erasure when it next syncs",
     "unshared": "does not sync this journal, and keeps any copy that it has",
-    "unsupported": "runs an older release, and keeps its copy until it is upgraded",
-    "stalled": "keeps its copy, and gets no later entries of that log, until it is upgraded",
 }
 
 
@@ -166,11 +162,9 @@ class JournalEraser:
             raise BadRequest(f"over {ERASED_MAX} entries have these IDs; pass LOG:INDEX instead")
         return places
 
-    def peers(
-        self, journal: str, own: Sequence[EntryPlace], needed: Feature = Feature.JOURNAL_ERASURES
-    ) -> list[ErasurePeer]:
+    def peers(self, journal: str, own: Sequence[EntryPlace]) -> list[ErasurePeer]:
         """Return the state of the erasures of `own` on each peer that shares `journal`."""
-        return list(self.peer_states(journal, own, needed).values())
+        return list(self.peer_states(journal, own).values())
 
     def holders(self, journal: str) -> set[bytes]:
         """Return the peers that get this node's entries of `journal`, even if they are offline."""
@@ -183,24 +177,18 @@ class JournalEraser:
         }
         return sharing | self._keepers_of(journal)
 
-    def peer_states(
-        self, journal: str, own: Sequence[EntryPlace], needed: Feature
-    ) -> dict[bytes, ErasurePeer]:
+    def peer_states(self, journal: str, own: Sequence[EntryPlace]) -> dict[bytes, ErasurePeer]:
         """Return the same as `peers`, by key."""
         if not own:
             return {}
         peers = self._engine.peers
         answers = self._engine.confirmations.of(journal, own)
-        stalled = peers.stalled(journal)
         linked = peers.announced()
         found = {}
         for peer in sorted(self.holders(journal).union(answers), key=self.trust.name_of):
             state: ErasureState = "offline"
-            is_older = self.mesh.support.lacks(peer, needed)
-            if answers.get(peer) or (peer in answers and not is_older):
+            if peer in answers:
                 state = "confirmed" if answers[peer] else "deferred"
-            elif is_older:
-                state = "stalled" if peer in stalled else "unsupported"
             elif peer in linked:
                 state = "pending" if journal in peers.shared_with(peer) else "unshared"
             name = self.trust.name_of(peer)
@@ -247,16 +235,6 @@ class JournalEraser:
 
     def _find(self, who: str) -> bytes:
         return self.mesh.me if who == "self" else self.trust.find(who)
-
-    def warnings(self) -> Iterator[str]:
-        """Yield the lines of `status` on the peers that have stalled."""
-        peers = self._engine.peers
-        for journal in sorted(set[str]().union(*map(peers.shared_with, peers.announced()))):
-            for name in map(self.trust.name_of, peers.stalled(journal)[:SHOWN_MAX]):
-                yield (
-                    f"{name} no longer gets all entries of {journal!r}, because its release cannot "
-                    f"skip this many erased ones; upgrade {name}"
-                )
 
 
 def _digest(entry_id: str) -> bytes:

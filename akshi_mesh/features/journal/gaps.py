@@ -17,15 +17,11 @@ from akshi_mesh.features.journal.differences import DifferenceGroup, DifferenceR
 from akshi_mesh.features.journal.notes import COMPARE_CLOCKS, SHOWN_MAX
 from akshi_mesh.features.journal.retention import JournalTrimmer
 from akshi_mesh.process.machine_clock import wall_ms
-from identity.keys import Did
 from sync.clock import DAY_MS
-from sync.journal.differences import Difference, Holding
 from sync.journal.engine import JournalEngine
 from sync.journal.erasures import DAILY_MAX
-from sync.journal.link import TallyVerdict
 from sync.journal.quota import RAISE_QUOTA, describe_quota
 from sync.journal.remedies import Remedy
-from sync.journal.terms import JournalNode
 from sync.journal.view import AHEAD_MAX, JournalView
 from sync.storage.database import Database
 
@@ -69,7 +65,6 @@ class JournalGaps:
         groups = self.differences.groups(peer)
         gaps = _of_kind("quota", self._over_quota(peer))
         for journal in sorted(shared):
-            gaps += _of_kind("older_peer", self._of_older_peer(peer, journal), journal)
             gaps += _of_kind("lost", self._lost(journal), journal)
             gaps += _of_kind("removed", self.removed(journal), journal)
             gaps += _of_kind("missing", self._missing(journal, groups), journal)
@@ -85,7 +80,7 @@ class JournalGaps:
         # A peer that has not applied an erasure either shows no difference.
         covered = {(group.journal, group.signer) for group in groups}
         gaps += _of_kind("erasures", self._waiting_erasures(shared, covered))
-        return gaps + self._left_out(peer)
+        return gaps
 
     def _missing(self, journal: str, groups: Iterable[DifferenceGroup]) -> Iterator[JournalGap]:
         """Describe the holes in `journal`, except those that need a permit to be filled."""
@@ -105,48 +100,6 @@ class JournalGaps:
                 command = f"akshi-node journal erase {journal} --from {shlex.quote(name)} --others"
                 hint = f"to review and apply its erasures: {command}"
             yield {"text": text, "hint": hint}
-
-    def untallied_strangers(self, peer: bytes) -> list[Difference]:
-        """Return the authors that a peer without tallies has, and this node never accepted.
-
-        Their number of entries is unknown. A barred author is omitted, because nothing can fetch
-        its entries from such a peer, and the owner must not be told to trust it again.
-        """
-        engine = self.engine
-        if engine.tallies.verdict(peer) is not TallyVerdict.UNSUPPORTED:
-            return []
-        on_purpose = engine.store.differences.own_writers_only()
-        return [
-            Difference(peer, JournalNode(journal, node), Holding(), Holding(), lacking=1)
-            for journal, node in engine.peers.left_out(peer)
-            if journal not in on_purpose
-            and not engine.remedies.policy.is_barred(journal, node)
-            and node not in self.trust.former_devices()
-            and not engine.sharing.logs.written_on(node, [journal])  # a removed writer's new agent
-        ]
-
-    def _left_out(self, peer: bytes) -> list[PeerGap]:
-        strangers = self.untallied_strangers(peer)
-        gaps: list[PeerGap] = []
-        for found in strangers[:SHOWN_MAX]:
-            journal, node = found.author
-            is_acknowledged = self.engine.store.differences.is_acknowledged(found)
-            text = f"the author {self.trust.name_of(node)} is left out of {journal!r}"
-            allow = f"akshi-node trust add {Did(node)} --allow journal:{journal}"
-            gaps.append(
-                {
-                    "text": f"{text} (acknowledged)" if is_acknowledged else text,
-                    "hint": "" if is_acknowledged else f"if you trust that author: {allow}",
-                    "kind": "left_out",
-                    "journal": journal,
-                    "authors": [str(Did(node))],
-                    "author_count": 1,
-                    "is_acknowledged": is_acknowledged,
-                }
-            )
-        if len(strangers) > SHOWN_MAX:
-            gaps.append({"text": "more authors are left out", "hint": "", "kind": "unlisted"})
-        return gaps
 
     def acknowledge(self, journal: str) -> int:
         """Stop reporting the journal's present holes and losses, and count the missing entries."""
@@ -216,18 +169,6 @@ class JournalGaps:
                 f"{describe_quota(sponsor, self.trust.name_of)} reached their quota"
             )
             yield {"text": text, "hint": f"on this node, {RAISE_QUOTA}"}
-
-    def _of_older_peer(self, peer: bytes, journal: str) -> Iterator[JournalGap]:
-        texts = []
-        if count := self.engine.peers.omitted(peer)[journal]:
-            texts.append(
-                f"could not be sent {plural(count, 'entry')} of {journal!r}, because its release "
-                "cannot verify entries just before an erased one"
-            )
-        if self.engine.peers.misses_own_erasures(peer, journal):
-            texts.append(f"keeps any copies of the entries that this node erased from {journal!r}")
-        for text in texts:
-            yield {"text": text, "hint": f"upgrade {self.trust.name_of(peer)}"}
 
     def _waiting_erasures(
         self, journals: Collection[str], covered: Collection[tuple[str, bytes | None]] = ()

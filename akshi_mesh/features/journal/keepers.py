@@ -322,19 +322,12 @@ class Keepers:
         handed_over = self.database.value(sql, (journal,)) or 0
         if written == handed_over and journal not in self._redialed:
             return False
-        await self._sync_with_any(journal, self._hand_over_to)
+        await self._sync_with_any(journal, self._sync_with)
         self._redialed.discard(journal)
         with self.database.transaction():
             sql = "INSERT OR REPLACE INTO journal_handed_over VALUES (?, ?)"
             self.database.execute(sql, (journal, written))
         return True
-
-    async def _hand_over_to(self, journal: str, keeper: Member) -> None:
-        await self._sync_with(journal, keeper)
-        if self.mesh.journals.peers.misses_own_erasures(keeper.key, journal):
-            self._failed.add(keeper.key)
-            why = f"the keeper {keeper.name} runs an older release, which cannot erase entries"
-            raise JournalOutOfSync(why, hint=f"upgrade {keeper.name}")
 
     async def _converge(self, journal: str) -> bool:
         """Sync `journal` with all other members that store it; False if already in sync."""

@@ -1,16 +1,14 @@
-"""Warn the owner before a quota, or a limit of an older peer, stops journals from syncing."""
+"""Warn the owner before a quota stops journals from syncing."""
 
 from collections.abc import Callable, Iterator
-from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.features.journal.notes import SHOWN_MAX
 from sync.journal.quota import RAISE_QUOTA, describe_quota
 from sync.storage.database import Database
-from sync.support import Feature
 
 if TYPE_CHECKING:
-    from akshi_mesh.context.node_context import NodeContext
+    pass
 
 QUOTA_WARNED: Final = 0.8
 
@@ -42,17 +40,3 @@ def client_usage(database: Database) -> dict[str, int]:
         " WHERE stop > removed GROUP BY client"
     )
     return dict(database.rows(sql))
-
-
-def old_peer_warnings(node: "NodeContext") -> Iterator[str]:
-    """Yield a warning for each peer whose release will soon refuse this node's new logs."""
-    mesh = node.mesh
-    peers = {*(entry.public_key for entry in node.trust.store), *mesh.journals.peers.announced()}
-    older = (peer for peer in sorted(peers) if mesh.support.lacks(peer, Feature.JOURNAL_RANGES))
-    for peer in islice(filter(mesh.journals.peers.nears_old_limits, older), SHOWN_MAX):
-        name = node.name_of(peer)
-        yield (
-            f"{name} runs release {mesh.support.release_of(peer)}, which refuses journal entries "
-            "after 4,096 runs of an author or 16,384 logs of a node, and this node is near or past "
-            f"that limit; upgrade {name}"
-        )

@@ -171,8 +171,6 @@ class ErasureReviews:
                 why = "is not connected, and may have or accept the entries"
             elif peer not in refusing:
                 why = f"has not refused any entry of {journal!r} that this node stores"
-            elif not link.reads_held:
-                why = "runs an older release, which cannot say which entries it has; upgrade it"
             else:
                 continue
             raise Denied(f"nothing was erased: {self._trust.name_of(peer)} {why}", hint=_PEERS)

@@ -16,7 +16,6 @@ from akshi_mesh.config.model import JournalConfig, Scope
 from akshi_mesh.context.providers.agents import Encoder
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee
 from akshi_mesh.features.journal.notes import (
-    SHOWN_MAX,
     read_only_notice,
     refusal_notes,
     shared_notes,
@@ -54,7 +53,6 @@ from sync.journal.redaction import NO_REDACTION, Redaction
 from sync.journal.view import JournalView
 from sync.search import WHOLE, Part, SearchIndex
 from sync.storage.database import MEMORY, Database
-from sync.support import Feature
 from sync.tag_index import TagIndex
 
 if TYPE_CHECKING:
@@ -470,33 +468,16 @@ class JournalService:
         """Explain why entries are missing, based on the state of connected peers."""
         if self.mesh is None:
             return []
-        support = self.mesh.support
         offering = self.mesh.journals.peers.offered(journal)
         refusals = RefusedAuthors(self.mesh, journal)
         refused = refusals.to_report()
-        # Do not suggest adding trust for a node whose release cannot attest its agents.
-        older = {
-            node
-            for node in (*filter(offering.get, offering), *refused.values())
-            if support.lacks(node, Feature.AGENT_ENTRIES)
-        }
         trust = self.trust
         sharing = [peer for peer in offering if offering[peer]]
         relays = [peer for peer in sharing if trust and trust.covers(peer, "writers", journal)]
-        errors = [
-            support.too_old(node, Feature.AGENT_ENTRIES, name=self.name_of(node))
-            for node in sorted(older)[:SHOWN_MAX]
-        ]
-        errors += [
-            support.too_old(peer, Feature.ALL_WRITERS, name=self.name_of(peer))
-            for peer in relays
-            if support.lacks(peer, Feature.ALL_WRITERS)
-        ]
-        upgrades: list[Note] = [{"text": str(error), "hint": error.hint} for error in errors]
         readers = {
             node for node in refused.values() if trust and trust.covers(node, "reader", journal)
         }
-        refusing = set(self.mesh.journals.peers.refusing(journal)) - older
+        refusing = set(self.mesh.journals.peers.refusing(journal))
         read_only = refusal_notes(
             readers=sorted(map(self._peer_name, readers)),
             refusing=sorted(map(self._peer_name, refusing)),
@@ -506,7 +487,6 @@ class JournalService:
         removed = [Note(text=gap["text"], hint=gap["hint"]) for gap in gaps]
         return (
             (removed if removed and self.is_shared(journal) else [])
-            + upgrades
             + read_only
             + shared_notes(
                 journal,
@@ -515,11 +495,7 @@ class JournalService:
                     journal in mine for mine, _ in self.mesh.journals.peers.announced().values()
                 ),
                 is_empty=is_empty and not (self.keepers and self.keepers.policy.keeps(journal)),
-                refused={
-                    author: node
-                    for author, node in refused.items()
-                    if node not in readers and (node not in older or node == author)
-                },
+                refused={author: node for author, node in refused.items() if node not in readers},
                 offering=offering,
                 relay=self._peer_name(sharing[0]) if may_add_relay else "",
                 former=refusals.former(refused),

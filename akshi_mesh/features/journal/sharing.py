@@ -174,7 +174,6 @@ class JournalSharing:
             BadRequest: several peers offer the journal, and `who` is None.
             Denied: the peer is not trusted, or the journal is configured as local, belongs to an
                 agent, or already has entries here.
-            PeerTooOld: `all_writers` is set, and the peer does not support it.
         """
         wanted = None if who is None else self.trust.find(who)
         engine = self.mesh.journals

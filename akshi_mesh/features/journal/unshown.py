@@ -17,7 +17,6 @@ from sync.journal.tables.differences import DifferenceTable
 from sync.journal.tables.schema import JOURNAL_ID
 from sync.journal.terms import JournalNode
 from sync.storage.database import Database
-from sync.support import Feature
 
 if TYPE_CHECKING:
     from sync.engine import SyncEngine
@@ -123,7 +122,6 @@ class RefusedAuthors:
     """
 
     def __init__(self, mesh: "SyncEngine", journal: str) -> None:
-        self._support = mesh.support
         self._engine = mesh.journals
         self._journal = journal
 
@@ -136,10 +134,6 @@ class RefusedAuthors:
         leaves_out_strangers = self._journal in table.own_writers_only()
         differing = {found.author.node for found in self._engine.tallies.in_journal(self._journal)}
         former = self.former(refused)
-        has_tallies = not any(
-            is_sharing and self._support.lacks(peer, Feature.JOURNAL_TALLIES)
-            for peer, is_sharing in self._engine.peers.offered(self._journal).items()
-        )
 
         def is_reported(node: bytes) -> bool:
             if table.is_acknowledged(self._lack_of(node)):
@@ -149,7 +143,7 @@ class RefusedAuthors:
             if leaves_out_strangers and not self._engine.store.has_log_from(self._journal, node):
                 return False
             # A former writer's log is refused even if this node has all of it.
-            return node not in former or node in differing or not has_tallies
+            return node not in former or node in differing
 
         return {author: node for author, node in refused.items() if is_reported(node)}
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 from akshi_mesh.config.model import Config
 from akshi_mesh.features.journal.config import EmbeddingsConfig, QuotaConfig
 from akshi_mesh.features.journal.embeddings import OnnxEmbedder, embedder_of
-from akshi_mesh.features.journal.limits import old_peer_warnings, quota_warnings
+from akshi_mesh.features.journal.limits import quota_warnings
 from akshi_mesh.features.journal.read_only import ReadOnlyJournals
 from akshi_mesh.features.journal.record_use import has_limit, in_effect
 from akshi_mesh.features.journal.redaction import CurrentRedaction
@@ -106,7 +106,7 @@ def _build_gaps(node: "NodeContext", trimmer: "JournalTrimmer") -> "JournalGaps"
     gaps = JournalGaps(
         node.database, node.mesh.journals, trimmer, trust=node.trust, journals=trimmer.journals
     )
-    node.warnings += gaps.status_lines, partial(old_peer_warnings, node)
+    node.warnings.append(gaps.status_lines)
     return gaps
 
 
@@ -115,7 +115,6 @@ def _build_eraser(node: "NodeContext", service: JournalService, keepers: "Keeper
 
     path = node.home.database_path
     service.eraser = JournalEraser(node.mesh, node.trust, path, service.ask, keepers)
-    node.warnings.append(service.eraser.warnings)
 
 
 def _build_delivery(node: "NodeContext", policy: "KeeperPolicy") -> "JournalDelivery":

@@ -26,7 +26,6 @@ from sandbox.pacing.signal import Signal
 from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import StorageUnavailable
-from sync.support import Feature
 
 log = structlog.get_logger()
 
@@ -164,8 +163,6 @@ class Poster:
             raise MailRefused("this node's fleet membership has expired", hint="akshi-node doctor")
         if not (trust.is_trusted(peer) or await self.find_member(str(Did(peer)))):
             raise MailRefused("the peer is neither trusted nor known to be a member")
-        if self.mesh.support.lacks(peer, Feature.MAIL):
-            raise MailRefused("the peer's release does not support mail", hint="upgrade it")
         why = MailRefused("no broker is connected", hint="akshi-node doctor")
         for mailbox in self.mailboxes():
             try:

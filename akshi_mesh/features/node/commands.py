@@ -298,7 +298,13 @@ def stop(session: Session) -> None:
     session.answer({"stopped": True, "killed": killed, "note": note}, text=how)
 
 
-def restart(session: Session) -> None:
+def restart(
+    session: Session,
+    *,
+    yes: Annotated[
+        bool, Option("--yes", help="Restart even if that cuts off peers whose release is too old.")
+    ] = False,
+) -> None:
     """Restart the node with the current runtime.toml. Running tasks resume afterwards.
 
     A coding agent's task gets up to 30 s to finish, and resumes only if the agent sets `resume`.
@@ -309,10 +315,12 @@ def restart(session: Session) -> None:
 
     from akshi_mesh.api.errors import NotFound
     from akshi_mesh.client import Client, NodeBug, NoNode
+    from akshi_mesh.features.node.old_peers import check_old_peers
     from akshi_mesh.process.restart import manual_restart_hint
 
     command_hooks().agents.note_changed(session, thorough=True)
     node = session.node()
+    check_old_peers(node.call(operations.status), is_agreed=yes)
     began_s = time.monotonic()
     holder = session.home.lock_holder()
     note_in_flight_calls(lambda: node.call(operations.under_way))

@@ -28,7 +28,6 @@ _RESULTS: Final[dict[TallyVerdict, ComparisonResult]] = {
     TallyVerdict.SAME: "same",
     TallyVerdict.DIFFERENT: "different",
     TallyVerdict.PENDING: "pending",
-    TallyVerdict.UNSUPPORTED: "partial",
 }
 
 

@@ -62,7 +62,7 @@ from sync.engine import SyncEngine
 from sync.errors import StorageUnavailable, upgrade_hint
 from sync.peer_clocks import CLOCK_HINT, clocks_differ
 from sync.storage.migrations import protected_copy
-from sync.support import RELEASE
+from sync.support import RELEASE, release_refusal
 
 _STATES: Final[dict[LinkState, Literal["linked", "dialling", "down"]]] = {
     "up": "linked",
@@ -174,6 +174,7 @@ class Peers:
         address = self._address(key, link, trusted)
         sources = self._addresses.sources_of(key, address) if address else set()
         lacks = [feature.wire_name for feature in self._mesh.support.lacking(key)]
+        is_outdated = bool(lacks) or cause == "release"
         return {
             "did": str(Did(key)),
             "name": None if name.startswith("did:") else name,
@@ -193,7 +194,7 @@ class Peers:
             "offers": self._mesh.journals.peers.offers_of(key),
             "release": self._mesh.support.release_of(key),
             "lacks": lacks,
-            "upgrade": upgrade_hint(self._name_of(key), RELEASE) if lacks else "",
+            "upgrade": upgrade_hint(self._name_of(key), RELEASE) if is_outdated else "",
             "clock_ahead_ms": self._mesh.clocks.ahead_ms(key),
             "device_role": self._node.devices.role_of(key),
             "condition": condition_of(link, cause=cause, entries_behind=behind),
@@ -235,6 +236,12 @@ class Peers:
         is_on_file = self._trust.store.is_on_file(key)
         if not is_up and not (self._trust.is_trusted if is_on_file else self._trust.may_dial)(key):
             return "other", "the trust has expired", ""
+        if not is_up and self._mesh.support.is_too_old(key):
+            return (
+                "release",
+                self._why_too_old(key, link),
+                upgrade_hint(self._name_of(key), RELEASE),
+            )
         if link is not None and link.last_failure:  # a live link can stall or share its key
             return link.cause or "other", link.last_failure, link.hint or ""
         if ahead_ms := self._mesh.clocks.ahead_ms(key):
@@ -243,6 +250,13 @@ class Peers:
             return "", "", ""
         failure = no_address(str(Did(self._mesh.me)))
         return "silent", str(failure), failure.hint or ""
+
+    def _why_too_old(self, key: bytes, link: LinkInfo | None) -> str:
+        """Name the peer's release, and any other failure, since it may have been upgraded."""
+        release = self._mesh.support.release_of(key) or ""
+        why = f"it last ran release {release}, which is too old to link with"
+        failure = link.last_failure if link else None
+        return why if failure in (None, release_refusal(release)) else f"{why}; {failure}"
 
 
 def task_counts(mesh: SyncEngine, peer: bytes | None) -> TaskCounts:

@@ -18,7 +18,6 @@ class NoResponseReason(enum.Enum):
     """Why a pool member has not reported its capacity."""
 
     SILENT = enum.auto()
-    OLD = enum.auto()
     ABSENT = enum.auto()
     DEPLOYING = enum.auto()
 
@@ -45,10 +44,6 @@ _WORDS: Final[Mapping[Standing | NoResponseReason, tuple[str, str]]] = {
     Standing.UNABLE: ("lacking a model, secret, folder or server", "{listing}"),
     Standing.FAILING: ("whose last tasks have failed", "{listing}"),
     Standing.DRAINING: ("draining", f"{RunOn.A_MEMBER} akshi-node fleet resume"),
-    NoResponseReason.OLD: (
-        "of a release without pools",
-        "upgrade the members; see: akshi-node peers",
-    ),
     NoResponseReason.SILENT: ("not answering", "akshi-node peers"),
     NoResponseReason.ABSENT: ("not linked", f"{RunOn.A_MEMBER} akshi-node run --detach"),
 }

@@ -45,11 +45,6 @@ class Room(Record):
         """
         return min(NUMBER_MAX, self.busy + FAILING_LOAD * (self.standing is Standing.FAILING))
 
-    def for_release_0_2(self) -> "Room":
-        """Return this capacity report using only the agent states that release 0.2 understands."""
-        nearest = {Standing.UNABLE: Standing.STOPPED, Standing.FAILING: Standing.OPEN}
-        return Room(nearest.get(self.standing, self.standing), self.free, self.load)
-
 
 class BatchKind(enum.IntEnum):
     """Tells a member that the sender has more tasks queued. The values are wire format."""
@@ -75,7 +70,7 @@ class BatchTerms(Record):
 class RoomMessage(Record):
     """A capacity query or, if `room` is set, the response to the query with the same `number`.
 
-    Only a member with `Feature.POOL_BATCHES` gets `batch`, and only such a query gets `terms`.
+    Only a query with `batch` gets `terms`.
     """
 
     BYTES_MAX: ClassVar = 128

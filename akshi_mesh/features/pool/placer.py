@@ -26,7 +26,6 @@ from akshi_mesh.process.containment import contained
 from sandbox.pacing.signal import Signal
 from sync.clock import Moment
 from sync.engine import SyncEngine
-from sync.support import Feature
 from sync.tasks.placing import MemberAnswer
 from sync.tasks.pools import OrderQueue
 
@@ -35,7 +34,6 @@ BOUND_AT_ONCE: Final = 16  # tasks assigned per transaction
 HOLD_S: Final = 0.5  # how long to search for an idle member before using a busy one
 SEARCH_PAUSE_S: Final = 0.5  # after an unsuccessful search, if no member has capacity
 SEARCH_PAUSE_FREE_S: Final = 5.0  # after an unsuccessful search, if one has
-HELLO_S: Final = 0.05
 ERROR_PAUSE_S: Final = 1.0
 _NEVER: Final = {Standing.NO_RIGHT, Standing.NO_AGENT}
 
@@ -152,8 +150,7 @@ class Placer:
     def _unheard(self, key: bytes) -> Standing | explanations.NoResponseReason:
         if key != self.me and key not in self.linked:
             return explanations.NoResponseReason.ABSENT
-        is_old = self.mesh.support.lacks(key, Feature.POOLS)
-        return explanations.NoResponseReason.OLD if is_old else explanations.NoResponseReason.SILENT
+        return explanations.NoResponseReason.SILENT
 
     def _wake(self) -> None:
         self._changed.notify()
@@ -260,16 +257,10 @@ class Placer:
         tasks.
         """
         now = trio.current_time()
-        support = self.mesh.support
         due = [key for key in members if self._claims.is_due(key, agent, now)]
         wanted = max(ASKED_MIN, 2 * count) - (len(members) - len(due))
         for key in random.sample(due, max(0, min(wanted, len(due)))):
-            if batch is not None and support.supports(key, Feature.POOL_BATCHES):
-                self.ask(key, self._claims.ask(key, agent, now, batch))
-            elif support.supports(key, Feature.POOLS):
-                self.ask(key, self._claims.ask(key, agent, now))
-            elif not support.lacks(key, Feature.POOLS):  # its first hello is on its way
-                self._wake_at = min(self._wake_at, now + HELLO_S)
+            self.ask(key, self._claims.ask(key, agent, now, batch))
 
     def _bind(self, queue: OrderQueue, member: bytes) -> None:
         self._claims.chosen(member, trio.current_time())

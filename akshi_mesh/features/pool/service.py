@@ -1,7 +1,7 @@
 """Wire up the sender and member sides of pools."""
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import KW_ONLY, dataclass, replace
+from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 import trio
@@ -13,7 +13,7 @@ from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee, hint_for_
 from akshi_mesh.features.pool import explanations
 from akshi_mesh.features.pool.departures import Departures
 from akshi_mesh.features.pool.member import DRAINED, PoolMember
-from akshi_mesh.features.pool.messages import POOL, RoomMessage, Standing
+from akshi_mesh.features.pool.messages import POOL, RoomMessage
 from akshi_mesh.features.pool.offers import Offers
 from akshi_mesh.features.pool.operations import DrainState
 from akshi_mesh.features.pool.placer import Placer
@@ -22,7 +22,6 @@ from akshi_mesh.process.machine_clock import now
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.errors import BrokerLost
 from identity.keys import Did
-from sync.support import Feature
 from sync.tasks.lists import count_unsettled
 from sync.tasks.pool_outcomes import PoolTally
 from sync.tasks.pools import OrderQueue, OrderTable, node_of
@@ -140,9 +139,6 @@ def build(node: NodeContext) -> PoolService:
         if peer == node.me:
             take(peer, message)
         elif peer in node.router.is_linked:
-            is_new = message.room and message.room.standing >= Standing.UNABLE
-            if message.room and is_new and not node.mesh.support.supports(peer, Feature.READINESS):
-                message = replace(message, room=message.room.for_release_0_2())
             node.links.send(peer, POOL, message.encode())
 
     def take(peer: bytes, message: RoomMessage) -> None:

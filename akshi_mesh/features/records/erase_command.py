@@ -36,20 +36,18 @@ def erase(
     if stdin == (record_id is not None):
         raise UsageError("expected either an ID or --stdin")
     if record_id is not None:
-        is_confirmed = _erase_one(session, journal, record_id, field, asks=not yes)
+        _erase_one(session, journal, record_id, field, asks=not yes)
     elif field is None:
-        is_confirmed = _erase_many(session, journal, read_ids(), asks=not yes)
+        _erase_many(session, journal, read_ids(), asks=not yes)
     else:
         raise UsageError("--field takes a single ID, and cannot be used with --stdin")
-    if is_confirmed:
-        output.note("with release 0.10 on either side, a peer may keep edits that this node lacks")
     output.note("backups, task results, agents' databases and indirect peers may keep copies")
 
 
 def _erase_one(
     session: Session, journal: str, record_id: str, field: str | None, *, asks: bool
-) -> bool:
-    """Erase a record or its files, and return whether any peer has confirmed."""
+) -> None:
+    """Erase a record or its files."""
     if asks:
         part = "" if field is None else f"the files in {field!r} of "
         question = f"permanently erase {part}record {record_id!r} from {journal}?"
@@ -58,11 +56,9 @@ def _erase_one(
         confirm_erasure(question)
     report = session.call(operations.erase, journal, record_id, field=field)
     _print_report(session, report, repr(record_id), NotePrinter())
-    return bool(report["confirmed"])
 
 
-def _erase_many(session: Session, journal: str, record_ids: list[str], *, asks: bool) -> bool:
-    """Erase records, and return whether any peer has confirmed."""
+def _erase_many(session: Session, journal: str, record_ids: list[str], *, asks: bool) -> None:
     if asks:
         names = ", ".join(map(repr, record_ids[:IDS_SHOWN]))
         if len(record_ids) > IDS_SHOWN:
@@ -70,14 +66,11 @@ def _erase_many(session: Session, journal: str, record_ids: list[str], *, asks: 
         count = output.plural(len(record_ids), "record")
         confirm_erasure(f"permanently erase {count} ({names}) from {journal}?", is_piped=True)
     notes = NotePrinter()
-    is_confirmed = False
     for start in range(0, len(record_ids), ERASURES_MAX):
         batch = record_ids[start : start + ERASURES_MAX]
         with output.progress("erasing"):
             report = session.call(operations.erase_many, journal, batch)
         _print_report(session, report, output.plural(len(batch), "record"), notes)
-        is_confirmed |= bool(report["confirmed"])
-    return is_confirmed
 
 
 def _print_report(

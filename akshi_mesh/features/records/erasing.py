@@ -35,7 +35,6 @@ from sync.journal.erasures import ERASED_MAX
 from sync.records.changes import check_id
 from sync.records.merge import MergedRecord
 from sync.records.patch import ERASE, NULL
-from sync.support import Feature
 
 if TYPE_CHECKING:
     from akshi_mesh.features.records.service import RecordService
@@ -182,7 +181,7 @@ class RecordEraser:
 
         def is_pending() -> bool:
             is_asked = any(journal == self.journal for _, journal in engine.confirmations.awaited)
-            peers = self._entries.peers(self.journal, places, Feature.RECORD_ERASURES)
+            peers = self._entries.peers(self.journal, places)
             return is_asked or any(peer.state == "pending" for peer in peers)
 
         await self._entries.reach_keepers(self.journal)
@@ -194,7 +193,7 @@ class RecordEraser:
 
     async def _peers(self, places: list[EntryPlace]) -> list[ErasurePeer]:
         """Return each peer's state. It has only confirmed if it keeps no other edits either."""
-        peers = self._entries.peer_states(self.journal, places, Feature.RECORD_ERASURES)
+        peers = self._entries.peer_states(self.journal, places)
         for key, peer in peers.items():
             if peer.state == "deferred":
                 reason = (
@@ -216,11 +215,11 @@ class RecordEraser:
     def _may_keep_more(self, key: bytes) -> bool:
         """Return whether a peer has entries that are missing here, and cannot check them itself.
 
-        Release 0.10 does not look for other patches, and no peer knows which field was erased.
+        No peer knows which field was erased, and a release before 0.11 confirmed without checking.
         """
         engine = self._mesh.journals
-        if self._mesh.support.lacks(key, Feature.JOURNAL_TALLIES):
-            return any(journal == self.journal for journal, _ in engine.peers.left_out(key))
+        if self._mesh.support.is_too_old(key):
+            return True
         return self.field is not None and any(
             found.author.journal == self.journal and found.is_short_here
             for found in engine.tallies.with_peer(key)

@@ -14,7 +14,6 @@ from akshi_mesh.features.journal.notes import (
 from akshi_mesh.features.journal.operations import Note
 from sync.journal.quota import ENTRY_OVERHEAD_BYTES, RAISE_QUOTA, describe_quota
 from sync.journal.view import JournalView
-from sync.support import Feature
 
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
@@ -96,24 +95,6 @@ def write_notes(records: "RecordService", journal: str) -> list[Note]:
         text += "beyond which a peer with the same quota refuses them"
         notes.append({"text": text, "hint": f"on this node and its peers, {RAISE_QUOTA}"})
     return notes
-
-
-def old_peer_notices(records: "RecordService", journal: str) -> list[Note]:
-    """Return the notices for the write of an operation: one for each peer that cannot apply it."""
-    node = records.node
-    if node is None:
-        return []
-    support = node.mesh.support
-    notices: list[Note] = []
-    for peer in sorted(records.journals.eraser.holders(journal), key=node.name_of):
-        if support.lacks(peer, Feature.RECORD_OPERATIONS):
-            name = node.name_of(peer)
-            text = (
-                f"{name} runs release {support.release_of(peer)}, which shows an object in place "
-                f"of a counter or a set in {journal!r}"
-            )
-            notices.append({"text": text, "hint": f"upgrade {name}", "subject": f"old-peer:{name}"})
-    return notices
 
 
 def _warned_bytes(node: "NodeContext") -> float:

@@ -16,7 +16,7 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.files.errors import FileHasSecret, FilesFull
 from akshi_mesh.features.files.task_files import TaskFiles
-from akshi_mesh.features.records.notes import old_peer_notices, write_notes
+from akshi_mesh.features.records.notes import write_notes
 from akshi_mesh.features.records.staged_index import PAGE_MAX, StagedIndex
 from akshi_mesh.features.records.task_queries import TaskQuery
 from akshi_mesh.features.records.task_reads import TaskReads
@@ -188,8 +188,6 @@ class RecordAdapter:
 
         await index.wait_sealed()
         notes = await self._records.journals.fetch_from_keepers(journal)
-        if any(request.apply for request in requests):
-            notes += old_peer_notices(self._records, journal)
         self._reads.warn(context, notes + write_notes(self._records, journal))
         is_current = False
         while not is_current:

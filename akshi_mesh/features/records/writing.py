@@ -26,7 +26,7 @@ from akshi_mesh.api.operation import OWNER, Caller
 from akshi_mesh.features.journal.record_use import has_used_records
 from akshi_mesh.features.journal.writes import NewEntry, Written
 from akshi_mesh.features.records.attaching import PatchFiles
-from akshi_mesh.features.records.notes import old_peer_notices, write_notes
+from akshi_mesh.features.records.notes import write_notes
 from akshi_mesh.features.records.operations import UPDATES_MAX, RecordUpdate, WriteInfo
 from sync.errors import RecordRefused, StorageUnavailable
 from sync.journal.content import PATCH_MARK
@@ -102,8 +102,6 @@ class RecordWrites:
     ) -> list[WriteInfo]:
         with self.records.journals.noticing_write(caller, journal) as notices:
             writes = await self._write_once(caller, journal, requests, key, files)
-        if any(request.apply for request in requests):
-            notices += old_peer_notices(self.records, journal)
         return [with_notices(first, notices) for first in writes[:1]] + writes[1:]
 
     async def _write_once(

@@ -17,7 +17,6 @@ from akshi_mesh.cli.arguments import span_s
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import parts_of
 from akshi_mesh.errors import CommandFailed, OperatorError, Refused, Unreachable, UsageError
-from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.branch_hints import BranchHints
 from akshi_mesh.features.task.fetched_history import extend, move_tracking_ref, workspace_tip
@@ -78,20 +77,6 @@ class Remote:
         if not self.is_known():
             why = f"no conversation {self._conversation[:40]!r} with {self._target}"
             raise UsageError(why, hint="akshi-node task conversations --all")
-
-    def require_git_support(self) -> None:
-        """Raise CommandFailed if the agent's node would mistake a git request for a prompt."""
-        call = self._session.call
-        node = self._target.partition("/")[0]
-        if node.startswith("@"):  # a conversation stays with one member of a pool
-            for turn in call(operations.turns, self._target, self._context_id, limit=1):
-                if turn["state"]:
-                    node = call(operations.get, turn["task_id"])["peer"]
-        for peer in call(node_operations.status)["peers"]:
-            release = peer["release"] or ""
-            if node in (peer["name"], peer["did"]) and release.startswith(("0.1.", "0.2.", "0.3.")):
-                why = f"{peer['name']} runs release {release}, but this command needs 0.4 or later"
-                raise CommandFailed(why, hint=peer["upgrade"])
 
     def ask(self, text: str, request: Facts, bundle: bytes = b"") -> tuple[Facts, bytes]:
         """Send a git request as a task, and return the response's metadata and bundle."""

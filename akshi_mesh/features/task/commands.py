@@ -317,7 +317,6 @@ def checkout(
     if "/" not in target:
         raise _incomplete(session, target)
     remote = branches.Remote(session, target, conversation, timeout, device)
-    remote.require_git_support()
     branches.checkout(session, remote, branch)
 
 
@@ -352,7 +351,6 @@ def push(
     if "/" not in target:
         raise _incomplete(session, target)
     remote = branches.Remote(session, target, conversation, timeout, device)
-    remote.require_git_support()
     branches.push(session, remote, branch, is_forced=force)
 
 

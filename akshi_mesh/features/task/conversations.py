@@ -18,7 +18,6 @@ from akshi_mesh.features.task.operations import ConversationInfo, Forgotten, Unr
 from akshi_mesh.features.task.posts.store import PostStore
 from identity.keys import Did
 from sync.errors import StorageUnavailable
-from sync.support import RELEASE, Feature
 from sync.tasks.conversations import (
     MESSAGES_MAX,
     OF_DEVICES,
@@ -283,8 +282,8 @@ class OwnConversations:
 
         Raises:
             BadRequest: a node has not finished deleting a conversation with this name.
-            BadRequest, Denied, PeerTooOld: another device started the conversation, and it
-                cannot be continued from here.
+            BadRequest, Denied: another device started the conversation, and it cannot be continued
+                from here.
         """
         key = sent_conversation(peer, agent, context_id, None).key
         if self.forgetting.waits_for(key) and (left := await self.forgetting.wait(key, ANSWER_S)):
@@ -315,18 +314,11 @@ class OwnConversations:
                 f"could not open the conversation: {device} is not registered as your own device",
                 hint=hint,
             )
-        self.forgetting.mesh.support.require(peer, Feature.DEVICES, name=self.name_of(peer))
 
     def why_kept(self, peer: bytes) -> str:
         name = self.name_of(peer)
-        support = self.forgetting.mesh.support
         if peer == self.forgetting.eraser.me:
             return "its last task is being cancelled; the remaining data will be deleted afterward"
-        if support.lacks(peer, Feature.FORGET):
-            return (
-                f"{name} runs release {support.release_of(peer)}, which cannot delete it: it keeps"
-                f" its copy for up to 90 days, or until it runs {RELEASE} or newer"
-            )
         return f"{name} has not responded; it will delete its copy when it reconnects"
 
     def _named(self, target: str, context_id: str) -> Conversation:

@@ -23,7 +23,6 @@ from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.signal import Signal
 from sync.clock import Moment
 from sync.engine import SyncEngine
-from sync.support import Feature
 from sync.tasks.conversations import KEPT_MS, Conversation, sent_conversation
 from sync.tasks.delegated import is_delegated_elsewhere
 from sync.tasks.messages import NAME_CHARACTERS_MAX
@@ -145,14 +144,11 @@ class ForgetService:
         return [row[0] for row in self._db.rows(sql, (key,))] if self._may_wait else []
 
     async def wait(self, key: bytes, wait_s: float) -> list[bytes]:
-        """Wait up to `wait_s` for nodes to delete a conversation, and return those that have not.
-
-        Nodes whose release cannot delete conversations are not waited for.
-        """
+        """Wait up to `wait_s` for nodes to delete a conversation. Return those that have not."""
         if peers := self.waits_for(key):
             self._retry_now()
         with trio.move_on_after(wait_s):
-            while not all(self.mesh.support.lacks(peer, Feature.FORGET) for peer in peers):
+            while peers:
                 await self._changed.watch().wait()
                 peers = self.waits_for(key)
         return peers
@@ -250,7 +246,7 @@ class ForgetService:
             if peer == self.eraser.me or tag_of(peer):
                 if tag_of(peer) or await self._erase(peer, request.message):
                     await self._finish(request)
-            elif self.mesh.support.supports(peer, Feature.FORGET):
+            else:
                 asked.add(peer)
                 self.send(peer, request.message.encode())
 

@@ -20,7 +20,6 @@ from sandbox.rules.secrets import Redactor
 from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import MalformedTask, StorageUnavailable, SubmitRefused, UnknownTask
-from sync.support import Feature
 from sync.tasks.dialogue import PREVIEW_CHARACTERS_MAX
 from sync.tasks.events import TextWritten
 from sync.tasks.label_bits import LabelBits
@@ -122,12 +121,6 @@ class ConversationAdapter:
 
     @refuse_without_storage()
     def ask(self, task_id: bytes, number: int, parts_json: str) -> None:
-        peer, _ = self.mesh.tasks.views.sender_of(task_id)
-        try:
-            # The sender sees this error, and would not recognize our petname for it.
-            self.mesh.support.require(peer, Feature.QUESTIONS, name="the sender's node")
-        except SubmitRefused as too_old:
-            raise PortRefused(FaultCode.UNAVAILABLE, str(too_old)) from too_old
         now = self.clock()
         label = self.label_bits(task_id)
         try:
@@ -193,10 +186,8 @@ class ConversationAdapter:
             self._show(task.id, writer, lambda: writer.end_line(number))
 
     def _new_writer(self, task: TaskRun) -> _Writer:
-        peer, _ = self.mesh.tasks.views.sender_of(task.id)
         with suppress(PortRefused):
-            if self.mesh.support.supports(peer, Feature.PIECES):
-                return _Writer(self.redactor(task.agent).flowing())
+            return _Writer(self.redactor(task.agent).flowing())
         return _Writer(None)
 
     def _show(self, task_id: bytes, writer: _Writer, cleaned: Callable[[], str]) -> None:

@@ -35,7 +35,6 @@ from sync.journal.messages import PolicyChanged
 from sync.journal.view import JournalView
 from sync.messages import ENVELOPE
 from sync.storage.database import Database
-from sync.support import Feature
 from sync.tasks.events import RightsChanged, TrustLost
 
 log = structlog.get_logger()
@@ -471,7 +470,6 @@ def _join_fleets(node: NodeContext, trust: TrustManager, effects: TrustEffects) 
         node.me,
         trust,
         send=node.router.send,
-        is_too_old=lambda peer: node.mesh.support.lacks(peer, Feature.FLEETS),
         is_of_fleet=lambda url: bool(node.fleet.broker_login(url)),
     )
     node.links.authenticator.members.fill(lambda: fleets)

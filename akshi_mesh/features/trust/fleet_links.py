@@ -103,7 +103,6 @@ class FleetLinks:
     trust: TrustManager
     _: KW_ONLY
     send: Callable[[bytes, int, bytes], bool]  # returns False if the link is full
-    is_too_old: Callable[[bytes], bool]  # whether a peer's release is known to lack fleets
     is_of_fleet: Callable[[BrokerUrl], bool]  # whether a broker uses our fleet's NATS accounts
 
     def __post_init__(self) -> None:
@@ -131,7 +130,7 @@ class FleetLinks:
             return False
         if not self.trust.has_entry(peer):
             return True
-        return bool(self.own_chain()) and not self.is_too_old(peer)
+        return bool(self.own_chain())
 
     def why_not(self, peer: bytes, chain: bytes) -> str | None:
         return self._book.why_not(peer, chain)

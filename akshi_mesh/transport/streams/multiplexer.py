@@ -85,14 +85,12 @@ class Multiplexer:
         This does not wait for the peer to accept. A later read or write raises its refusal.
 
         Raises:
-            StreamRefused: the peer is unreachable or too old, or too many streams are open. The
+            StreamRefused: the peer is unreachable, or too many streams are open. The
                 message does not name the peer.
         """
         request = {**(arguments or {}), "service": service}
         frames.pack_request(request)  # fail here if it is too long
         link = await self._connect(peer, timeout_s)
-        if not link.is_supported:
-            raise StreamRefused("the node needs an upgrade to release 0.5 or later")
         stream_id = secrets.token_bytes(frames.ID_BYTES)
         stream = self._add(link, stream_id, request, is_incoming=False)
         link.schedule(stream_id, stream)
@@ -109,18 +107,14 @@ class Multiplexer:
         return link is not None and bool(link.streams)
 
     async def _connect(self, peer: bytes, timeout_s: float) -> LinkStreams:
-        """Connect to `peer`, wait for it to announce its features, and return its stream table."""
+        """Connect to `peer`, and return its stream table."""
         with trio.move_on_after(timeout_s):
-            while True:
-                try:
-                    await self.reach(peer)
-                except AkshiError as failure:
-                    reason = f"the node is offline or unreachable: {failure}"
-                    raise StreamRefused(reason, hint=failure.hint) from failure
-                link = self._links[peer]
-                await link.settled.wait()
-                if self._links.get(peer) is link:
-                    return link
+            try:
+                await self.reach(peer)
+            except AkshiError as failure:
+                reason = f"the node is offline or unreachable: {failure}"
+                raise StreamRefused(reason, hint=failure.hint) from failure
+            return self._links[peer]
         raise StreamRefused(f"the node is offline or unreachable: no response in {timeout_s:g} s")
 
     def _add(
@@ -136,19 +130,12 @@ class Multiplexer:
         self.link_down(peer, "a newer link replaced it")
         self._links[peer] = LinkStreams(peer, partial(self.send, peer, STREAM))
 
-    def note_hello(self, peer: bytes, *, is_supported: bool) -> None:
-        """Record whether `peer` announced support for byte streams when it connected."""
-        if link := self._links.get(peer):
-            link.is_supported = is_supported
-            link.settled.set()
-
     def link_room(self, peer: bytes) -> None:
         if link := self._links.get(peer):
             link.flush()
 
     def link_down(self, peer: bytes, why: str) -> None:
         if link := self._links.pop(peer, None):
-            link.settled.set()
             for stream in list(link.streams.values()):
                 stream.fail(f"the link was lost ({why})")
 

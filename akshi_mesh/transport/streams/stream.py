@@ -29,16 +29,12 @@ class LinkStreams:
     `send` queues a frame, and returns False if the connection's queue is full.
 
     Attributes:
-        is_supported: whether the peer supports streams, or None until it has announced that.
-        settled: set once `is_supported` is known or the connection has closed.
         waiting: the send queue. It maps a stream ID to a stream that has frames to send, or to the
             final frame of an aborted stream.
     """
 
     def __init__(self, peer: bytes, send: Callable[[bytes], bool]) -> None:
         self.peer = peer
-        self.is_supported: bool | None = None
-        self.settled = trio.Event()
         self.streams: dict[bytes, LinkStream] = {}
         self.waiting: OrderedDict[bytes, LinkStream | bytes] = OrderedDict()
         self._send = send

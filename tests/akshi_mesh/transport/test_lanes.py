@@ -24,7 +24,6 @@ def taken(outbox, now=0):
 def slow_outbox():
     outbox = SendQueue()
     outbox.start_slowly()
-    outbox.note_features(reads_fragments=True)
     return outbox
 
 
@@ -39,14 +38,11 @@ def test_room_is_reported_only_when_refused_message_fits(kind):
     assert outbox.put(kind, bytes(50_000))
 
 
-def test_large_message_waits_for_hello_and_stays_whole_for_older_peer():
+def test_hello_is_never_split():
     outbox = SendQueue()
     outbox.start_slowly()
     outbox.put(wire.HELLO, bytes(6_000))
-    outbox.put(wire.SYNC, bytes(50_000))
     assert taken(outbox) == [(wire.HELLO, bytes(6_000))]
-    outbox.note_features(reads_fragments=False)
-    assert taken(outbox) == [(wire.SYNC, bytes(50_000))]
 
 
 @pytest.mark.parametrize(("trip_s", "kind"), [(0.1, wire.SYNC), (5.0, wire.FRAGMENT)])

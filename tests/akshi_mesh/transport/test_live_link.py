@@ -17,6 +17,6 @@ def test_widen_limits_broker_links_but_not_direct_links() -> None:
     at_broker = [live_link(f"{THROUGH}nats://broker:4222") for _ in range(WIDE_AT_BROKERS_MAX + 1)]
     links = [live_link("192.0.2.1:4821"), *at_broker, live_link("192.0.2.2:4821")]
     for live in links:
-        live.widen(relay=None, all_links=links)
+        live.widen(links)
     narrow = [live for live in links if not live.link.widen.called]
     assert narrow == [at_broker[-1]]

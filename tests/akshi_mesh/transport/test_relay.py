@@ -171,23 +171,14 @@ async def test_dead_address_does_not_delay_a_relayed_link(
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize(
-    ("is_new", "seconds_max"),
-    [("123", 3.5), ("2", 3.5), ("13", 7), ("1", 15), ("3", 15)],
-    ids=["all", "the neighbour", "both ends", "the sender", "the receiver"],
-)
 @pytest.mark.job("long")
 async def test_relayed_link_survives_fast_sender_and_slow_receiver(
-    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, is_new: str, seconds_max: float
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """5 MB take 2 s on the receiver's connection. Nodes not marked as new behave like
-    release 0.3.
-    """
+    """5 MB take 2 s on the receiver's connection."""
     monkeypatch.setattr(
         "akshi_mesh.transport.links.LoopShare", lambda **_: LoopShare(burst_ms=math.inf)
     )
-    if "2" not in is_new:
-        monkeypatch.setattr("akshi_mesh.transport.relay.POOL_BYTES_MAX", 0)
     alice, bob, carol = trusting(1, 2, 3)
     async with trio.open_nursery() as nursery:
         await start_virtual(nursery, [alice, bob, carol])
@@ -199,8 +190,7 @@ async def test_relayed_link_survives_fast_sender_and_slow_receiver(
         await carol.sink.wait_up(2)
         for pair in ((alice, bob), (bob, carol), (alice, carol)):
             for node, other in (pair, pair[::-1]):
-                has_it = str(other.number) in is_new or str(node.number) not in is_new
-                node.links.widen(other.pk, has_wide_circuits=has_it)
+                node.links.widen(other.pk)
         began = trio.current_time()
         for _ in range(100):
             while not alice.links.send(carol.pk, SYNC, bytes(50_000)):
@@ -208,7 +198,7 @@ async def test_relayed_link_survives_fast_sender_and_slow_receiver(
                 assert not alice.sink.downs
         await carol.sink.wait_until(lambda: len(carol.sink.received) == 100 or carol.sink.downs)
         assert not carol.sink.downs
-        assert trio.current_time() - began < seconds_max
+        assert trio.current_time() - began < 3.5
         nursery.cancel_scope.cancel()
 
 

@@ -97,15 +97,12 @@ async def test_the_first_response_takes_one_round_trip(nodes, autojump_clock):
         await assert_echoes(stream, b"hello")
 
 
-async def test_offline_and_old_peers_and_unknown_services_are_refused(nodes, autojump_clock):
+async def test_offline_peers_and_unknown_services_are_refused(nodes, autojump_clock):
     alice, bob, carol = nodes
     with pytest.raises(StreamRefused, match="offline"):
         await alice.links.streams.open(carol.pk, "echo")
     with pytest.raises(StreamRefused, match="does not offer"):
         await read_all(await open_stream(alice, bob, "unknown"))
-    alice.links.streams.note_hello(bob.pk, is_supported=False)
-    with pytest.raises(StreamRefused, match="upgrade"):
-        await open_stream(alice, bob, "echo")
 
 
 async def test_withdrawing_a_permission_ends_streams_and_refuses_new_ones(nodes, autojump_clock):

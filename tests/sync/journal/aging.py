@@ -1,6 +1,5 @@
 """Helpers for journals that many runs have written."""
 
-from sync.journal.messages import PeerSupports
 from sync.journal.writer import JournalWriter
 from tests.sync.journal_mesh import Mesh, Node
 
@@ -19,14 +18,6 @@ def write_runs(mesh: Mesh, node: Node, count: int) -> None:
             )
             writer.append("notes", node.id, tag="", text=str(number), originator="", now=mesh.now)
             list(writer.seal(mesh.now))
-
-
-def link(mesh: Mesh, first: Node, second: Node, *, ranges: bool = True) -> None:
-    """Connect two nodes. Without `ranges`, each takes the other for release 0.8."""
-    mesh.connect(first, second)
-    for node, peer in ((first, second), (second, first)):
-        supports = PeerSupports(peer.id, windows=True, holes=True, members=True, ranges=ranges)
-        node.handle(supports, mesh.now)
 
 
 def sent_bytes(mesh: Mesh) -> int:

@@ -4,7 +4,7 @@ from sync.journal import messages
 from sync.journal.check import check_journals
 from sync.journal.entry import ERASURES, Entry, EntryPlace, LogName, tombstone_of
 from sync.journal.erasures import ERASED_MAX
-from sync.journal.messages import Misbehaved, PeerSupports, Received
+from sync.journal.messages import Misbehaved, Received
 from tests.sync.journal_mesh import NETWORK, Mesh
 
 TEXTS = ["before", "hunter2", "after"]
@@ -12,13 +12,8 @@ OTHERS = ["before", "after"]
 
 
 class ErasingMesh(Mesh):
-    def link(self, one, two, *, erasures=True, records=True, seconds=30):
+    def link(self, one, two, *, seconds=30):
         self.connect(one, two)
-        for node, peer in ((one, two), (two, one)):
-            newer = dict.fromkeys(("erasures", "ranges", "all_writers"), erasures)
-            newer["record_erasures"] = erasures and records
-            supports = PeerSupports(peer.id, windows=True, holes=True, members=True, **newer)
-            self.perform(node, node.handle(supports, self.now))
         self.settle(seconds)
 
     def append(self, node, texts=TEXTS, *, author=None, journal="notes"):

@@ -15,7 +15,7 @@ from sync.journal.entry import is_erasures, leaves_of
 from sync.journal.messages import AskTally, Digest, Names, TallyReply
 from sync.journal.terms import JournalNode, LinkTerms
 from tests.sync.journal.erasing import ErasingMesh, numbered
-from tests.sync.journal.tallying import bar, link, receive, visit
+from tests.sync.journal.tallying import bar, receive, visit
 
 PATH = Path(__file__).parents[2] / "vectors" / "tallies.json"
 
@@ -55,7 +55,7 @@ class Scene(ErasingMesh):
             for author in (self.author, self.twin, self.other):
                 bar(self, self.holder, author)
                 bar(self, self.peer, author)
-        link(self, self.holder, self.peer)
+        self.connect(self.holder, self.peer)
         self.settle(30)
         store = self.holder.store
         keys = self.holder.database.rows("SELECT key FROM journal_logs ORDER BY key")

@@ -2,26 +2,17 @@
 
 from sync.journal.entry import EntryPlace
 from sync.journal.link import TallyVerdict
-from sync.journal.messages import PeerSupports, PolicyChanged, Received, encode, parse
+from sync.journal.messages import PolicyChanged, Received, encode, parse
 from sync.journal.tallies import ASK_S
 from sync.journal.terms import JournalNode
 from tests.sync.journal_mesh import Mesh, Node
 
 QUIET_S = ASK_S + 30  # long enough for a tally, even if one has just been requested
-FEATURES = ("windows", "holes", "members", "ranges", "all_writers", "erasures", "record_erasures")
-
-
-def link(mesh: Mesh, first: Node, second: Node, *, tallies: bool = True) -> None:
-    """Connect two nodes. Without `tallies`, each takes the other for release 0.10."""
-    mesh.connect(first, second)
-    for node, peer in ((first, second), (second, first)):
-        supports = PeerSupports(peer.id, **dict.fromkeys(FEATURES, True), tallies=tallies)
-        mesh.perform(node, node.handle(supports, mesh.now))
 
 
 def visit(mesh: Mesh, first: Node, second: Node) -> None:
     """Let two nodes sync, and disconnect them again."""
-    link(mesh, first, second)
+    mesh.connect(first, second)
     mesh.settle(15)
     mesh.cut(first, second)
 

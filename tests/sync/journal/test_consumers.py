@@ -9,7 +9,6 @@ from sync.clock import DAY_MS, Moment
 from sync.journal.check import repair_journals
 from sync.journal.consumers import BYTES_MAX, RANGES_MAX, Consumer, count_of
 from sync.journal.entry import ENTRY_BYTES_MAX, Entry, EntryPlace, LogName, Previous
-from sync.journal.messages import PeerSupports
 from sync.keep import Keep
 from tests.sync.journal_mesh import NETWORK, Mesh
 
@@ -38,8 +37,6 @@ class Base:
 
     def link(self, one, two):
         self.mesh.connect(one, two)
-        for node, peer in ((one, two), (two, one)):
-            node.handle(PeerSupports(peer.id, windows=True, holes=True), self.mesh.now)
         self.mesh.settle(30)
 
     def write(self, node, count=0, texts=()):

@@ -1,23 +1,17 @@
-"""A writer stores what each peer has, whether that peer answers `AskHeld` or only probes."""
+"""A writer stores what each peer has."""
 
 import pytest
 
 from sync.journal import messages
-from sync.journal.messages import AskHeld, HeldEntries, Misbehaved, PeerSupports, Received
+from sync.journal.messages import AskHeld, HeldEntries, Misbehaved, Received
 from tests.sync.journal_mesh import Mesh
 
 
 class DeliveryMesh(Mesh):
     """The first node writes."""
 
-    reads_held = True
-
     def connect(self, one, two):
         super().connect(one, two)
-        features = dict.fromkeys(("windows", "holes", "members", "ranges", "erasures"), True)
-        for node, peer in ((one, two), (two, one)):
-            supports = PeerSupports(peer.id, **features, held=self.reads_held)
-            self.perform(node, node.handle(supports, self.now))
         self.settle()
 
     def write_all(self, texts):
@@ -48,11 +42,9 @@ class DeliveryMesh(Mesh):
         return receiver.handle(Received(sender.id, messages.encode(message)), self.now)
 
 
-@pytest.fixture(params=[True, False], ids=["held", "probes"])
-def mesh(request):
-    mesh = DeliveryMesh(3)
-    mesh.reads_held = request.param
-    return mesh
+@pytest.fixture
+def mesh():
+    return DeliveryMesh(3)
 
 
 def test_delivery_costs_no_message_and_survives_a_restart(mesh):

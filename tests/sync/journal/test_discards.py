@@ -4,10 +4,9 @@ import pytest
 
 from sync.journal import held_answers, messages
 from sync.journal.content import PATCH_MARK
-from sync.journal.messages import Digest, ErasuresApplied, HeldEntries, PeerSupports
+from sync.journal.messages import Digest, ErasuresApplied, HeldEntries
 from sync.records.patch import FieldValue, Patch
 from tests.sync.journal.erasing import ErasingMesh, erasure_log
-from tests.sync.journal.tallying import FEATURES
 
 PATCH = str(Patch(1, {"name": FieldValue.of("Ada")}, {}))
 
@@ -19,12 +18,8 @@ class LateMesh(ErasingMesh):
         super().__init__(3, **network)
         self.office, self.laptop, self.depot = self.nodes
 
-    def join(self, one, two, *, tallies=True):
+    def join(self, one, two):
         self.connect(one, two)
-        for node, peer in ((one, two), (two, one)):
-            features = dict.fromkeys(FEATURES, True)
-            supports = PeerSupports(peer.id, **features, held=True, tallies=tallies)
-            self.perform(node, node.handle(supports, self.now))
         self.settle(30)
 
     def patch(self, record_id):
@@ -98,19 +93,6 @@ def test_discards_that_do_not_fit_stay_unconfirmed(monkeypatch):
         mesh.patch(record_id)
     mesh.join(mesh.laptop, mesh.office)
     assert mesh.delivery() == ({2}, {3, 4})
-
-
-def test_older_peer_gets_no_new_field():
-    mesh = LateMesh()
-    mesh.laptop.engine.confirmations.check_records.fill(lambda *_: pytest.fail("not needed"))
-    mesh.retire("17")
-    mesh.patch("17")
-    mesh.join(mesh.laptop, mesh.office, tallies=False)
-    mesh.perform(mesh.laptop, mesh.laptop.engine.delivered.ask(mesh.office.id, [mesh.log]))
-    mesh.settle(30)
-    assert {held.discarded for held in mesh.messages_to(mesh.laptop, HeldEntries)} == {()}
-    assert {digest.has_discarded for digest in mesh.messages_to(mesh.laptop, Digest)} == {False}
-    assert {answer.kept for answer in mesh.messages_to(mesh.office, ErasuresApplied)} == {()}
 
 
 def test_other_node_learns_nothing_about_discards():

@@ -160,17 +160,6 @@ def test_relay_does_not_forward_the_erasure_of_a_node_that_it_has_removed():
     mesh.assert_has(far, TEXTS[1:], erased=1)
 
 
-def test_entries_that_an_older_peer_lacks_are_counted_again_after_a_restart(mesh):
-    ann, _, old = mesh.nodes
-    mesh.erase(ann, mesh.append(ann, numbered(50))[20])
-    for _ in range(2):
-        mesh.link(ann, old, erasures=False)
-        assert len(old.texts(mesh.now)) == 29
-        assert ann.engine.peers.omitted(old.id) == {"notes": 20}
-        mesh.cut_all()
-        ann.start(mesh.now)
-
-
 @pytest.mark.parametrize("is_admitted", [False, True])
 def test_blocked_node_deletes_nothing(mesh, is_admitted):
     ann, bob, _ = mesh.nodes
@@ -245,8 +234,7 @@ def test_bare_hash_does_not_replace_a_stored_entry(mesh):
     mesh.assert_has(bob, [*TEXTS, "new"])
 
 
-@pytest.mark.parametrize("erasures", [True, False], ids=["peer", "older peer"])
-def test_bare_hash_is_missing_until_another_peer_supplies_the_entry(mesh, erasures):
+def test_bare_hash_is_missing_until_another_peer_supplies_the_entry(mesh):
     relay, bob, cy = mesh.nodes
     _, secret, _ = mesh.append(cy)
     mesh.send(relay, bob, whole_log(cy, secret.log, hashed=[1]))
@@ -254,7 +242,7 @@ def test_bare_hash_is_missing_until_another_peer_supplies_the_entry(mesh, erasur
     mesh.assert_has(bob, OTHERS, missing=1)
     assert not bob.engine.erasures.is_erased("notes", secret)
     assert mesh.messages_to(bob, messages.Entries) == [], "a hash is not sent again"
-    mesh.link(bob, cy, erasures=erasures)
+    mesh.link(bob, cy)
     mesh.assert_idle()
     for node in (bob, relay):
         mesh.assert_has(node, TEXTS)

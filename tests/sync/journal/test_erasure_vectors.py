@@ -31,7 +31,6 @@ def test_node_responds_to_the_erasure_vectors(monkeypatch):
     mesh = journal_mesh.Mesh(1)
     (node,) = mesh.nodes
     node.handle(LinkUp(AUTHOR), mesh.now)
-    node.handle(messages.PeerSupports(AUTHOR, windows=True, holes=True, erasures=True), mesh.now)
 
     def responses(body):
         effects = node.handle(messages.Received(AUTHOR, body), mesh.now)

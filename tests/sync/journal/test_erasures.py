@@ -1,16 +1,16 @@
 """An erased entry leaves every node, and the rest of its log keeps working."""
 
 import random
+from dataclasses import replace
 
 import pytest
 
 from akshi_mesh.features.consumers.port import ConsumerAdapter
 from sandbox.errors import ActFailed
 from sync.errors import JournalError
-from sync.journal import messages, receiver
 from sync.journal.check import check_journals, repair_journals, salvage_journals
 from sync.journal.consumers import Consumer
-from sync.journal.entry import ERASURES, Entry, EntryPlace, has_tombstones
+from sync.journal.entry import ERASURES, Entry, EntryPlace
 from sync.journal.feed import JournalFeed, Position
 from sync.journal.members import NoFleets
 from sync.journal.tables.schema import JOURNALS_SCHEMA
@@ -304,51 +304,23 @@ def test_running_batch_is_repeated_without_its_erased_entry(mesh):
 # --- older peers ----------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("seq", [0, 100, 255, 299])
-def test_older_peer_skips_to_the_last_erased_entry_and_fills_the_gap_later(mesh, seq):
-    ann, old, _ = mesh.nodes
-    texts = numbered(300)
-    secret = mesh.append(ann, texts)[seq]
-    mesh.erase(ann, secret)
-    mesh.link(ann, old, erasures=False)
-    mesh.append(ann, ["later"])
-    mesh.settle(1)
-    kept = texts[: seq - seq % 256] + texts[seq + 1 :]
-    mesh.assert_has(old, [*kept, "later"], missing=seq % 256 + 1)
-    assert not any(has_tombstones(sent.entries) for sent in mesh.messages_to(old, messages.Entries))
-    assert not any(erasure_log(ann) in body for _, _, body in mesh.sent)
-    mesh.assert_idle()
-    assert ann.engine.peers.stalled("notes") == []
-    assert ann.engine.confirmations.of("notes", [secret]) == {}
-    mesh.cut_all()
-    mesh.link(ann, old)
-    mesh.assert_has(old, [*texts[:seq], *texts[seq + 1 :], "later"], erased=1)
-
-
 def test_upgraded_peer_fills_two_gaps_that_one_batch_covers(mesh):
     ann, old, _ = mesh.nodes
-    for _ in range(2):
-        _, secret, _ = mesh.append(ann)
+    mesh.link(ann, old)
+    mesh.loss = 1
+    for _ in range(2):  # a node without erasures was sent only what followed a tombstone
+        _, secret, last = mesh.append(ann)
         mesh.erase(ann, secret)
-        mesh.link(ann, old, erasures=False)
-        mesh.cut_all()
+        whole = whole_log(ann, last.log)
+        peaks = bytes(ann.store.entries.frontier(ann.store.log(last.log), last.seq))
+        mesh.send(ann, old, replace(whole, start=last.seq, entries=whole.entries[-1:], peaks=peaks))
+    mesh.cut_all()
+    mesh.loss = 0
+    assert old.texts(mesh.now) == ["after", "after"]
     with ann.database.transaction():
         ann.database.execute("DELETE FROM journal_checkpoints WHERE size = 3")
     mesh.link(ann, old, seconds=60)
     mesh.assert_has(old, OTHERS * 2, erased=2)
-
-
-def test_older_peer_that_accepts_no_more_gaps_is_named(mesh, monkeypatch):
-    monkeypatch.setattr(receiver, "HOLES_MAX", 1)
-    ann, old, _ = mesh.nodes
-    mesh.erase(ann, *mesh.append(ann, numbered(300))[1::256])
-    mesh.link(ann, old, erasures=False, seconds=60)
-    assert ann.engine.peers.stalled("notes") == [old.id]
-    assert ann.engine.peers.stalled("other") == []
-    mesh.cut_all()
-    mesh.link(ann, old, seconds=60)
-    assert ann.engine.peers.stalled("notes") == []
-    assert len(old.texts(mesh.now)) == 298
 
 
 # --- scale and chance -----------------------------------------------------------------------------

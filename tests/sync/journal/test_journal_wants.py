@@ -100,7 +100,6 @@ def test_one_peer_cannot_fill_the_table() -> None:
 @pytest.mark.parametrize(("response_s", "refill"), [(0.001, BURST), (0.125, 1)])
 def test_only_a_full_window_is_refilled_in_bursts(response_s, refill):
     wants = Wants()
-    wants.widen(b"peer")
     wants.note(b"log", b"peer", 300)
     assert wants.asks(0.0, lambda *_: True) == [(b"peer", b"log")]
     sent = []

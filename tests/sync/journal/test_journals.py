@@ -20,7 +20,6 @@ from sync.journal.messages import (
     EntryNotKept,
     Misbehaved,
     Names,
-    PeerSupports,
     PolicyChanged,
     Received,
     SendSync,
@@ -374,18 +373,6 @@ def test_agent_entries_are_accepted_once_their_node_is_trusted() -> None:
     mesh.perform(ada, ada.handle(PolicyChanged(), mesh.now))
     mesh.settle(30)
     assert ada.texts(mesh.now) == ["by an agent"]
-
-
-def test_older_peer_is_not_sent_attestations_it_cannot_parse() -> None:
-    mesh = Mesh(2)
-    carol, old = mesh.nodes
-    agent = agent_of(mesh, carol)
-    mesh.perform(carol, carol.write("by an agent", mesh.now, author=agent.public_key))
-    mesh.perform(carol, carol.write("by carol", mesh.now))
-    mesh.connect(carol, old)
-    carol.handle(PeerSupports(old.id, windows=False, holes=False, mutual=False), mesh.now)
-    mesh.settle(30)
-    assert old.texts(mesh.now) == ["by carol"]
 
 
 def test_agent_without_an_attestation_is_refused() -> None:

@@ -5,7 +5,6 @@ from sync.journal.messages import Entries, Names, PolicyChanged, Refuse, parse
 from tests.sync.journal.tallying import (
     QUIET_S,
     differences,
-    link,
     receive,
     sent,
     split_mesh,
@@ -33,7 +32,7 @@ def mesh_with_a_stranger():
     station.policy.strangers.add(stranger.id)
     mesh.write(stranger, "reading")
     visit(mesh, hub, stranger)
-    link(mesh, station, hub)
+    mesh.connect(station, hub)
     return mesh, station, hub, stranger
 
 
@@ -75,7 +74,7 @@ def test_a_lost_mark_is_repeated_while_the_tallies_differ(monkeypatch):
 
 def test_an_ordinary_split_repeats_no_names():
     mesh, top, depot, _ = split_mesh()
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.settle(30)
     mesh.sent.clear()
     mesh.settle(600)

@@ -143,13 +143,11 @@ def test_later_permission_applies_stored_erasures_and_its_end_brings_nothing_bac
     mesh.assert_has(mesh.ann, [], erased=1)
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-def test_peer_that_would_store_the_patch_later_has_not_confirmed(mesh, is_older):
+def test_peer_that_would_store_the_patch_later_has_not_confirmed(mesh):
     mesh.patch(mesh.ann, SECRET)
     mesh.retire()
-    if not is_older:
-        mesh.permitted.remove(mesh.ben)
-    mesh.link(mesh.office, mesh.ben, records=not is_older)
+    mesh.permitted.remove(mesh.ben)
+    mesh.link(mesh.office, mesh.ben)
     assert mesh.confirmations() == {mesh.ann.id: True, mesh.ben.id: False}
 
 

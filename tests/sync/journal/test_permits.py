@@ -11,7 +11,6 @@ from tests.sync.journal.tallying import (
     bar,
     differences,
     erase,
-    link,
     notes_of,
     permit,
     split_mesh,
@@ -23,7 +22,7 @@ from tests.sync.journal_mesh import Mesh
 
 def test_the_owners_permit_heals_a_split_and_then_ends():
     mesh, top, depot, laptop = split_mesh()
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.settle(1)
     permit(mesh, top, depot, laptop, 3)
     mesh.settle(QUIET_S)
@@ -44,7 +43,7 @@ def test_a_permit_survives_a_restart():
 def test_erased_entries_do_not_count_against_a_permit():
     mesh, top, depot, laptop = split_mesh()
     erase(mesh, depot, "edit 3", "edit 4")
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.settle(1)
     assert differences(top, depot) == {laptop.id: (2, 3, 1)}
     permit(mesh, top, depot, laptop, 1)
@@ -55,7 +54,7 @@ def test_erased_entries_do_not_count_against_a_permit():
 
 def test_more_entries_than_the_owner_permitted_are_refused():
     mesh, top, depot, laptop = split_mesh()
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     permit(mesh, top, depot, laptop, 2)
     mesh.settle(QUIET_S)
     assert len(top.texts(mesh.now)) == 2
@@ -65,8 +64,8 @@ def test_more_entries_than_the_owner_permitted_are_refused():
 def test_a_thief_cannot_follow_the_permitted_entries():
     mesh, top, depot, laptop = split_mesh()
     depot.policy.strangers.clear()
-    link(mesh, top, depot)
-    link(mesh, depot, laptop)
+    mesh.connect(top, depot)
+    mesh.connect(depot, laptop)
     mesh.settle(15)
     permit(mesh, top, depot, laptop, 3)
     mesh.settle()
@@ -114,7 +113,7 @@ def test_repeated_permits_heal_nodes_that_each_have_a_log_of_their_own(counts):
             mesh.write(laptop, f"{site.id.hex()} {number}")
         visit(mesh, site, laptop)
         bar(mesh, site, laptop)
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     for _ in range(3):
         for node, peer in ((top, depot), (depot, top)):
             mesh.settle(QUIET_S)
@@ -128,7 +127,7 @@ def test_repeated_permits_heal_nodes_that_each_have_a_log_of_their_own(counts):
 def test_the_informant_supplies_its_entries_if_it_may_relay(may_relay):
     mesh, top, depot, laptop = split_mesh()
     top.policy.takes_all_writers = lambda _peer, _journal: may_relay
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.perform(top, top.handle(Informed(depot.id, laptop.id, ("notes",)), mesh.now))
     mesh.settle(QUIET_S)
     assert len(top.texts(mesh.now)) == (5 if may_relay else 2)
@@ -144,7 +143,7 @@ def test_a_thiefs_new_logs_cannot_take_the_place_of_the_reported_entries():
         laptop.start(mesh.now)
         mesh.write(laptop, f"stolen {number}")
     visit(mesh, depot, laptop)
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.settle(QUIET_S)
     assert top.texts(mesh.now) == ["edit 0", "edit 1"]
     assert top.store.permits.of(depot.id) == []
@@ -161,7 +160,7 @@ def test_a_permit_covers_an_agent_unless_its_own_key_is_revoked(is_revoked):
     if is_revoked:
         top.policy.blocked.add(agent)
     bar(mesh, top, laptop)
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.settle(QUIET_S)
     permit(mesh, top, depot, laptop, 1)
     mesh.settle(QUIET_S)
@@ -185,7 +184,7 @@ def test_a_permit_ends_if_the_peer_has_gained_a_single_entry():
     laptop.start(mesh.now)
     mesh.write(laptop, "stolen")
     visit(mesh, depot, laptop)
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.settle(QUIET_S)
     assert top.texts(mesh.now) == ["edit 0", "edit 1"]
 
@@ -194,7 +193,7 @@ def test_an_informant_that_never_finishes_its_tally_loses_its_permit():
     mesh, top, depot, laptop = split_mesh()
     top.policy.takes_all_writers = lambda _peer, _journal: True
     depot.engine.tallies.hash_for = lambda _link, _comparison: b""
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.perform(top, top.handle(Informed(depot.id, laptop.id, ("notes",)), mesh.now))
     mesh.settle(QUIET_S)
     assert top.store.permits.of(depot.id)

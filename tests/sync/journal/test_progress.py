@@ -5,7 +5,7 @@ from unittest import mock
 import pytest
 
 from sync.journal import peers
-from sync.journal.messages import PeerSupports, Received, Refuse, Row, encode
+from sync.journal.messages import Received, Refuse, Row, encode
 from sync.journal.progress import REPORTED_MAX, Backlog, PeerProgress
 from sync.journal.reconciler import RECONCILE_S
 from sync.journal.summaries import Summary
@@ -14,8 +14,6 @@ from tests.sync.journal_mesh import Mesh, Node
 
 def connect(mesh: Mesh) -> None:
     mesh.connect_all()
-    for node, other in (mesh.nodes, reversed(mesh.nodes)):
-        node.handle(PeerSupports(other.id, windows=True, holes=True, members=True), mesh.now)
 
 
 @pytest.fixture(params=["lower key writes", "higher key writes"])
@@ -141,7 +139,6 @@ def test_large_store_counts_other_logs_at_each_comparison(monkeypatch: pytest.Mo
     keeper, reader, flooder = mesh.nodes
     crowd_with_logs(mesh, flooder, 10)
     mesh.connect(keeper, reader)
-    keeper.handle(PeerSupports(reader.id, windows=True, holes=True, members=True), mesh.now)
     mesh.settle()
     mesh.up.remove((keeper.id, reader.id))  # the reader receives nothing for a while
     mesh.connect(keeper, flooder)

@@ -9,7 +9,7 @@ from sync.errors import JournalError
 from sync.journal import messages, ranges
 from sync.journal.messages import Misbehaved, Received, encode, parse
 from sync.keep import Keep
-from tests.sync.journal.aging import link, sent_bytes, write_runs
+from tests.sync.journal.aging import sent_bytes, write_runs
 from tests.sync.journal.forks import forked
 from tests.sync.journal_mesh import Mesh, Node
 
@@ -20,7 +20,7 @@ def synced(logs: int, *, reverse: bool = False) -> tuple[Mesh, Node, Node]:
     mesh = Mesh(2)
     station, base = sorted(mesh.nodes, key=lambda node: node.id, reverse=reverse)
     write_runs(mesh, station, logs)
-    link(mesh, station, base)
+    mesh.connect(station, base)
     mesh.settle()
     return mesh, station, base
 
@@ -40,7 +40,7 @@ def test_one_entry_after_a_restart_costs_few_bytes(reverse: bool) -> None:
     station.start(mesh.now)
     mesh.write(station, "new")
     mesh.sent.clear()
-    link(mesh, station, base)
+    mesh.connect(station, base)
     mesh.settle()
     assert base.texts(mesh.now) == ["new"]
     assert sent_bytes(mesh) < 3_000
@@ -60,7 +60,7 @@ def test_logs_of_a_refused_author_do_not_delay_the_others() -> None:
     write_runs(mesh, base, 5)
     late = mesh.by_id[Node(3).id] = Node(3)
     late.policy.strangers.add(station.id)
-    link(mesh, base, late)
+    mesh.connect(base, late)
     mesh.settle()
     assert len(late.texts(mesh.now)) == 5
 
@@ -74,16 +74,14 @@ def test_restored_peer_is_behind_by_exactly_what_it_lost() -> None:
     mesh.cut_all()
     base.database.restore(backup)
     base.start(mesh.now, quota_mb=0)  # so that it stays behind
-    link(mesh, station, base)
+    mesh.connect(station, base)
     mesh.settle(30)
     assert station.engine.peers.backlog(base.id).entries == 7
 
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.job("long")
-def test_nodes_converge_despite_loss_a_fork_and_an_old_peer(
-    seed: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_nodes_converge_despite_loss_and_a_fork(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ranges, "FEW_ROWS", 2)
     mesh = Mesh(4, seed=seed, chaos=True)
     forked(mesh, common=2, ones=1, twos=1)
@@ -92,7 +90,7 @@ def test_nodes_converge_despite_loss_a_fork_and_an_old_peer(
     for node in nodes:
         write_runs(mesh, node, mesh.random.randrange(30))
     for number in range(3):
-        link(mesh, nodes[number], nodes[number + 1], ranges=number != seed)
+        mesh.connect(nodes[number], nodes[number + 1])
     mesh.settle(900)
     mesh.assert_converged()
     assert nodes[0].view.counts("notes")["frozen"] == 1
@@ -105,23 +103,13 @@ def test_open_fork_hides_only_later_logs_in_any_order_of_arrival() -> None:
     write_runs(mesh, author, 20)
     mesh.now_s += 1
     forked(mesh, common=1, ones=1, twos=1)
-    link(mesh, author, clone)
+    mesh.connect(author, clone)
     mesh.settle(30)
     write_runs(mesh, author, 20)
-    link(mesh, author, late)
+    mesh.connect(author, late)
     mesh.settle(30)
     mesh.assert_converged()
     assert len(late.texts(mesh.now)) == 21
-
-
-def test_peer_without_the_feature_gets_no_ranges() -> None:
-    mesh = Mesh(2)
-    for node in mesh.nodes:
-        write_runs(mesh, node, 40)
-    link(mesh, *mesh.nodes, ranges=False)
-    mesh.settle()
-    mesh.assert_converged()
-    assert not any(isinstance(parse(body), messages.AskRange) for _, _, body in mesh.sent)
 
 
 def test_ranges_omit_a_private_journal() -> None:
@@ -180,7 +168,7 @@ def test_peer_does_not_answer_for_holes_that_it_cannot_fill() -> None:
     station, base = mesh.nodes
     write_runs(mesh, station, 40)
     remove_all(mesh, station)
-    link(mesh, station, base)
+    mesh.connect(station, base)
     mesh.settle(30)
     assert base.view.absent("notes") == (0, 40)
     assert sum(isinstance(parse(body), messages.Entries) for _, _, body in mesh.sent) == 40

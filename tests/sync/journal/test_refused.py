@@ -2,16 +2,13 @@
 
 from sync.journal.entry import EntryPlace
 from sync.journal.link import TallyVerdict
-from sync.journal.messages import PeerSupports, PolicyChanged
-from tests.sync.journal.tallying import FEATURES, QUIET_S, places, verdicts
+from sync.journal.messages import PolicyChanged
+from tests.sync.journal.tallying import QUIET_S, places, verdicts
 from tests.sync.journal_mesh import Mesh
 
 
 def link(mesh, first, second):
     mesh.connect(first, second)
-    for node, peer in ((first, second), (second, first)):
-        supports = PeerSupports(peer.id, **dict.fromkeys(FEATURES, True), tallies=True, held=True)
-        mesh.perform(node, node.handle(supports, mesh.now))
     mesh.settle(30)
 
 

@@ -14,7 +14,6 @@ from sync.journal.remedies import Remedy
 from tests.sync.journal.tallying import (
     QUIET_S,
     bar,
-    link,
     permit,
     places,
     split_mesh,
@@ -59,7 +58,7 @@ def rejected_at_depot():
         visit(mesh, site, laptop)
         bar(mesh, site, laptop)
     reject(mesh, depot, "edit 2", "edit 3")
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.settle(QUIET_S)
     return mesh, top, depot
 
@@ -145,7 +144,7 @@ def test_a_fleet_member_can_be_released_only_while_it_may_write(is_current):
 def test_a_release_settles_the_tombstones_that_a_refetch_brought():
     mesh, top, depot, laptop = split_mesh(at_top=1)
     reject(mesh, depot, "edit 2", "edit 3", "edit 4")
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.settle(QUIET_S)
     permit(mesh, top, depot, laptop, 1)
     mesh.settle(QUIET_S)

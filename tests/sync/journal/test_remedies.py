@@ -3,13 +3,13 @@
 from sync.journal import erasures
 from sync.journal.messages import PolicyChanged
 from sync.journal.remedies import Remedy
-from tests.sync.journal.tallying import QUIET_S, bar, erase, link, notes_of, split_mesh, visit
+from tests.sync.journal.tallying import QUIET_S, bar, erase, notes_of, split_mesh, visit
 from tests.sync.journal_mesh import Mesh
 
 
 def remedies(mesh, first, second):
     """Return the remedies that each of two nodes offers, once their link is quiet."""
-    link(mesh, first, second)
+    mesh.connect(first, second)
     mesh.settle(QUIET_S)
     return [
         [found.remedy for found in node.engine.remedies.advise(node.engine.tallies.with_peer(key))]

@@ -8,7 +8,7 @@ import pytest
 from sync.embeddings import HashingEmbedder
 from sync.journal import messages
 from sync.journal.check import check_journals, repair_journals, salvage_journals
-from sync.journal.messages import Misbehaved, PeerSupports, Received
+from sync.journal.messages import Misbehaved, Received
 from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
 from sync.keep import Keep
@@ -22,10 +22,8 @@ pytestmark = pytest.mark.slow("long")
 NEWEST = Keep(age_ms=500)
 
 
-def link(mesh: Mesh, one: Node, two: Node, *, is_old: bool = False) -> None:
+def link(mesh: Mesh, one: Node, two: Node) -> None:
     mesh.connect(one, two)
-    for node, peer in ((one, two), (two, one)):
-        node.handle(PeerSupports(peer.id, windows=not is_old, holes=not is_old), mesh.now)
     mesh.settle(30)
 
 
@@ -68,16 +66,15 @@ def later_message_types(mesh: Mesh) -> set[type]:
     return {type(messages.parse(body)) for _, _, body in mesh.sent}
 
 
-@pytest.mark.parametrize("is_old", [False, True], ids=["peer", "older peer"])
-def test_removed_entries_do_not_come_back_and_the_peer_keeps_its_own(is_old: bool) -> None:
+def test_removed_entries_do_not_come_back_and_the_peer_keeps_its_own() -> None:
     mesh = Mesh(2)
     ann, bob = mesh.nodes
-    link(mesh, ann, bob, is_old=is_old)
+    link(mesh, ann, bob)
     old, new = write(mesh, ann, "old", 300), write(mesh, ann, "new", 30)
     trim(mesh, ann)
     mesh.cut_all()
     new += write(mesh, ann, "away", 3)
-    link(mesh, ann, bob, is_old=is_old)
+    link(mesh, ann, bob)
     new += write(mesh, ann, "later", 3)
     assert later_message_types(mesh) == {messages.Digest}
     assert_has(mesh, ann, new)
@@ -93,23 +90,9 @@ def test_new_peer_catches_up_and_fills_the_gap_from_another_peer() -> None:
     link(mesh, ann, eve)
     assert_has(mesh, eve, new)
     assert later_message_types(mesh) == {messages.Digest}
-    link(mesh, bob, eve, is_old=True)
+    link(mesh, bob, eve)
     assert_has(mesh, eve, old + new)
     assert_has(mesh, ann, new)
-
-
-def test_older_peer_does_not_keep_requesting_removed_entries() -> None:
-    mesh = Mesh(2)
-    ann, bob = mesh.nodes
-    write(mesh, ann, "old", 3), write(mesh, ann, "new", 3)
-    trim(mesh, ann)
-    link(mesh, ann, bob, is_old=True)
-    write(mesh, ann, "later", 1)
-    assert later_message_types(mesh) == {messages.Digest}
-    ann.start(mesh.now)
-    mesh.cut_all()
-    link(mesh, ann, bob, is_old=True)
-    assert_has(mesh, bob, write(mesh, ann, "next run", 1))
 
 
 def test_forged_merkle_peaks_are_misbehavior() -> None:

@@ -14,7 +14,6 @@ from sync.journal.messages import (
     Cause,
     Digest,
     LevelAsked,
-    Names,
     PolicyChanged,
     TallyReply,
     TallyRow,
@@ -27,7 +26,6 @@ from tests.sync.journal.tallying import (
     bar,
     differences,
     erase,
-    link,
     permit,
     places,
     receive,
@@ -42,7 +40,7 @@ from tests.sync.journal_mesh import Mesh
 def linked_pair(*texts):
     mesh = Mesh(2)
     first, second = mesh.nodes
-    link(mesh, first, second)
+    mesh.connect(first, second)
     for text in texts:
         mesh.write(first, text)
     mesh.settle(15)
@@ -60,7 +58,7 @@ def test_equal_nodes_send_only_plain_digests():
 
 def test_both_nodes_report_the_entries_of_a_barred_author():
     mesh, top, depot, laptop = split_mesh()
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.settle(1)
     assert verdicts(top, depot) == {TallyVerdict.DIFFERENT}
     assert differences(top, depot) == {laptop.id: (2, 5, 3)}
@@ -86,7 +84,7 @@ def test_a_lack_that_another_peer_has_filled_is_not_reported():
 def test_a_copy_with_an_erased_tail_equals_one_that_never_had_it():
     mesh, top, depot, _ = split_mesh()
     erase(mesh, depot, "edit 2", "edit 3", "edit 4")
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.settle(1)
     assert verdicts(top, depot) == {TallyVerdict.SAME}
 
@@ -121,7 +119,7 @@ def star(stations=2):
     hub, *others = mesh.nodes
     for station in others:
         station.policy.strangers = {other.id for other in others} - {station.id}
-        link(mesh, hub, station)
+        mesh.connect(hub, station)
         mesh.write(station, f"first of {station.id.hex()}")
     return mesh, hub, *others
 
@@ -167,7 +165,7 @@ def test_own_writers_only_tallies_no_stranger():
 def test_own_writers_only_still_tallies_a_former_writer():
     mesh, top, depot, laptop = split_mesh()
     leave_out_strangers(mesh, depot)
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.settle(QUIET_S)
     assert differences(top, depot) == {laptop.id: (2, 5, 3)}
 
@@ -177,7 +175,7 @@ def test_a_reader_is_told_and_remembers_it():
     sharer.policy.strangers.add(reader.id)
     mesh.perform(sharer, sharer.handle(PolicyChanged(), mesh.now))
     mesh.settle(15)
-    link_again = (mesh.cut_all, lambda: link(mesh, sharer, reader), mesh.settle)
+    link_again = (mesh.cut_all, lambda: mesh.connect(sharer, reader), mesh.settle)
     for step in link_again:
         step()
         assert reader.store.differences.marks_of(sharer.id) == {"notes": Mark.READ_ONLY}
@@ -198,18 +196,6 @@ def test_entries_that_keep_removed_are_no_difference_but_erased_ones_are():
     assert verdicts(author, other) == {TallyVerdict.DIFFERENT}
 
 
-def test_an_older_peer_gets_no_new_field():
-    mesh, top, depot, laptop = split_mesh()
-    permit(mesh, top, depot, laptop, 3)
-    mesh.sent.clear()
-    link(mesh, top, depot, tallies=False)
-    mesh.settle(QUIET_S)
-    assert verdicts(top, depot) == {TallyVerdict.UNSUPPORTED}
-    assert {digest.tally for digest in sent(mesh, Digest)} == {None}
-    assert set(sent(mesh, Names)) == {Names(("notes",))}
-    assert not sent(mesh, AskTally)
-
-
 def test_a_large_tally_is_computed_in_steps(monkeypatch):
     monkeypatch.setattr(shown, "STEP_UNITS", 40)
     mesh = Mesh(3)
@@ -217,7 +203,7 @@ def test_a_large_tally_is_computed_in_steps(monkeypatch):
     write_runs(mesh, laptop, 150)
     visit(mesh, depot, laptop)
     bar(mesh, depot, laptop)
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.settle(15)
     assert b"" in {digest.tally for digest in sent(mesh, Digest)}
     assert differences(top, depot) == {laptop.id: (0, 150, 150)}
@@ -225,7 +211,7 @@ def test_a_large_tally_is_computed_in_steps(monkeypatch):
 
 def test_an_acknowledgment_ends_with_the_difference():
     mesh, top, depot, laptop = split_mesh()
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.settle(1)
     (found,) = top.engine.tallies.with_peer(depot.id)
     with top.database.transaction():
@@ -277,7 +263,7 @@ def test_requests_for_a_tally_use_up_the_budget():
 def test_a_tally_names_no_journal_that_the_link_does_not_share():
     mesh, top, depot, _ = split_mesh()
     depot.policy.barred.add((top.id, "notes"))
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.settle(15)
     assert receive(mesh, depot, top, AskTally()) == [TallyReply()]
 
@@ -303,7 +289,7 @@ def test_tallies_differ_exactly_if_the_shown_entries_do(seed):
         elif action == "remove":
             with site.database.transaction():
                 site.engine.retention.drop("notes", site.view.sizes("notes", after=b""))
-    link(mesh, first, second)
+    mesh.connect(first, second)
     mesh.settle(2 * QUIET_S)
     is_same = places(mesh, first) == places(mesh, second)
     assert verdicts(first, second) == {TallyVerdict.SAME if is_same else TallyVerdict.DIFFERENT}
@@ -328,7 +314,7 @@ def test_a_late_digest_of_a_writers_own_logs_does_not_confirm_the_whole_journal(
     member.start(mesh.now)
     mesh.write(keeper, "of another member")
     mesh.write(member, "own")
-    link(mesh, keeper, member)
+    mesh.connect(keeper, member)
     mesh.settle(15)
     late = sent(mesh, Digest)[-1]
     member.members.is_on = False  # somebody starts to read
@@ -341,7 +327,7 @@ def test_a_late_digest_of_a_writers_own_logs_does_not_confirm_the_whole_journal(
 
 def test_a_known_difference_is_unsettled_after_a_change_here():
     mesh, top, depot, _ = split_mesh()
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.settle(QUIET_S)
     assert top.engine.tallies.is_settled(depot.id)
     erase(mesh, top, "edit 0")

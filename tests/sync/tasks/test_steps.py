@@ -73,13 +73,6 @@ def test_steps_are_resent_after_a_full_link():
     assert ann.store.steps.count(task_id) == 1
 
 
-def test_sender_without_the_steps_feature_gets_no_steps():
-    _, bob, task_id = working(features="pieces")
-    record(bob, task_id)
-    assert not bob.wire
-    assert bob.store.steps.count(task_id) == 1
-
-
 def test_oldest_steps_are_evicted_and_all_are_deleted_with_their_task(monkeypatch):
     monkeypatch.setattr(steps, "STEPS_MAX", 3)
     monkeypatch.setattr(steps, "PEER_STEPS_MAX", 4)

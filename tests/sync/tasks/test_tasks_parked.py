@@ -2,10 +2,7 @@
 
 import pytest
 
-from sync import support
 from sync.clock import DAY_MS
-from sync.errors import SubmitRefused
-from sync.messages import Hello
 from sync.tasks.events import AgentRemoved, TaskLimits, TaskParked, TrustLost
 from sync.tasks.parked import NEVER_MS
 from sync.tasks.states import TaskState
@@ -106,15 +103,9 @@ def test_task_holding_the_agents_lock_runs_first_after_restart():
     assert next(iter(bob.running)) == ids[4]
 
 
-def test_thirty_day_expiry_requires_peer_support():
+def test_thirty_day_expiry_is_accepted():
     ann, bob, _ = parked_tasks(0)
-    ann.db.create([support.SCHEMA])
     expires_ms = ann.clock.now.wall_ms + 30 * DAY_MS
-    with pytest.raises(SubmitRefused, match="more than 7 days"):
-        ann.submit(bob, expires_ms=expires_ms)
-    with ann.db.transaction():
-        hello = Hello(bytes(16), reads_mutual=True, features=support.FEATURE_NAMES)
-        support.PeerSupport(ann.db, me=ann.me).remember(bob.me, hello)
     task_id = ann.submit(bob, expires_ms=expires_ms)
     pass_time(0.1, ann, bob)
     assert bob.running[task_id].expires_ms == expires_ms

@@ -19,7 +19,6 @@ from identity.keys import Did
 from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable, StoreReadOnly, store_error
 from sync.messages import Hello, unpack_hello
-from sync.support import Feature
 
 log = structlog.get_logger()
 
@@ -118,8 +117,7 @@ class GenerationExchange:
         if claimed:
             self._learn(claimed)
         current = self._current
-        known = current.of(peer) if Feature.GENERATIONS.wire_name in hello.features else []
-        messages = [(GENERATION, generation.encode()) for generation in known]
+        messages = [(GENERATION, generation.encode()) for generation in current.of(peer)]
         if not current.is_superseded(peer, claimed):
             return HelloVerdict(None, messages)
         self._node.router.refused(peer, SUPERSEDED)
@@ -131,8 +129,7 @@ class GenerationExchange:
         """Handle a HELLO on the link to `peer`, and return False if that has closed the link."""
         if 0 < len(hello.generation) <= GENERATION_BYTES_MAX:
             self._claims[peer] = hello.generation
-        if Feature.GENERATIONS.wire_name in hello.features:
-            self._sent.setdefault(peer, set())
+        self._sent.setdefault(peer, set())
         return self._review(peer)
 
     def handle_generation(self, _peer: bytes, body: bytes) -> None:
@@ -227,7 +224,7 @@ class GenerationExchange:
 def attach(node: NodeContext) -> GenerationExchange:
     """Create the exchange, and register its handlers and its task with `node`."""
     exchange = GenerationExchange(node)
-    node.links.screen_for.fill(exchange.screen_for)
+    node.router.screen_for.fill(exchange.screen_for)
     node.router.on_hello.fill(exchange.handle_hello)
     node.router.on_message[GENERATION] = exchange.handle_generation
     node.observers.append(exchange)

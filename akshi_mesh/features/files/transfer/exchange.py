@@ -17,7 +17,6 @@ from akshi_mesh.features.files.transfer.topics import FileTopics
 from akshi_mesh.process.containment import contained
 from sandbox.pacing.signal import Signal
 from sync.journal.tables.files import FileRow
-from sync.support import Feature
 
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
@@ -107,8 +106,7 @@ class FileExchange:
         if current and current.theirs is not None:
             with contained("files.not_fetched"):  # on a full disk, the link must still be renewed
                 self.holders.note_journals(peer, current.theirs)
-        is_supported = peers.node.mesh.support.supports(peer, Feature.FILES)
-        if current and not (current.journals and is_supported):
+        if current and not current.journals:
             current = None
         link = peers.links.get(peer)
         if link and link.sync is not current:

@@ -16,7 +16,6 @@ from akshi_mesh.features.files.transfer.sender import FileSender
 from akshi_mesh.features.journal.notes import SHOWN_MAX
 from sync.journal.entry import EntryPlace
 from sync.journal.tables.files import IS_AT_PEER, IS_SHOWN
-from sync.support import Feature
 
 _TOTALS: Final = f"count(*), coalesce(sum(size_bytes), 0) FROM journal_files f WHERE {IS_SHOWN}"
 _OWN_LOGS: Final = "SELECT key FROM journal_logs WHERE run IS NOT NULL"
@@ -98,12 +97,9 @@ class FileReports:
     def refusal_of_files(self, journal: str, peer: bytes) -> Denied | None:
         """Return the error for a peer that will not fetch a journal's files automatically."""
         node = self.peers.node
-        if node.mesh.support.lacks(peer, Feature.FILES):
-            why = str(node.mesh.support.too_old(peer, Feature.FILES, name=node.name_of(peer)))
-        elif FileMode.FETCHES_ALL not in self.holders.mode_of(peer, journal):
-            why = f"{node.name_of(peer)} fetches the files of {journal!r} only on demand"
-        else:
+        if FileMode.FETCHES_ALL in self.holders.mode_of(peer, journal):
             return None
+        why = f"{node.name_of(peer)} fetches the files of {journal!r} only on demand"
         return Denied(why, hint="to wait only for the entries, pass files=False")
 
     def awaiting_files(self, journal: str, peer: bytes) -> set[EntryPlace]:
@@ -122,10 +118,3 @@ class FileReports:
             yield f"{node.name_of(peer)} sent wrong bytes for {count} of its files; check its disk"
         for link in [link for link in peers.links.values() if link.error][:SHOWN_MAX]:
             yield f"could not fetch files from {node.name_of(link.peer)}: {link.error}"
-        support = node.mesh.support
-        older = [peer for peer in peers.sharing.links if support.lacks(peer, Feature.FILES)]
-        rows = node.database.rows("SELECT DISTINCT journal FROM journal_files") if older else ()
-        for (journal,) in rows:
-            for peer in [peer for peer in older if peers.shares(peer, journal)][:SHOWN_MAX]:
-                error = support.too_old(peer, Feature.FILES, name=node.name_of(peer))
-                yield f"the files of {journal!r} do not reach every node: {error}; {error.hint}"

@@ -114,7 +114,7 @@ class FileTopics:
             return FileTopic(name.journal, LogInterest.WATCHED)
         if self._sharing.is_shared(link.sync, name):
             return FileTopic(name.journal, LogInterest.SYNCED)
-        if not link.sync.reads_tallies or log in link.probed:  # older peers would not answer
+        if log in link.probed:
             return None
         if self._is_left_out_here(link.sync, name) or (
             is_review and self._peers.node.database.value(_IS_LISTED, (link.peer, log))

@@ -29,9 +29,7 @@ class ErasedEntry:
     is_erased: bool
 
 
-ErasureState = Literal[
-    "confirmed", "deferred", "pending", "offline", "unshared", "unsupported", "stalled"
-]
+ErasureState = Literal["confirmed", "deferred", "pending", "offline", "unshared"]
 
 
 @dataclass(frozen=True, slots=True)

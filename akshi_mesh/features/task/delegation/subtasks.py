@@ -18,7 +18,6 @@ from sandbox.errors import FaultCode, PortRefused
 from sandbox.pacing.signal import Signal
 from sandbox.ports import TaskRun
 from sandbox.rules.origins import origin_of
-from sync.support import Feature
 from sync.tasks.conversations import POST, sent_conversation
 from sync.tasks.delegated import delegated_name, is_delegated_name
 from sync.tasks.device_context import DeviceContext
@@ -168,7 +167,7 @@ class Delegations:
         task = self._tasks.sent.get(bytes.fromhex(subtask))
         if task is None or task.context_id is None or not is_delegated_name(task.context_id):
             return None
-        if not self._node.mesh.support.supports(task.peer, Feature.DELEGATION):
+        if self._node.mesh.support.release_of(task.peer) is None:  # no node has the task yet
             return None
         return {
             "target": f"{node_of(task.pool or task.peer)}/{task.agent}",

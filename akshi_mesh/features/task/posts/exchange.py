@@ -22,7 +22,6 @@ from identity.cbor import OPTIONAL, Length, Record
 from identity.envelope import ID_BYTES
 from identity.keys import Did
 from sandbox.pacing.backoff import Backoff
-from sync.support import Feature
 from sync.tasks.conversations import sent_conversation
 from sync.tasks.device_context import DeviceContext
 from sync.tasks.messages import AGENT, NAME_CHARACTERS_MAX
@@ -140,17 +139,13 @@ class PostExchange:
             log.info("post.refused", did=str(Did(peer)), why="the sender is not an own device")
             return
         reason = content.reason if content.reason in get_args(Reason) else "result"
-        # Release 0.6 marks a reminder without a label as public.
-        is_unsure = reason == "reminder" and not self._mesh.support.supports(
-            peer, Feature.PRIVATE_REMINDERS
-        )
         arrival = Arrival(
             id=post_id,
             conversation=conversation,
             text=content.text,
             reason=cast(Reason, reason),
             at_ms=max(0, min(content.at_ms, self.store.wall_ms())),
-            is_private=content.is_private or is_unsure,
+            is_private=content.is_private,
             is_read=content.is_read,
             is_covered=content.is_covered or not is_own,
             is_silent=content.is_silent,
@@ -168,7 +163,7 @@ class PostExchange:
                 continue
             self._retries[peer] = (sends + 1, trio.current_time() + RETRY.pause_s(sends + 1))
             message = self._oldest(peer)
-            if message is not None and self._mesh.support.supports(peer, Feature.POSTS):
+            if message is not None:
                 await self.store.flusher.wait()
                 self.send(peer, message.encode())
         return min((due_s for _, due_s in self._retries.values()), default=math.inf)
@@ -199,7 +194,7 @@ class PostExchange:
             is_private=post.is_private,
             is_read=post.is_read,
             is_covered=self.store.is_covered(post.id),
-            is_silent=post.is_silent and self._mesh.support.supports(peer, Feature.SILENT_POSTS),
+            is_silent=post.is_silent,
         )
 
     def _settle(self, peer: bytes, post_id: bytes, update: Update) -> None:

@@ -9,18 +9,14 @@ import trio.testing
 
 from akshi_mesh.api.errors import PeerSilent
 from akshi_mesh.assistant.chat.service import REPLY_BYTES_MAX, ChatService
-from sync.errors import PeerTooOld
-from sync.storage.database import MEMORY, Database
-from sync.support import FEATURE_NAMES, SCHEMA, PeerSupport
 from tests.sync.engine_node import ALICE, BOB
 
 
 @pytest.fixture
 def ask():
     """Return a function that sends /model to a device, which sends `response` unless it is None."""
-    database = Database.open(MEMORY, schemas=(SCHEMA,))
 
-    async def ask(response, *, features=FEATURE_NAMES, argument=""):
+    async def ask(response, *, argument=""):
         async def open_stream(*_):
             ours, theirs = trio.testing.memory_stream_pair()
             if response is not None:
@@ -28,31 +24,21 @@ def ask():
                 await theirs.send_eof()
             return ours
 
-        support = PeerSupport(database, me=ALICE.public_key)
-        hello = SimpleNamespace(features=features, reads_mutual=True, release="0.6.0")
-        support.remember(BOB.public_key, hello)
         node = SimpleNamespace(
             me=ALICE.public_key,
             find_agent=lambda _target: f"{BOB.did}/assistant",
             name_of=lambda _key: "server",
             trust=SimpleNamespace(is_own_device=lambda _key: True),
-            mesh=SimpleNamespace(support=support),
             links=SimpleNamespace(streams=SimpleNamespace(open=open_stream)),
         )
         service = ChatService(node)
         return await service.command("server/assistant", "model", argument, is_trusted=True)
 
-    yield ask
-    database.close()
+    return ask
 
 
 def encoded(text):
     return json.dumps({"text": text, "hint": "", "is_error": False}).encode()
-
-
-async def test_device_without_the_feature_needs_an_upgrade(ask):
-    with pytest.raises(PeerTooOld, match=r"server runs release 0\.6\.0"):
-        await ask(encoded("Model: small"), features=frozenset({"streams"}))
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,6 @@ from identity.envelope import Envelope, open_envelope
 from identity.keys import Did, SigningKey
 from identity.trust import TrustStore
 from sandbox.rules.approvals import Approval, Decision, Question
-from sync.support import Feature
 from tests.akshi_mesh.features.approvals.local_world import ALICE, BOB, MALLORY, ME, World
 from tests.sandbox.questions import question
 
@@ -33,9 +32,6 @@ class Site:
         self.trusted = {other.public_key for other in (ME, ALICE, BOB, MALLORY)}
         self.store = TrustStore()  # holds names and own devices
         self.rules = RuleFile(Path("/nowhere/runtime.toml"))
-        self.takes_offers = True  # whether it believes that its peers support this
-        self.reads_reasons = True  # as above
-        self.takes_choices = True  # as above
         self.room = True
         self.client = ""  # the API client that sent the tasks
         self.start()
@@ -60,12 +56,6 @@ class Site:
             client_of=lambda _: self.client,
             rules=self.rules,
             rules_by=AsyncMock(return_value=[]),
-            supports=lambda _peer, feature: {
-                Feature.ALWAYS: self.takes_offers,
-                Feature.REASONS: self.reads_reasons,
-                Feature.CHOICES: self.takes_choices,
-            }[feature],
-            lacks=lambda _peer, _feature: False,
         )
 
     def has_entry(self, key: bytes) -> bool:

@@ -220,11 +220,11 @@ async def eventually(claim):
             await trio.sleep(0.01)
 
 
-async def linked(nursery, file, asked, *, is_new=True):
+async def linked(nursery, file, asked):
     net = Net()
     host, device = net.site(NODE), net.site(ALICE)
     host.store = host.store.add(ALICE.public_key, approves=True)
-    host.service.always.rules, host.takes_choices = file, is_new
+    host.service.always.rules = file
     await nursery.start(host.service.run)
     net.link(NODE, ALICE)
     nursery.start_soon(host.service.local.ask, asked)
@@ -232,14 +232,12 @@ async def linked(nursery, file, asked, *, is_new=True):
     return host, device
 
 
-@pytest.mark.parametrize(("is_new", "line"), [(True, "in /n"), (False, THE_FILE)])
-async def test_device_picks_rule_and_older_device_gets_only_destination_rule(
-    nursery, file, is_new, line
-):
-    host, device = await linked(nursery, file, asking("files/edit", EDIT), is_new=is_new)
+async def test_device_picks_rule(nursery, file):
+    host, device = await linked(nursery, file, asking("files/edit", EDIT))
     asked = seen(device).approval
+    line = "in /n"
     rules = await device.service.always.choices_for(asked.id)
-    assert len(rules) == (3 if is_new else 1)
+    assert len(rules) == 3
     rule = next(rule for rule in rules if rule.scope.endswith(line))
     await device.service.always.approve(asked.id, asked.subject.hash, after=rule.after, note="")
     await eventually(lambda: row(host).state is ApprovalState.APPROVED)
@@ -260,29 +258,12 @@ async def test_rule_outside_offered_choices_is_not_written(nursery, file):
     assert file.path.read_text() == CONFIG
 
 
-async def test_device_without_offered_choices_cannot_pick_one(nursery, file):
-    host, device = await linked(nursery, file, asking("files/edit", EDIT), is_new=False)
-    asked, widest = seen(device).approval, "call-tool files/edit to *"
-    answer = {"approves": True, "subject": asked.subject.hash, "note": "", "always": widest}
-    device.service.remote.answer(NODE.public_key, asked.id, **answer)
-    await eventually(lambda: seen(device).refusal or row(host).votes)
-    assert (file.path.read_text(), row(host).votes) == (CONFIG, ())
-
-
-async def test_device_without_offer_gets_specific_reason(nursery, file):
-    _, device = await linked(nursery, file, asking("net/send", {"to": [*"abcde"]}), is_new=False)
-    device.takes_choices = False
-    with pytest.raises(Denied, match="more than 4 arguments"):
-        await device.service.always.choices_for(seen(device).approval.id)
-
-
-@pytest.mark.parametrize("where", ["host", "device", "older host"])
+@pytest.mark.parametrize("where", ["host", "device"])
 async def test_request_shown_in_chat_is_held_from_notification_for_a_minute(
     nursery, where, autojump_clock
 ):
     net, told = Net(), []
     host, device = net.site(NODE, ALICE), net.site(ALICE)
-    device.takes_choices = where != "older host"
     net.link(NODE, ALICE)
 
     async def collect():
@@ -293,7 +274,7 @@ async def test_request_shown_in_chat_is_held_from_notification_for_a_minute(
     (host if where == "host" else device).service.attention.attend(question().task_id)
     Asking(host, nursery)
     await settle()
-    assert told[-1].is_held is (where != "older host")
+    assert told[-1].is_held
     assert (row(host).state, row(host).votes) == (ApprovalState.PENDING, ())
     net.world.pass_ms(60_000)
     await trio.sleep(10)

@@ -39,11 +39,10 @@ def without_threads(monkeypatch):
     monkeypatch.setattr(trio.to_thread, "run_sync", run_sync)
 
 
-async def linked(nursery, *, is_device, takes_offers=True, **question):
+async def linked(nursery, *, is_device, **question):
     net, rules = Net(), Rules()
     host, other = net.site(NODE, BOB if is_device else ALICE), net.site(ALICE)
     host.store = host.store.add(ALICE.public_key, approves=is_device)
-    host.takes_offers = takes_offers
     host.service.always.rules = rules
     await nursery.start(host.service.run)
     net.link(NODE, ALICE)
@@ -56,7 +55,6 @@ async def linked(nursery, *, is_device, takes_offers=True, **question):
     ("who", "offer", "scope"),
     [
         ({"is_device": False}, "", SCOPE),
-        ({"is_device": True, "takes_offers": False}, "", SCOPE),
         ({"is_device": True, "quorum": 2}, "", SCOPE),
         ({"is_device": True}, SCOPE, "POST https://elsewhere.example"),
     ],

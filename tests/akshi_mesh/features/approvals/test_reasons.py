@@ -10,8 +10,7 @@ import trio
 from akshi_mesh.features.approvals.notifications import for_notifications
 from akshi_mesh.features.approvals.operations import is_about, is_always
 from akshi_mesh.features.approvals.reasons import objection_text, why_of
-from akshi_mesh.storage.reason_texts import with_reason_fields, without_reason_fields
-from identity import cbor
+from akshi_mesh.storage.reason_texts import with_reason_fields
 from sandbox.hostcall import FUNCTIONS
 from sandbox.rules.approvals import Approval, ApprovalState, RiskRatedField, Tier
 from sandbox.rules.objections import Objection
@@ -71,17 +70,6 @@ def test_why_of_reflects_latest_state_change():
     assert why_of(approval()) == ""
 
 
-def test_release_0_3_gets_legacy_text_and_no_new_keys():
-    for fields, why in (
-        ({"objection": LEAK}, OLD_LEAK),
-        ({"objection": STEERED, "is_public": True}, OLD_STEERED),
-        ({"objection": LEAK, "always": "append"}, "always: append"),
-        ({"objection": LEAK, "state": ApprovalState.WITHDRAWN, "why": "gone"}, "gone"),
-    ):
-        old = without_reason_fields(approval(**fields))
-        assert (old.why, max(cbor.loads(old.encode()))) == (why, 16)
-
-
 def test_release_0_3_text_is_parsed_into_fields():
     assert with_reason_fields(approval(why=OLD_LEAK)).objection == LEAK
     shown = json.dumps(["mcp.call-tool", "m", "send", '{"to": "eve", "body": "hi"}', {}]).encode()
@@ -116,19 +104,17 @@ def test_is_about_matches_subtask_by_wait_reason_code():
     assert is_about(sample_requests.question(), [asked["task_id"]], wait_reason="")
 
 
-@pytest.mark.parametrize("reads_reasons", [True, False])
-async def test_old_and_new_operators_both_see_objection(reads_reasons):
+async def test_operator_sees_objection():
     net = Net()
     node, alice = net.site(NODE, ALICE), net.site(ALICE)
-    node.reads_reasons = reads_reasons
     net.link(NODE, ALICE)
     async with trio.open_nursery() as nursery:
         Asking(node, nursery, objection=LEAK, is_public=True)
         await settle()
         nursery.cancel_scope.cancel()
-    assert (seen(alice).approval.objection is not None) is reads_reasons
+    assert seen(alice).approval.objection is not None
     (info,) = await alice.service.views.infos(closed=False)
-    assert (info["objection"]["private"], info["is_public"]) == (["files:/notes"], reads_reasons)
+    assert (info["objection"]["private"], info["is_public"]) == (["files:/notes"], True)
 
 
 def with_canary(function, size, **changes):

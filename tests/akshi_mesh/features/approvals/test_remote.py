@@ -22,7 +22,6 @@ from identity.errors import BadSignature, Expired, WrongAudience
 from identity.keys import SigningKey
 from sandbox.errors import ApprovalRefused
 from sandbox.rules.approvals import Approval, ApprovalState, Approved, digest_of
-from sync.support import Feature
 from tests.akshi_mesh.features.approvals.linked_nodes import (
     NETWORK,
     NODE,
@@ -197,19 +196,6 @@ async def test_operator_gets_only_request_reissued_after_clock_correction(
     net.link(NODE, ALICE)
     assert set(net.refused) == {None}
     assert seen(alice).approval == row(node), "asked anew, by the clock that is right"
-
-
-async def test_older_operator_is_not_sent_request_with_long_timeout(
-    net: Net, node: Site, alice: Site, nursery: trio.Nursery
-) -> None:
-    node.service._notifier.lacks = lambda _, feature: feature is Feature.LONG_TASKS
-    Asking(node, nursery, timeout_s=24 * 3_600 + 1)
-    await settle()
-    assert row(node).is_open
-    assert alice.service.remote.all() == []
-    Asking(node, nursery, timeout_s=24 * 3_600, number=99)
-    await settle()
-    assert seen(alice).approval.is_open
 
 
 def test_answer_to_unknown_request_raises_not_found(alice: Site) -> None:

@@ -44,7 +44,6 @@ class World:
             me=ME,
             send=self.send,
             deliver=self.deliver,
-            has_windows=lambda _: False,
         )
         self.served: bytes | None = DATA
         self.said: list[BlobPiece] = []

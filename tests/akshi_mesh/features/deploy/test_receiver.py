@@ -241,7 +241,6 @@ def sender_of(bob, sent):
         bob.home / "packages/sent",
         send=lambda _, message: not sent.append(message),
         is_linked=bool,
-        is_there=bool,
         need=Mock(),
         now_ms=lambda: NOW_MS,
     )

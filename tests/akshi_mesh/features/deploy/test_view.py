@@ -18,7 +18,7 @@ def test_missing_prerequisite_is_shown_until_node_reports_ready():
     mesh.deploy("1")
     report = DeployReport("clerk", mesh.open()[peer].serial, OrderState.RUNNING, "no-model", "1")
     mesh.apply(mesh.rollout.reported(peer, report))
-    views = DeploymentViews(me=str, is_linked=bool, too_old=lambda *_: None)
+    views = DeploymentViews(me=str, is_linked=bool)
     deployment = views.of(mesh.rollout)
     (target,) = deployment.targets
     assert (deployment.state, deployment.tags, target.state) == ("done", ("gpu",), "running")
@@ -42,9 +42,7 @@ def test_node_with_an_older_sdk_is_named(release, is_older, monkeypatch, capsys)
     mesh.deploy("1")
     report = DeployReport("clerk", mesh.open()[peer].serial, OrderState.RUNNING, "", "1")
     mesh.apply(mesh.rollout.reported(peer, report))
-    views = DeploymentViews(
-        me=str, is_linked=bool, too_old=lambda *_: None, release_of=lambda _: release
-    )
+    views = DeploymentViews(me=str, is_linked=bool, release_of=lambda _: release)
     deployment = views.of(mesh.rollout)
     (target,) = deployment.targets
     assert (target.state, target.older_sdk) == ("running", release if is_older else "")

@@ -11,7 +11,7 @@ from akshi_mesh.features.trust.peer_policy import PeerPolicy
 from identity.device_records import DeviceRole
 from identity.errors import Malformed
 from sync.journal import messages
-from sync.journal.messages import Digest, LinkUp, Names, PeerSupports, Received
+from sync.journal.messages import Digest, LinkUp, Names, Received
 from sync.journal.tables.permits import REMEMBERED_MS
 from tests.akshi_mesh.features.devices.member import Member, did
 from tests.device_groups import admission, departure, key, new_group, removal
@@ -190,7 +190,6 @@ def test_permit_outlives_a_digest_from_before_the_sponsor_shared_the_journal(gro
     desktop.hear_journals("server", "notes")
     sponsor, now = key("server"), desktop.mesh.now
     desktop.link("server")
-    desktop.node.handle(PeerSupports(sponsor, True, True, True, True, tallies=True), now)
     nothing = desktop.engine.sharing.rows(desktop.engine.sharing.links[sponsor]).digest()
     for message in (Names(("notes",), (), ("notes",)), Digest(nothing)):
         desktop.node.handle(Received(sponsor, messages.encode(message)), now)

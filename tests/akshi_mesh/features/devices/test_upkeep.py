@@ -103,9 +103,8 @@ def test_removal_reports_lost_and_dropped_devices_once(server):
     ]
 
 
-@pytest.mark.parametrize("has_upkeep", [False, True])
 @pytest.mark.parametrize("is_joining", [False, True])
-def test_only_a_current_peer_gets_renames_and_only_a_joiner_blocks(server, has_upkeep, is_joining):
+def test_every_peer_gets_renames_and_only_a_joiner_blocks(server, is_joining):
     server.receive(rename, "laptop", "thinkpad")
     sent = []
     exchange = GroupExchange(
@@ -114,14 +113,13 @@ def test_only_a_current_peer_gets_renames_and_only_a_joiner_blocks(server, has_u
         send=lambda _peer, body: sent.append(GroupMessage.decode(body)) is None,
         offer_for=None,
         on_records=None,
-        supports_upkeep=lambda _peer: has_upkeep,
         welcome=lambda: WELCOME,
     )
     exchange.link_up(key("desktop"))
     request = GroupMessage(b"" if is_joining else GROUP, wants_all=True)
     exchange.receive(key("desktop"), request.encode())
-    assert any(record.is_upkeep for message in sent for record in message.records) == has_upkeep
-    assert any(message.welcome for message in sent) == (has_upkeep and is_joining)
+    assert any(record.is_upkeep for message in sent for record in message.records)
+    assert any(message.welcome for message in sent) == is_joining
 
 
 async def test_joiner_asks_again_if_the_last_answer_has_no_welcome(server):
@@ -132,7 +130,6 @@ async def test_joiner_asks_again_if_the_last_answer_has_no_welcome(server):
         send=lambda _peer, body: sent.append(GroupMessage.decode(body)) is None,
         offer_for=lambda _peer: None,
         on_records=None,
-        supports_upkeep=lambda _peer: True,
     )
     exchange.link_up(key("server"))
     records = tuple(server.state.group.records())

@@ -18,7 +18,6 @@ from sync.clock import DAY_MS
 from sync.journal.consumers import Consumer
 from sync.journal.tables.handled import EntryRange
 from sync.keep import Keep
-from sync.support import Feature
 from tests.akshi_mesh.features.files.linked_nodes import JOURNAL, nodes, until
 
 pytestmark = pytest.mark.slow("processes")
@@ -62,7 +61,7 @@ def trim(member):
 
 
 @pytest.mark.parametrize("ending", ["remove", "read only"])
-async def test_only_an_upgraded_peer_is_a_second_copy_of_a_former_writers_files(tmp_path, ending):
+async def test_peer_is_a_second_copy_of_a_former_writers_files_unless_too_old(tmp_path, ending):
     async with nodes(tmp_path, laptop="", server="", desktop="") as (laptop, server, desktop):
         for one, other in ((laptop, server), (laptop, desktop), (server, desktop)):
             await one.link(other, all_writers=False)
@@ -82,9 +81,8 @@ async def test_only_an_upgraded_peer_is_a_second_copy_of_a_former_writers_files(
             server.node.trust.add(str(laptop.node.did), allow=[f"reader:{JOURNAL}"])
         assert needed(server) == await backup_warnings(server, "none") == []
 
-        as_release_0_10 = "UPDATE peer_support SET features = replace(features, ?, '')"
-        server.node.database.execute(as_release_0_10, (Feature.JOURNAL_TALLIES.wire_name,))
-        assert needed(server) == [path.name]
+        server.node.database.execute("UPDATE peer_support SET release = '0.10.0'")
+        assert needed(server).count(path.name) == 1
         assert await backup_warnings(server, "none") == [FILES_LEFT_OUT]
         assert await fsck_warnings(server) == "[]"
 

@@ -14,7 +14,7 @@ from identity.membership import LIFE_MS, appoint, make_membership, make_revocati
 from identity.trust import Right, TagLine
 from sync.journal import messages
 from sync.journal.entry import EntryPlace
-from sync.journal.messages import LevelAsked, PeerSupports, PolicyChanged
+from sync.journal.messages import LevelAsked, PolicyChanged
 from tests.sync.journal_mesh import NETWORK, START_MS, Mesh
 
 FLEET, REGISTRAR, AGENT, OTHER = (SigningKey.from_seed(bytes([n]) * 32) for n in range(101, 105))
@@ -34,7 +34,6 @@ class Fleet(Mesh):
         super().__init__(5)
         self.ann, self.bob, self.one, self.two, self.late = self.nodes
         self.trust, self.chains = {}, {}
-        self.without_erasures = set()  # the nodes that run an older release
         for node, name in zip(self.nodes, ("ann", "bob", "one", "two", "late"), strict=True):
             home = Home(directory / name)
             home.create()
@@ -72,14 +71,10 @@ class Fleet(Mesh):
         trust.replace(trust.store.with_fleet(fleet))
         self.perform(node, node.handle(PolicyChanged(), self.now))
 
-    def connect(self, one, two, *, reads_members=True):
+    def connect(self, one, two):
         for here, there in ((one, two), (two, one)):
             assert self.trust[here].members.take(there.id, self.chains[there]) is None
         super().connect(one, two)
-        erasures = self.without_erasures.isdisjoint((one, two))
-        for here, there in ((one, two), (two, one)):
-            supports = PeerSupports(there.id, True, True, reads_members, erasures=erasures)
-            self.perform(here, here.handle(supports, self.now))
 
     def meet(self, one, two):
         """Link two nodes; return whether the first learns that they are in sync."""

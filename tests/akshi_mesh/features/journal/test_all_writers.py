@@ -14,7 +14,6 @@ from sync.journal.messages import (
     EntryNotKept,
     Misbehaved,
     Names,
-    PeerSupports,
     Received,
 )
 from sync.keep import Keep
@@ -29,11 +28,8 @@ RELAYS = "writers:notes"
 BOTH = ["agent", "node"]
 
 
-def link(mesh, first, second, *, has_feature=True):
+def link(mesh, first, second):
     mesh.connect(first, second)
-    for node, peer in ((first, second), (second, first)):
-        supports = PeerSupports(peer.id, True, True, True, ranges=True, all_writers=has_feature)
-        mesh.perform(node, node.handle(supports, mesh.now))
     mesh.settle(30)
 
 
@@ -213,14 +209,6 @@ def test_permission_has_no_effect_while_the_peer_may_only_read(star):
     star.give(star.station, star.base, WRITES)
     star.settle(30)
     assert star.at(star.station) == BOTH
-
-
-def test_peer_without_the_feature_is_not_asked_and_relays_nothing(star):
-    star.join(has_feature=False)
-    star.write_both()
-    sent = [messages.parse(body) for *_, body in star.sent]
-    assert not any(isinstance(message, Names) and message.all_writers for message in sent)
-    assert star.at(star.station) == []
 
 
 @pytest.mark.parametrize("altered", ["text", "signature"])

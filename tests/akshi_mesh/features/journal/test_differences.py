@@ -9,7 +9,7 @@ from akshi_mesh.features.journal.notes import SHOWN_MAX
 from akshi_mesh.features.journal.service import TABLES
 from identity.keys import Did
 from sync.journal import erasures
-from tests.sync.journal.tallying import QUIET_S, bar, erase, link, split_mesh, visit
+from tests.sync.journal.tallying import QUIET_S, bar, erase, split_mesh, visit
 from tests.sync.journal_mesh import Mesh
 
 TRUST = SimpleNamespace(name_of=lambda key: str(Did(key)), former_devices=dict)
@@ -24,7 +24,7 @@ def gaps_of(node, peer):
     return gaps.with_peer(peer.id)
 
 
-def star(writers, *, are_barred=False, tallies=True):
+def star(writers, *, are_barred=False):
     """The depot has one entry by each of `writers` nodes that the top does not accept."""
     mesh = Mesh(2 + writers)
     top, depot, *others = mesh.nodes
@@ -35,7 +35,7 @@ def star(writers, *, are_barred=False, tallies=True):
             bar(mesh, top, other)
         mesh.write(other, "far away")
         visit(mesh, depot, other)
-    link(mesh, top, depot, tallies=tallies)
+    mesh.connect(top, depot)
     mesh.settle(QUIET_S)
     return top, depot
 
@@ -56,12 +56,6 @@ def test_barred_authors_each_get_a_refetch_up_to_the_limit():
     assert not any("trust add" in gap["hint"] or "--all-writers" in gap["hint"] for gap in gaps)
 
 
-def test_older_peer_suggests_trust_for_a_stranger_but_not_for_a_barred_author():
-    (gap,) = gaps_of(*star(1, tallies=False))
-    assert "trust add" in gap["hint"]
-    assert gaps_of(*star(1, are_barred=True, tallies=False)) == []
-
-
 def test_waiting_erasure_is_reported_once(monkeypatch):
     monkeypatch.setattr(erasures, "DAILY_MAX", 0)
     mesh = Mesh(2)
@@ -69,7 +63,7 @@ def test_waiting_erasure_is_reported_once(monkeypatch):
     mesh.write(author, "one")
     visit(mesh, author, other)
     erase(mesh, author, "one")
-    link(mesh, author, other)
+    mesh.connect(author, other)
     mesh.settle(QUIET_S)
     (gap,) = gaps_of(other, author)
     assert gap["hint"].endswith(f"journal erase notes --from {Did(author.id)}")
@@ -78,7 +72,7 @@ def test_waiting_erasure_is_reported_once(monkeypatch):
 def test_difference_without_rows_is_still_a_gap():
     mesh, top, depot, _ = split_mesh()
     top.engine.tallies.is_quiet = lambda _peer: True
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.settle(QUIET_S)
     assert [gap["kind"] for gap in gaps_of(top, depot)] == ["unlisted"]
 
@@ -88,7 +82,7 @@ def test_keep_is_named_on_both_sides():
     small, large = mesh.nodes
     small.engine.sharing.is_trimmed = lambda _journal: True
     mesh.write(small, "one")
-    link(mesh, small, large)
+    mesh.connect(small, large)
     mesh.settle(QUIET_S)
     for node, peer, where in ((small, large, "here"), (large, small, "there")):
         remarks = DifferenceReports(node.database, node.engine, TRUST).remarks(peer.id)

@@ -1,13 +1,9 @@
 """With real trust policies, a node's erasures delete its entries only while it is trusted."""
 
-from types import SimpleNamespace
-
 import pytest
 
-from akshi_mesh.features.journal.erasing import JournalEraser
 from identity.trust import Right
 from sync.journal.entry import EntryPlace
-from sync.journal.messages import PeerSupports
 from tests.akshi_mesh.features.journal.trio_of_nodes import Trio
 
 WRITES = "journal:notes"
@@ -24,8 +20,6 @@ class Chain(Trio):
             self.connect(end, self.relay)
             for node, peer in ((end, self.relay), (self.relay, end)):
                 self.give(node, peer, WRITES)
-                supports = PeerSupports(peer.id, True, True, all_writers=True, erasures=True)
-                self.perform(node, node.handle(supports, self.now))
         self.write(self.author, "history")
         self.settle(30)
         assert self.station.texts(self.now) == ["history"]
@@ -88,17 +82,3 @@ def test_relayed_erasure_depends_on_the_trust_in_its_author(tmp_path, changes, i
     for change in changes:
         change(chain)
     assert chain.is_erasure_applied() == is_applied
-
-
-def test_report_and_status_name_a_stalled_peer(tmp_path):
-    """A real peer stalls only after 65,536 entries, so the engine's verdict is given here."""
-    chain = Chain(tmp_path)
-    engine = chain.author.engine
-    mesh = SimpleNamespace(journals=engine, support=SimpleNamespace(lacks=lambda *_: True))
-    eraser = JournalEraser(mesh, chain.trust[chain.author], tmp_path, ask=None)
-    assert list(eraser.warnings()) == []
-    engine.peers.stalled = lambda _journal: [chain.relay.id]
-    (peer,) = eraser.peers("notes", [EntryPlace(bytes(16), 0)])
-    (warning,) = eraser.warnings()
-    assert peer.state == "stalled"
-    assert warning.endswith(f"upgrade {peer.name}")

@@ -105,24 +105,6 @@ async def test_a_writer_dials_a_keeper_for_an_erasure(fleet, nursery, autojump_c
         assert fleet.at(ann.dials[0]) == []
 
 
-async def test_an_erasure_waits_for_a_keeper_that_supports_it(fleet, nursery, autojump_clock):
-    ann = Site(fleet, fleet.ann)
-    fleet.without_erasures = {fleet.one, fleet.two, fleet.late}
-    with ann.service(nursery) as keepers:
-        await ann.write("secret")
-        keeper = ann.dials[0]
-        fleet.erase_first_entries(fleet.ann)
-        await ann.write("later")
-        assert fleet.at(keeper) == ["later", "secret"]
-        warnings = list(keepers.warnings())
-        fleet.cut_all()
-        fleet.without_erasures.remove(keeper)
-        await trio.sleep(2 * PAUSE_MAX_S)
-        assert fleet.at(keeper) == ["later"]
-        assert "cannot erase" in warnings[0]
-        assert not list(keepers.warnings())
-
-
 async def test_unsynced_entries_reach_any_keeper_after_restart(fleet, nursery, autojump_clock):
     ann = Site(fleet, fleet.ann)
     ann.away = {fleet.one, fleet.two, fleet.late}

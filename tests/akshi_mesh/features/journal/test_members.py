@@ -7,7 +7,7 @@ import pytest
 from identity.trust import Right
 from sync.journal import messages
 from sync.journal.check import check_journals, repair_journals, salvage_journals
-from sync.journal.messages import LevelAsked, Misbehaved, PolicyChanged, Received
+from sync.journal.messages import Misbehaved, PolicyChanged, Received
 from sync.journal.store import JournalStore
 from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.storage.database import Database
@@ -151,14 +151,6 @@ def test_entries_from_keeper_need_valid_author_membership(fleet, kind):
     fleet.late.handle(Received(fleet.two.id, body), fleet.now)
     assert fleet.at(fleet.late) == (["ann"] if kind == "true" else [])
     assert (fleet.late.store.authors.membership(fleet.ann.id) is not None) == (kind == "true")
-
-
-def test_older_node_gets_no_membership_field(written):
-    fleet = written
-    fleet.connect(fleet.one, fleet.two, reads_members=False)
-    fleet.settle()
-    assert fleet.last_entries(fleet.one).membership is None
-    assert fleet.one.handle(LevelAsked(fleet.two.id), fleet.now) == []
 
 
 def test_own_logs_for_unlisted_journal_are_protocol_violation(fleet):

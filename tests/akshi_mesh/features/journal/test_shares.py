@@ -9,7 +9,7 @@ from akshi_mesh.features.journal.device_shares import JOINED_MAX
 from akshi_mesh.features.journal.shares import shares_by_journal
 from sync.errors import JournalError
 from sync.journal import messages
-from sync.journal.messages import Names, PeerSupports
+from sync.journal.messages import Names
 from tests.akshi_mesh.features.journal.trio_of_nodes import Trio
 
 
@@ -48,15 +48,14 @@ def test_both_kinds_of_share_count_for_labels_unless_the_scope_is_local(mesh):
     assert not ada.policy.may_sync(eve.id, "notes")
 
 
-@pytest.mark.parametrize(("is_own", "supports"), [(True, True), (True, False), (False, True)])
-def test_device_journals_are_announced_only_to_own_devices_that_read_them(mesh, is_own, supports):
+@pytest.mark.parametrize("is_own", [True, False])
+def test_device_journals_are_announced_only_to_own_devices(mesh, is_own):
     ada, bob, _ = mesh.nodes
     mesh.give(ada, bob, "journal:notes", approves=is_own)
     mesh.share_with_devices(ada, "notes")
     mesh.connect(ada, bob)
-    mesh.perform(ada, ada.handle(PeerSupports(bob.id, True, True, True, supports), mesh.now))
     mesh.settle()
-    expected = {"notes"} if is_own and supports else set()
+    expected = {"notes"} if is_own else set()
     assert bob.engine.peers.offered_to_devices() == {ada.id: expected}
 
 

@@ -20,7 +20,7 @@ from tests.akshi_mesh.features.journal.logged import logged_notices
 from tests.akshi_mesh.features.journal.trio_of_nodes import Trio
 from tests.akshi_mesh.features.records.desk import Desk
 from tests.databases import empty_database
-from tests.sync.journal.tallying import QUIET_S, erase, link, permit, visit
+from tests.sync.journal.tallying import QUIET_S, erase, permit, visit
 from tests.sync.journal_mesh import NETWORK
 
 WRITES = "journal:notes"
@@ -36,7 +36,6 @@ class Sites(Trio):
         for node in (self.top, self.laptop):
             self.give(self.depot, node, WRITES)
             self.give(node, self.depot, WRITES)
-        self.has_tallies = True
 
     def edit(self, count):
         for number in range(count):
@@ -44,7 +43,7 @@ class Sites(Trio):
         visit(self, self.laptop, self.depot)
 
     def compare(self):
-        link(self, self.top, self.depot, tallies=self.has_tallies)
+        self.connect(self.top, self.depot)
         self.settle(QUIET_S)
 
     def admit_then_remove_laptop(self):
@@ -64,9 +63,6 @@ class Sites(Trio):
 
     def service(self):
         top = self.top
-        support = SimpleNamespace(
-            lacks=lambda _, feature: feature.name == "JOURNAL_TALLIES" and not self.has_tallies
-        )
         return JournalService(
             top.database,
             JournalSearch(top.database, SearchIndex.at(None, HashingEmbedder())),
@@ -74,7 +70,7 @@ class Sites(Trio):
             network=NETWORK,
             clock=lambda: self.now,
             name_of=self.names.get,
-            mesh=SimpleNamespace(journals=top.engine, support=support, me=top.id),
+            mesh=SimpleNamespace(journals=top.engine, me=top.id),
             trust=self.trust[top],
             read_notices=partial(running_notices, top.engine, name_of=self.names.get),
         )
@@ -199,9 +195,7 @@ def test_all_writers_is_not_suggested_where_it_would_undo_a_removal(sites):
     assert sites.hints() == [f"akshi-node trust add {Did(stranger.id)} --allow journal:notes"]
 
 
-@pytest.mark.parametrize("has_tallies", [True, False])
-def test_acknowledge_ends_notices_and_notes(sites, has_tallies):
-    sites.has_tallies = has_tallies
+def test_acknowledge_ends_notices_and_notes(sites):
     sites.edit(1)
     sites.compare()
     assert sites.hints()

@@ -27,6 +27,7 @@ from sandbox.pacing.rate import LoopShare
 from sync.clock import Moment
 from sync.errors import StoreFull
 from sync.messages import pack_hello, unpack_hello
+from sync.support import RELEASE
 from sync.tasks.events import AgentReady
 from sync.tasks.messages import text_parts
 from sync.tasks.sender import NewTask
@@ -39,6 +40,7 @@ pytestmark = pytest.mark.slow("processes")
 
 ANN, ME, EVE = (key_of(name).public_key for name in ("ann", "me", "eve"))
 URL = BrokerUrl.parse("nats://127.0.0.1:4222")  # of the in-memory broker
+OLD_HELLO = pack_hello(bytes(16), "0.10.0")
 
 
 def now() -> Moment:
@@ -112,7 +114,7 @@ def subject(receiver: bytes, sender: bytes) -> str:
 
 
 def letter(writer: str, *envelopes: bytes, chain: bytes = b"", to: bytes = ME) -> bytes:
-    content = MailMessage(pack_hello(bytes(16)), envelopes, chain)
+    content = MailMessage(pack_hello(bytes(16), RELEASE), envelopes, chain)
     cipher = MailCipher(key_of(writer), network=NETWORK)
     return cipher.encrypt(content, receiver=to, ephemeral_secret=secrets.token_bytes(32))
 
@@ -168,25 +170,42 @@ async def test_peer_fills_only_its_own_quota_and_member_mail_still_arrives(
 
 
 @needs_broker
-async def test_mail_skips_old_release_and_is_reposted_after_broker_data_loss(
+async def test_mail_is_reposted_after_broker_data_loss(
     tmp_path: Path,
 ) -> None:
-    ann, me = Mailer("ann", ME, EVE), Mailer("me", ANN)
-    with ann.engine.transaction():
-        ann.engine.support.remember(EVE, unpack_hello(pack_hello(bytes(16))))
-    task_id, old = ann.submit(ME), ann.submit(EVE)
+    ann, me = Mailer("ann", ME), Mailer("me", ANN)
+    task_id = ann.submit(ME)
     for name in ("lost", "new"):
         with running_broker(tmp_path / name) as nats:
             async with session_at(nats.url, EVE) as other:
-                for key in (ME, EVE):
-                    await jetstream.make_mailbox(other, key)
+                await jetstream.make_mailbox(other, ME)
             async with ann.online(nats.url):
-                await until(lambda: ann.service.poster.unposted == {EVE} and ann.is_posted(task_id))
-                await until(lambda: "release" in ann.service.error(EVE)[0])
+                await until(lambda: not ann.service.poster.unposted and ann.is_posted(task_id))
             if name == "new":
                 async with me.online(nats.url):
                     await until(lambda: me.started == [task_id])
-    assert not ann.is_posted(old)
+
+
+async def test_mail_is_posted_to_a_peer_that_may_have_been_upgraded(tmp_path: Path) -> None:
+    ann, me = Mailer("ann", ME), Mailer("me", ANN)
+    with ann.engine.transaction():
+        ann.engine.support.remember(ME, unpack_hello(OLD_HELLO))
+    task_id = ann.submit(ME)
+    with running_broker(tmp_path) as nats:
+        async with me.online(nats.url), ann.online(nats.url):
+            await until(lambda: me.started == [task_id])
+            await until(lambda: not ann.engine.support.is_too_old(ME))
+
+
+async def test_mail_of_an_old_release_is_refused_until_its_sender_is_upgraded() -> None:
+    me = Mailer("me", ANN)
+    first, second = task("ann", "first"), task("ann", "second")
+    assert me.engine.receive_mail(ANN, OLD_HELLO, [first[1]], is_late=bool) == 1
+    assert (me.started, me.engine.support.release_of(ANN)) == ([], "0.10.0")
+
+    me.engine.receive_mail(ANN, pack_hello(b"n" * 16, "0.11.0"), [first[1]], is_late=bool)
+    me.engine.receive_mail(ANN, OLD_HELLO, [second[1]], is_late=bool)  # it was posted earlier
+    assert (me.started, me.engine.support.release_of(ANN)) == ([first[0], second[0]], "0.11.0")
 
 
 class HostileBroker:

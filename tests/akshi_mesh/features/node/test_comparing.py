@@ -7,7 +7,7 @@ import trio
 
 from akshi_mesh.features.node import comparing
 from akshi_mesh.features.node.comparing import PeerComparison
-from tests.sync.journal.tallying import QUIET_S, erase, link, split_mesh
+from tests.sync.journal.tallying import QUIET_S, erase, split_mesh
 
 
 def comparison_on(mesh, node, monkeypatch):
@@ -28,7 +28,7 @@ async def seconds_of(comparison):
 
 async def test_peer_that_never_settles_delays_only_the_first_command(monkeypatch, autojump_clock):
     mesh, top, depot, _ = split_mesh()
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.settle(QUIET_S)
     erase(mesh, top, "edit 0")
     comparison, _ = comparison_on(mesh, top, monkeypatch)
@@ -41,7 +41,7 @@ async def test_polling_asks_a_metered_peer_once_a_minute(
     monkeypatch, autojump_clock, is_metered, expected
 ):
     mesh, top, depot, _ = split_mesh()
-    link(mesh, top, depot)
+    mesh.connect(top, depot)
     mesh.settle(QUIET_S)
     top.engine.tallies.is_quiet = lambda _peer: is_metered
     comparison, requests = comparison_on(mesh, top, monkeypatch)

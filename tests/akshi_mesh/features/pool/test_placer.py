@@ -10,9 +10,7 @@ from akshi_mesh.features.pool import explanations, search
 from akshi_mesh.features.pool.claims import UNACKNOWLEDGED_MAX
 from akshi_mesh.features.pool.hooks import fill
 from akshi_mesh.features.pool.messages import Room, RoomMessage, Standing
-from identity.trust import CapRight, Scope
 from sync.errors import SubmitRefused
-from sync.messages import Hello
 from sync.tasks.pools import OrderQueue, pool_key
 from sync.tasks.sender import Origin
 from sync.tasks.states import TaskState
@@ -320,19 +318,6 @@ async def test_member_hides_agents_from_unauthorized_node(autojump_clock):
         for agent in ("clerk", "nobody"):
             bob.member.asked(ann.me, RoomMessage(agent, 1))
         assert answers == [Room(Standing.NO_RIGHT)] * 2
-
-
-async def test_an_older_peer_gets_a_scope_without_pools(autojump_clock):
-    async with open_world() as world:
-        ann, (old, new) = await world.pool(2)
-        await trio.sleep(1)
-        scope = Scope(frozenset(map(CapRight.parse, ["a2a:@gpu/clerk", "journal"])))
-        with ann.engine.transaction():
-            ann.engine.support.remember(old.me, Hello(bytes(16), reads_mutual=True))
-        ids = {member: ann.submit(peer=member.me, scope=scope) for member in (old, new)}
-        await trio.sleep(0.1)
-        assert new.store.received.get(ids[new]).scope == scope
-        assert old.store.received.get(ids[old]).scope.caps == {CapRight("journal")}
 
 
 async def test_result_for_lost_assignment_is_ignored_without_ban(autojump_clock):

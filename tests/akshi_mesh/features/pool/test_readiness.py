@@ -6,7 +6,6 @@ import pytest
 import trio
 
 from akshi_mesh.features.pool.failover import LOST_S, RETURN_S
-from akshi_mesh.features.pool.messages import Room, Standing
 from sync.errors import SubmitRefused
 from sync.tasks.moving import MOVES_MAX
 from sync.tasks.states import TaskState
@@ -63,12 +62,6 @@ async def test_a_pool_of_failing_members_still_takes_tasks(autojump_clock):
         only.is_broken = True
         with trio.fail_after(2):
             await ann.wait_ended(*(ann.submit(str(n)) for n in range(6)))
-
-
-def test_room_status_is_downgraded_for_release_0_2():
-    assert Room(Standing.UNABLE).for_release_0_2() == Room(Standing.STOPPED)
-    assert Room(Standing.FAILING, 1, 2).for_release_0_2() == Room(Standing.OPEN, 1, 2 + 2**20)
-    assert Room(Standing.OPEN, 1, 2).for_release_0_2() == Room(Standing.OPEN, 1, 2)
 
 
 @pytest.mark.parametrize("after_s", [0, WORK_S / 2], ids=["unacknowledged", "at work"])

@@ -8,8 +8,6 @@ import trio
 from akshi_mesh.features.pool.claims import FRESH_S
 from akshi_mesh.features.pool.messages import BatchKind, Room, RoomMessage, Standing
 from akshi_mesh.features.pool.turns import PLAIN_S, Turns
-from sync.messages import Hello
-from sync.support import FEATURE_NAMES
 from tests.akshi_mesh.features.pool import world as pools
 from tests.akshi_mesh.features.pool.world import open_world
 
@@ -152,19 +150,6 @@ async def test_two_batches_share_a_member(autojump_clock, prefetch):
         await ann.wait_ended(*first)
         await eve.wait_ended(*second)
         assert world.where() == {"m0": 160}
-
-
-async def test_member_without_the_feature_gets_the_old_query_for_each_task(autojump_clock):
-    async with open_world() as world:
-        ann, (old,) = await pool_of(world, 1)
-        with ann.engine.transaction():
-            hello = Hello(bytes(16), reads_mutual=True, features=FEATURE_NAMES - {"pool-batches"})
-            ann.engine.support.remember(old.me, hello)
-        queries = []
-        asked = old.member.asked
-        old.member.asked = lambda peer, query: (queries.append(query), asked(peer, query))
-        await ann.wait_ended(*submit_batch(ann, 10, prefetch=True))
-        assert queries == [RoomMessage("clerk", number) for number in range(1, 11)]
 
 
 @pytest.mark.parametrize("victim", ["member", "sender"])

@@ -5,38 +5,23 @@ from types import SimpleNamespace
 import pytest
 
 from akshi_mesh.features.task.talk import ConversationAdapter
-from sandbox.errors import PortRefused
 from sandbox.rules.secrets import Redactor, Search, Watch
-from sync.messages import Hello
-from sync.storage.database import MEMORY, Database
-from sync.support import FEATURE_NAMES, SCHEMA, PeerSupport
 
 KEY = "sk-Zq7Lx2vRk9TbW4mHc8NyP3dJf6GsUa5E"
 TASK = SimpleNamespace(id=bytes(32), agent="talker")
 
 
-def adapter_for(features):
-    database, events = Database.open(MEMORY, schemas=[SCHEMA]), []
-    support = PeerSupport(database, me=b"me")
-    with database.transaction():
-        support.remember(b"peer", Hello(bytes(16), reads_mutual=True, features=features))
+def adapter_for():
+    events = []
     tasks = SimpleNamespace(views=SimpleNamespace(sender_of=lambda _: (b"peer", ())))
-    mesh = SimpleNamespace(support=support, tasks=tasks, handle_task_event=events.append)
+    mesh = SimpleNamespace(tasks=tasks, handle_task_event=events.append)
     search = Search([Watch.over("key", KEY.encode())])
     return ConversationAdapter(mesh, lambda _: Redactor(search), None), events
 
 
-def test_older_peer_gets_no_question_or_streamed_text():
-    adapter, events = adapter_for(frozenset())
-    with pytest.raises(PortRefused, match=r"release 0\.1\.0, which cannot reply .* upgrade"):
-        adapter.ask(TASK.id, 0, '[{"text":"?"}]')
-    adapter.write(TASK, 1, "hello there ")
-    assert not events
-
-
 @pytest.mark.parametrize("at", range(1, len(KEY), 6))
 def test_replay_does_not_duplicate_text_and_split_secret_is_redacted(at):
-    adapter, events = adapter_for(FEATURE_NAMES)
+    adapter, events = adapter_for()
     for _attempt in range(2):
         adapter.write(TASK, 0, f"it is {KEY[:at]}")
         adapter.write(TASK, 1, KEY[at:])  # a model's first chunk, and then its full text

@@ -13,7 +13,6 @@ from akshi_mesh.features.agents.running.attempts import Attempts
 from akshi_mesh.features.task.service import TaskService
 from identity.keys import Did
 from sandbox.ports import AttemptCancelled
-from sync import support
 from sync.errors import MalformedTask
 from sync.hook import Hook
 from sync.storage.database import MEMORY, Database
@@ -24,10 +23,8 @@ from tests.sync.engine_node import ALICE, BOB
 from tests.sync.task_nodes import deliver, linked, pair, ready
 
 
-def devices(features="attended"):
+def devices():
     laptop, server = pair()
-    laptop.db.execute(support.SCHEMA)
-    laptop.db.execute("INSERT INTO peer_support VALUES (?, '0.8.0', ?)", (server.me, features))
     linked(laptop, server)
     return laptop, server
 
@@ -51,10 +48,6 @@ def test_mark_arrives_hidden_from_the_agent_and_survives_a_restart(order):
 
 def test_task_is_unmarked_by_default():
     assert not started(*devices()).is_attended
-
-
-def test_mark_is_not_sent_to_a_node_without_the_feature():
-    assert not started(*devices("steps"), is_attended=True).is_attended
 
 
 def test_mark_cannot_be_passed_as_metadata():

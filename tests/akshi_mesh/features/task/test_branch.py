@@ -14,7 +14,7 @@ import trio
 
 from akshi_mesh.cli import output
 from akshi_mesh.errors import CommandFailed, Refused, Unreachable, UsageError
-from akshi_mesh.features.task import branch, bundle_limits, commands, quarantine
+from akshi_mesh.features.task import branch, bundle_limits, quarantine
 from akshi_mesh.features.task import repository as repository_module
 from akshi_mesh.features.workspace.clone import clone
 from sandbox.runtimes.native.in_jail.acp import akshi_git
@@ -556,15 +556,6 @@ def test_a_symlinked_editor_directory_and_later_changes_to_its_target_are_named(
     ends.owner("git merge -q coder/fix")
     ends.turn("echo 2 > docs/x/tasks.json", "Edit")
     assert "read it first: 'docs/x/tasks.json'" in ends.checkout()
-
-
-@pytest.mark.parametrize("command", [commands.checkout, commands.push])
-def test_git_request_is_not_sent_to_older_node(command, ends):
-    peer = {"name": "server", "did": "did:key:z", "release": "0.3.0", "upgrade": "upgrade it"}
-    responses = [{"peers": [peer]}]
-    ends.session.call = lambda *_, **__: responses.pop()
-    with pytest.raises(CommandFailed, match=r"server runs release 0\.3\.0"):
-        command(ends.session, "server/coder", conversation="fix")
 
 
 def test_turns_replaced_by_forced_push_do_not_return(ends):

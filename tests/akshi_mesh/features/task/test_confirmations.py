@@ -43,8 +43,8 @@ def port_of(node, *, is_owner=True, is_own_device=True, own_devices=()):
 class Pair:
     """A task that the laptop has sent to the server."""
 
-    def __init__(self, features="steps confirmations"):
-        self.laptop, self.server, self.id = working(features)
+    def __init__(self):
+        self.laptop, self.server, self.id = working()
         self.task = SimpleNamespace(id=self.id, is_attended=False)
 
     def confirm(self, quote="likes tea", **options):
@@ -113,12 +113,6 @@ def test_confirmations_from_a_node_that_is_not_an_own_device_are_attributed():
 def test_api_clients_cannot_read_confirmations():
     assert operations.steps.for_clients
     assert not operations.confirmations.for_clients
-
-
-def test_sender_without_the_feature_is_sent_nothing():
-    pair = Pair("steps")
-    pair.confirm()
-    assert not pair.server.wire
 
 
 def test_confirmation_is_undone_with_its_transaction():

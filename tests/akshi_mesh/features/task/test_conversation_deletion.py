@@ -12,9 +12,7 @@ from akshi_mesh.features.task.conversations import OwnConversations
 from akshi_mesh.features.task.forgetting import SCHEMA, ForgetMessage, ForgetService
 from akshi_mesh.storage.erasure import Erasure
 from identity.errors import Malformed
-from sync import support
 from sync.clock import DAY_MS
-from sync.messages import Hello
 from sync.tasks import conversations
 from sync.tasks.running import Recordings
 from sync.tasks.steps import WorkStep
@@ -60,7 +58,7 @@ async def test_only_its_sender_erases_the_history_of_a_task_from_an_api_client()
 
 
 async def test_erasing_deletes_confirmations_on_both_nodes():
-    ann, bob, task_id = working("steps confirmations")
+    ann, bob, task_id = working()
     step = WorkStep(0, "edit", "Fact stored:", "completed", output="a secret")
     with bob.db.transaction():
         effects = bob.tasks.record_confirmation(task_id, step, bob.clock.now)
@@ -84,15 +82,13 @@ async def test_unfinished_task_is_not_erased():
     assert not await eraser_of(bob).erase_received(ann.me, "echo", "trip", [task_id])
 
 
-async def test_forget_reports_that_older_node_keeps_its_copy():
+async def test_forget_reports_that_silent_node_keeps_its_copy(autojump_clock):
     ann, bob = pair()
     linked(ann, bob)
     done(ann, bob)
-    ann.db.create((*SCHEMA, support.SCHEMA))
-    known = support.PeerSupport(ann.db, me=ann.me)
-    known.remember(bob.me, Hello(bytes(16), reads_mutual=True, release="0.2.0"))
+    ann.db.create(SCHEMA)
     mesh = SimpleNamespace(
-        support=known, tasks=ann.tasks, transaction=ann.db.transaction, after_commit=ann.perform
+        tasks=ann.tasks, transaction=ann.db.transaction, after_commit=ann.perform
     )
     service = ForgetService(
         eraser_of(ann), mesh, erasure=Erasure(ann.db), send=pytest.fail, clock=lambda: ann.clock.now
@@ -102,7 +98,7 @@ async def test_forget_reports_that_older_node_keeps_its_copy():
     )
     forgotten = await own.forget("bob/echo", "trip")
     assert not forgotten.is_done
-    assert forgotten.why.startswith("bob runs release 0.2.0, which cannot delete it")
+    assert forgotten.why.startswith("bob has not responded")
     assert "akshi-node schedule list" in forgotten.kept
     assert (count(ann, "conversation_messages"), count(ann, "forget_requests")) == (0, 1)
 

@@ -121,18 +121,6 @@ async def test_reading_on_one_device_marks_the_post_on_all(devices, autojump_clo
     assert server.posts.unannounced() == []
 
 
-async def test_peer_without_the_feature_gets_posts_after_its_upgrade(devices, autojump_clock):
-    server, laptop, _ = devices
-    server.meet(laptop, features="forget")
-    async with exchanging(devices):
-        server.posts.add(reminder(laptop.key))
-        await trio.sleep(3_600)
-        assert laptop.texts == []
-        server.meet(laptop)
-        server.exchange.link_up(laptop.key)
-    assert laptop.texts == ["Call the dentist"]
-
-
 async def test_removed_device_does_not_get_queued_posts(devices, autojump_clock):
     server, laptop, _ = devices
     server.posts.add(reminder(server.key))

@@ -48,12 +48,12 @@ class Device:
         node.database.create([SUPPORT_SCHEMA])
         network[self.key] = self
 
-    def meet(self, other, *, is_own=True, features="posts private-reminders"):
+    def meet(self, other, *, is_own=True, features=""):
         if is_own:
             self.own.append(other.key)
         with self.database.transaction():
             row = (other.key, features)
-            self.database.execute("REPLACE INTO peer_support VALUES (?, '0.6.0', ?)", row)
+            self.database.execute("REPLACE INTO peer_support VALUES (?, '0.11.0', ?)", row)
 
     def _send(self, peer, body):
         if not self.is_lost(peer, body):
