@@ -100,7 +100,7 @@ def test_erasure_log_of_a_stranger_is_not_stored(mesh):
     mesh.erase(ann, mesh.append(ann)[1])
     mesh.assert_idle()
     assert bob.store.log(erasure_log(ann)) is None
-    assert bob.engine.peers.left_out(ann.id) == [("notes", ann.id)]
+    assert bob.engine.peers.rejected_authors("notes") == {ann.id: ann.id}
 
 
 def test_erasure_log_of_an_unshared_journal_is_not_served(mesh):

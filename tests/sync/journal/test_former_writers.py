@@ -5,19 +5,18 @@ from itertools import product
 import pytest
 
 from sync.journal.messages import PolicyChanged
-from tests.sync.journal.aging import link, sent_bytes, write_runs
+from tests.sync.journal.aging import sent_bytes, write_runs
 from tests.sync.journal_mesh import Mesh, Node
 
 
 class Team:
-    def __init__(self, order: str, logs: int, protocol: str) -> None:
+    def __init__(self, order: str, logs: int) -> None:
         self.mesh = Mesh(3)
         nodes = sorted(self.mesh.nodes, key=lambda node: node.id, reverse=order == "larger")
         self.sharer, self.peer, self.third = nodes
-        self.ranges = protocol == "ranges"
         for node in nodes:
             write_runs(self.mesh, node, logs)
-        link(self.mesh, self.sharer, self.third)
+        self.mesh.connect(self.sharer, self.third)
         self.mesh.settle()
         self.restart()
 
@@ -25,7 +24,7 @@ class Team:
         self.mesh.cut_all()
         for node in self.mesh.nodes:
             node.start(self.mesh.now)
-        link(self.mesh, self.sharer, self.peer, ranges=self.ranges)
+        self.mesh.connect(self.sharer, self.peer)
         self.mesh.settle(30)
 
     def admit_all_but(self, *writers: Node) -> None:
@@ -44,13 +43,7 @@ class Team:
         assert sent_bytes(self.mesh) < 200, "only matching digests are sent"
 
 
-@pytest.fixture(
-    params=[
-        *product(["smaller", "larger"], [2], ["ranges", "lists"]),
-        *product(["smaller", "larger"], [35], ["ranges"]),
-    ],
-    ids=str,
-)
+@pytest.fixture(params=list(product(["smaller", "larger"], [2, 35])), ids=str)
 def team(request: pytest.FixtureRequest) -> Team:
     return Team(*request.param)
 
@@ -70,7 +63,7 @@ def test_new_entries_of_a_reader_are_refused_until_it_may_write_again(team: Team
     team.restart()
     assert "refused" not in team.sharer.texts(team.mesh.now)
     backlog = team.peer.engine.peers.backlog(team.sharer.id)
-    assert (backlog.entries, backlog.refused) == (3 if team.ranges else 5, ("notes",))
+    assert (backlog.entries, backlog.refused) == (3, ("notes",))
     team.admit_all_but()
     assert "refused" in team.sharer.texts(team.mesh.now)
     team.assert_up_to_date()

@@ -235,14 +235,13 @@ async def linked(nursery, file, asked):
 async def test_device_picks_rule(nursery, file):
     host, device = await linked(nursery, file, asking("files/edit", EDIT))
     asked = seen(device).approval
-    line = "in /n"
     rules = await device.service.always.choices_for(asked.id)
     assert len(rules) == 3
-    rule = next(rule for rule in rules if rule.scope.endswith(line))
+    rule = next(rule for rule in rules if rule.scope.endswith("in /n"))
     await device.service.always.approve(asked.id, asked.subject.hash, after=rule.after, note="")
     await eventually(lambda: row(host).state is ApprovalState.APPROVED)
     labels = tomllib.loads(file.path.read_text())["agents"][0]["labels"]
-    assert labels == {"allow": [f"call-tool files/edit {FREE} {line}"]}
+    assert labels == {"allow": [f"call-tool files/edit {FREE} in /n"]}
 
 
 async def test_rule_outside_offered_choices_is_not_written(nursery, file):

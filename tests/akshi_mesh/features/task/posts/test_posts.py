@@ -169,19 +169,13 @@ def test_mutated_message_is_decoded_or_refused():
 
 
 @pytest.mark.parametrize(
-    ("features", "reason", "label", "is_private"),
-    [
-        ("posts private-reminders", "reminder", CLEAN, False),
-        ("posts private-reminders", "reminder", None, True),
-        ("posts", "reminder", CLEAN, True),  # release 0.6 sends the same for a missing label
-        ("posts", "scheduled", CLEAN, False),
-    ],
+    ("reason", "label", "is_private"),
+    [("reminder", CLEAN, False), ("reminder", None, True), ("scheduled", CLEAN, False)],
 )
 async def test_post_from_another_device_is_private_unless_known_to_be_public(
-    devices, features, reason, label, is_private, autojump_clock
+    devices, reason, label, is_private, autojump_clock
 ):
     server, laptop, _ = devices
-    laptop.meet(server, features=features)
     async with exchanging(devices):
         post_id = server.posts.add(reminder(laptop.key, label=label, reason=reason))
     assert laptop.posts.get(post_id).is_private is is_private
@@ -199,23 +193,13 @@ def test_upgrade_makes_stored_reminders_without_a_label_private(devices):
     assert [server.posts.get(post_id).is_private for post_id in post_ids] == [False, True]
 
 
-@pytest.mark.parametrize(
-    ("features", "is_silent", "arrives_silent"),
-    [
-        ("posts silent-posts", True, True),
-        ("posts silent-posts", False, False),
-        ("posts", True, False),  # release 0.6 rejects a post with an unknown key
-    ],
-)
-async def test_post_stays_silent_on_a_device_that_supports_it(
-    devices, features, is_silent, arrives_silent, autojump_clock
-):
+@pytest.mark.parametrize("is_silent", [True, False])
+async def test_post_stays_silent_on_another_device(devices, is_silent, autojump_clock):
     server, laptop, _ = devices
-    server.meet(laptop, is_own=False, features=features)
     async with exchanging(devices):
         post_id = server.posts.add(reminder(laptop.key, is_silent=is_silent))
     assert server.posts.get(post_id).is_silent is is_silent
-    assert laptop.posts.get(post_id).is_silent is arrives_silent
+    assert laptop.posts.get(post_id).is_silent is is_silent
 
 
 def test_post_that_is_not_silent_has_the_keys_of_release_0_6():

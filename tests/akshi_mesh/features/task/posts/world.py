@@ -48,11 +48,11 @@ class Device:
         node.database.create([SUPPORT_SCHEMA])
         network[self.key] = self
 
-    def meet(self, other, *, is_own=True, features=""):
+    def meet(self, other, *, is_own=True):
         if is_own:
             self.own.append(other.key)
         with self.database.transaction():
-            row = (other.key, features)
+            row = (other.key, "")
             self.database.execute("REPLACE INTO peer_support VALUES (?, '0.11.0', ?)", row)
 
     def _send(self, peer, body):
