@@ -29,7 +29,7 @@ class TaskCounts(TypedDict):
 PeerCondition = Literal[
     "up_to_date", "behind", "connected", "blocked", "offline", "unreachable", "idle"
 ]
-ComparisonResult = Literal["same", "different", "pending", "partial"]
+ComparisonResult = Literal["same", "different", "pending"]
 
 
 class JournalGap(TypedDict):
@@ -87,15 +87,16 @@ class PeerInfo(TypedDict):
         offers: Journals that the peer offers and this node has not accepted.
         refused_journals: Journals in which the peer refuses this node's entries.
         release: The release that the peer reported on its last link.
-        lacks: Features that the peer is too old to support. `upgrade` is the hint for that.
+        lacks: Features that the peer's release does not support.
+        upgrade: A hint, if the peer lacks a feature or is too old for a link.
         clock_ahead_ms: The peer's clock offset, or 0 unless it is large enough to block tasks.
         device_role: The peer's role in the owner's device group, or empty.
         condition: The state to show to the owner. A linked peer is `up_to_date` or `behind`,
             `connected` if there are no journals to compare, or `blocked` if work does not get
             through. Without a link, it is `offline` if it may simply be off, `unreachable` if
             something else is wrong, or `idle` if no link is needed.
-        cause: A code for `why`: `silent`, `refused`, `unanswered`, `address`, `disk`, `clock` or
-            `other`. Empty if there is no problem.
+        cause: A code for `why`: `silent`, `refused`, `unanswered`, `address`, `disk`, `clock`,
+            `release` or `other`. Empty if there is no problem.
         remedy: The likeliest of the fixes in `hint`.
         seen_ms: When the peer was last connected, or null if it never was.
         entries_behind: The entries of shared journals that the peer has not confirmed, as of
@@ -104,8 +105,7 @@ class PeerInfo(TypedDict):
         unaccepted: Journals that this node offers and the peer has not accepted.
         gaps: What either node has lost, lacks or leaves out of the journals that both share.
         comparison: Whether both nodes show the `same` entries or `different` ones. It is `pending`
-            if they have not compared since the last change, `partial` if the peer is too old to
-            compare what it refuses or has erased, and null if they share no journal.
+            if they have not compared since the last change, and null if they share no journal.
         remarks: The settings under which the nodes differ on purpose, such as `keep`.
         files: Null if this node has no files.
     """

@@ -1,4 +1,4 @@
-"""Erase the patches of a record, whoever wrote them. Spec: docs/spec/erasures.md §7.
+"""Erase the patches of a record, whoever wrote them. Spec: docs/spec/erasures.md §6.
 
 An ordinary erasure names one entry, and only counts if its author's node signed it. That is not
 enough for a record: many nodes wrote its patches, and an offline one may still write more.

@@ -276,7 +276,7 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
             why = f"{time.strftime(TIME_FORMAT)}, which differs from the clock of {name}"
             yield failed("clock", why, "if this machine's clock is wrong: timedatectl set-ntp true")
         finding = _peer(peer)
-        if peer["did"] in unreachable_peers:
+        if peer["did"] in unreachable_peers and peer.get("cause") != "release":
             finding["remedy"] = network_checks.opening(status)
         yield finding
     for journal in status["journals"]:

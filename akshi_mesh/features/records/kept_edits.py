@@ -5,7 +5,7 @@ does not, it applies every erasure and still keeps values. So its confirmation n
 
 Finding them needs the index, which only reads keep up to date, and a peer decides how many records
 there are. So the engine leaves such confirmations to this task, which works in steps, and answers
-repeated requests once. Spec: docs/spec/erasures.md §7.
+repeated requests once. Spec: docs/spec/erasures.md §6.
 """
 
 from contextlib import suppress
