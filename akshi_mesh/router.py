@@ -145,7 +145,6 @@ class MessageRouter:
         """Attach the sync engine, the peer links and the task runner. Call once, before `run`."""
         self._engine = engine
         self._links = links
-        links.screen_for.fill(self._screen_for)
         self._attempts = attempts
         self.window = CommitWindow(engine, is_busy=self._is_busy)
 
@@ -236,7 +235,7 @@ class MessageRouter:
         self._engine.report_write_failure(WriteFailure.DISK_FULL if is_full else WriteFailure.OTHER)
         self._work.notify()  # `run` then tries the disk again
 
-    def _screen_for(self, peer: bytes) -> HelloScreen | None:
+    def screen_connection(self, peer: bytes) -> HelloScreen | None:
         """Return the check that a new connection with `peer` must pass before it is used.
 
         Queued tasks leave as soon as a link is up, and a peer that is too old would run them.

@@ -72,7 +72,7 @@ def test_restart_warns_if_old_release_is_still_running(
     node, tmp_path, capsys, monkeypatch, release
 ):
     status = {"did": "d", "listen": None, "agents": [], "sandbox": {"level": "jail"}, "pid": 7}
-    status |= {"up_s": 0, "start_to_ready_s": 1}
+    status |= {"up_s": 0, "start_to_ready_s": 1, "peers": []}
     status["version"] = release or metadata.version("akshi-mesh")
     monkeypatch.setattr(Client, "call", lambda _, op, **__: status if op is nodes.status else "")
     assert main(["restart", "--home", str(tmp_path / "h")]) == 0

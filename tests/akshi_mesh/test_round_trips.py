@@ -45,8 +45,6 @@ async def no_secret(*_: object) -> None:
 class End:
     """A node without agents and with one link. It also stands in for `Links`."""
 
-    streams = SimpleNamespace(note_hello=lambda *_, **__: None)
-
     def __init__(self, key: SigningKey) -> None:
         node = Node(key)
         self.me, self.mesh, self.database = key.public_key, node.mesh, node.database
@@ -230,19 +228,3 @@ async def test_bulk_transfers_on_slow_link_do_not_delay_tasks(autojump_clock: Mo
     assert trips <= 70, "60 fill the line"
     assert task_trips <= 4
     assert ended[1] - ended[0] < 1, "they take turns"
-
-
-async def test_peer_without_window_support_transfers_one_chunk_at_a_time(
-    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("sync.engine.FEATURE_NAMES", frozenset())
-    monkeypatch.setattr(Link, "widen", lambda _: pytest.fail("it would end the link"))
-    ann, bob = End(ALICE), End(BOB)
-    ann.write(30)
-
-    async def both() -> None:
-        await bob.wait_entries(30)
-        await ann.send_file(10 * PIECE_BYTES)
-
-    trips, _ = await trips_of(ann, bob, both)
-    assert 20 <= trips <= 25

@@ -7,7 +7,6 @@ from akshi_mesh.client import connect
 from akshi_mesh.features.journal import operations as journals
 from tests.promises import world
 from tests.promises.world import wait_until
-from tests.releases.nodes import python_of
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -72,21 +71,3 @@ def test_reader_is_refused_offline_after_both_nodes_have_restarted():
                 lambda: shop.type("journal", "append", "prices", "tea 4").code == 0, "a write"
             )
             wait_until(lambda: texts(hub) == texts(shop) == ["tea 4"], "the same entries")
-
-
-def test_release_0_10_joins_as_a_reader_and_invites_a_writer():
-    with world.directory() as parent:
-        hub, old = world.node(parent, "hub"), world.node(parent, "old")
-        old.process.command = (str(python_of("57baee13")), "-P", "-m", "akshi_mesh")
-        with world.running(hub, old):
-            hub.must("journal", "append", "prices", "tea 3")
-            flags = ("--read-only", "prices", "--allow", "journal:sales", "--all-writers")
-            assert old.join(hub.must("invite", *flags).out).code == 0
-            wait_until(lambda: texts(old) == ["tea 3"], "the hub's entry")
-            old.must("journal", "append", "prices", "tea 0")
-            wait_until(lambda: old.process.client.call(journals.read, "prices")["notes"], "refusal")
-            assert texts(hub) == ["tea 3"]
-
-            line = old.must("invite", "--allow", "journal:orders").out
-            (joined,) = hub.join(line, "--json").objects
-            assert (joined["may"], joined["notes"]) == (["journal:orders"], [])

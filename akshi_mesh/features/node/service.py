@@ -339,6 +339,7 @@ class NodeService:
         self._version = metadata.version("akshi-mesh")  # reads and parses files
         node.links.hint_if_moved.fill(partial(_hint_if_moved, node))
         node.links.explain.fill(partial(explain, node))
+        node.links.screen_for.fill(node.router.screen_connection)
 
     def _in_force(self) -> Config:
         # `agents reload` may have changed an agent.

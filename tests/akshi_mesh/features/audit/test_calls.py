@@ -48,7 +48,7 @@ async def test_answer_from_different_peer_is_ignored(autojump_clock, nursery):
     async def another_answers():
         exchange.take(b"mallory", answer().encode())
 
-    exchange = CallsExchange(None, send=lambda *_: True, answers=bool, is_own_device=bool)
+    exchange = CallsExchange(None, send=lambda *_: True, is_own_device=bool)
     nursery.start_soon(another_answers)
     assert await exchange.ask(b"bob", TASK, since_ms=0, until_ms=1) is None
     assert trio.current_time() == ANSWER_S

@@ -1,6 +1,7 @@
 """Blobs reach only their recipients, intact and within quotas. Runs on virtual time."""
 
 import hashlib
+import math
 from dataclasses import replace
 
 import pytest
@@ -47,7 +48,7 @@ async def test_task_is_delivered_only_after_its_blob_arrives(
     node.served = None
     assert node.offer()
     await trio.sleep(2 * TRIES * AGAIN_S)
-    assert (node.delivered, len(node.said)) == (0, TRIES)
+    assert (node.delivered, len(node.said)) == (0, TRIES * math.ceil(len(DATA) / PIECE_BYTES))
     node.served = DATA
     assert node.offer()
     await trio.sleep(AGAIN_S)

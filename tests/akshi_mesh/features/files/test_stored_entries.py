@@ -50,6 +50,7 @@ def test_upgraded_node_fetches_the_files_of_its_entries():
         ada = world.node(parent, "ada")
         old = Node(parent / "old", python_of("0007e003"))
         old.command("init")
+        ada.process.command = (str(python_of("0d406cc91")), "-P", "-m", "akshi_mesh")
         with world.running(ada):
             entry = attach(ada, "notes", b"roof")
             allow = ("--allow", "journal:notes")

@@ -96,7 +96,8 @@ def test_former_writer_is_offered_only_to_a_peer_that_asks(star, runs):
     star.take(star.station, star.base, RELAYS)
     star.now_s += 7_200  # the agent's attestation expires
     star.join()
-    assert star.at(star.station) == star.station.engine.peers.left_out(star.base.id) == []
+    assert star.at(star.station) == []
+    assert not star.station.engine.peers.rejected_authors("notes")
     star.give(star.station, star.base, RELAYS)
     star.settle(30)
     assert len(star.at(star.station)) == runs + 2

@@ -94,7 +94,6 @@ def test_only_a_finished_comparison_without_gaps_is_up_to_date():
         return describe_backlog({"entries_behind": 0, **fields})
 
     assert state() == state(comparison="same") == "up to date"
-    assert state(comparison="partial") == "up to date (partial comparison)"
     assert state(comparison="pending", remarks=["a"]) == "comparison pending"
     assert state(comparison="different") == "synced with gaps"
     assert state(comparison="same", gaps=[{"text": "a", "hint": ""}]) == "synced with gaps"

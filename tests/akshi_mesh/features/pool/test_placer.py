@@ -239,9 +239,9 @@ async def test_unusable_pool_rejects_task_with_hint(autojump_clock, fault, said,
 
 
 def test_waiting_task_hint_comes_from_first_obstacle():
-    absent, old = explanations.NoResponseReason.ABSENT, explanations.NoResponseReason.OLD
+    absent, silent = explanations.NoResponseReason.ABSENT, explanations.NoResponseReason.SILENT
     assert explanations.obstacle_of({}) is explanations.NoCandidateReason.NO_MEMBER
-    assert explanations.obstacle_of({b"a": absent, b"b": old}) is old
+    assert explanations.obstacle_of({b"a": absent, b"b": silent}) is silent
     assert explanations.remedy(QUEUE, absent, grant="", fill="").endswith("run --detach")
     assert (
         explanations.remedy(QUEUE, explanations.stored_obstacle("expired"), grant="", fill="FILL")

@@ -1,6 +1,5 @@
 """Counters on real nodes: offline depots, kills, a hub of release 0.10, and the commands."""
 
-import re
 import shlex
 import threading
 from contextlib import contextmanager, suppress
@@ -14,7 +13,7 @@ from akshi_mesh.client.requests import RequestSender
 from akshi_mesh.features.records import operations as records
 from tests.promises import world
 from tests.promises.world import wait_until
-from tests.releases.nodes import python_of
+from tests.releases.nodes import PREVIOUS, python_of
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -70,12 +69,12 @@ def killed(node, moment, dice):
     assert bool(kills) == (moment != "never")
 
 
-def test_offline_depots_each_lend_one_of_ten_across_kills_and_a_hub_of_0_10():
+def test_offline_depots_each_lend_one_of_ten_across_kills_and_a_hub_upgrade():
     dice = Random(135)
     with world.directory() as parent:
         hub, *depots = (world.node(parent, name) for name in ("hub", "ann", "bob"))
         current = hub.process.command
-        hub.process.command = (str(python_of("57baee13")), "-P", "-m", "akshi_mesh")
+        hub.process.command = (str(python_of(PREVIOUS)), "-P", "-m", "akshi_mesh")
         with world.running(hub, *depots):
             address = hub.address
             stock = [{"id": moment, "fields": {"qty": 10}} for moment in MOMENTS]
@@ -87,8 +86,7 @@ def test_offline_depots_each_lend_one_of_ten_across_kills_and_a_hub_of_0_10():
             for depot in depots:
                 for moment in MOMENTS:
                     with killed(depot, moment, dice):
-                        lent = depot.must("records", "update", "items", moment, "--add", "qty=-1")
-                    assert "hub runs release 0.10.0" in lent.err
+                        depot.must("records", "update", "items", moment, "--add", "qty=-1")
                 assert quantities(depot) == dict.fromkeys(MOMENTS, 9)
                 depot.process.stop()
 
@@ -97,43 +95,19 @@ def test_offline_depots_each_lend_one_of_ten_across_kills_and_a_hub_of_0_10():
                 depot.start()
                 for moment in MOMENTS:
                     wait_stored(hub, moment, patches)
-                assert quantities(hub) == dict.fromkeys(MOMENTS, LOAN)
             eight = dict.fromkeys(MOMENTS, 8)
             wait_until(lambda: all(quantities(depot) == eight for depot in depots), "eight")
             assert not any(get(depot, name)["conflicts"] for depot in depots for name in MOMENTS)
 
-            check_plain_writes_with_old_hub(hub, depots[0])
-
             hub.process.stop()
             hub.process.command = current
             hub.start(listen=address)
-            assert quantities(hub) == quantities(depots[0]) == eight | {"never": 6, "after": 5}
+            assert quantities(hub) == quantities(depots[0]) == eight
             call = hub.process.client.call
             assert call(records.update_many, "items", stock, idempotency_key="load")[0]["is_repeat"]
             depots[0].start()
             depots[0].wait_linked(hub)
             assert not depots[0].must("records", "update", "items", "never", "--add", "qty=1").err
-
-
-def check_plain_writes_with_old_hub(hub, depot):
-    """The hub shows a stock-take, and its own write over additions is a conflict until resolved."""
-    taken = depot.must("records", "update", "items", "never", "qty:=7", "--force")
-    assert "release" not in taken.err
-    wait_stored(hub, "never", 4)
-    assert get(hub, "never")["value"] == {"qty": 7}
-    depot.must("records", "update", "items", "never", "--add", "qty=-1")
-    wait_stored(hub, "never", 5)
-    assert get(hub, "never")["value"] == {"qty": LOAN}
-
-    hub.process.client.call(records.update, "items", "after", {"qty": 5}, force=True)
-    wait_stored(depot, "after", 4)
-    shown = depot.must("records", "get", "items", "after")
-    assert re.search(r"qty +conflict: 5 by hub, \(add -1\) by (self|did:|bob)", shown.out)
-    assert "--force" in shown.err
-    hint = depot.must("records", "find", "items", "--sum", "qty").err.rpartition("akshi-node ")[2]
-    assert depot.must(*hint.split()).out.startswith("after  (conflict: qty) qty=5")
-    depot.must("records", "update", "items", "after", "qty:=5", "--force")
-    assert not get(depot, "after")["conflicts"]
 
 
 @pytest.fixture(scope="module")

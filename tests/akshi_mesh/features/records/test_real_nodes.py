@@ -18,7 +18,7 @@ from tests.forks import running_fleet
 from tests.promises import world
 from tests.promises.journal_erasing import files_with, new_secret
 from tests.promises.world import wait_until
-from tests.releases.nodes import python_of
+from tests.releases.nodes import PREVIOUS, python_of
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -208,10 +208,10 @@ def test_keep_applies_only_where_records_were_never_used(pair):
     wait_until(lambda: get(laptop, "brief") == get(office, "brief") is not None, "refetch")
 
 
-def test_records_cross_a_hub_of_release_0_9():
+def test_records_cross_a_hub_of_the_previous_release():
     with world.directory() as parent:
         hub, ann, bob = (world.node(parent, name) for name in ("hub", "ann", "bob"))
-        hub.process.command = (str(python_of("0007e003")), "-P", "-m", "akshi_mesh")
+        hub.process.command = (str(python_of(PREVIOUS)), "-P", "-m", "akshi_mesh")
         with world.running(hub, ann, bob):
             share(hub, ann, "orders", "--all-writers")
             share(hub, bob, "orders")
