@@ -592,16 +592,7 @@ class SyncEngine:
         with self.transaction(fsync=True):
             try:
                 if self.tasks.mail.serves(peer):  # if there is a link, its hello is more recent
-                    greeting = unpack_hello(hello)
-                    # Mail can be older than the last link, and must not undo a known upgrade.
-                    is_old = is_before(greeting.release, OLDEST_RELEASE)
-                    if not (is_old and self.support.is_recent(peer)):
-                        self.support.remember(peer, greeting)
-                    if self.support.is_too_old(peer):  # it posts again until it gets a receipt
-                        raise Malformed(
-                            "hello", release_refusal(greeting.release or UNNAMED_RELEASE)
-                        )
-                    self._dispatch(task_events.PeerHello(peer, greeting.epoch), now)
+                    self._take_mailed_hello(peer, unpack_hello(hello), now)
                 for data in envelopes:
                     handled += 1
                     for event in self._posted(peer, data, now):
@@ -614,6 +605,15 @@ class SyncEngine:
         for why in refusals:
             self._output.refused(peer, why)
         return handled
+
+    def _take_mailed_hello(self, peer: bytes, hello: Hello, now: Moment) -> None:
+        """Store the hello in a mail message. Raises Malformed if its sender is too old."""
+        # Mail can be older than the last link, and must not undo a known upgrade.
+        if not (is_before(hello.release, OLDEST_RELEASE) and self.support.is_recent(peer)):
+            self.support.remember(peer, hello)
+        if self.support.is_too_old(peer):  # it posts again until it gets a receipt
+            raise Malformed("hello", release_refusal(hello.release or UNNAMED_RELEASE))
+        self._dispatch(task_events.PeerHello(peer, hello.epoch), now)
 
     def _posted(self, peer: bytes, data: bytes, now: Moment) -> Sequence[task_events.Event]:
         """Verify a signed message that arrived through a broker's mailbox, and return its events.

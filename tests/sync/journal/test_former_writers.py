@@ -72,7 +72,7 @@ def test_new_entries_of_a_reader_are_refused_until_it_may_write_again(team: Team
 def test_entries_of_a_removed_writer_are_not_passed_on(team: Team) -> None:
     team.mesh.cut_all()
     team.mesh.write(team.third, "last words")
-    link(team.mesh, team.sharer, team.third)
+    team.mesh.connect(team.sharer, team.third)
     team.mesh.settle()
     assert "last words" in team.sharer.texts(team.mesh.now)
     team.admit_all_but(team.third)

@@ -68,7 +68,7 @@ def test_peer_that_lost_entries_is_behind_again(pair: tuple[Mesh, Node, Node]) -
     restored = Node(mesh.nodes.index(reader) + 1)
     mesh.nodes = [writer, restored]
     mesh.by_id[reader.id] = restored
-    restored.engine._wants.note = lambda *_: None  # or it would catch up at once
+    writer.engine._transfer.on_want = lambda *_: []  # or the peer would catch up at once
     connect(mesh)
     mesh.settle()
     assert writer.engine.peers.backlog(reader.id).entries == 1

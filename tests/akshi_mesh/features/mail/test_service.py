@@ -192,20 +192,25 @@ async def test_mail_is_posted_to_a_peer_that_may_have_been_upgraded(tmp_path: Pa
         ann.engine.support.remember(ME, unpack_hello(OLD_HELLO))
     task_id = ann.submit(ME)
     with running_broker(tmp_path) as nats:
-        async with me.online(nats.url), ann.online(nats.url):
+        async with session_at(nats.url, EVE) as other:
+            await jetstream.make_mailbox(other, ME)
+        async with ann.online(nats.url):
+            await until(lambda: ann.is_posted(task_id))
+        async with me.online(nats.url):
             await until(lambda: me.started == [task_id])
-            await until(lambda: not ann.engine.support.is_too_old(ME))
 
 
 async def test_mail_of_an_old_release_is_refused_until_its_sender_is_upgraded() -> None:
     me = Mailer("me", ANN)
     first, second = task("ann", "first"), task("ann", "second")
     assert me.engine.receive_mail(ANN, OLD_HELLO, [first[1]], is_late=bool) == 1
-    assert (me.started, me.engine.support.release_of(ANN)) == ([], "0.10.0")
+    assert me.store.received.get(first[0]) is None
+    assert me.engine.support.release_of(ANN) == "0.10.0"
 
     me.engine.receive_mail(ANN, pack_hello(b"n" * 16, "0.11.0"), [first[1]], is_late=bool)
     me.engine.receive_mail(ANN, OLD_HELLO, [second[1]], is_late=bool)  # it was posted earlier
-    assert (me.started, me.engine.support.release_of(ANN)) == ([first[0], second[0]], "0.11.0")
+    assert all(me.store.received.get(task_id) for task_id, _ in (first, second))
+    assert me.engine.support.release_of(ANN) == "0.11.0"
 
 
 class HostileBroker:

@@ -18,7 +18,6 @@ from tests.releases.nodes import PREVIOUS, python_of
 pytestmark = pytest.mark.slow("processes")
 
 MOMENTS = ("never", "before", "during", "after")  # of a kill; each has an item of its own
-LOAN = {"add": -1, "needs": "0.11"}  # as release 0.10 shows it
 WRITE_S = 0.01  # about the time that an update takes
 
 
