@@ -17,7 +17,6 @@ need no handlers: pass the history and replies to `ask`, then inspect the host's
 
 import asyncio
 import base64
-import importlib.abc
 import importlib.util
 import inspect
 import json

@@ -267,11 +267,9 @@ def test_git_server_commits_with_user_identity(node, monkeypatch):
     node.must("mcp", "remove", "clerk/git")
 
 
-def test_login_requirement_is_detected_from_release_0_4_message():
+def test_login_requirement_is_detected_from_the_trial():
     entry = Mock(secrets={})
-    entry._setup.call.return_value = operations.ServerTrial(
-        {}, {}, "it answers with HTTP status 401"
-    )
+    entry._setup.call.return_value = operations.ServerTrial({}, {}, "refused", needs_login=True)
     table = {"name": "far", "url": "http://127.0.0.1/mcp", "tools": ["*"]}
     with pytest.raises(LoginRequired):
         steps._Entry._try(entry, None, Mock(), table)
