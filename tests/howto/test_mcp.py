@@ -77,7 +77,7 @@ def test_always_rule_allows_one_tool_and_rewritten_file_keeps_mode(desk):
     script.chmod(0o750)
     task, asked = waiting(desk, call("files_write_file", path=str(script), content="one"))
     rule = must(desk.server, "approvals", "always", asked, "--yes").err
-    assert "call-tool files/write_file" in rule
+    assert "call-tool files/write_file" in " ".join(rule.replace("|", " ").split())
     must(desk.laptop, "task", "watch", task)
     ask(desk, call("files_write_file", path=str(script), content="two"))
     assert (script.read_text(), stat.S_IMODE(script.stat().st_mode)) == ("two", 0o750)

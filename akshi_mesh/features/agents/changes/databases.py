@@ -162,7 +162,7 @@ def _store(
         rights=str(rights),
         is_read_only=rights.is_read_only,
         checks_password=rights.checks_password,
-        turned_labels_on=is_deployed and before.labels is None,
+        turned_labels_on=was_deployed and before.labels is None,
         rule=use_rule(grant.name) if spec.labels else "",
         needed_rules=rules_to_report(node, spec),
         file=str(edit.path),

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.config.limits import RUNNER_MEMORY_MB, default_limits
+from akshi_mesh.features.agents.operations import PERSON_APPROVAL_S
 from akshi_mesh.features.agents.packages.format import (
     CONTENT_BYTES_MAX,
     DESCRIPTION_CHARS_MAX,
@@ -43,6 +44,8 @@ _PACKED: Final = frozenset(
 _LOCAL_SCHEDULE_KEYS: Final = frozenset(
     {"timezone", "notify", "conversation", "watch", "wait_for_model"}
 )
+# The owner did not choose these, so they are not worth a note.
+_WRITTEN_BY_ADD: Final = {"approval": {"timeout_secs": PERSON_APPROVAL_S}, "labels": {}}
 _NOT_PACKED: Final = {
     "schedules": "its named schedules",
     "filesystem": "its directories",
@@ -224,7 +227,11 @@ def not_packed(spec: AgentSpec, written: Mapping[str, Any], *, has_memory: bool)
 
     `written` is the agent's table in runtime.toml.
     """
-    found = [_NOT_PACKED.get(key, key) for key in written if key not in _PACKED]
+    found = [
+        _NOT_PACKED.get(key, key)
+        for key, value in written.items()
+        if key not in _PACKED and value != _WRITTEN_BY_ADD.get(key)
+    ]
     if "on_journal" in written.get("schedule", {}):
         found.append("its schedule, which is triggered by a local journal")
     elif _LOCAL_SCHEDULE_KEYS.intersection(written.get("schedule", {})):
