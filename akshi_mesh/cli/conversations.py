@@ -1,6 +1,5 @@
 """Refer to conversations on the command line, including those started on another device."""
 
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import Annotated, Any
 
@@ -35,15 +34,10 @@ def title_of(conversation: Mapping[str, Any]) -> str:
     return (f"({unread} unread) " if unread else "") + str(conversation["title"])[:60]
 
 
-def expiry_column(conversation: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return a table cell that shows when a conversation will be deleted.
-
-    If stdout is not a terminal, return no cell, because scripts rely on the existing columns.
-    """
-    if not sys.stdout.isatty():
-        return ()
+def expiry_of(conversation: Mapping[str, Any]) -> str:
+    """Return a table cell that shows when a conversation will be deleted."""
     expires_ms = conversation.get("expires_ms")
-    return (f"(kept until {output.when(expires_ms)})" if expires_ms else "",)
+    return f"(kept until {output.when(expires_ms)})" if expires_ms else ""
 
 
 def options_for(session: Session, context_id: str) -> tuple[str, ...]:

@@ -18,7 +18,7 @@ from akshi_mesh.assistant.chat.turn import ChatTurn
 from akshi_mesh.cli import answers, output
 from akshi_mesh.cli.arguments import given_file
 from akshi_mesh.cli.conversations import (
-    expiry_column,
+    expiry_of,
     hint_delegated,
     node_names,
     options_for,
@@ -316,7 +316,7 @@ class TerminalChat:
                 shown_name(info, names),
                 output.when(info["updated_ms"]),
                 title_of(info),
-                *expiry_column(info),
+                expiry_of(info),
             ),
             empty="no conversations",
         )

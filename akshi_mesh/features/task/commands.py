@@ -13,7 +13,7 @@ import click
 from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.cli import answers, output
 from akshi_mesh.cli.arguments import given_json, given_text, span_s
-from akshi_mesh.cli.conversations import Device, expiry_column, require_name, shown_name, title_of
+from akshi_mesh.cli.conversations import Device, expiry_of, require_name, shown_name, title_of
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.hooks import command_hooks
@@ -261,7 +261,7 @@ def conversations(
             when,
             target,
             title_of(conversation),
-            *expiry_column(conversation),
+            expiry_of(conversation),
         )
 
     session.rows(found, row, empty="no conversations")
