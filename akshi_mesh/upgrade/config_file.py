@@ -64,7 +64,7 @@ def upgrade_file(
     if not edit.is_changed:
         return FileUpgrade(config, is_changed=False, is_saved=True)
     try:
-        _require_writable(file)
+        _require_writable(file, config)
         copy = _keep_copy(home, original)
         commit(edit)
     except (OSError, UsageError) as failure:
@@ -100,6 +100,7 @@ def _edit(edit: "ConfigEdit", agents: Mapping[str, OldAgent]) -> list[str]:
         old_defaults.replace_defaults(agent, old or OldAgent())
         if old is not None:
             old_defaults.name_lost_settings(agent, old)
+            old_defaults.name_safer_defaults(agent)
             limits.keep_if_deployed(agent, old)
             builtins.upgrade(agent, old)
         lines += agent.lines
@@ -126,8 +127,11 @@ def _remove_retired(edit: "ConfigEdit") -> list[str]:
     return [f"{owner}: removed the retired {', '.join(keys)}" for owner, keys in removed.items()]
 
 
-def _require_writable(file: Path) -> None:
-    """Raise if `file` is read-only. Replacing it would still succeed in a writable directory."""
+def _require_writable(file: Path, config: Config) -> None:
+    """Raise if `file` must not be replaced, even though its directory may allow that."""
+    for spec in config.agents:
+        if file.resolve().is_relative_to(Path(spec.path).resolve()):
+            raise UsageError(f"it is part of the approved code of {spec.name}")
     if not (file.stat().st_mode & stat.S_IWUSR and os.access(file, os.W_OK)):
         raise UsageError("it is read-only")
 

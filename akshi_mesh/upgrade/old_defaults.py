@@ -1,6 +1,6 @@
 """Replace an agent's old defaults with settings, and name the ones that no setting can replace."""
 
-from typing import Final
+from typing import Any, Final
 
 from akshi_mesh.upgrade.agent_edit import AgentEdit
 from akshi_mesh.upgrade.limits import old_fuel, old_wall_clock_s
@@ -40,9 +40,23 @@ def name_lost_settings(agent: AgentEdit, old: OldAgent) -> None:
         is_marked = mark in old.settings and has_effect[mark] and not ships_with_node
         if agent.table.get(key, old_value if is_marked else None) == old_value:
             agent.say(change)
-    schedules = [agent.get("schedule") or {}, *(agent.get("schedules") or ())]
-    if any(schedule.get("whole_batches") for schedule in schedules):
+    if any(schedule.get("whole_batches") for schedule in _schedules(agent)):
         agent.say("its batches are now sized to fit its budget and rate limits")
+
+
+def name_safer_defaults(agent: AgentEdit) -> None:
+    """Name the defaults that release 0.12 changed for all agents, if they affect this one."""
+    has_default_wait = any("wait_for_model" not in schedule for schedule in _schedules(agent))
+    if has_default_wait and agent.get("capabilities.inference"):
+        agent.say("its scheduled runs now wait while its model is unreachable")
+    for server in agent.get("mcp_servers") or ():
+        if server.get("ask", "risk") == "risk":
+            agent.say(f"now asks before it calls a tool that {server['name']} declares destructive")
+
+
+def _schedules(agent: AgentEdit) -> list[dict[str, Any]]:
+    tables = [agent.get("schedule"), *(agent.get("schedules") or ())]
+    return [table for table in tables if table]
 
 
 def _replace_0_1(agent: AgentEdit, old: OldAgent) -> None:

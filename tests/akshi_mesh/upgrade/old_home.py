@@ -58,4 +58,6 @@ class OldHome:
         return next(agent for agent in agents if agent["name"] == name)
 
     def copies(self):
-        return [path.read_text() for path in sorted(self.home.path.glob("runtime.toml.before-0.12*"))]
+        return [
+            path.read_text() for path in sorted(self.home.path.glob("runtime.toml.before-0.12*"))
+        ]

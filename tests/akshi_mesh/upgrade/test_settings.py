@@ -156,6 +156,15 @@ def test_whole_batches_are_dropped_from_the_file_and_the_stored_sizes(tmp_path, 
     assert "agent echo: its batches are now sized" in capsys.readouterr().err
 
 
+def test_agent_is_told_about_safer_defaults_of_its_schedule_and_servers(tmp_path, capsys):
+    text = ECHO + 'capabilities = { inference = true, mcp = true }\nschedule.every = "1h"\n'
+    text += '[[agents.mcp_servers]]\nname = "crm"\nurl = "https://a.example/mcp"\n'
+    OldHome(tmp_path, text).start()
+    said = capsys.readouterr().err
+    assert "agent echo: its scheduled runs now wait" in said
+    assert "agent echo: now asks before it calls a tool that crm declares" in said
+
+
 def test_assistant_gains_labels_but_no_switch(tmp_path, capsys):
     spec = started(tmp_path, ASSISTANT + "show_steps = true\n")
     assert (spec.grant_tools, spec.long_jobs, spec.summarize) == (False, False, False)

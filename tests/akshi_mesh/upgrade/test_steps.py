@@ -86,6 +86,15 @@ def test_file_elsewhere_is_upgraded_and_its_folder_gains_no_file(tmp_path):
     assert (list(file.parent.iterdir()), old.copies()) == ([file], [ECHO])
 
 
+def test_file_in_the_source_of_an_agent_is_not_changed_since_that_would_void_its_approval(tmp_path):
+    old = OldHome(tmp_path, "", OF_0_1)
+    text = ECHO.replace("echo.py", ".")
+    (file := tmp_path / "project/node.toml").parent.mkdir(mode=0o700)
+    file.write_text(text)
+    assert old.start(file).agent("echo").keeps_slots
+    assert file.read_text() == text
+
+
 @pytest.mark.parametrize("wrong", ["", ECHO, ASSISTANT])
 def test_start_with_the_wrong_file_also_upgrades_the_last_one(tmp_path, wrong):
     old = OldHome(tmp_path, wrong)
