@@ -116,11 +116,12 @@ def test_broken_import_shows_in_reload_list_and_status(node, monkeypatch):
     monkeypatch.setattr("akshi_mesh.features.agents.commands.reloading.try_import", lambda *_: None)
     monkeypatch.setattr("akshi_mesh.features.agents.commands.changes.IMPORT_REPORT_S", 120)
     try:
-        # A reload would refuse this code, but a restart runs whatever is approved.
+        # A reload would refuse this code, but a start runs whatever is approved.
         (node.home.parent / "clerk.py").write_text(SOURCE + "1 / 0")
         cid = file_cid(load_config(None, home=node.home).agent("clerk"))
+        node.must("agents", "stop", "clerk")
         node.process.client.call(agent_operations.approve, "clerk", cid)
-        node.type("agents", "restart", "clerk")
+        node.must("agents", "start", "clerk")
         world.wait_until(lambda: "ZeroDivision" in node.type("agents", "list").out, "the failure")
         assert "ZeroDivisionError" in load(node, SOURCE + "1 / 0")
         assert "ZeroDivisionError" in node.type("status").err

@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 import h11
 import trio
 
-from akshi_mesh.features.inference.providers import has_paid_name
 from akshi_mesh.features.inference.router import Router
 from sandbox.capabilities.base import Unreadable
 from sandbox.capabilities.inference.ask_model import AskModel
@@ -94,8 +93,6 @@ async def provider(script, kind="openai", model="m", *more):
     found = Provider(script)
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     url = f"http://127.0.0.1:{listener.socket.getsockname()[1]}/v1"
-    if has_paid_name(model) and "price_in" not in str(more):
-        more = (*more, 'price_in = "0.00USD"', 'price_out = "0.00USD"')
     found.router = Router(spec_of(route_at(url, kind, model, *more)), NoSecrets())
     async with trio.open_nursery() as nursery:
         await nursery.start(trio.serve_listeners, found.serve, [listener])
