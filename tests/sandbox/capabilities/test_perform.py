@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock, MagicMock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
@@ -19,6 +19,7 @@ from sandbox.capabilities.inference.prompt import Prompt
 from sandbox.capabilities.inference.route import Route
 from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.pacing.spans import continuing
+from sandbox.rules.approvals import RiskTable
 from sandbox.rules.budget import KILL_SWITCH, Money
 from sandbox.rules.endpoint import EndpointRule, Url
 from sandbox.rules.labels import LabelRules
@@ -367,3 +368,15 @@ async def test_request_bodies_are_stored_for_the_task(outside):
     here.ports.http = outside
     await asked(0, "http-fetch.fetch", ('{"url":"https://a.org/x"}',)).call.perform(here, "")
     assert outside.order.bodies is here.ports.blobs.bodies.return_value
+
+
+@pytest.mark.parametrize(
+    ("rated", "tier"),
+    [({}, "high"), ({"tool": {"*": "low"}}, "high"), ({"tool": {"mail/erase": "low"}}, "low")],
+)
+def test_destructive_tool_is_high_risk_unless_the_table_names_it(rated, tier):
+    tools = Mock(pin_problem=lambda *_: None, is_reading=lambda *_: False)
+    call = mcp.UseTool.read("mail", "erase", {})
+    fields = call.preview("clerk", SimpleNamespace(tools=tools)).fields
+    table = RiskTable.read({"mcp": {**mcp.DECLARATION.risks, **rated}})
+    assert table.assess((*call.risk_fields, *fields)).tier == tier
