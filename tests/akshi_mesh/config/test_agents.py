@@ -302,3 +302,15 @@ def test_default_limits_reset_on_progress_and_yield_to_explicit_limits():
     assert (agent.memory_mb, agent.fuel, agent.renews_fuel) == (2048, 9, False)
     assert "2048" in str(wrong(text.replace("256", "2049")))
     assert "workers" in str(wrong(text.replace("memory_mb", "workers")))
+
+
+def test_timezone_and_switches_are_defaults_only_for_the_builtin_assistant():
+    def settings(lines):
+        (agent,) = read(f'[[agents]]\nname = "a"\n{lines}').agents
+        return agent.timezone, agent.grant_tools, agent.long_jobs, agent.show_steps, agent.summarize
+
+    off = ("", False, False, False, False)
+    assert settings('builtin = "assistant"') == ("local", True, True, True, True)
+    assert settings('builtin = "research"') == settings('source = "a.py"') == off
+    switches = "grant_tools = false\nlong_jobs = false\nshow_steps = false\nsummarize = false"
+    assert settings(f'builtin = "assistant"\ntimezone = ""\n{switches}') == off

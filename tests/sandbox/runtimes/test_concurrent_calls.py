@@ -124,7 +124,7 @@ EXPECTED = {
     "chained": ("xx", 1),
     "queue": ("x", 1),
     "forgotten": ("", 1),
-    "assistant": ("x", 3),
+    "assistant": ("x", 4),  # the message times, a prompt, all tool calls at once, and a prompt
 }
 
 
