@@ -60,7 +60,7 @@ def try_assistant(session: Session, model: str | None, *, yes: bool) -> None:
 def offer_budget(session: Session) -> None:
     from akshi_mesh.assistant.setup import budget
 
-    budget.offer_budget(session, suggests_amount=False)
+    budget.offer_budget(session)
 
 
 def add_note(note: CopiedNote, *, is_preview: bool) -> str:

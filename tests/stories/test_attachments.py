@@ -128,6 +128,6 @@ def test_documents_agent_answers_from_attached_file(node) -> None:
     assert ("The rent is 940." in answer, "500" in answer) == (True, False)
     assert "\n\nNot read:\n- all.zip: " in answer
     ask("read on")
-    later = ask("Where is the boiler?")
+    later = ask("Again: where is the boiler?")  # the file stays with the first request
     assert "The rent is 940." in later
     assert later.endswith("Closest passages:\n- papers/old lease.md\n")

@@ -127,7 +127,7 @@ def _complete_assistant(session: Session) -> None:
 
     if not session.call(inference.routes):
         offer_first_model(session)
-    offer_budget(session, suggests_amount=True)
+    offer_budget(session)
 
 
 def _offer_node(session: Session, *, is_new: bool) -> None:

@@ -28,20 +28,17 @@ def model_of(session: Session, name: str | None = None) -> "RouteInfo | None":
     return None
 
 
-def ask_budget(
-    route: "RouteInfo | None", *, who: str = "the assistant", suggests_amount: bool = True
-) -> str | None:
+def ask_budget(route: "RouteInfo | None", *, who: str = "the assistant") -> str | None:
     """Ask how much the agent `who` may spend a day on the model `route`.
 
-    With `suggests_amount`, Enter accepts SUGGESTED_BUDGET. Otherwise Enter means no budget.
-    Return None if the model is free or missing, or if the user declines.
+    Return None if the model is free or missing, or if the user declines, as Enter does.
     """
     if route is None or route.price_in is None:
         return None
     currency = Money.parse_written(route.price_in).currency
-    question = f"The model is paid. How much may {who} spend a day, or none"
-    default = f"{SUGGESTED_BUDGET}{currency}" if suggests_amount else "none"
-    return prompt_for_budget(question, currency, default=default)
+    example = f"{SUGGESTED_BUDGET}{currency}"
+    question = f"The model is paid. How much may {who} spend a day, such as {example}"
+    return prompt_for_budget(question, currency)
 
 
 def ask_new_agent_budget(session: Session, model: str | None = None, *, who: str) -> str | None:
@@ -52,14 +49,11 @@ def ask_new_agent_budget(session: Session, model: str | None = None, *, who: str
     return ask_budget(route, who=who)
 
 
-def offer_budget(session: Session, *, suggests_amount: bool) -> None:
-    """Ask for a budget for each built-in assistant that cannot pay for its model.
-
-    With `suggests_amount`, Enter accepts a budget, also for tasks from the owner's other devices.
-    """
+def offer_budget(session: Session) -> None:
+    """Ask for a budget for each built-in assistant that cannot pay for its model."""
     for spec in session.last_config().agents:
         if spec.builtin != ASSISTANT or spec.spend is not None:
             continue
-        if budget := ask_budget(model_of(session, spec.model), suggests_amount=suggests_amount):
+        if budget := ask_budget(model_of(session, spec.model)):
             session.call(operations.allow, spec.name, budget=budget)
-            offer_to_devices(session, spec.name, default=suggests_amount)
+            offer_to_devices(session, spec.name)

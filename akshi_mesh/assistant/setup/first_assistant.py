@@ -39,8 +39,6 @@ def set_up_assistant(session: Session) -> None:
             ASSISTANT,
             name=ASSISTANT,
             budget=budget,
-            labels=True,
-            approval_s=operations.PERSON_APPROVAL_S,
             memory=True,
             timezone=None if zone == LOCAL else zone,
             notes=notes,

@@ -118,11 +118,11 @@ def asked_budget(session: Session) -> str | None:
     if currency is None or not sys.stdin.isatty():
         return None
     question = f"How much may the agent spend on models a day, such as 2.00{currency}"
-    return prompt_for_budget(question, currency, default="none")
+    return prompt_for_budget(question, currency)
 
 
-def prompt_for_budget(question: str, currency: str, *, default: str) -> str | None:
-    """Prompt for a daily budget. Return None for the answer "none"."""
+def prompt_for_budget(question: str, currency: str) -> str | None:
+    """Prompt for a daily budget. Return None for Enter, or the answer "none"."""
 
     def read(typed: str) -> str:
         typed = typed.strip()
@@ -133,7 +133,7 @@ def prompt_for_budget(question: str, currency: str, *, default: str) -> str | No
         except UsageError as wrong:
             raise click.BadParameter(str(wrong)) from wrong
 
-    answer: str = click.prompt(question, default=default, value_proc=read, err=True)
+    answer: str = click.prompt(question, default="none", value_proc=read, err=True)
     return None if answer == "none" else answer
 
 
@@ -170,7 +170,7 @@ def _currency(session: Session, edit: ConfigEdit) -> str | None:
     return None
 
 
-def offer_to_devices(session: Session, name: str, *, default: bool = True) -> None:
+def offer_to_devices(session: Session, name: str) -> None:
     """Offer to grant the owner's other devices a daily budget for using the agent `name`.
 
     Devices that already have a budget are skipped. Without one, the agent cannot make paid calls
@@ -196,7 +196,7 @@ def offer_to_devices(session: Session, name: str, *, default: bool = True) -> No
         )
         is_interactive = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
         if is_interactive and click.confirm(
-            f"Let {device} spend {amount}?", default=default, err=True
+            f"Let {device} spend {amount}?", default=False, err=True
         ):
             session.call(trust.add, device, spend=amount)
         else:

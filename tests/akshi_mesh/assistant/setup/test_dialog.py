@@ -68,4 +68,4 @@ def test_cap_option_grants_a_tool_without_a_dialog(node):
     added = node.must("agents", "add", "assistant", "--cap", "a2a:desktop/coder")
     assert assistant_of(node).peers_allowed == ("desktop/coder",)
     assert "no trusted node is named desktop" in added.err
-    assert "has no labels" in added.err
+    assert assistant_of(node).labels is not None

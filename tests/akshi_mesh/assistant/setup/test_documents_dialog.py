@@ -56,8 +56,8 @@ def test_hint_after_a_refusal_leads_to_a_local_model(directory):
         assert main(["agents", "add", "documents", *home]) == 0
 
 
-def test_enter_gives_a_budget_in_the_currency_of_the_accepted_model(directory):
-    code, (spec,) = add_documents(directory, PAID, "y", "")
+def test_typed_budget_is_in_the_currency_of_the_accepted_model(directory):
+    code, (spec,) = add_documents(directory, PAID, "y", "2")
     assert (code, spec.spend.daily.currency) == (0, "EUR")
 
 

@@ -197,7 +197,7 @@ def test_key_in_the_environment_needs_a_yes_and_goes_only_to_its_server(
     assert (route["model"], route["base_url"]) == ("gemini-flash-latest", f"{servers.url}/v1")
     assert servers.requests[-1][1] == KEY
     assert KEY not in session.home.config_path.read_text() + capsys.readouterr().err
-    with terminal("lots", "", "", "", ""):
+    with terminal("lots", "2.00", "", "", ""):
         set_up_assistant(session)
     assert str(session.config().agent("assistant").spend.daily) == "2.00USD"
 
@@ -300,11 +300,13 @@ def test_assistant_gets_no_folder_if_the_owner_declines_notes(session):
     assert not (session.home.path.parent / "akshi-notes").exists()
 
 
-def test_enter_gives_a_new_assistant_a_budget_for_its_paid_model(servers, session):
+@pytest.mark.parametrize(("answer", "daily"), [("", None), ("2.00", "2.00EUR")])
+def test_new_assistant_gets_only_a_typed_budget(servers, session, answer, daily):
     model = ("models", "add", "ollama", "--url", servers.url, "--model", "m", "--no-test", *PRICES)
     run(session, model)
-    run(session, ("agents", "add", "assistant"), *[""] * 5)
-    assert str(session.config().agent("assistant").spend.daily) == "2.00EUR"
+    run(session, ("agents", "add", "assistant"), answer, *[""] * 4)
+    spend = session.config().agent("assistant").spend
+    assert (spend and str(spend.daily)) == daily
 
 
 @pytest.mark.parametrize(
