@@ -29,10 +29,7 @@ def peer_row(peer: "PeerInfo") -> tuple[str, ...]:
 
 
 def describe_peer(peer: "PeerInfo") -> str:
-    """Describe a peer's condition, its cause, and whether the peer has this node's entries.
-
-    A node that still runs an older release reports only `state` and `why`.
-    """
+    """Describe a peer's condition, its cause, and whether the peer has this node's entries."""
     condition = peer.get("condition")
     state: str = peer["state"]
     if condition in ("offline", "unreachable"):
@@ -130,7 +127,7 @@ def print_remedies(peers: "Iterable[PeerInfo]") -> None:
 
 def older_release(peer: "PeerInfo") -> str:
     """Describe the features that the peer's release is missing, or return an empty string."""
-    lacks = peer.get("lacks")  # missing if the node is still running an older release
+    lacks = peer["lacks"]
     return f"older release {peer['release']}, without {', '.join(lacks)}" if lacks else ""
 
 

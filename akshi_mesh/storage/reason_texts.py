@@ -203,9 +203,6 @@ def pool_end_in(why: str) -> PoolEnd | None:
     return next((end for text, end in _POOL_ENDS.items() if text in why), None)
 
 
-def is_subtask_wait(why: str) -> bool:
-    """Return whether `why`, a status text from release 0.3, says that a subtask needs approval."""
-    return why.startswith(WaitReason.SUBTASK)
 
 
 def is_interrupted_call(reason: str) -> bool:

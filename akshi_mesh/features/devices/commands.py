@@ -202,9 +202,8 @@ def list_(session: Session) -> None:
         if device.note and not session.as_json:
             output.note(f"{device.name}: {device.note}")
     if devices and not session.as_json:
-        with suppress(OperatorError):  # the node may still run an older release
-            for route in session.call(operations.routes):
-                output.note(f"{route.why}; {route.remedy}")
+        for route in session.call(operations.routes):
+            output.note(f"{route.why}; {route.remedy}")
 
 
 def _row(device: GroupDeviceInfo) -> Sequence[str]:

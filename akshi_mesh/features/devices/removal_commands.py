@@ -105,9 +105,8 @@ def _agree(
 def _apply(session: Session, plan: RemovalPlan, *, retired: bool) -> list[GroupDeviceInfo]:
     key = read_recovery_key(plan.group)
     roster = SignedStatement.sign(DeviceRoster.decode(plan.roster), key.public_key, key)
-    if not retired:  # a node that still runs an older release rejects `retirements`
-        return session.call(operations.remove, roster.encode())
-    statements = [DeviceRetirement(Did.parse(device.did).public_key) for device in plan.removed]
+    retiring = plan.removed if retired else ()
+    statements = [DeviceRetirement(Did.parse(device.did).public_key) for device in retiring]
     signed = [SignedStatement.sign(each, key.public_key, key).encode() for each in statements]
     return session.call(operations.remove, roster.encode(), retirements=signed)
 

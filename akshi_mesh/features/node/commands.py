@@ -203,7 +203,6 @@ def _status_rows(now: "NodeStatus") -> list[tuple[str, str]]:
         ("tasks  ", _counts(now["tasks"])),
         ("refused", refusals or "nothing"),
         ("loop   ", _describe_stalls(now["loop"])),
-        # The key is missing if the node is still running an older release.
         *([("disk   ", _disk(now["disk"]))] if now.get("disk") else []),
         *([("backup ", output.describe_last_copy(last))] if (last := now.get("last_copy")) else []),
         *(
@@ -318,12 +317,15 @@ def restart(
     from akshi_mesh.features.node.old_peers import check_old_peers
     from akshi_mesh.process.restart import manual_restart_hint
 
-    command_hooks().agents.note_changed(session, thorough=True)
+    # After an upgrade, the running node may be too old for this operation, or for the next one.
+    with contextlib.suppress(NotFound):
+        command_hooks().agents.note_changed(session, thorough=True)
     node = session.node()
     check_old_peers(node.call(operations.status), is_agreed=yes)
     began_s = time.monotonic()
     holder = session.home.lock_holder()
-    note_in_flight_calls(lambda: node.call(operations.under_way))
+    with contextlib.suppress(NotFound):
+        note_in_flight_calls(lambda: node.call(operations.under_way))
     try:
         node.call(operations.restart)
     except (NotFound, NodeBug) as unknown:  # the package was upgraded under the running node
