@@ -19,7 +19,6 @@ from sandbox.rules.approvals import WHY_BYTES_MAX, Approval, ApprovalState
 from sandbox.rules.objections import Objection
 from sandbox.rules.remedies import BUDGET, MissingTrust
 from sync.tasks.messages import INTERRUPTED_CALL
-from sync.tasks.states import WaitReason
 
 _ALWAYS: Final = "always: "
 _READ: Final = "it has read "
@@ -201,8 +200,6 @@ def pool_end_in(why: str) -> PoolEnd | None:
     Return None if the text is not recognized.
     """
     return next((end for text, end in _POOL_ENDS.items() if text in why), None)
-
-
 
 
 def is_interrupted_call(reason: str) -> bool:

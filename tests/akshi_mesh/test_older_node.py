@@ -80,6 +80,24 @@ def test_restart_warns_if_old_release_is_still_running(
     assert ("still running release 0.2.0" in said and "kill 7, then: " in said) == bool(release)
 
 
+def test_restart_works_if_the_old_node_lacks_the_operations_for_its_notes(
+    node, tmp_path, monkeypatch
+):
+    status = {"did": "d", "listen": None, "agents": [], "sandbox": {"level": "jail"}, "pid": 7}
+    status |= {"up_s": 0, "start_to_ready_s": 1, "version": metadata.version("akshi-mesh")}
+    called = []
+
+    def call(_client, operation, **_):
+        if operation.name in ("agents_changed", nodes.under_way.name):
+            raise NotFound(f"no such operation: {operation.name}")
+        called.append(operation)
+        return status if operation is nodes.status else ""
+
+    monkeypatch.setattr(Client, "call", call)
+    assert main(["restart", "--home", str(tmp_path / "h")]) == 0
+    assert nodes.restart in called
+
+
 @pytest.mark.parametrize(("release", "exit_code"), [("0.2.0", 2), (None, 1)])
 def test_missing_response_key_is_bug_only_on_current_release(
     node, tmp_path, capsys, release, exit_code

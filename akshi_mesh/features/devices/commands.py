@@ -4,7 +4,6 @@ import secrets
 import shlex
 import socket
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Annotated
 
 from akshi_mesh.cli import output
@@ -14,7 +13,7 @@ from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
-from akshi_mesh.errors import OperatorError, UsageError
+from akshi_mesh.errors import UsageError
 from akshi_mesh.features.devices import operations, removal_commands
 from akshi_mesh.features.devices.operations import GroupDeviceInfo, GroupIdentity
 from akshi_mesh.features.invite import operations as invite_operations

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 
 import click
 
-from akshi_mesh.api.errors import Denied, NotFound
+from akshi_mesh.api.errors import Denied
 from akshi_mesh.cli import answers, output
 from akshi_mesh.cli.arguments import given_json, given_text, span_s
 from akshi_mesh.cli.conversations import Device, expiry_of, require_name, shown_name, title_of
@@ -508,7 +508,7 @@ def get(
 def _label(session: Session, task: TaskInfo) -> agents.LabelledTask | None:
     try:
         return session.call(agents.task_label, bytes.fromhex(task["id"]))
-    except (NotFound, Denied):  # the node is an older release, or the caller is an API client
+    except Denied:  # the caller is an API client
         return None
 
 
