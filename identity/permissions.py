@@ -264,16 +264,8 @@ class CapRight:
         return self
 
     @property
-    def names_journal(self) -> bool:
-        return self.capability == Capability.JOURNAL and self.scope is not None
-
-    @property
     def names_database(self) -> bool:
         return self.capability == POSTGRES
-
-    @property
-    def names_pool(self) -> bool:
-        return self.capability == "a2a" and (self.scope or "").startswith("@")
 
     @property
     def is_absolute(self) -> bool:

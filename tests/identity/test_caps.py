@@ -305,10 +305,8 @@ def test_target_is_covered_by_a_bare_capability_and_never_if_it_is_malformed():
     assert not CapRight.parse("mcp:*").covers_target("/tool")
 
 
-def test_only_an_agent_address_can_be_relative_or_a_pool():
+def test_only_an_agent_address_can_be_relative():
     assert CapRight.parse("mcp:self/tool").is_absolute
-    assert not CapRight("a2a").names_pool
-    assert CapRight.parse("a2a:@g/reader").names_pool
 
 
 def test_scope_text_is_validated_and_bounded():

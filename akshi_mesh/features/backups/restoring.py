@@ -199,8 +199,8 @@ def _introduce(restored: Session, neighbors: Mapping[Did, Address]) -> None:
 def _note_old_machine(home: Home) -> None:
     if len(home_hooks().devices.stored_group(home).members) > 1:
         output.note(
-            "if the old machine returns, it stands down when it meets a device on release 0.8 or "
-            "later that this node has reached; nothing else can stop it"
+            "if the old machine returns, it stands down when it meets a device that this node has "
+            "reached; nothing else can stop it"
         )
     else:
         output.note("never run the old machine's node again: no other device can stop it")

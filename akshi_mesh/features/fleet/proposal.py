@@ -61,7 +61,7 @@ async def require_valid(host: FleetHost, proposal: Proposal) -> None:
     check_tags((proposal.askers | proposal.deployers) - {"*"})
     for right in proposal.rights:
         Right.parse_portable(right)
-    for prefix in ("journal:", "postgres:"):  # older releases read the invitation too
+    for prefix in ("journal:", "postgres:"):
         if any(cap.startswith(prefix) for cap in proposal.caps):
             raise BadRequest(
                 f"a fleet invitation cannot include --cap {prefix}NAME; grant that on the agent's "

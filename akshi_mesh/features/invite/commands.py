@@ -106,7 +106,7 @@ def invite(
     relay: OwnRelay = None,
     yes: Yes = False,
     direct: Annotated[
-        bool, Option(help="Omit brokers, so that older releases can read the invitation.")
+        bool, Option(help="Omit brokers and relaying peers from the invitation.")
     ] = False,
     lan: Lan = False,
     read_only: ReadOnly = None,
@@ -144,8 +144,6 @@ def invite(
     if session.as_json:
         return
     _print_ways(made)
-    if any(right.startswith("inference:") for right in allow or ()):
-        output.note("the invitation shares a model, so the other node needs release 0.5 or later")
     needs.note_missing(name, cap or (), spend)
     _print_usage(made)
 
@@ -157,7 +155,6 @@ def print_device_invitation(session: Session, made: operations.NewInvitation) ->
     session.answer(made, text=made.line)
     if not session.as_json:
         _print_ways(made, is_for_device=True)
-        output.note("the other device needs release 0.5 or later")
         _print_usage(made)
 
 

@@ -1,6 +1,6 @@
 """The journal permissions that an invitation's text cannot express: `reader:` and `writers:`.
 
-Older releases must be able to read an invitation, so its text always says `journal:NAME`. The
+Release 0.11 rejects them in an invitation, so its text always says `journal:NAME`. The
 inviter stores the permissions that it will really grant, and the joining node learns them from the
 first `Names` message on the new link.
 """

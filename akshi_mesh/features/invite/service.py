@@ -334,7 +334,7 @@ class InviteService:
     ) -> tuple[tuple[BrokerUrl, ...], tuple[Did, ...]]:
         """Choose the brokers and relaying peers through which an invited node can reach this one.
 
-        With `direct` there are none, because older releases cannot parse them in an invitation.
+        With `direct` there are none.
         """
         ways = None if direct else self.ways
         brokers = ways.brokers() if ways else ()

@@ -237,7 +237,7 @@ def test_documents_agent_keeps_what_its_index_excludes(desk, lease, name):
 def test_guest_gets_only_an_answer_from_excerpts(desk, lease):
     desk.may_get_documents = False
     result = desk.call("send_file", path="lease")
-    assert "needs release 0.7" in own_words(result)
+    assert "gives only excerpts" in own_words(result)
     assert desk.blobs == []
 
 

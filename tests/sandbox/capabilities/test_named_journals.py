@@ -83,9 +83,7 @@ def test_hint_lists_the_other_journals_that_the_sender_lacks():
 
 def test_bare_and_named_capabilities_do_not_contain_each_other():
     bare, named = map(CapRight.parse, ("journal", "journal:*"))
-    assert (bare.names_journal, named.names_journal) == (False, True)
     assert Scope.of([bare]).intersection(Scope.of([named])) == Scope()
-    assert not CapRight.parse("filesystem:notes").names_journal
 
 
 @pytest.mark.parametrize(("cap", "version"), [("journal", 1), ("journal:log", 7)])

@@ -30,7 +30,7 @@ RETRY_S: Final = 1.0  # the shortest pause between rounds, so that a flapping li
 
 @dataclass(frozen=True, slots=True)
 class PeerList:
-    """The names of a peer's shared models. Release 0.5 sends no `version` and no `default`."""
+    """The names of a peer's shared models."""
 
     models: tuple[str, ...]
     version: str

@@ -313,7 +313,7 @@ async def test_mail_flood_is_throttled_and_does_not_block_tasks(
         await until(lambda: len(broker.acknowledged) >= 2 * mailbox.BATCH)
         assert trio.current_time() - began > 1, "it has paused"
         assert not me.service.is_read()
-        await trio.sleep(TIMEOUT_S)
+        await trio.sleep(TIMEOUT_S + 1e-9)  # the sum of the floats may be rounded down
         assert me.service.is_read()
     assert len(broker.acknowledged) <= 2 * mailbox.BATCH + 1
     assert me.started == [task_id]

@@ -14,8 +14,8 @@ WAIT_MS = 300_000  # the node ends the wait after seconds if the other device is
 _FALLBACK_TEXTS = {"find": "Find files about: ", "send": "Send me this file: "}
 _PROBLEM_CHARS_MAX = 500  # the other agent controls this text
 _REFUSED = (
-    "gives only excerpts, through ask_agent. For whole files, its device needs release 0.7, and"
-    " must have this one in its device group without restrictions."
+    "gives only excerpts, through ask_agent. For whole files, its device must have this one in its"
+    " device group without restrictions."
 )
 
 
