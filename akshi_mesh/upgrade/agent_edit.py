@@ -27,7 +27,7 @@ class AgentEdit:
 
     @property
     def is_native(self) -> bool:
-        return self.table.get("tier", 1) != 1
+        return self.table.get("tier") in (2, 3)
 
     def get(self, key: str) -> Any:
         """Return the current value of a dotted key such as "limits.fuel", or None."""

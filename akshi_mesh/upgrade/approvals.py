@@ -6,8 +6,9 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from sandbox.errors import MalformedApproval
 from sandbox.rules import destinations
-from sandbox.rules.approvals import WHY_BYTES_MAX, Approval, ApprovalState, MalformedApproval
+from sandbox.rules.approvals import WHY_BYTES_MAX, Approval, ApprovalState
 from sandbox.rules.objections import Objection
 from sync.storage.database import Database
 

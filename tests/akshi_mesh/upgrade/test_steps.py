@@ -14,7 +14,9 @@ from akshi_mesh.features.agents.packages.records import (
     RecordUnreadable,
     VersionChange,
 )
+from akshi_mesh.features.node import salvage
 from akshi_mesh.upgrade.home import upgrade_before_command
+from sync.errors import DatabaseDamaged
 from tests.akshi_mesh.upgrade.old_home import ASSISTANT, ECHO, OldHome
 
 OF_0_1 = ("agent 0.1", "echo")
@@ -132,6 +134,19 @@ def test_unreadable_record_file_counts_once_it_is_repaired(tmp_path, capsys):
     old.start()
     with old.database() as database:
         assert AgentRecords(database, old.home).denied("echo") == {"journal"}
+
+
+@pytest.mark.parametrize("found", [35, 36])
+def test_repair_that_copies_rows_marks_only_an_old_home(tmp_path, monkeypatch, found):
+    def unreadable(*_):
+        raise DatabaseDamaged("node.db", "its content is corrupt")
+
+    monkeypatch.setattr(salvage, "_copy_whole", unreadable)
+    old = OldHome(tmp_path, ASSISTANT, is_old=False)
+    with old.database() as database, database.transaction():
+        database.execute(f"PRAGMA user_version = {found}")
+    salvage.salvage(old.home.database_path, network="akshi", now_ms=1)
+    assert old.start().agent("helper").grant_tools is (found == 36)
 
 
 def is_killed_in_start(old, at_step):
