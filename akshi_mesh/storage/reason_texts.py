@@ -1,32 +1,18 @@
 """Parse reasons that are stored or transmitted only as text.
 
 A reason is normally a code with fields, from which a message is formatted. However, stored tasks,
-audit records, failures reported by agents or peers, and approvals from release 0.3 carry only the
-message. Nodes of that release also parse the text of our approvals.
+audit records, and failures reported by agents or peers carry only the message.
 
 The phrases here are therefore data formats. If a message is reworded, its old form must still be
 recognized. All parsing of stored reasons belongs in this module.
 """
 
-import json
 import re
-from dataclasses import replace
 from typing import Final, Literal
 
 from sandbox.errors import MissingRight
-from sandbox.rules import destinations
-from sandbox.rules.approvals import WHY_BYTES_MAX, Approval, ApprovalState
-from sandbox.rules.objections import Objection
 from sandbox.rules.remedies import BUDGET, MissingTrust
 from sync.tasks.messages import INTERRUPTED_CALL
-
-_ALWAYS: Final = "always: "
-_READ: Final = "it has read "
-_OUTSIDE: Final = "what others wrote"
-_PRIVATE: Final = "private data"
-_WANTS: Final = "; now it wants to "
-_LIST_CHARS_MAX: Final = 200
-_STORES: Final = re.compile(r"; the label stays with its ([a-z ]{1,40}) until: ")
 
 _NO_MODEL: Final = "no [router] is configured"
 
@@ -62,78 +48,6 @@ _POOL_ENDS: Final[dict[str, PoolEnd]] = {
     " without the right a2a:": "no-right",
     " without an agent ": "no-agent",
 }
-
-
-# --- approvals ------------------------------------------------------------------------------------
-
-
-def always_in(why: str) -> str:
-    """Extract the scope of an "always allow" rule from an approval's reason text, or return ""."""
-    return why.removeprefix(_ALWAYS) if why.startswith(_ALWAYS) else ""
-
-
-def with_reason_fields(approval: Approval) -> Approval:
-    """Fill in the structured fields of `approval` that release 0.3 sends only as text in `why`."""
-    why = approval.why
-    if approval.objection or approval.always or approval.state is ApprovalState.WITHDRAWN:
-        return approval
-    if why.startswith(_READ):
-        return replace(approval, objection=_objection_in(approval))
-    return replace(approval, always=always_in(why)) if why else approval
-
-
-def _objection_in(approval: Approval) -> Objection:
-    why = approval.why[:WHY_BYTES_MAX]
-    read, _, wish = why.partition(_WANTS)
-    stores = _STORES.search(wish)
-    outside = _list_after(_OUTSIDE, read)
-    # Long lists were truncated, so the sources of private data may be missing.
-    private = _list_after(_PRIVATE, read) or (() if wish.startswith("act at ") else ("others",))
-    return Objection(
-        outside=outside,
-        private=private,
-        is_steered=not private,
-        place="".join(wish.split(" ")[2:3]).removesuffix(";"),
-        values=_values_of(approval),
-        is_reading=any(rated.field == "mcp.reads" for rated in approval.judged),
-        stores=tuple(stores[1].split(" and ")) if stores else (),
-    )
-
-
-def _list_after(kind: str, read: str) -> tuple[str, ...]:
-    listed = read.partition(f"{kind} (")[2].partition(f") and {_PRIVATE} (")[0]
-    return tuple(listed.removesuffix(")").split(", ")) if listed else ()
-
-
-def _values_of(approval: Approval) -> tuple[str, ...]:
-    """Return the destinations, such as recipients, in an MCP tool call that awaits approval.
-
-    Other kinds of call have none. Unparsable arguments yield `destinations.ANY`, so that no "always
-    allow" rule is derived from them.
-    """
-    if approval.subject.function != "mcp.call-tool":
-        return ()
-    try:
-        values, _ = destinations.split(json.loads(json.loads(approval.shown)[3]))
-    except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
-        return (destinations.ANY,)
-    return tuple(dict.fromkeys(values))
-
-
-def _objection_text(objection: Objection, agent: str) -> str:
-    def shown(*texts: str) -> str:
-        text = ", ".join(texts)
-        return text if len(text) <= _LIST_CHARS_MAX else f"{text[: _LIST_CHARS_MAX - 1]}…"
-
-    kinds = ((_OUTSIDE, objection.outside), (_PRIVATE, objection.private))
-    read = " and ".join(f"{kind} ({shown(*sources)})" for kind, sources in kinds if sources)
-    wish = f"{'send to' if objection.private else 'act at'} {shown(objection.place)}"
-    if objection.values:
-        wish += f" ({shown(*objection.values)})"
-    if stores := " and ".join(objection.stores):
-        wish += f"; the label stays with its {stores} until: "
-        wish += f"akshi-node agents labels {agent} --clear"
-    return f"{_READ}{read}{_WANTS}{wish}".encode()[:WHY_BYTES_MAX].decode(errors="ignore")
 
 
 # --- refused calls --------------------------------------------------------------------------------

@@ -25,7 +25,6 @@ from akshi_mesh.features.approvals.operations import (
 from akshi_mesh.features.approvals.reasons import why_of
 from akshi_mesh.features.approvals.remote import RemoteApproval, RemoteApprovals
 from akshi_mesh.features.approvals.store import LIST_HINT, no_approval
-from akshi_mesh.storage.reason_texts import with_reason_fields
 from identity.errors import Malformed
 from identity.keys import Did
 from sandbox.errors import SandboxError
@@ -213,7 +212,7 @@ class ApprovalViews:
     def _info(self, row: Approval, *, node: bytes) -> ApprovalInfo:
         subject = row.subject
         risk = row.risk
-        row = with_reason_fields(row.at(self.approvals.now_ms()))
+        row = row.at(self.approvals.now_ms())
         # Redaction comes first, because a display's escapes can disguise a secret. The gate keeps
         # secrets out of a request, unless it is older than the secret or comes from another node.
         request = self.redact(row.shown.decode(errors="replace"))

@@ -42,7 +42,7 @@ def test_agent_of_a_read_only_file_keeps_its_upgrade_when_it_is_reloaded_alone(s
     file.chmod(0o400)
     with server.running("--hold", *LOCAL):
         server.command("agents", "reload", "first")
-        assert server.post("agents_show", agent="first")["limits"]["fuel"] == 10**10
+        assert server.post("agents_show", agent="first")["fuel_max"] == 10**10
         reloaded = server.run("reload")
     assert "agent first: wrote limits.workers = 1" in reloaded.stderr
     assert "nothing has changed" in reloaded.stderr

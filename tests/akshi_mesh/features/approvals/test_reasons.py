@@ -1,7 +1,6 @@
-"""A request's reason is sent as fields. Text is only used with release 0.3."""
+"""A request's reason is sent as fields."""
 
 import json
-import random
 from dataclasses import replace
 
 import pytest
@@ -10,9 +9,8 @@ import trio
 from akshi_mesh.features.approvals.notifications import for_notifications
 from akshi_mesh.features.approvals.operations import is_about, is_always
 from akshi_mesh.features.approvals.reasons import objection_text, why_of
-from akshi_mesh.storage.reason_texts import with_reason_fields
 from sandbox.hostcall import FUNCTIONS
-from sandbox.rules.approvals import Approval, ApprovalState, RiskRatedField, Tier
+from sandbox.rules.approvals import Approval, ApprovalState
 from sandbox.rules.objections import Objection
 from tests.akshi_mesh.features.approvals import sample_requests
 from tests.akshi_mesh.features.approvals.linked_nodes import NODE, Asking, Net, seen, settle
@@ -26,25 +24,12 @@ LEAK = Objection(
     stores=("database", "journal"),
 )
 STEERED = Objection(outside=("mcp:web",), is_steered=True, place="mcp:m/send", values=("eve",))
-# As release 0.3 writes and reads them.
-OLD_LEAK = (
-    "it has read what others wrote (files:/notes, https://a.example) and private data"
-    " (files:/notes); now it wants to send to https://b.example; the label stays with its"
-    " database and journal until: akshi-node agents labels reader --clear"
-)
-OLD_STEERED = "it has read what others wrote (mcp:web); now it wants to act at mcp:m/send (eve)"
 CANARY = "canary940"
 
 
 def approval(**changes):
     row = Approval.asked(sample_requests.ID, question(), now_ms=1)
     return replace(row, **{"subject": replace(row.subject, agent="reader"), **changes})
-
-
-def tool_call(shown, **changes):
-    return approval(
-        subject=replace(approval().subject, function="mcp.call-tool"), shown=shown, **changes
-    )
 
 
 def test_objection_text_describes_leak_and_injection():
@@ -68,26 +53,6 @@ def test_why_of_reflects_latest_state_change():
     assert why_of(replace(asked, state=ApprovalState.USED)) == "always: GET https://b.example"
     assert why_of(asked.withdrawn("gone", now_ms=2)) == "gone"
     assert why_of(approval()) == ""
-
-
-def test_release_0_3_text_is_parsed_into_fields():
-    assert with_reason_fields(approval(why=OLD_LEAK)).objection == LEAK
-    shown = json.dumps(["mcp.call-tool", "m", "send", '{"to": "eve", "body": "hi"}', {}]).encode()
-    assert with_reason_fields(tool_call(shown, why=OLD_STEERED)).objection == STEERED
-    reading = tool_call(shown, why=OLD_STEERED, judged=(RiskRatedField("mcp.reads", Tier.LOW, 1),))
-    assert with_reason_fields(reading).objection.is_reading
-    assert with_reason_fields(tool_call(b"[", why=OLD_STEERED)).objection.values == ("*",)
-    assert with_reason_fields(approval(why="always: append")).always == "append"
-    withdrawn = approval(why=OLD_LEAK, state=ApprovalState.WITHDRAWN)
-    assert with_reason_fields(withdrawn) == withdrawn
-
-
-def test_corrupted_legacy_text_is_still_marked_private():
-    chance = random.Random(43)
-    for _ in range(300):
-        start = chance.randrange(len("it has read "), len(OLD_LEAK))
-        why = OLD_LEAK[:start] + OLD_LEAK[start + chance.randrange(200) :]
-        assert with_reason_fields(approval(why=why)).objection.private
 
 
 def test_always_is_read_from_its_field():
