@@ -5,7 +5,6 @@ import trio
 
 from akshi_mesh.transport import lanes, link
 from sync.journal.view import JournalView
-from sync.support import FEATURE_NAMES
 from testnet.slow_path import SlowPath
 from testnet.workload import LinkShape, Workload
 from tests.akshi_mesh.link_sweep import LAN, sweep
@@ -47,7 +46,7 @@ async def test_sweep_finds_room_that_refused_message_cannot_use(monkeypatch, aut
 
 
 async def test_sweep_finds_fixed_timeout_for_whole_record(monkeypatch, autojump_clock):
-    monkeypatch.setattr("sync.engine.FEATURE_NAMES", FEATURE_NAMES - {"fragments"})
+    monkeypatch.setattr(link.Link, "start_slowly", lambda _: None)  # so no fragments are sent
     monkeypatch.setattr(link, "crossing_s", lambda _: 10 - link.SILENT_S)
     monkeypatch.setattr(link, "WRITE_S", link.SILENT_S)
     with pytest.RaisesGroup(trio.TooSlowError, flatten_subgroups=True):
@@ -55,9 +54,7 @@ async def test_sweep_finds_fixed_timeout_for_whole_record(monkeypatch, autojump_
 
 
 @pytest.mark.parametrize("kbit_per_s", [8, 64])
-@pytest.mark.parametrize("lacking", [set(), {"fragments"}], ids=["fragments", "whole"])
-async def test_largest_task_crosses_once(kbit_per_s, lacking, monkeypatch, autojump_clock):
-    monkeypatch.setattr("sync.engine.FEATURE_NAMES", FEATURE_NAMES - lacking)
+async def test_largest_task_crosses_once(kbit_per_s, autojump_clock):
     async with running(KEYS[:2]) as (ann, bob):
         ann.send_task(bob, "x" * 58_000)
         ann.dial(bob, path := satellite(kbit_per_s))

@@ -336,7 +336,7 @@ def test_log_with_10_000_erased_entries_syncs_to_a_new_peer(mesh):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_nodes_converge_after_random_erasures_over_old_and_lossy_links(seed):
+def test_nodes_converge_after_random_erasures_over_lossy_links(seed):
     mesh = ErasingMesh(4, seed=seed, loss=0.1, chaos=True)
     dice = random.Random(seed)
     written = {}
@@ -357,7 +357,7 @@ def test_nodes_converge_after_random_erasures_over_old_and_lossy_links(seed):
             mesh.cut_all()
             if action == "restart":
                 node.start(mesh.now)
-            mesh.link(node, peer, erasures=dice.random() < 0.6, seconds=dice.choice([0, 15]))
+            mesh.link(node, peer, seconds=dice.choice([0, 15]))
     mesh.cut_all()
     mesh.loss = 0
     for number, node in enumerate(mesh.nodes):

@@ -71,8 +71,8 @@ async def test_device_with_gaps_is_not_up_to_date():
 async def test_device_is_not_up_to_date_before_a_comparison_and_says_what_that_omits():
     fields = {"condition": "up_to_date", "entries_behind": 0}
     assert "up to date" not in await devices_page(comparison="pending", **fields)
-    page = await devices_page(comparison="partial", remarks=["own writers only"], **fields)
-    for text in ("up to date", "comparison is partial", "Own writers only"):
+    page = await devices_page(comparison="same", remarks=["own writers only"], **fields)
+    for text in ("up to date", "Own writers only"):
         assert text in page
 
 
