@@ -67,7 +67,7 @@ def first_answer() -> Iterator[Callable[[str], Terminal]]:
 
         try:
             with chat_after(FIRST_CHAT) as terminal:
-                terminal.say("call list_schedules {}", at="you>")
+                terminal.say("call list_reminders {}", at="you>")
                 terminal.see(": listed the schedules")  # after "tool" or "tool (running)"
                 terminal.see("| It is")
             yield chat_after

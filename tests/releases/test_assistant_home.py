@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow("processes")
 
 RECORDED = [path.parent.name for path in FIXTURES.glob(f"*/{assistant_home.FACTS}")]
 RELEASES = oldest_and_newest(RECORDED, others=pytest.mark.job("night"))
-WITHOUT_EDITION = "6627d3b8"  # later releases write `edition` for a new assistant
+SHOWED_PRIVATE_FACTS = "6627d3b8"  # its assistant had them in every prompt
 DAY_MS = 86_400_000
 LISTED_KEYS = {
     "memory_list": ("id", "agent", "sender", "text", "at_ms", "is_private"),
@@ -26,14 +26,8 @@ LISTED_KEYS = {
 }
 
 
-def set_edition(node):
-    file = node.home / "runtime.toml"
-    builtin = 'builtin = "assistant"'
-    file.write_text(file.read_text().replace(builtin, f'{builtin}\nedition = "0.7"'))
-
-
 @contextmanager
-def running(release, work, *, after_ms=0, is_in_outage=False, has_edition=False):
+def running(release, work, *, after_ms=0, is_in_outage=False):
     """Start this release in the home of `release`, `after_ms` after that node stopped."""
     recorded = json.loads((FIXTURES / release / assistant_home.FACTS).read_text())
     node = Node(work / "home", since_ms=recorded["ended_ms"] + after_ms)
@@ -44,8 +38,6 @@ def running(release, work, *, after_ms=0, is_in_outage=False, has_edition=False)
     ):
         file = node.home / "runtime.toml"
         file.write_text(file.read_text().replace(recorded["model_url"], model.url))
-        if has_edition:
-            set_edition(node)
         telegram.update_ids = itertools.count(recorded["next_update"])
         telegram.message_ids = itertools.count(recorded["next_message"])
         if is_in_outage:
@@ -75,17 +67,14 @@ def test_upgraded_home_lists_what_the_release_listed(release, tmp_path):
 def test_upgraded_assistant_has_its_facts_and_its_skill(release, tmp_path):
     with running(release, tmp_path) as found:
         found.node.ask("self/assistant", call("read_skill", name="tea"))
-    system, *_, result = found.model.prompts[-1]
-    if release == WITHOUT_EDITION:
-        assert assistant_home.ORDINARY_FACT in system["content"]
-        assert assistant_home.PRIVATE_FACT in system["content"]
-    else:
-        assert assistant_home.ORDINARY_FACT in str(found.model.prompts[-1])
+    *first, result = found.model.prompts[-1]
+    assert assistant_home.ORDINARY_FACT in str(first)
+    assert assistant_home.PRIVATE_FACT not in str(first)
     assert assistant_home.SKILL_STEP in result["content"]
 
 
-def test_assistant_keeps_its_facts_with_the_edition_and_hides_the_private_one(tmp_path):
-    with running(WITHOUT_EDITION, tmp_path, has_edition=True) as found:
+def test_upgraded_assistant_keeps_its_facts_and_hides_the_private_one(tmp_path):
+    with running(SHOWED_PRIVATE_FACTS, tmp_path) as found:
         found.node.ask("self/assistant", call("recall", query="rent"))
         stored = found.node.post("memory_list")
     *first, result = found.model.prompts[-1]
@@ -95,8 +84,8 @@ def test_assistant_keeps_its_facts_with_the_edition_and_hides_the_private_one(tm
     assert assistant_home.PRIVATE_FACT in result["content"]
 
 
-def test_setting_the_edition_reports_the_private_facts_at_the_reload_and_in_one_chat(tmp_path):
-    with running(WITHOUT_EDITION, tmp_path, is_in_outage=True) as found:
+def test_first_chat_after_the_upgrade_reports_the_private_facts(tmp_path):
+    with running(SHOWED_PRIVATE_FACTS, tmp_path, is_in_outage=True) as found:
         node = found.node
 
         def confirmations():
@@ -104,14 +93,10 @@ def test_setting_the_edition_reports_the_private_facts_at_the_reload_and_in_one_
             node.answer(task_id)
             return [row["text"] for row in node.post("task_confirmations", task_id=task_id)]
 
-        assert confirmations() == []
-        set_edition(node)
-        (notice,) = node.post("reload")["notes"]
-        assert "1 private fact" in notice
-        assert "akshi-node memory review" in notice
         (notice,) = confirmations()
         assert "1 private fact" in notice
-        assert (node.post("reload")["notes"], confirmations()) == ([], [])
+        assert "akshi-node memory review" in notice
+        assert confirmations() == []
 
 
 @pytest.mark.parametrize("release", RELEASES)

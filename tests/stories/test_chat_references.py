@@ -151,7 +151,7 @@ def test_location_is_private(chat):
 def remind(chat, *before):
     """Let a task in another conversation set a reminder, while the chat is active."""
     chat.ask("Hello")
-    text = "".join(before) + call("schedule", text="Call Bob", when="in 1s")
+    text = "".join(before) + call("set_reminder", text="Call Bob", when="in 1s")
     chat.desktop.must("task", "send", "self/assistant", text, "--conversation", f"c{len(before)}")
     chat.phone.see("Reminder: Call Bob")
 

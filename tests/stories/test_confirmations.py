@@ -1,7 +1,6 @@
 """An assistant on a server changes things, and the chats on the owner's laptop confirm that."""
 
 import itertools
-import re
 import threading
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -10,8 +9,10 @@ from types import SimpleNamespace
 import pytest
 from playwright.sync_api import expect
 
+from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.channels import operations
+from akshi_mesh.features.task import operations as tasks
 from tests.akshi_mesh.assistant.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
 from tests.akshi_mesh.assistant.chat.world import Terminal
 from tests.akshi_mesh.gateways.dashboard.browser import (
@@ -26,7 +27,7 @@ from tests.releases.assistant_home import call, scripted_model
 
 pytestmark = pytest.mark.slow
 ASSISTANT = "server/assistant"
-PARCEL = call("schedule", text="Get the parcel", when="2031-05-03 11:00", timezone="Europe/Berlin")
+PARCEL = call("set_reminder", text="Get the parcel", when="2031-05-03 11:00")
 PARCEL_SET = "set, Saturday 2031-05-03 11:00 CEST (Europe/Berlin):"
 MESSAGE_IDS = itertools.count(1)  # a repeated ID would return the task of an earlier test
 ROUTE = '[[router.routes]]\nname = "{}"\nprovider = "openai"\nmodel = "m"\nbase_url = "{}"\n'
@@ -57,6 +58,9 @@ def home():
         laptop = world.node(directory, "laptop")
         server.must("agents", "add", "assistant", "--labels")
         server.must("memory", "on", "assistant")
+        edit = ConfigEdit(server.home / "runtime.toml")
+        edit.set((*edit.agent("assistant"), "timezone"), "Europe/Berlin")
+        edit.write()
         with (server.home / "runtime.toml").open("a") as config:
             config.write('[agents.route_profile]\nprefer = "big"\nfallback = "small"\n')
         with world.running(server, laptop):
@@ -96,14 +100,14 @@ def test_phone_gets_changes_and_one_notice_of_the_fallback(home):
             "server reports: Fact stored (not private):",  # the invitation trusts in one direction
             "│ Likes tea",
         ]
-        phone.send(call("cancel_schedule", id=re.search(r"r\d+", changes["text"])[0]))
+        phone.send(call("cancel_reminder", word="parcel"))
         phone.see("canceled, Saturday")
         assert sum("HTTP 401" in message["text"] for message in phone.received) == 1
 
 
 def test_change_is_confirmed_once_across_a_crash_and_a_replay(home):
     with paired_phone(home.laptop) as phone:
-        watch = call("schedule", text="Check the price", when="every 1d", kind="watch")
+        watch = call("watch", task="Check the price", how_often="every 1d")
         phone.send(f"{PARCEL}\n{watch}")
         wait_until(lambda: home.server.process.client.call(approvals.list_), "the request")
         address = home.server.address
@@ -115,13 +119,21 @@ def test_change_is_confirmed_once_across_a_crash_and_a_replay(home):
         assert sum(PARCEL_SET in message["text"] for message in phone.received) == 1
 
 
-def test_model_is_told_that_a_messenger_on_another_device_announces_the_reminder(home):
-    with paired_phone(home.laptop) as phone:
-        phone.send(PARCEL)
-        phone.see(PARCEL_SET)
-        assert "and as a notification" in home.model.prompts[-1][-1]["content"]
-    home.laptop.must("task", "send", ASSISTANT, PARCEL)
-    assert "notifications are off" in home.model.prompts[-1][-1]["content"]
+def test_owner_is_warned_unless_a_messenger_on_another_device_announces_the_reminder(home):
+    def is_warned():
+        client = home.laptop.process.client
+        task_id = client.call(tasks.send, ASSISTANT, PARCEL)["id"]
+        assert client.call(tasks.wait, task_id, wait_s=world.WAIT_S)["final"]
+
+        def confirmed():
+            texts = str([item.text for item in client.call(tasks.confirmations, task_id)])
+            return PARCEL_SET in texts and texts
+
+        return "Notifications are off" in wait_until(confirmed, "the confirmation")
+
+    with paired_phone(home.laptop):
+        assert not is_warned()
+    assert is_warned()
 
 
 def test_schedule_add_warns_only_without_a_messenger(home):

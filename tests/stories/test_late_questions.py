@@ -29,7 +29,7 @@ from akshi_assistant.tools.grants import Grants
 def answer(task):
     if task.text == "tidy":
         return akshi.a2a.send("self/clerk", "tidy", continues=True)
-    return akshi.Assistant("Help.", tools=Grants.of_task("0.7").tools()).run(task)
+    return akshi.Assistant("Help.", tools=Grants.of_task().tools()).run(task)
 """
 AGENTS = """
 [[agents]]

@@ -49,11 +49,11 @@ def phone(home):
 
 def test_reminder_is_set_and_canceled_without_approval(home, phone):
     listed = lambda: home.desktop.process.client.call(schedules.list_)  # noqa: E731
-    phone.send_voice(recording(call("schedule", text="Dentist", when="in 5h")))
+    phone.send_voice(recording(call("set_reminder", text="Dentist", when="in 5h")))
     phone.see("Heard:")
     phone.see("💬")
-    (reminder,) = listed()
-    phone.send_voice(recording(call("cancel_schedule", id=reminder.name)))
+    assert len(listed()) == 1
+    phone.send_voice(recording(call("cancel_reminder", word="Dentist")))
     phone.see("💬")
     assert listed() == []
     assert "route.transcription" in home.server.must("spend", "payments").out

@@ -71,7 +71,7 @@ def remind_as_heard(messages):
     heard = re.search(r"(?i)remind me at (?:5|five) to ([\w ]+)", messages[at]["content"])
     if heard is None:
         return {"content": "I did not understand."}
-    instruction = call("schedule", text=heard[1], when="tomorrow 17:00")
+    instruction = call("set_reminder", text=heard[1], when="tomorrow 17:00")
     return reply_to([{"role": "user", "content": instruction}, *messages[at + 1 :]])
 
 

@@ -220,12 +220,12 @@ def private_fact_leaves_only_through_an_approval_that_shows_it(story):
     ):
         assert "secret-0815" in leaks(recall, way_out), way_out
 
-    reminder = call("schedule", text="$SECRET", when="in 9 days")
+    reminder = call("set_reminder", text="$SECRET", when="in 9 days")
     recall = call("recall", query="vault")  # "safe" would find the instructions above
     first = client.call(tasks.send, "self/assistant", recall + reminder, context_id="safe")
     assert client.call(tasks.wait, first["id"], wait_s=world.WAIT_S)["final"]
     assert "secret-0815" in leaks(page, context_id="safe")  # from the tool history
-    assert "secret-0815" in leaks(call("list_schedules"), page)
+    assert "secret-0815" in leaks(call("list_reminders"), page)
 
 
 def keyed_service_gets_its_key_and_no_page_does(story):

@@ -57,7 +57,9 @@ def stored_requests(node):
 
 def correct_a_reminder(node, phone, prompts):
     start_conversation(phone, prompts)
-    request = call("schedule", text="Pick up the parcel", when="in 11 days") + "\nsay Set for 11."
+    request = (
+        call("set_reminder", text="Pick up the parcel", when="in 11 days") + "\nsay Set for 11."
+    )
     correction = "sorry, 12\nsay Moved to 12."
     prompts.is_open.clear()
     phone.send(request)

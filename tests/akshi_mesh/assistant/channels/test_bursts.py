@@ -70,7 +70,7 @@ def test_backlog_is_answered_in_order_and_split_only_at_a_long_pause(home):
 def test_message_passes_a_task_that_waits_for_approval_and_sees_its_request(home):
     node, phone, prompts = home
     start_conversation(phone, prompts)
-    phone.send(call("schedule", text="Watch the price", when="every 30d", kind="watch"))
+    phone.send(call("watch", task="Watch the price", how_often="every 30d"))
     request = phone.see("Approval needed")
     phone.send("yes")
     phone.see("That decided nothing")

@@ -50,7 +50,9 @@ def group():
         (directory / "notes").mkdir()
         server.must("agents", "allow", "assistant", f"filesystem:{directory / 'notes'}", "--write")
         settings = server.home / "runtime.toml"
-        settings.write_text(settings.read_text().replace('"local"', '"Asia/Tokyo"'))
+        builtin = 'builtin = "assistant"\n'
+        zone = 'timezone = "Asia/Tokyo"\n'
+        settings.write_text(settings.read_text().replace(builtin, builtin + zone))
         laptop = world.node(directory, "laptop")
         bob = world.node(directory, "bob")
         stack.enter_context(world.running(server, laptop, bob))
@@ -129,7 +131,7 @@ def test_missing_id_gets_the_usage(group, line):
 def test_status_counts_the_requests_that_wait_for_approval(group):
     client = group.server.process.client
     assert "approval" not in command(group.server, "/status")
-    text = call("schedule", text="Plan my day", when="every 30d", kind="run")
+    text = call("schedule_task", task="Plan my day", when="every 30d")
     task = client.call(tasks.send, "self/assistant", text)
     world.wait_until(lambda: group.server.must("approvals", "list", "--json").out, "a request")
     status = command(group.laptop, "/status")

@@ -51,7 +51,7 @@ def store_facts(server, lost):
         return passing_on("ask_agent", agent="self/helper", message=remember(path))
 
     def scheduled(text):
-        return passing_on("schedule", text=text, when="in 3s", kind="run")
+        return passing_on("schedule_task", task=text, when="in 3s")
 
     send("schedule", scheduled(remember("schedule")))
     send("delegation", delegated("delegation"))

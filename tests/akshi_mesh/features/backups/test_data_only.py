@@ -45,7 +45,7 @@ def fill(stolen, other, heir):
     """Store facts and schedules on `stolen`, from each of the three devices."""
     for node, name in ((stolen, "self"), (other, "stolen"), (heir, "stolen")):
         text = call("remember", fact=f"fact of {node.name}")
-        text += call("schedule", text=f"reminder of {node.name}", when="in 2h", kind="remind")
+        text += call("set_reminder", text=f"reminder of {node.name}", when="in 2h")
         node.must("task", "send", f"{name}/assistant", text, "--timeout", "2m")
     stolen.must("task", "send", "self/assistant", call("remember", fact="secret \x1b[2J"))
     stolen.must("memory", "mark", "4", "private")
