@@ -8,6 +8,9 @@ from types import SimpleNamespace
 import httpx
 import pytest
 
+from akshi_mesh.config.load import load_config
+from akshi_mesh.features.agents import operations as agent_operations
+from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.gateways.a2a.card import SCHEMAS
 from tests.promises import world
 from tests.sandbox.runtimes.native_world import needs_jail
@@ -154,7 +157,15 @@ def test_schemas_follow_the_approved_code_and_survive_a_restart():
             assert "west" in approve()["input_schema"]["properties"]["region"]["enum"]
 
             source.write_text(SALES.replace("amount: Decimal", "amount: bytes"))
-            assert "input_schema" not in approve()
+            assert "Total.amount" in node.type("agents", "reload", "sales", "--approve").err
+            assert "input_schema" in shown()
+            # Unlike a reload, a start runs whatever is approved.
+            node.must("agents", "stop", "sales")
+            cid = file_cid(load_config(None, home=node.home).agent("sales"))
+            node.process.client.call(agent_operations.approve, "sales", cid)
+            node.must("agents", "start", "sales")
+            node.wait_agents_ready()
+            assert "input_schema" not in shown()
             assert "Total.amount" in node.must("agents", "show", "sales").out
 
             source.write_text("def answer(task): return 'untyped'")
