@@ -45,6 +45,15 @@ class StoredGroup(NamedTuple):
         return self.names.get(key) or str(Did(key))
 
 
+class StoredFile(NamedTuple):
+    """An entry's file, at `name` in `Home.files_path`. It may still be moving from `earlier`."""
+
+    name: str
+    earlier: str
+    size_bytes: int
+    sha256: str
+
+
 class CopiedNote(NamedTuple):
     """The file `source` of a copy, which belongs at `below` in the notes folder `root`.
 
@@ -101,13 +110,8 @@ class FilesHomeProvider(Protocol):
     ) -> tuple[list[Finding], list[str]]:
         """Check the files of entries. Return the findings, and the names of the lost files."""
 
-    def to_back_up(
-        self, home: Home, config: Config, database: Database, *, everything: bool
-    ) -> list[tuple[str, str]]:
-        """Return two paths in `files_path` for each file: its own, and one to try first."""
-
-    def absent_holders(self, home: Home, config: Config, database: Database) -> list[str]:
-        """Return a warning for each long absent peer whose files a backup omits."""
+    def to_back_up(self, database: Database) -> list[StoredFile]:
+        """Return every file that the node stores, including those of unfinished tasks."""
 
 
 class GrantHomeProvider(Protocol):

@@ -1,7 +1,7 @@
 """Decide which peers count as a second copy of a file.
 
-Whatever deletes or omits a file because a peer has it asks here: `keep`, backups and `fsck`. That a
-peer once listed the file is not enough, because this node must be able to fetch it from there.
+`keep` and `fsck` ask here. That a peer once listed the file is not enough, because this node must
+be able to fetch it from there.
 """
 
 from collections.abc import Callable, Iterable, Iterator

@@ -25,7 +25,9 @@ def backup(
     session: Session,
     file: Annotated[Path | None, Argument("FILE", help="Name for a new backup file.")] = None,
     *,
-    files: Annotated[bool, Option(help="With FILE: include the files that peers keep.")] = False,
+    files: Annotated[
+        bool, Option("--files/--no-files", help="With FILE: include the files of journals.")
+    ] = True,
     automatic: Annotated[bool, Option(help="Keep sealed copies on your other devices.")] = False,
     to: Annotated[
         Path | None, Option(metavar="FOLDER", help="With --automatic: also keep them here.")
@@ -47,17 +49,17 @@ def backup(
 ) -> None:
     """Back up the node, automatically or to an encrypted file.
 
-    A backup has the node's key, secrets, trust entries, journals, tasks, agents and notes. The node
-    can keep running. A file needs a passphrase of your choice. Automatic copies are sealed to your
-    recovery code, which can also come from standard input.
+    A backup has the node's key, secrets, trust entries, journals, files, tasks, agents and notes.
+    The node can keep running. A backup file needs a passphrase of your choice. Automatic copies are
+    sealed to your recovery code, which can also come from standard input.
 
     Example: akshi-node backup --automatic
     """
     from akshi_mesh.features.backups import automatic as copies
     from akshi_mesh.features.backups import listing, manual
 
-    if files and file is None:
-        raise UsageError("--files only applies to a backup FILE; sealed copies omit files")
+    if not files and file is None:
+        raise UsageError("--no-files only applies to a backup FILE")
     if to is not None and not automatic:
         raise UsageError("--to only applies to --automatic; pass both, or neither")
     if share_parts is not None and not automatic:
@@ -74,7 +76,7 @@ def backup(
     }
     _require_one(modes, hint="akshi-node backup --automatic")
     if file is not None:
-        manual.back_up_node(session, file, all_files=files)
+        manual.back_up_node(session, file, with_files=files)
     elif automatic:
         copies.turn_on(session, to, yes=yes, share_parts=share_parts)
     elif now:

@@ -19,10 +19,7 @@ if TYPE_CHECKING:
 LAG_MS_MAX: Final = 3_600_000  # far longer than a change takes to reach an online holder
 MANUAL_AGE_MS_MAX: Final = 8 * DAY_MS  # a weekly `backup FILE` causes no warning
 TURN_ON: Final = "akshi-node backup --automatic"
-FILES_LEFT_OUT: Final = (
-    "sealed copies omit the files of journals, and some of those have no second copy; share their "
-    "journal with a peer that keeps all files, or run: akshi-node backup FILE"
-)
+FILES_LEFT_OUT: Final = "sealed copies omit the files of journals; run: akshi-node backup FILE"
 SEALED_KEY_NOTE: Final = (
     "the node's key has a passphrase of its own, and a restored node cannot start without it"
 )

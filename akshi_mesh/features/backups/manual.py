@@ -22,7 +22,7 @@ from identity.errors import Malformed
 from identity.files import is_key_sealed, make_private_directory, replacing
 
 
-def back_up_node(session: Session, file: Path, *, all_files: bool = False) -> None:
+def back_up_node(session: Session, file: Path, *, with_files: bool = True) -> None:
     """Ask for a new passphrase, and back up the session's node to `file`.
 
     Raises:
@@ -41,9 +41,12 @@ def back_up_node(session: Session, file: Path, *, all_files: bool = False) -> No
         replacing(file) as target,
         output.progress("copying the node"),
         packing.take_snapshot(
-            home, config, reserve_bytes=reserve_bytes, files="all" if all_files else "uncopied"
+            home, config, reserve_bytes=reserve_bytes, with_files=with_files
         ) as snapshot,
     ):
+        if snapshot.files and not with_files:
+            count = output.plural(len(snapshot.files), "file")
+            snapshot.notes.append(f"the backup was made with --no-files, and omits {count}")
         try:
             check_security_files(home)
         except Malformed as damage:
@@ -53,15 +56,10 @@ def back_up_node(session: Session, file: Path, *, all_files: bool = False) -> No
         )
         if file.parent.stat().st_dev == home.path.stat().st_dev:
             content = snapshot.keeping_reserve(content)
-        write_backup(target, content, passphrase, has_files=snapshot.has_files)
+        write_backup(target, content, passphrase, has_files=with_files and bool(snapshot.files))
     note_gaps(snapshot.inventory, ())
     if snapshot.inventory.missing:
         output.note(f"keep your earlier backups; if that is gone on purpose: {ACCEPT}")
-    if count := snapshot.files_at_peers:
-        output.note(
-            f"the backup leaves out {count:,} of the journals' files, because peers keep them; "
-            "to include them, add --files"
-        )
     if is_key_sealed(home.path):
         output.note(SEALED_KEY_NOTE)
     if busy := snapshot.without_database:

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path, PurePosixPath
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Final, Literal
+from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.context.home_hooks import home_hooks
@@ -19,7 +19,6 @@ from akshi_mesh.features.backups import folders
 from akshi_mesh.features.backups.contents import FOLDERS_MAX, BackupContents, SavedFolder
 from akshi_mesh.features.backups.disk_space import keep_reserve
 from akshi_mesh.features.backups.folder_grants import relative_grants
-from akshi_mesh.features.backups.health import FILES_LEFT_OUT
 from akshi_mesh.features.backups.inventory import FOLDER_PREFIX, next_items
 from akshi_mesh.features.backups.pieces import BackupEntry
 from akshi_mesh.features.backups.snapshot import HomeSnapshot, MovingEntry
@@ -45,14 +44,14 @@ def take_snapshot(
     copies_databases: bool = True,
     scratch_in: Path | None = None,
     reserve_bytes: int = 0,
-    files: Literal["none", "uncopied", "all"] = "none",
+    with_files: bool = True,
 ) -> Iterator[HomeSnapshot]:
     """Yield the files of a backup.
 
     Without `copies_databases`, the databases are listed where they are, which spares the disk. The
     caller must then make sure that they do not change until it has read them. Temporary files go
-    to `scratch_in`, or else to the home's cache, and leave `reserve_bytes` free there. `files`
-    selects the files of journal entries.
+    to `scratch_in`, or else to the home's cache, and leave `reserve_bytes` free there. Without
+    `with_files`, the files of journal entries are only listed in `HomeSnapshot.files`.
     """
     for old in home.cache_path.glob("backup-*"):
         if time.time() - old.stat().st_mtime > STALE_S:
@@ -61,7 +60,9 @@ def take_snapshot(
         snapshot = HomeSnapshot(Path(folder), wall_ms(), copies_databases, reserve_bytes)
         _add_databases(home, snapshot)
         _record_databases(home, config, snapshot)
-        _add_entry_files(home, config, snapshot, files)
+        _list_entry_files(home, snapshot)
+        if with_files:
+            _add_entry_files(home, snapshot)
         spellings = _add_config(home, config, snapshot)
         for path in _packages(home, config):
             snapshot.add(path, str(path.relative_to(home.path)))
@@ -103,27 +104,19 @@ def _record_databases(home: Home, config: "Config", snapshot: HomeSnapshot) -> N
         snapshot.found[f"the database of {agent.name}"] = [name] if name in added else []
 
 
-def _add_entry_files(home: Home, config: "Config", snapshot: HomeSnapshot, which: str) -> None:
-    folder = home.files_path
+def _list_entry_files(home: Home, snapshot: HomeSnapshot) -> None:
     path = (snapshot.scratch if snapshot.copies_databases else home.path) / home.database_path.name
-    if not (folder.exists() and path.exists()):
-        return
-    with closing(Database.read_only(str(path))) as database:
-        select = home_hooks().files.to_back_up
-        files = select(home, config, database, everything=which == "all")
-        snapshot.files_at_peers = len(select(home, config, database, everything=True)) - len(files)
-        if snapshot.files_at_peers:
-            for warning in home_hooks().files.absent_holders(home, config, database):
-                snapshot.leave_out(warning)
-    if files and which == "none":
-        snapshot.leave_out(FILES_LEFT_OUT)
-        return
-    snapshot.has_files = bool(files)
-    for name, earlier in files:
-        stored = f"{folder.name}/{name}"
-        entry = MovingEntry(
-            stored, folder / name, earlier=folder / earlier, warn=snapshot.leave_out
-        )
+    if path.exists():
+        with closing(Database.read_only(str(path))) as database:
+            snapshot.files = home_hooks().files.to_back_up(database)
+
+
+def _add_entry_files(home: Home, snapshot: HomeSnapshot) -> None:
+    folder = home.files_path
+    for file in snapshot.files:
+        name = f"{folder.name}/{file.name}"
+        earlier = folder / file.earlier
+        entry = MovingEntry(name, folder / file.name, earlier=earlier, warn=snapshot.leave_out)
         snapshot.entries.append(entry)
 
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Final
 
+from akshi_mesh.context.home_hooks import StoredFile
 from akshi_mesh.features.backups import folders
 from akshi_mesh.features.backups.disk_space import keep_reserve
 from akshi_mesh.features.backups.inventory import FILE_NAME, Inventory, InventoryItem, as_utf8
@@ -86,8 +87,7 @@ class HomeSnapshot:
     notes: list[str] = field(default_factory=list)
     live_databases: list[BackupEntry] = field(default_factory=list)
     found: dict[str, list[str]] = field(default_factory=dict)
-    has_files: bool = False  # of journal entries
-    files_at_peers: int = 0  # the number of those that are left out, because a peer keeps them
+    files: list[StoredFile] = field(default_factory=list)  # of journal entries
     items: tuple[InventoryItem, ...] = ()
     _read_in_place: dict[str, tuple[Path, int]] = field(default_factory=dict)  # with their ctimes
 

@@ -1,4 +1,4 @@
-"""Check a home's files for `fsck`, and choose those for a backup. All functions block."""
+"""Check a home's files for `fsck`, and list those for a backup. All functions block."""
 
 import errno
 import hashlib
@@ -11,6 +11,7 @@ from typing import Final
 from akshi_mesh.api.findings import failed, passed, warned
 from akshi_mesh.api.shapes import Finding
 from akshi_mesh.config.model import Config
+from akshi_mesh.context.home_hooks import StoredFile
 from akshi_mesh.features.files.copies import StoredCopies
 from akshi_mesh.features.files.folder import DAMAGED, FileFolder, sizes_in
 from akshi_mesh.process.home import Home
@@ -67,8 +68,8 @@ def _check_copies(table: FileTable, copies: StoredCopies) -> Iterator[Finding]:
             "their journal with that peer, or that peer's release is too old"
         )
         yield warned("files", why, "restore a backup that has them, or copy them at that peer")
-    for why in copies.absent({**fetchable, **copies.for_backup()}):
-        yield warned("files", why, "connect it, or run: akshi-node backup FILE --files")
+    for why in copies.absent({**fetchable, **copies.of_held_files()}):
+        yield warned("files", why, "connect it, or run: akshi-node backup FILE")
 
 
 def _damage(folder: FileFolder, row: FileRow, *, hashes: bool) -> str:
@@ -91,15 +92,14 @@ def mark_absent(database: Database) -> int:
     return len(absent)
 
 
-def files_to_back_up(
-    home: Home, config: Config, database: Database, *, everything: bool
-) -> list[tuple[str, str]]:
-    """Return the files without a second copy, as (path to restore, path that is tried first)."""
-    copied = {} if everything else StoredCopies(home, config, database).for_backup()
-    sql = "SELECT 'incoming/' || id FROM file_uploads WHERE nonce IS NOT NULL AND stored IS NULL"
-    staged = [(path, path) for (path,) in database.rows(sql)]
-    return staged + [
-        (row.stored, f"incoming/{row.upload}" if row.upload else row.stored)
-        for row in FileTable(database).select("sponsor IS NOT NULL")
-        if row not in copied
-    ]
+def files_to_back_up(database: Database) -> list[StoredFile]:
+    """Return the files that unfinished tasks have attached, and those of stored entries."""
+    sql = (
+        "SELECT 'incoming/' || id, size_bytes, sha256 FROM file_uploads"
+        " WHERE nonce IS NOT NULL AND stored IS NULL"
+    )
+    files = [StoredFile(path, path, *described) for path, *described in database.rows(sql)]
+    for row in FileTable(database).select("sponsor IS NOT NULL"):
+        earlier = f"incoming/{row.upload}" if row.upload else row.stored
+        files.append(StoredFile(row.stored, earlier, row.size_bytes, row.sha256))
+    return files

@@ -38,8 +38,8 @@ class StoredCopies:
         """Return the peers from which this node can fetch each missing file."""
         return self._holders("sponsor IS NULL")
 
-    def for_backup(self) -> Holders:
-        """Return the peers from which a restored node can fetch each file that this node holds.
+    def of_held_files(self) -> Holders:
+        """Return the peers from which this node could fetch each file that it holds again.
 
         These must also be in the trust list, and keep all files of the journal for good.
         """

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
     from akshi_mesh.config.model import Config
-    from akshi_mesh.context.home_hooks import HomeHooks
+    from akshi_mesh.context.home_hooks import HomeHooks, StoredFile
     from akshi_mesh.process.home import Home
     from sync.storage.database import Database
 
@@ -36,23 +36,7 @@ def _note_absent_files(database: Database) -> list[str]:
     return [note] if count else []
 
 
-def to_back_up(
-    home: Home, config: Config, database: Database, *, everything: bool
-) -> list[tuple[str, str]]:
+def to_back_up(database: Database) -> list[StoredFile]:
     from akshi_mesh.features.files.checks import files_to_back_up
 
-    if not database.has_table("journal_files"):
-        return []
-    return files_to_back_up(home, config, database, everything=everything)
-
-
-def absent_holders(home: Home, config: Config, database: Database) -> list[str]:
-    from akshi_mesh.features.files.copies import StoredCopies
-
-    if not database.has_table("journal_files"):
-        return []
-    copies = StoredCopies(home, config, database)
-    return [
-        f"{why}; to include them: akshi-node backup FILE --files"
-        for why in copies.absent(copies.for_backup())
-    ]
+    return files_to_back_up(database) if database.has_table("journal_files") else []

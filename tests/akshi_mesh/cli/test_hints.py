@@ -366,7 +366,6 @@ ELSEWHERE = {  # other tests run these as printed
     "agents remove X --everywhere": "tests/stories/test_deploy.py",
     "backup --automatic": "tests/akshi_mesh/features/backups/test_copies.py",
     "backup --automatic --to FOLDER": "tests/akshi_mesh/features/backups/test_copies.py",
-    "backup FILE --files": "tests/akshi_mesh/features/files/test_backups.py",
     "backup FILE": "tests/akshi_mesh/features/files/test_backups.py",
     "fsck --recover X": "tests/faults/test_foreign_checkpoint.py",
     "backup --accept-missing": "tests/akshi_mesh/features/backups/test_faults.py",

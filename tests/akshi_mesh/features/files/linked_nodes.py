@@ -7,6 +7,7 @@ from dataclasses import replace
 import trio
 
 from akshi_mesh.config.model import JournalConfig
+from akshi_mesh.features.files.copies import StoredCopies
 from akshi_mesh.features.files.reading import OpenedFile
 from akshi_mesh.features.files.transfer import protocol
 from akshi_mesh.features.journal import operations as journals
@@ -21,6 +22,14 @@ WAIT_S = 60
 
 def photo(size_bytes=100_000):
     return random.Random(size_bytes).randbytes(size_bytes)
+
+
+def only_here(member):
+    """Return the names of the files that a node holds, and that have no second copy."""
+    node = member.node
+    copied = StoredCopies(node.home, node.config, node.database).of_held_files()
+    held = node.files.table.select("sponsor IS NOT NULL")
+    return [row.stored for row in held if row not in copied]
 
 
 async def until(condition):

@@ -10,8 +10,10 @@ from akshi_mesh.config.load import load_config
 from akshi_mesh.features.backups import operations as backups
 from akshi_mesh.features.backups.health import FILES_LEFT_OUT
 from akshi_mesh.features.files.checks import files_to_back_up
+from akshi_mesh.features.files.copies import StoredCopies
 from akshi_mesh.features.journal import operations as journal
 from identity.keys import Did
+from sync import support
 from tests.akshi_mesh.features.backups.copying import copying
 from tests.akshi_mesh.features.files.stores import (
     Filer,
@@ -41,14 +43,15 @@ async def test_only_a_trusted_peer_that_keeps_everything_is_a_copy(tmp_path, rig
     mesh = Mesh(2)
     ann, bob = mesh.nodes
     await Filer(mesh, ann, tmp_path / "files").attach(b"roof")
+    ann.database.execute(support.SCHEMA)
     ann.database.execute("INSERT INTO journal_file_holders VALUES (1, ?)", (bob.id,))
     ann.database.execute("INSERT INTO journal_file_peers VALUES (?, 'notes', ?)", (bob.id, mode))
     node = world.node(tmp_path, "ann")
     if right:
         await trio.to_thread.run_sync(node.must, "trust", "add", str(Did(bob.id)), "--allow", right)
     given = (node.process.home, load_config(None, home=node.home), ann.database)
-    assert len(files_to_back_up(*given, everything=False)) == (0 if is_copy else 1)
-    assert len(files_to_back_up(*given, everything=True)) == 1
+    assert len(StoredCopies(*given).of_held_files()) == (1 if is_copy else 0)
+    assert len(files_to_back_up(ann.database)) == 1
 
 
 def test_files_return_after_a_restore_and_after_fsck(tmp_path, monkeypatch):
@@ -57,7 +60,7 @@ def test_files_return_after_a_restore_and_after_fsck(tmp_path, monkeypatch):
             patch.setenv("AKSHI_PASSPHRASE_FILE", str(tmp_path / "passphrase"))
             done = ada.type(command, str(tmp_path / name), *words)
         assert done.code == 0, done.err
-        assert ("add --files" in done.err) == (command == "backup" and not words)
+        assert ("--no-files" in done.err) == (name == "bare")
         return (tmp_path / name).read_bytes().partition(b"\n")[0]
 
     (tmp_path / "passphrase").write_text("correct horse battery staple")
@@ -69,17 +72,19 @@ def test_files_return_after_a_restore_and_after_fsck(tmp_path, monkeypatch):
             ada.trust(bob, "journal:shared")
             shared = attach(ada, "shared", b"shared")
             assert ada.process.client.wait_synced(shared, peer="bob", wait_s=60)
-            assert with_passphrase("backup", "plain") == b"akshi backup 2"
+            assert with_passphrase("backup", "bare", "--no-files") == b"akshi backup 2"
+            assert with_passphrase("backup", "plain") == b"akshi backup 3"
             assert with_passphrase("backup", "all", "--files") == b"akshi backup 3"
-            private = attach(ada, "private", b"private")
-            assert with_passphrase("backup", "needed") == b"akshi backup 3"
             ada.process.stop()
             shutil.rmtree(ada.home)
-            with_passphrase("restore", "needed")
+            with_passphrase("restore", "plain")
+            assert paths_with(ada, b"shared")
+            shutil.rmtree(ada.home)
+            with_passphrase("restore", "bare", "--check")
+            with_passphrase("restore", "bare")
             assert not paths_with(ada, b"shared")
             ada.must("fsck")
             ada.start()
-            assert read_back(ada, private) == b"private"
             world.wait_until(lambda: paths_with(ada, b"shared"), "the fetch")
             assert read_back(ada, shared) == b"shared"
 

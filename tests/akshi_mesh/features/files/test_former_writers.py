@@ -1,20 +1,16 @@
 """Nodes exchange the files of every entry that they show, or say which files they lack."""
 
 import os
-from contextlib import closing
 from functools import cache
 
 import pytest
 
-from akshi_mesh.features.files.checks import files_to_back_up
 from akshi_mesh.features.files.transfer import protocol, topics
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.trust import operations as trust
 from akshi_mesh.process.machine_clock import now
-from akshi_mesh.storage.tables import TABLES
 from sandbox.runtimes.scan import scan
 from sync.journal.terms import JournalNode
-from sync.storage.database import Database
 from tests.akshi_mesh.features.files.linked_nodes import (
     JOURNAL,
     ON_DEMAND,
@@ -127,7 +123,7 @@ async def test_files_follow_permitted_entries_after_the_permit_has_ended(tmp_pat
         assert office.row(place).sponsor == depot.key + b"relayed"
 
 
-async def test_backup_omits_a_lost_devices_file_and_the_restored_node_gets_it_back(tmp_path):
+async def test_node_that_lost_a_removed_devices_file_gets_it_back(tmp_path):
     async with nodes(tmp_path, laptop="", server="", desktop="") as (laptop, server, desktop):
         for first, second in ((laptop, server), (laptop, desktop), (server, desktop)):
             await first.link(second, all_writers=False)
@@ -136,9 +132,6 @@ async def test_backup_omits_a_lost_devices_file_and_the_restored_node_gets_it_ba
         await until(lambda: server.node.files.exchange.holders.holds(desktop.key, 1))
         for member in (server, desktop):
             await member.node.call(trust.remove, "laptop")
-    with closing(Database.open(str(server.node.database.path), schemas=TABLES)) as database:
-        home = server.node.home
-        assert files_to_back_up(home, server.node.config, database, everything=False) == []
     path.unlink()
     async with nodes(tmp_path, server="", desktop="") as (server, desktop):
         await server.link(desktop, all_writers=False)

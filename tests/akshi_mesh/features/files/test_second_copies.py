@@ -5,10 +5,7 @@ from dataclasses import replace
 from functools import cache
 
 import pytest
-import trio
 
-from akshi_mesh.features.backups.health import FILES_LEFT_OUT
-from akshi_mesh.features.backups.packing import take_snapshot
 from akshi_mesh.features.files.checks import files_to_back_up
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.node import operations as node_operations
@@ -18,7 +15,7 @@ from sync.clock import DAY_MS
 from sync.journal.consumers import Consumer
 from sync.journal.tables.handled import EntryRange
 from sync.keep import Keep
-from tests.akshi_mesh.features.files.linked_nodes import JOURNAL, nodes, until
+from tests.akshi_mesh.features.files.linked_nodes import JOURNAL, nodes, only_here, until
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -31,22 +28,8 @@ def quick_nodes(monkeypatch):
     monkeypatch.setattr(os, "fsync", os.fstat)
 
 
-def needed(member):
-    node = member.node
-    files = files_to_back_up(node.home, node.config, node.database, everything=False)
-    return [name for name, _ in files]
-
-
 def holders(member):
     return member.node.database.value("SELECT count(*) FROM journal_file_holders")
-
-
-async def backup_warnings(member, files):
-    def take():
-        with take_snapshot(member.node.home, member.node.config, files=files) as snapshot:
-            return snapshot.left_out
-
-    return await trio.to_thread.run_sync(take)
 
 
 async def fsck_warnings(member):
@@ -72,18 +55,17 @@ async def test_peer_is_a_second_copy_of_a_former_writers_files_unless_too_old(tm
         sightings = "SELECT count(*) FROM directory_sightings"  # stored within a second of a link
         await until(lambda: server.node.database.value(sightings) == 2)
         path = await server.path(lost)
-        assert needed(server) == await backup_warnings(server, "none") == []
+        assert only_here(server) == []
 
         if ending == "remove":
             await server.node.call(trust.remove, "laptop")
         else:
             await server.node.call(journals.unshare, JOURNAL, peer="laptop")
             server.node.trust.add(str(laptop.node.did), allow=[f"reader:{JOURNAL}"])
-        assert needed(server) == await backup_warnings(server, "none") == []
+        assert only_here(server) == []
 
         server.node.database.execute("UPDATE peer_support SET release = '0.10.0'")
-        assert needed(server).count(path.name) == 1
-        assert await backup_warnings(server, "none") == [FILES_LEFT_OUT]
+        assert only_here(server).count(path.name) == 1
         assert await fsck_warnings(server) == "[]"
 
         server.configure(files="on-demand")
@@ -93,20 +75,20 @@ async def test_peer_is_a_second_copy_of_a_former_writers_files_unless_too_old(tm
         assert "1 only at peers that may not serve them" in await fsck_warnings(server)
 
 
-async def test_backup_and_fsck_name_a_holder_that_has_not_linked_for_30_days(tmp_path):
+async def test_fsck_names_a_holder_that_has_not_linked_for_30_days(tmp_path):
     async with nodes(tmp_path, ann="", bob="") as (ann, bob):
         database = ann.node.database
         await ann.attach(b"roof")
         await bob.link(ann)
-        await until(lambda: not needed(ann) and database.value("SELECT 1 FROM directory_sightings"))
+        await until(
+            lambda: not only_here(ann) and database.value("SELECT 1 FROM directory_sightings")
+        )
         for days, is_named in ((29, False), (2, True)):
             database.execute(
                 "UPDATE directory_sightings SET seen_ms = seen_ms - ?", (days * DAY_MS,)
             )
             assert ("bob has not linked" in await fsck_warnings(ann)) == is_named
-            assert ("bob has not linked" in str(await backup_warnings(ann, "uncopied"))) == is_named
-        assert not needed(ann)
-        assert await backup_warnings(ann, "all") == []
+        assert not only_here(ann)
 
 
 async def test_keep_does_not_rely_on_a_removed_peer(tmp_path):
@@ -126,14 +108,15 @@ async def test_file_that_stays_for_a_consumer_is_backed_up_but_not_offered(tmp_p
     async with nodes(tmp_path, ann="", bob="", cat="") as (ann, bob, cat):
         place = await ann.attach(b"roof")
         await bob.link(ann)
-        await until(lambda: not needed(ann))
+        await until(lambda: not only_here(ann))
         consumers = ann.node.mesh.journals.consumers
         with ann.node.mesh.transaction():
             consumer = consumers.add(Consumer("c", JOURNAL, b"agent"), from_now=True)
             batch = [EntryRange(place.log, place.seq, place.seq + 1)]
             consumers.set_aside(replace(consumer, batch=batch), why="bad")
         assert trim(ann) == 1
-        assert needed(ann) == [ann.row(place).stored]
+        assert only_here(ann) == [ann.row(place).stored]
+        assert len(files_to_back_up(ann.node.database)) == 1
         assert "whose files take 4 B" in ann.warnings()
         assert ann.node.files.exchange.holders.held_here(place.log, 0, 100) == []
         await cat.link(ann)

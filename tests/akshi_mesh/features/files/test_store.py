@@ -132,9 +132,8 @@ async def test_staged_file_survives_a_restart_and_ends_with_its_task(mesh, ann, 
     ann.files.uploads.attach([upload.id], bytes.fromhex(entry_id))
     mesh.now_s += UPLOAD_KEPT_MS
     await ann.restart()
-    given = (Mock(path=ann.path), Mock(journals=()), ann.node.database)
-    ((saved, _),) = files_to_back_up(*given, everything=False)
-    assert (ann.path / saved).read_bytes() == b"thumb"
+    (saved,) = files_to_back_up(ann.node.database)
+    assert (ann.path / saved.name).read_bytes() == b"thumb"
     read = TaskFiles(ann.files, None).read
     call = Mock(journal="notes", place=f"staged:{int(entry_id, 16)}", index=0, offset=0)
     assert await read(Mock(task=Mock(id=bytes(32))), call) == b"thumb"

@@ -10,7 +10,6 @@ import trio.testing
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.cli.peer_rows import describe_peer
-from akshi_mesh.features.files.checks import files_to_back_up
 from akshi_mesh.features.files.errors import FileNotAvailable, FilesFull
 from akshi_mesh.features.files.transfer import fetcher, protocol, reads, sender
 from akshi_mesh.features.journal import operations as journals
@@ -24,6 +23,7 @@ from tests.akshi_mesh.features.files.linked_nodes import (
     falls_silent,
     get_item,
     nodes,
+    only_here,
     photo,
     request,
     until,
@@ -324,8 +324,7 @@ async def test_entry_is_undelivered_until_a_peer_that_fetches_files_has_them(tmp
 
 async def test_peer_that_has_left_the_journal_or_trims_it_is_no_second_copy(tmp_path):
     async with nodes(tmp_path, ann="", bob="") as (ann, bob):
-        node = ann.node
-        needed = partial(files_to_back_up, node.home, node.config, node.database, everything=False)
+        needed = partial(only_here, ann)
         await ann.attach(photo())
         await bob.link(ann)
         await until(lambda: not needed())
