@@ -20,13 +20,13 @@ def disable_images(database: Database, marks: Marks) -> list[str]:
         if is_old and gets_images:
             database.execute("INSERT INTO clients_without_images VALUES (?)", (name,))
             notes.append(
-                f"token {name}: no longer gets Markdown images; to allow them, replace it with: "
-                f"akshi-node client add {name} --images"
+                f"token {name}: no longer gets Markdown images; if it needs them, create it again "
+                "with --images"
             )
         elif gets_images:
             # Release 0.3 did not mark tokens, so nothing tells one of 0.2 from one with --images.
             notes.append(
                 f"token {name}: gets Markdown images; if you did not create it with --images, "
-                f"replace it with: akshi-node client add {name}"
+                "create it again"
             )
     return notes
