@@ -321,7 +321,7 @@ def _print_added(
     from akshi_mesh.features.agents.grant_notes import note_new_labels, note_repeated_calls
 
     offer_to_devices(session, done.name)
-    if notes_labels and session.last_config().agent(done.name).labels is not None:
+    if notes_labels and session.call(operations.labels, done.name).is_on:
         note_new_labels(done.name)
     note_repeated_calls(session, done.name)
     if session.home.is_held():

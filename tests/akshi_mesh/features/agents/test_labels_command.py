@@ -1,4 +1,4 @@
-"""Labels are on by default at a terminal and opt-in for scripts. `doctor` recommends them."""
+"""`agents labels` shows and changes an agent's labels, and `doctor` recommends them."""
 
 import tomllib
 
