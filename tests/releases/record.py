@@ -7,7 +7,7 @@
     answers.json                  what her node answered before it ended, and when
     bundle.tar.gz, task.tar.gz    her audit log as a bundle, and the part about one task
     backup.akshi                  her backup, if the release has the command
-    programs.tar.xz               up to 0.10.0, the home of programs.py
+    programs.tar.xz               up to 0.10.0, the home of programs_home.py
     devices.tar.xz, devices.json  since 0.5.0, the two homes of devices_home.py
     assistant.tar.xz, assistant.json  since 0.6.0, the home of assistant_home.py
     everyday.tar.xz, everyday.json    since 0.7.0, the home of everyday_home.py
@@ -118,8 +118,8 @@ READS = {
     **dict.fromkeys(("whoami", "trust_list", "grant_list", "secrets_list", "spend_show"), {}),  # noqa: RUF024
     "task_list": {"limit": 99},
     "journal_read": {"journal": "notes", "limit": 99},
-    "journals": {},
-    "agent_caps": {"name": "clerk"},
+    "journal_list": {},
+    "agents_caps": {"agent": "clerk"},
     **dict.fromkeys(("fleet_members", "deploy_rights"), {}),  # noqa: RUF024
 }
 

@@ -1,4 +1,4 @@
-"""Each station needs one invitation from the base, and one of them runs release 0.8."""
+"""Each station needs one invitation from the base, and one of them runs the previous release."""
 
 from contextlib import ExitStack
 
@@ -6,14 +6,14 @@ import pytest
 
 from tests.releases import record
 from tests.releases.copies_home import LISTEN, append
-from tests.releases.nodes import wait_for
+from tests.releases.nodes import PREVIOUS, wait_for
 
 pytestmark = pytest.mark.slow("processes")
 
 
 def test_stations_that_trust_only_the_base_see_each_other(tmp_path):
     base, north, south = (record.new_node(tmp_path / name) for name in ("base", "north", "south"))
-    old = record.new_node(tmp_path / "old", "68c61b45")
+    old = record.new_node(tmp_path / "old", PREVIOUS)
 
     def join(station, *options):
         line = base.command("invite", "--name", station.home.name, "--allow", "journal:readings")
@@ -31,8 +31,6 @@ def test_stations_that_trust_only_the_base_see_each_other(tmp_path):
         append(base, "readings", "base")
         wait_for_entries(north, "base", "north", "old")
         wait_for_entries(old, "base", "old")
-        with pytest.raises(AssertionError, match="relay the journal entries of all writers"):
-            base.command("journal", "accept", "readings", "--from", "old", "--all-writers")
 
         assert "still arrive" not in base.command("journal", "unshare", "readings", "--with", "old")
         join(south)

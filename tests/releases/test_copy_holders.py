@@ -1,4 +1,4 @@
-"""Sealed copies between this release and a running node of release 0.8."""
+"""Sealed copies between this release and the previous one, and in a folder of release 0.8."""
 
 import json
 import re
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.releases.nodes import Node, wait_for
+from tests.releases.nodes import PREVIOUS, Node, wait_for
 from tests.releases.record import new_node
 
 pytestmark = pytest.mark.slow("night")
@@ -19,8 +19,8 @@ def paths_of(node):
     return [Path(row["path"]) for row in rows if row["path"]]
 
 
-def test_nodes_of_0_8_and_this_release_hold_each_others_copies(tmp_path):
-    old = new_node(tmp_path / "old", RELEASE_0_8)
+def test_nodes_of_both_releases_hold_each_others_copies(tmp_path):
+    old = new_node(tmp_path / "old", PREVIOUS)
     new = new_node(tmp_path / "new")
     with old.running("--listen", "127.0.0.1:0"), new.running("--listen", "127.0.0.1:0"):
         added = new.run("devices", "add", "old", "--own-name", "new")
@@ -32,7 +32,7 @@ def test_nodes_of_0_8_and_this_release_hold_each_others_copies(tmp_path):
             node.command("journal", "append", "diary", f"written on {node.home.name}")
             assert "has the copy" in node.command("backup", "--now")
         (answer,) = new.post("backups_held_elsewhere", did=new.did)
-        assert (answer["holder"], answer["has_answered"]) == ("old", False)
+        assert (answer["holder"], answer["has_answered"]) == ("old", True)
     for holder, name in ((old, "new"), (new, "old")):
         restored = Node(tmp_path / f"restored-{name}")
         restored.command("restore", paths_of(holder)[0], "--yes", typed=code)

@@ -1,4 +1,4 @@
-"""Device groups with nodes of older releases."""
+"""Device groups with a node of the previous release."""
 
 import re
 import shutil
@@ -10,31 +10,14 @@ from akshi_mesh.features.backups.generations.files import begin_generation, know
 from akshi_mesh.process.home import Home
 from identity.keys import Did
 from identity.recovery_code import recovery_key
-from tests.releases.nodes import Node, wait_for
-from tests.releases.record import dialling, new_node, trust
+from tests.releases.nodes import PREVIOUS, Node, wait_for
+from tests.releases.record import dialling, new_node
 
 pytestmark = pytest.mark.slow("night")
 
 
-def test_an_older_device_keeps_working_and_joins_after_its_upgrade(tmp_path):
-    new = new_node(tmp_path / "new")
-    old = new_node(tmp_path / "old", "0977124d")
-    trust(new, old, "old")
-    trust(old, new, "new")
-    with new.running("--listen", "127.0.0.1:0"):
-        with old.running(*dialling(new)):
-            new.command("devices", "add", "old", "--paired", "--own-name", "new")
-            assert (new.ask("old/echo", "ping"), old.ask("new/echo", "pong")) == ("ping", "pong")
-            _, listed = new.post("devices_list")
-            assert (listed["state"], listed["release"]) == ("pending", "0.4.0")
-            assert "needs an upgrade" in listed["note"]
-        with Node(old.home).running(*dialling(new)) as upgraded:
-            upgraded.command("devices", "accept", "new")
-            wait_for(lambda: new.post("devices_list")[1]["state"] == "online")
-
-
-def test_member_on_0_5_keeps_working_through_a_rename_and_a_retirement(tmp_path):
-    old = new_node(tmp_path / "old", "62d9429b")
+def test_old_member_keeps_working_through_a_rename_and_a_retirement(tmp_path):
+    old = new_node(tmp_path / "old", PREVIOUS)
     new, spare, last = (new_node(tmp_path / name) for name in ("new", "spare", "last"))
 
     def add(sponsor, node):
@@ -52,82 +35,17 @@ def test_member_on_0_5_keeps_working_through_a_rename_and_a_retirement(tmp_path)
         code = re.search(r"recovery code: (\S+)", add(new, spare))[1]
         new.command("devices", "rename", "new", "server", typed=code)
         add(new, old)
-        assert "too old to say which devices it has blocked" in add(old, last)
+        add(old, last)
         wait_for(lambda: names(last) == {"server", "spare", "old", "last"})
         wait_for(lambda: "last" in names(new))
         new.command("devices", "remove", "spare", "--retired", typed=code)
-        wait_for(lambda: names(old) == {"new", "old", "last"})
-        assert (old.ask("new/echo", "ping"), new.ask("old/echo", "pong")) == ("ping", "pong")
-        assert not old.post("status")["refusals"]
-
-        last.command("devices", "remove", "server", "--yes", typed=code)  # drops `old`
-        wait_for(lambda: not old.command("trust", "list", "--json"))
-
-
-def test_sponsor_warns_that_a_device_on_0_5_trusts_a_blocked_member(tmp_path):
-    old = new_node(tmp_path / "old", "62d9429b")
-    new, stolen = (new_node(tmp_path / name) for name in ("new", "stolen"))
-
-    def add(node):
-        added = new.run("devices", "add", node.home.name, "--own-name", "new")
-        node.command("join", "--accept", typed=added.stdout)
-        return added.stderr
-
-    def states(node):
-        return {device["name"]: device["state"] for device in node.post("devices_list")}
-
-    with ExitStack() as stack:
-        for node in (old, new, stolen):
-            stack.enter_context(node.running("--listen", "127.0.0.1:0"))
-        assert "would trust" not in add(stolen)
-        new.command("trust", "remove", "stolen")
-        assert "would trust stolen" in add(old)
-        assert states(old)["stolen"] != "blocked"
-        for command in (("status",), ("devices", "list")):
-            shown = new.run(*command)
-            assert "may trust stolen" in " ".join((shown.stdout + shown.stderr).split())
-
-        old.command("trust", "remove", "stolen")  # as the warning says
-        assert states(old)["stolen"] == "blocked"
-
-
-def test_copies_skip_a_member_on_0_7_and_say_so(tmp_path):
-    old = new_node(tmp_path / "old", "59b397eb")
-    new = new_node(tmp_path / "new")
-    with old.running("--listen", "127.0.0.1:0"), new.running("--listen", "127.0.0.1:0"):
-        added = new.run("devices", "add", "old", "--own-name", "new")
-        old.command("join", "--accept", typed=added.stdout)
-        code = re.search(r"recovery code: (\S+)", added.stderr)[1]
-        turned_on = new.run("backup", "--automatic", "--yes", typed=code)
-        assert "cannot hold the sealed copies" in turned_on.stderr
-        assert (old.ask("new/echo", "ping"), new.ask("old/echo", "pong")) == ("ping", "pong")
+        wait_for(lambda: names(old) == {"server", "old", "last"})
+        assert (old.ask("server/echo", "ping"), new.ask("old/echo", "pong")) == ("ping", "pong")
         assert not old.post("status")["refusals"]
 
 
-def test_device_on_0_7_sees_new_kinds_of_share_as_ordinary_offers(tmp_path):
-    old = new_node(tmp_path / "old", "59b397eb")
-    new = new_node(tmp_path / "new")
-
-    def offers():
-        return {row["name"] for row in old.post("journal_list") if row["offered_by"]}
-
-    with new.running("--listen", "127.0.0.1:0"), old.running("--listen", "127.0.0.1:0"):
-        added = new.run("devices", "add", "old", "--own-name", "new")
-        old.command("join", "--accept", typed=added.stdout)
-        new.command("journal", "append", "news", "headline")
-        new.command("journal", "share", "news", "--with", "old", "--read-only")
-        new.command("journal", "share", "plans", "--devices")
-        wait_for(lambda: offers() >= {"news", "plans"})
-        old.command("journal", "accept", "news")
-        old.command("journal", "append", "news", "rumor")
-        wait_for(lambda: "headline" in old.command("journal", "read", "news"))
-        wait_for(lambda: "may only read" in new.run("journal", "read", "news").stderr)
-        assert "rumor" not in new.command("journal", "read", "news")
-        assert not old.post("status")["refusals"]
-
-
-def test_member_on_0_7_keeps_working_with_a_restored_device(tmp_path):
-    old = new_node(tmp_path / "old", "59b397eb")
+def test_old_member_keeps_working_with_a_restored_device(tmp_path):
+    old = new_node(tmp_path / "old", PREVIOUS)
     server, laptop = (new_node(tmp_path / name) for name in ("server", "laptop"))
     with old.running("--listen", "127.0.0.1:0"), laptop.running("--listen", "127.0.0.1:0"):
         with server.running("--listen", "127.0.0.1:0"):

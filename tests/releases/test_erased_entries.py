@@ -1,4 +1,4 @@
-"""A peer on release 0.8 keeps syncing after an erasure, and catches up when it is upgraded."""
+"""A home of release 0.8 that missed erasures catches up when it is upgraded."""
 
 import sys
 
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow("processes")
 
 
 def test_upgraded_peer_erases_the_entry_and_fills_its_gap(tmp_path):
-    ada = record.new_node(tmp_path / "ada")
+    ada = record.new_node(tmp_path / "ada", "0d406cc91")  # the last release that links with 0.8
     old = record.new_node(tmp_path / "old", "68c61b45")
     ada.command("trust", "add", old.did, "--name", "old", "--allow", "journal:notes")
     old.command("trust", "add", ada.did, "--allow", "journal:notes")
@@ -32,11 +32,9 @@ def test_upgraded_peer_erases_the_entry_and_fills_its_gap(tmp_path):
         with old.running(*record.dialling(ada)):
             append(ada, "notes", "later")
             wait_for(lambda: old.texts("notes") == [secret, "next", "later"])
-            old.command("journal", "verify")
-            assert "could not be sent 1 entry of 'notes'" in ada.command("peers")
-            assert "up to date" not in ada.command("peers")
 
-        old.python = sys.executable
+    ada.python = old.python = sys.executable
+    with ada.running(*LISTEN):
         with old.running(*record.dialling(ada)):
             wait_for(lambda: old.texts("notes") == ["gap", "next", "later"])
             (copy,) = old.home.glob("node.db.format-*")

@@ -23,6 +23,7 @@ from sync.storage.database import Database
 from sync.storage.migrations import DECODED_GZIP, FORMAT, SMALL_RESPONSES
 from sync.support import RELEASE
 from sync.tasks.running import OLD_UPLOADS_MARK
+from tests.akshi_mesh.config.reading import read
 from tests.releases import belongings
 from tests.releases.nodes import (
     FIXTURES,
@@ -40,6 +41,8 @@ pytestmark = pytest.mark.slow("processes", first=True)
 
 BACKUPS = [release for release in RELEASES if (FIXTURES / release / "backup.akshi").exists()]
 BIRDS = ["database.query", "SELECT name FROM birds", "[]"]
+OLD_CEILING = ["fuel=10000000000", "memory_mb=64", "scratch_mb=64"]
+RENAMED = {"journals": "journal_list", "agent_caps": "agents_caps"}
 # Human-readable messages may change, and so may a task that continues.
 WORDS = {"why", "hint", "updated_ms", "approval", "capabilities", "budget"}
 
@@ -59,8 +62,10 @@ def as_before(now, then):
 
 def check_past(node, facts):
     """Compare the node's responses with the release's recorded responses."""
-    for route in facts["answers"]:
-        then, now = facts["answers"][route], node.post(route, **READS[route])
+    for recorded_route in facts["answers"]:
+        route = RENAMED.get(recorded_route, recorded_route)
+        then = facts["answers"][recorded_route]
+        now = node.post(route, **READS[route])
         if route == "task_list":  # a restart may change the order, and hold a task that has begun
             begun = [*facts["unfinished"].values(), facts.get("parked")]
             then, now = (
@@ -71,6 +76,8 @@ def check_past(node, facts):
             then = [
                 {key: member[key] for key in ("did", "name", "tags", "state")} for member in then
             ]
+        if route == "deploy_rights":  # the migration writes out the ceiling that a rule had
+            then = [rule | {"limits": OLD_CEILING} for rule in then]
         assert as_before(now, then) == then, route
     assert node.texts("clerk") == ["of alice's clerk", "of bob's clerk"]
     # The node can only remove the secret from an answer if it has decrypted it.
@@ -201,6 +208,12 @@ def test_old_bundle_verifies_unless_its_verifier_or_readme_is_modified(release, 
 def test_standalone_verifier_accepts_first_release_bundle(tmp_path):
     program = shutil.copy(verify_audit.__file__, tmp_path)
     subprocess.run([sys.executable, "-I", program, FIXTURES / "c7dbeb3/bundle.tar.gz"], check=True)
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_example_settings_of_a_release_still_load(release):
+    text = (FIXTURES / release / "reference.toml").read_text()
+    assert len(read(text).agents) == text.count("[[agents]]") > 0
 
 
 def test_each_release_of_the_changelog_has_fixtures():

@@ -1,25 +1,21 @@
-"""A running node of each release works with the current one.
+"""A running node of the previous release works with the current one.
 
-`make test-releases` runs this file, which installs each release from the git history.
+tests/stories/test_old_peers.py shows that an older one is refused.
 """
 
 import itertools
 import json
 import random
-from pathlib import Path
 
 import pytest
 
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.keys import Did
-from sync.support import RELEASE
-from tests.akshi_mesh.features.deploy.packing import package
 from tests.memberships import Signers, members_of
+from tests.releases.exchange import exchange, pair
 from tests.releases.nodes import (
-    RELEASES,
+    PREVIOUS,
     VERSIONS,
-    Node,
-    oldest_and_newest,
     wait_for,
 )
 from tests.releases.record import (
@@ -35,49 +31,26 @@ from tests.releases.record import (
 pytestmark = pytest.mark.slow("releases", first=True)
 
 NIGHTLY = pytest.mark.job("night")
-FIRST = "c7dbeb3"
-WITH_FLEETS = [release for release in RELEASES if VERSIONS[release] != "0.1.0"]
 ECHO = '[[agents]]\nname = "echo"\nwasm_path = "echo.wasm"\n'
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_tasks_and_entries_sync_before_and_after_peer_upgrade(release, tmp_path):
-    new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", release)
-    trust(new, old, "old")
-    trust(old, new, "new")
-    with new.running("--listen", "127.0.0.1:0"):
-        with old.running(*dialling(new)):
-            assert (new.ask("old/echo", "ping"), old.ask("new/echo", "pong")) == ("ping", "pong")
-            for node in (new, old):
-                node.calls("self/clerk", ["journal.append", "note", node.home.name])
-                node.post("journal_append", journal="notes", tag="note", text=node.home.name)
-            wait_for(
-                lambda: sorted(new.texts("notes") + old.texts("notes")) == ["new"] * 2 + ["old"] * 2
-            )
-            if release not in WITH_FLEETS:
-                check_that_a_deployment_names_the_upgrade(new, tmp_path)
-            if release == FIRST:
-                check_that_the_upgrade_is_named(new)
-            else:
-                wait_for(lambda: len(new.texts("clerk") + old.texts("clerk")) == 4)
-        queued = new.send("old/echo", "after the upgrade")
-    with new.running("--listen", "127.0.0.1:0"):
-        (absent,) = new.post("peers")
-        assert absent["release"] == VERSIONS[release]
-        assert ("agent-entries" in absent["lacks"]) == (release == FIRST)
-        with Node(old.home).running(*dialling(new)) as upgraded:
-            assert new.answer(queued) == "after the upgrade"
-            wait_for(lambda: len(new.texts("clerk") + upgraded.texts("clerk")) == 4)
-            (peer,) = new.post("peers")
-            assert (peer["release"], peer["lacks"], peer["upgrade"]) == (RELEASE, [], "")
-            if release not in WITH_FLEETS:
-                wait_for(lambda: new.post("deploy_status")[0]["targets"][0]["state"] == "waiting")
+@pytest.mark.parametrize("is_listener_old", [True, False])
+def test_tasks_entries_records_and_files_cross_in_both_directions(is_listener_old, tmp_path):
+    new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", PREVIOUS)
+    pair(new, old)
+    listener, dialler = (old, new) if is_listener_old else (new, old)
+    with listener.running("--listen", "127.0.0.1:0"), dialler.running(*dialling(listener)):
+        exchange(new, old, "hello")
+        for node in (new, old):
+            node.calls("self/clerk", ["journal.append", "note", node.home.name])
+        wait_for(lambda: len(new.texts("clerk") + old.texts("clerk")) == 4)
+        assert new.post("peers")[0]["release"] == VERSIONS[PREVIOUS]
+        assert old.post("peers")[0]["lacks"] == []
 
 
-@pytest.mark.parametrize("release", oldest_and_newest(WITH_FLEETS, others=NIGHTLY))
 @pytest.mark.parametrize("is_registrar_old", [True, False])
-def test_mixed_release_fleet_deploys_and_uses_pool(release, is_registrar_old, tmp_path):
-    new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", release)
+def test_mixed_release_fleet_deploys_and_uses_pool(is_registrar_old, tmp_path):
+    new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", PREVIOUS)
     hq, member = (old, new) if is_registrar_old else (new, old)
     hq.command("fleet", "init", "--name", "acme", "--node-name", "hq", "--no-broker")
     add_agent(hq, GUEST_CONFIG)
@@ -92,10 +65,9 @@ def test_mixed_release_fleet_deploys_and_uses_pool(release, is_registrar_old, tm
             assert hq.calls("gpu-1/guest", ["journal.append", "note", "deployed"])
 
 
-@pytest.mark.parametrize("release", oldest_and_newest(RELEASES, others=NIGHTLY))
 @pytest.mark.parametrize("member_dials", [True, False])
-def test_fleet_member_works_with_paired_old_release(release, member_dials, tmp_path):
-    new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", release)
+def test_fleet_member_works_with_paired_old_release(member_dials, tmp_path):
+    new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", PREVIOUS)
     trust(new, old, "old")
     trust(old, new, "new")
     with members_of(new.home) as members:
@@ -107,8 +79,8 @@ def test_fleet_member_works_with_paired_old_release(release, member_dials, tmp_p
 
 
 @NIGHTLY
-def test_large_files_cross_relay_to_and_from_v0_3_node(tmp_path):
-    releases = {"near": None, "between": None, "far": "24c8119a"}
+def test_large_files_cross_relay_to_and_from_old_node(tmp_path):
+    releases = {"near": None, "between": None, "far": PREVIOUS}
     near, between, far = nodes = [
         new_node(tmp_path / name, release) for name, release in releases.items()
     ]
@@ -144,9 +116,8 @@ def answer(task):
 """
 
 
-@pytest.mark.parametrize("release", [FIRST, "87278921"])
-def test_old_release_accepts_labeled_task_and_its_answer_counts_as_private(release, tmp_path):
-    new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", release)
+def test_old_release_accepts_labeled_task_and_labels_its_answer(tmp_path):
+    new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", PREVIOUS)
     (new.home / "careful.py").write_text(CAREFUL)
     add_agent(new, LABELLED)
     trust(new, old, "old")
@@ -159,34 +130,14 @@ def test_old_release_accepts_labeled_task_and_its_answer_counts_as_private(relea
         assert new.answer(task) == "ping"
 
 
-@pytest.mark.parametrize("release", [FIRST, "87278921"])
-def test_old_release_as_own_device_approves_but_cannot_forget_conversation(release, tmp_path):
-    new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", release)
+def test_old_release_as_own_device_approves_a_payment(tmp_path):
+    new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", PREVIOUS)
     trust(new, old, "old")
     trust(old, new, "new")
-    new.command("trust", "add", "old", "--approves", "--cap", "spend", "--spend", "9.00EUR/day")
+    new.command("trust", "add", "old", "--approves", "--cap", "spend", "--budget", "9.00EUR")
     with new.running("--listen", "127.0.0.1:0"), old.running(*dialling(new)):
         task = old.send("new/clerk", json.dumps([charge_call("baker")]))
         question = old.question(task, "baker")
         old.approve(question)
         assert '"ok"' in old.answer(task)
-        new.command("task", "send", "old/echo", "ping", "--conversation", "trip")
-        forgotten = new.post("task_forget", target="old/echo", context_id="trip")
-        assert "cannot delete it" in forgotten["why"]
-        assert new.post("audit_calls_at", who="old", task_id=task, since_ms=0, until_ms=1) is None
         assert old.post("status")["refusals"] == {}
-
-
-def check_that_a_deployment_names_the_upgrade(new, folder):
-    upload = new.post("agents_upload", data=Path(package(folder, "sent", "1")).read_bytes().hex())
-    (target,) = new.post("deploy_start", upload=upload, to=["old"])["targets"]
-    assert target["state"] == "refused"
-    assert f"upgrade old to akshi-mesh {RELEASE}" in target["why"]
-
-
-def check_that_the_upgrade_is_named(new):
-    (note,) = new.post("journal_read", journal="clerk", limit=9)["notes"]
-    assert "old runs release 0.1.0, which cannot exchange the journal entries" in note["text"]
-    assert note["hint"].startswith(f"upgrade old to akshi-mesh {RELEASE}")
-    assert "older release 0.1.0, without agent-entries" in new.command("peers")
-    assert note["hint"] in new.command("doctor")

@@ -1,4 +1,4 @@
-"""A metered node keeps its links to this release and to 0.9, and only the first are quiet."""
+"""A metered node keeps its links to this release and to the previous one, and they are quiet."""
 
 import time
 from contextlib import ExitStack
@@ -8,7 +8,7 @@ import pytest
 from akshi_mesh.transport.link import SILENT_S
 from tests.releases import record
 from tests.releases.copies_home import LISTEN, append
-from tests.releases.nodes import wait_for
+from tests.releases.nodes import PREVIOUS, wait_for
 
 pytestmark = pytest.mark.slow("night")
 
@@ -20,7 +20,7 @@ def make_metered(node):
 
 def test_idle_links_of_a_metered_node_stay_up_and_deliver(tmp_path):
     station, new = (record.new_node(tmp_path / name) for name in ("station", "new"))
-    old = record.new_node(tmp_path / "old", "0007e003")
+    old = record.new_node(tmp_path / "old", PREVIOUS)
 
     def peers(key):
         return {peer["name"]: peer[key] for peer in station.post("peers")}
@@ -41,8 +41,7 @@ def test_idle_links_of_a_metered_node_stay_up_and_deliver(tmp_path):
         before = peers("bytes_out")
         since_ms = peers("since_ms")
         time.sleep(SILENT_S + 10)
-        assert peers("bytes_out")["new"] == before["new"]
-        assert peers("bytes_out")["old"] > before["old"]
+        assert peers("bytes_out") == before
         assert peers("since_ms") == pytest.approx(since_ms, abs=5_000)
         assert set(peers("condition").values()) == {"up_to_date"}
         for node in (new, old):

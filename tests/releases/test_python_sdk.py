@@ -7,12 +7,11 @@ import sys
 import pytest
 
 from tests import cached_compilers
-from tests.releases.nodes import ROOT, Node, python_of
+from tests.releases.nodes import PREVIOUS, ROOT, Node, python_of
 from tests.sandbox.runtimes.native_world import needs_jail
 
 pytestmark = [pytest.mark.slow("releases", first=True), needs_jail]
 
-RELEASE = "0d406cc91"
 TOOLS = ROOT / ".venv-agents/bin"
 needs_compiler = pytest.mark.skipif(
     not (TOOLS / "componentize-py").exists(), reason="componentize-py is missing: make agents"
@@ -59,7 +58,7 @@ def test_typed_component_has_its_schema(tmp_path):
 
 @pytest.mark.parametrize("is_refreshed", [False, True], ids=["own SDK", "new SDK copied over it"])
 def test_project_of_the_release_passes_its_tests(is_refreshed, tmp_path):
-    project = new_project(tmp_path / "project", python_of(RELEASE))
+    project = new_project(tmp_path / "project", python_of(PREVIOUS))
     if is_refreshed:
         shutil.copytree(new_project(tmp_path / "new") / "sdk", project / "sdk", dirs_exist_ok=True)
     subprocess.run([sys.executable, "-m", "unittest"], cwd=project, check=True)
@@ -68,5 +67,5 @@ def test_project_of_the_release_passes_its_tests(is_refreshed, tmp_path):
 
 @needs_compiler
 def test_project_of_the_release_builds(tmp_path):
-    project = new_project(tmp_path / "project", python_of(RELEASE))
+    project = new_project(tmp_path / "project", python_of(PREVIOUS))
     assert answer_of_component(project) == "2 words, not noted: capability-denied"

@@ -8,7 +8,7 @@ import pytest
 
 from tests.releases import record
 from tests.releases.copies_home import LISTEN, append, dialing
-from tests.releases.nodes import wait_for
+from tests.releases.nodes import PREVIOUS, python_of, wait_for
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -35,6 +35,7 @@ def test_split_of_0_10_is_reported_and_heals_while_an_old_peer_keeps_syncing(tmp
         wait_texts(depot, "early", "late 1", "late 2")
 
     top.python = depot.python = sys.executable
+    laptop.python = python_of(PREVIOUS)
     with ExitStack() as stack:
         stack.enter_context(depot.running(*LISTEN))
         for node in (top, laptop):
@@ -49,6 +50,3 @@ def test_split_of_0_10_is_reported_and_heals_while_an_old_peer_keeps_syncing(tmp
         append(top, "stock", "from the top")
         append(depot, "stock", "from the depot")
         wait_texts(laptop, "early", "late 1", "late 2", "from the depot")
-        wait_for(lambda: "up to date (partial comparison" in state(depot, "laptop"))
-        refused = depot.run("journal", "refetch", "stock", "--author", "top", "--from", "laptop")
-        assert "upgrade" in refused.stderr

@@ -1,15 +1,14 @@
-"""A node of release 0.8 lists and calls a typed agent."""
+"""A node of the previous release lists and calls a typed agent."""
 
 import json
 
 import pytest
 
-from tests.releases.nodes import Node, python_of, wait_for
+from tests.releases.nodes import PREVIOUS, Node, python_of, wait_for
 from tests.sandbox.runtimes.native_world import needs_jail
 
 pytestmark = [pytest.mark.slow("releases"), needs_jail]
 
-# The release would reject a directory with this float or this nesting in its CBOR.
 AGENT = '''
 """Scales a number."""
 import akshi, dataclasses
@@ -28,7 +27,7 @@ def answer(query: Query) -> float:
 
 def test_old_node_lists_and_calls_a_typed_agent(tmp_path):
     new = Node(tmp_path / "new")
-    old = Node(tmp_path / "old", python_of("68c61b45"))
+    old = Node(tmp_path / "old", python_of(PREVIOUS))
     for node in (new, old):
         node.did = json.loads(node.command("init", "--json"))["did"]
         (node.home / "runtime.toml").write_text('[mesh]\nlisten = "127.0.0.1:0"\n')

@@ -4,7 +4,6 @@ import time
 
 import pytest
 
-from akshi_mesh.client import File, connect
 from tests.releases.copies_home import LISTEN
 from tests.releases.nodes import Node, python_of, wait_for
 
@@ -66,16 +65,17 @@ def upgraded(tmp_path_factory):
     """The upgraded node, and the ID of each agent's unfinished task."""
     work = tmp_path_factory.mktemp("unfinished")
     old = Node(work / "server", python_of("0007e003"))
-    laptop = Node(work / "laptop")
+    laptop = Node(work / "laptop", python_of("0d406cc91"))  # the last release that links with 0.9
     old.command("init")
+    (work / "roof.jpg").write_bytes(b"photo")
     for name, (journal, pause_ms) in AGENTS.items():
         (old.home / f"{name}.py").write_text(f"JOURNAL = {journal!r}\nPAUSE_MS = {pause_ms}{AGENT}")
     (old.home / "runtime.toml").write_text("".join(map(CONFIG.format, AGENTS)))
     with old.running(*LISTEN):
-        with laptop.running("--init", "--listen", "off"), connect(home=laptop.home) as client:
+        with laptop.running("--init", "--listen", "off"):
             laptop.command("join", typed=old.command("invite", "--allow=journal:photos"))
             for _ in range(PHOTOS):
-                client.append("photos", "roof", files=[File(b"photo", name="roof.jpg")])
+                laptop.command("journal", "append", "photos", "roof", "--file", work / "roof.jpg")
             wait_for(lambda: len(old.texts("photos")) == PHOTOS)
         for journal, texts in TEXTS.items():
             old.command("journal", "append", journal, "-", "--lines", typed="\n".join(texts))

@@ -1,6 +1,4 @@
-"""Version mismatches give clear errors: a new command with an old node, and an old node in a new
-home.
-"""
+"""Upgrading the files of running nodes, and an old release in a new home."""
 
 import shutil
 import sqlite3
@@ -12,27 +10,18 @@ from pathlib import Path
 
 import pytest
 
+from akshi_mesh.process.home import Home
 from sync.storage.migrations import FORMAT
-from tests.releases.nodes import ROOT, Node, installed, python_of
-from tests.releases.record import add_agent, new_node
+from sync.support import RELEASE
+from tests.releases.exchange import exchange, pair
+from tests.releases.nodes import PREVIOUS, ROOT, Node, installed, python_of
+from tests.releases.record import dialling, new_node
+from tests.testnet.pair import reserved_port
 
 pytestmark = pytest.mark.slow("releases")
 
-OF_0_2, OF_0_3 = "87278921", "24c8119a"
+OF_0_10 = "57baee13"
 BOB = "did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK"
-# Each of these succeeds with the commands of 0.2 and of 0.3.
-COMMANDS = (
-    "client add NAME --allow a2a:echo",
-    "agents add FILE --name NAME",
-    "agents add assistant --name NAME-assistant",
-    "invite --own-device",
-    "fleet invite --tag x",
-    "deploy allow @x --agent NAME",
-    "audit verify",
-    "status",
-)
-# These need operations that an older node does not have.
-MAY_NEED_A_RESTART = ("agents add", "invite")
 
 
 class Installation:
@@ -55,44 +44,53 @@ class Installation:
             link.symlink_to(folder)
 
 
-def typed(command, name, home):
-    file = shutil.copy(home / "echo.wasm", home.parent / f"{name}.wasm")
-    return command.replace("NAME", name).replace("FILE", str(file)).split()
-
-
 def format_of(home):
     with closing(sqlite3.connect(f"file:{home}/node.db?mode=ro", uri=True)) as database:
         return database.execute("PRAGMA user_version").fetchone()[0]
 
 
-@pytest.mark.parametrize("release", [OF_0_2, OF_0_3])
-def test_new_command_works_with_old_node_or_suggests_restart(release, tmp_path):
-    installation = Installation(tmp_path / "venv", release)
-    node = Node(new_node(tmp_path / "home", release).home, installation.python)
-    node.command("fleet", "init", "--name", "acme", "--node-name", "hq", "--no-broker")
-    add_agent(node, "[clients]\nport = 0\n")
-    with node.running("--listen", "127.0.0.1:0"):
-        for command in COMMANDS:
-            node.command(*typed(command, "old", node.home))
-        installation.upgrade()
-        done = {command: node.run(*typed(command, "new", node.home)) for command in COMMANDS}
-        refused = {command: result for command, result in done.items() if result.returncode}
-        assert refused or release != OF_0_2
-        for command, result in refused.items():
-            assert command.startswith(MAY_NEED_A_RESTART), result.stderr
-            error, hint = result.stderr.splitlines()[-2:]
-            assert error.startswith("akshi-node: error: the node runs an older release")
-            assert (hint.split()[-1], result.returncode) == ("restart", 2)
-        assert format_of(node.home) == 9, "the old node must still read its database"
-        node.command("restart")
-        assert node.post("status")["version"] == metadata.version("akshi-mesh")
-        assert format_of(node.home) == FORMAT
-        for command in refused:
-            node.command(*typed(command, "new", node.home))
-        assert node.ask("self/old", "ping") == "ping"
+def installed_node(folder, release):
+    """Return a node of `release`, and the installation that it runs from."""
+    installation = Installation(folder.with_name(f"{folder.name}-venv"), release)
+    node = new_node(folder, release)
+    node.python = installation.python
+    return node, installation
 
 
-@pytest.mark.parametrize("release", ["0ab1d61e", OF_0_2, OF_0_3])
+def test_running_pair_is_upgraded_one_node_at_a_time(tmp_path):
+    ann, ann_files = installed_node(tmp_path / "ann", PREVIOUS)
+    bob, bob_files = installed_node(tmp_path / "bob", PREVIOUS)
+    pair(ann, bob)
+    with (
+        reserved_port() as port,
+        ann.running("--listen", f"127.0.0.1:{port.getsockname()[1]}"),
+        bob.running(*dialling(ann)),
+    ):
+        exchange(ann, bob, "before")
+        for node, peer, files in ((ann, bob, ann_files), (bob, ann, bob_files)):
+            old_format = format_of(node.home)
+            files.upgrade()
+            node.command("status")
+            assert format_of(node.home) == old_format, "the old node must still read its database"
+            node.command("restart")
+            assert node.post("status")["version"] == metadata.version("akshi-mesh")
+            assert format_of(node.home) == FORMAT
+            exchange(node, peer, f"after-{node.home.name}")
+        for node in (ann, bob):
+            assert [peer["release"] for peer in node.post("peers")] == [RELEASE]
+            assert node.post("fsck")["ok"]
+            assert len(node.texts("notes")) == 6
+
+
+def test_new_command_stops_an_old_node(tmp_path):
+    node, files = installed_node(tmp_path / "home", OF_0_10)
+    with node.running():
+        files.upgrade()
+        node.command("stop")
+        assert not Home(node.home).is_held()
+
+
+@pytest.mark.parametrize("release", ["0ab1d61e", "87278921", "24c8119a"])
 def test_older_release_refuses_newer_files_and_names_cause(release, tmp_path):
     new = new_node(tmp_path / "home")
     new.command("trust", "add", BOB, "--approves")
@@ -104,3 +102,10 @@ def test_older_release_refuses_newer_files_and_names_cause(release, tmp_path):
     old = new_node(tmp_path / "old", release)  # without the new database, which it reads first
     shutil.copy(new.home / "security/trust.json", old.home / "security")
     assert f"trust.json {later} (format 3, " in old.run("run").stderr
+
+
+def test_previous_release_refuses_an_upgraded_home(tmp_path):
+    old = new_node(tmp_path / "home", PREVIOUS)
+    with Node(old.home).running():
+        pass
+    assert "was written by a later release of akshi-node" in old.run("run").stderr

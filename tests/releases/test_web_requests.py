@@ -123,9 +123,6 @@ def test_task_that_0_10_left_unfinished_repeats_no_upload(store, folder, tmp_pat
     with old.running():
         task_id = old.send("self/native", f"{store.origin} length report large delete length")
         unseen = old.question(task_id, "")
-        # A new command must not write a key that the running node would refuse.
-        add(new, "added", "2")
-        old.command("reload")
     with new.running():
 
         def shown_again():
@@ -158,7 +155,4 @@ def test_added_agents_get_the_results_of_direct_requests(store, folder, tmp_path
             said = json.loads(node.ask(f"self/tier{tier}", f"{steps} key {SECRET[::-1]}"))
             assert (said, store.uploads) == ([*direct, "valid", "refused"], direct_uploads)
 
-        question = node.question(node.send("self/native", f"{store.origin} key"), "")
-        hints = node.run("approvals", "show", question["id"]).stderr
-        assert "drop_unneeded_headers = true in the [[agents]] table of native" in hints
-        assert 'http_fetch.headers.x-api-key = "low" under [risk]' in hints
+        assert json.loads(node.ask("self/native", f"{store.origin} key")) == ["valid"]

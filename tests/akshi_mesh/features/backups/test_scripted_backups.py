@@ -1,21 +1,20 @@
-"""Scripts that run `backup FILE` work as they did on release 0.7."""
+"""`backup FILE` as a nightly script runs it."""
 
 import os
-import sys
 
 import pytest
 
 from tests.akshi_mesh.features.backups.lost_machine import AGENT
-from tests.releases.nodes import Node, python_of
+from tests.releases.nodes import Node
 
-pytestmark = pytest.mark.slow("releases")
+pytestmark = pytest.mark.slow("processes")
 
 YEAR_2300_S = 10_413_792_000
 
 
-@pytest.fixture(params=["59b397eb", None], ids=["0.7", "today"])
-def node(request, tmp_path):
-    node = Node(tmp_path / "home", python_of(request.param) if request.param else sys.executable)
+@pytest.fixture
+def node(tmp_path):
+    node = Node(tmp_path / "home")
     node.command("init")
     (tmp_path / "notes").mkdir()
     (node.home / "clerk.py").write_text("def answer(task): ...")
