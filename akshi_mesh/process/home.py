@@ -254,6 +254,7 @@ class Home:
     lock_path = _InHome("run/lock")
     last_config_path = _InHome("run/config")  # names the configuration file of the last `run`
     crash_path = _InHome("run/crash.json")
+    upgrade_notes_path = _InHome("run/upgrade.txt")  # what the upgrade of the home changed
     hang_path = _InHome("run/hang.txt")
 
     cache_path = _InHome("cache")

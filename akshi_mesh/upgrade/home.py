@@ -28,9 +28,12 @@ from akshi_mesh.process.home import Home
 from akshi_mesh.upgrade import approvals, deploy_rules, old_agents, record_files, tokens
 from akshi_mesh.upgrade.config_file import FileUpgrade, upgrade_file
 from akshi_mesh.upgrade.marks import Marks
+from identity.files import replace_file
 from sync.errors import StorageUnavailable
 from sync.storage.database import Database
 from sync.storage.migrations import is_old_home
+
+_Report = Callable[[Sequence[str]], None]
 
 
 def upgrade_at_start(
@@ -45,12 +48,24 @@ def upgrade_at_start(
     """
     file = Path(config.source) if config.source else None
     others = _other_files(home, file, last_file)
+    notes: list[str] = []
+
+    def report(lines: Sequence[str]) -> None:
+        _print(lines)
+        notes.extend(lines)
+
     if is_old_home(database):
-        _upgrade_data(home, database, [file, *others] if file else others)
+        _upgrade_data(home, database, [file, *others] if file else others, report)
     else:
-        _print(record_files.retry_unreadable(home, database))
-    upgrade = _upgrade_files(home, database, file, others)
-    return config if upgrade is None else replace(config, agents=upgrade.config.agents)
+        report(record_files.retry_unreadable(home, database))
+    upgrade = _upgrade_files(home, database, file, others, report)
+    if notes:
+        # `restart` prints this file, since its user does not see the node's output.
+        with suppress(OSError):
+            replace_file(home.upgrade_notes_path, "\n".join(notes).encode())
+    if upgrade is None:
+        return config
+    return replace(config, agents=upgrade.config.agents, notes=upgrade.config.notes)
 
 
 def upgrade_before_command(
@@ -62,9 +77,9 @@ def upgrade_before_command(
         source = read_config().source
         file = Path(source) if source else None
     others = _other_files(home, file, home.last_config())
-    _upgrade_data(home, database, [file, *others] if file else others)
+    _upgrade_data(home, database, [file, *others] if file else others, _print)
     with suppress(UsageError):
-        _upgrade_files(home, database, file, others)
+        _upgrade_files(home, database, file, others, _print)
 
 
 def reread(home: Home, read_config: Callable[[], Config]) -> Config:
@@ -92,7 +107,7 @@ def _other_files(home: Home, file: Path | None, last_file: Path | None) -> list[
     return [path for real, path in found.items() if file is None or real != file.resolve()]
 
 
-def _upgrade_data(home: Home, database: Database, files: Sequence[Path]) -> None:
+def _upgrade_data(home: Home, database: Database, files: Sequence[Path], report: _Report) -> None:
     documents = [_parsed(file) for file in files]
     with database.transaction(fsync=True):
         marks = Marks(database)
@@ -103,11 +118,11 @@ def _upgrade_data(home: Home, database: Database, files: Sequence[Path]) -> None
         lines += marks.notes_on_services(documents)
         old_agents.record(home, database, marks, documents)
         database.execute("DELETE FROM kept_defaults")
-        _print(lines)  # before the commit, since a crash after it would lose them
+        report(lines)  # before the commit, since a crash after it would lose them
 
 
 def _upgrade_files(
-    home: Home, database: Database, file: Path | None, others: Sequence[Path]
+    home: Home, database: Database, file: Path | None, others: Sequence[Path], report: _Report
 ) -> FileUpgrade | None:
     """Do steps 2 and 3, and return the upgrade of `file` if it needed one."""
     agents = old_agents.load(database)
@@ -115,8 +130,8 @@ def _upgrade_files(
     for other in others if agents else ():
         with suppress(UsageError):  # it is not in use, so it must not stop the node
             load_config(other, home=home.path)  # refuses a file that other users may write
-            upgrades.append(upgrade_file(home, other, agents, report=_print))
-    own = upgrade_file(home, file, agents, report=_print) if file else None
+            upgrades.append(upgrade_file(home, other, agents, report=report))
+    own = upgrade_file(home, file, agents, report=report) if file else None
     saved: set[str] = set()
     unsaved: set[str] = set()
     for upgrade in filter(None, (*upgrades, own)):

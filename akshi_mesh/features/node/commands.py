@@ -326,6 +326,7 @@ def restart(
     holder = session.home.lock_holder()
     with contextlib.suppress(NotFound):
         note_in_flight_calls(lambda: node.call(operations.under_way))
+    session.home.upgrade_notes_path.unlink(missing_ok=True)
     try:
         node.call(operations.restart)
     except (NotFound, NodeBug) as unknown:  # the package was upgraded under the running node
@@ -346,6 +347,9 @@ def restart(
         else:
             why = f"the node did not respond within {waited_s:.0f} s of the restart"
             raise Unreachable(why, hint="akshi-node doctor")
+    with contextlib.suppress(FileNotFoundError):
+        for line in session.home.upgrade_notes_path.read_text(encoding="utf-8").splitlines():
+            output.note(line)
     print_ready(session, now)
     if now["version"] != metadata.version("akshi-mesh"):
         output.note(

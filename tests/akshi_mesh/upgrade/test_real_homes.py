@@ -49,6 +49,17 @@ def test_agent_of_a_read_only_file_keeps_its_upgrade_when_it_is_reloaded_alone(s
     assert file.read_text() == before
 
 
+def test_restart_prints_what_the_upgrade_changed_once(server):
+    with server.running("--hold", *LOCAL):
+        assert "has no effect: every agent" not in str(server.post("status")["warnings"])
+        file = server.home / "runtime.toml"
+        file.write_text(
+            file.read_text().replace('name = "first"', 'name = "first"\ndefaults = "0.2"')
+        )
+        assert "agent first: removed the retired defaults" in server.run("restart").stderr
+        assert "agent first" not in server.run("restart").stderr
+
+
 @pytest.mark.parametrize("release", ["0ab1d61e", "87278921", "0d406cc91"])
 def test_restored_home_is_upgraded(tmp_path, release):
     node = Node(tmp_path / "home")
