@@ -234,7 +234,7 @@ def test_records_cross_a_hub_of_the_previous_release():
             assert call(ann, records.wait_synced, "orders", "17", "hub", wait_s=world.WAIT_S)
             wait_until(lambda: not get(bob, "orders")["conflicts"], "resolution")
             relayed = call(hub, journals.read, "orders")["entries"][-1]
-            assert relayed["originator"] == f"{ann.did} +1"
+            assert relayed["originator"] == ann.did
             hub.process.stop()
             call(ann, records.update, "orders", "18", {})
             unsynced = call(ann, records.list_, "orders", unsynced="hub")["records"]
