@@ -126,10 +126,10 @@ def test_owner_is_warned_unless_a_messenger_on_another_device_announces_the_remi
         assert client.call(tasks.wait, task_id, wait_s=world.WAIT_S)["final"]
 
         def confirmed():
-            texts = str([item.text for item in client.call(tasks.confirmations, task_id)])
-            return PARCEL_SET in texts and texts
+            return str([item.text for item in client.call(tasks.confirmations, task_id)])
 
-        return "Notifications are off" in wait_until(confirmed, "the confirmation")
+        wait_until(lambda: PARCEL_SET in confirmed(), "the confirmation")
+        return "Notifications are off" in confirmed()
 
     with paired_phone(home.laptop):
         assert not is_warned()

@@ -224,7 +224,8 @@ def test_watcher_is_silent_until_its_page_changes(home):
     assert home.site.paths.count("/price") == 7
     assert "schedule_task" not in home.model.tool_names  # a run cannot create schedules
     assert "stop_watching" in home.model.tool_names
-    assert "Canceled" in say(home, "cancel", call("cancel_reminder", word="price"))
+    say(home, "cancel", call("cancel_reminder", word="price"))
+    assert text not in [info.text for info in listed(home)]
 
 
 def test_injected_schedule_needs_approval_and_so_does_its_leak(home):

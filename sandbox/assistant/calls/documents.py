@@ -32,7 +32,7 @@ def own_agents(context: CallContext, addresses: Iterable[str]) -> list[str]:
     """Return the documents agents on the owner's devices, among `addresses`.
 
     An agent counts if its pinned description says so, or if it has the default name. The name is
-    needed because a device with release 0.6 does not report which agents are built in. A wrong
+    needed because a stored pin may predate the mark for built-in documents agents. A wrong
     guess costs only one request, which the gate checks like any other message.
     """
     if not may_get_files(context):
