@@ -59,10 +59,7 @@ def upgrade_at_start(
     else:
         report(record_files.retry_unreadable(home, database))
     upgrade = _upgrade_files(home, database, file, others, report)
-    if notes:
-        # `restart` prints this file, since its user does not see the node's output.
-        with suppress(OSError):
-            replace_file(home.upgrade_notes_path, "\n".join(notes).encode())
+    _leave_for_restart(home, notes)
     if upgrade is None:
         return config
     return replace(config, agents=upgrade.config.agents, notes=upgrade.config.notes)
@@ -95,6 +92,7 @@ def reread(home: Home, read_config: Callable[[], Config]) -> Config:
     upgrade = upgrade_file(home, file, agents, report=lines.extend)
     if upgrade is None or not upgrade.is_changed:
         return config
+    _leave_for_restart(home, lines)  # `restart` rereads the file before it stops the node
     notes = tuple(Problem(file.name, None, line) for line in lines)
     return replace(config, agents=upgrade.config.agents, notes=(*upgrade.config.notes, *notes))
 
@@ -147,6 +145,13 @@ def _parsed(file: Path) -> dict[str, Any]:
         return tomllib.loads(file.read_text(encoding="utf-8-sig"))
     except (OSError, ValueError, RecursionError):
         return {}
+
+
+def _leave_for_restart(home: Home, notes: Sequence[str]) -> None:
+    """Save the notes for `restart`, whose user does not see the node's output."""
+    if notes:
+        with suppress(OSError):
+            replace_file(home.upgrade_notes_path, "\n".join(notes).encode())
 
 
 def _print(lines: Sequence[str]) -> None:
