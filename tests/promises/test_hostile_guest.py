@@ -38,7 +38,7 @@ FAILS = {
     "many-parts": "invalid-result",
     "late": "timeout",
 }
-ANSWERS = {"grow": "256", "many": "lives on", "deny 300": "300", "count": "1"}
+ANSWERS = {"grow": "1024", "many": "lives on", "deny 300": "300", "count": "1"}
 # Needs two attempts with different configurations; the crash tests cover it.
 DIFFERS = "nondeterministic"
 SOON = "wall_clock_s = 0.5\nfuel = 1_000_000_000_000_000"

@@ -146,7 +146,7 @@ def test_libraries_are_fetched_after_one_approval_even_if_the_index_is_down(node
     index.is_down = False
     agent.wait("running")
     assert (agent.answer(), agent.spec().memory_mb) == ("1", 2_048)
-    assert agent.spec().scratch_mb == 64
+    assert agent.spec().scratch_mb == 256
 
 
 def test_missing_wheel_is_refused_without_stopping_the_rollout(nodes, index, tmp_path):
