@@ -107,8 +107,8 @@ test-processes: $(DEV) ## run the tests that start a process or compute for many
 test-stories: $(DEV) ## run the end-to-end tests with the manual, browsers, brokers and models
 	$(PYTEST_ALL) -n auto --slow stories
 
-# Each release is installed from the git history.
-test-releases: $(DEV) ## test against the nodes and programs of each earlier release
+# The releases and their pages come from the git history.
+test-releases: $(DEV) ## run the previous release's pages and nodes against this one, and upgrade older homes
 	$(PYTEST_ALL) -n 2 --slow releases
 
 test-frameworks: test-libraries test-recipes ## test third-party frameworks and coding agents against a node
@@ -218,8 +218,8 @@ test-engine: $(DEV) ## build the patched wasmtime engine, switch to it, and test
 		$(patsubst %,tests/sandbox/agents/test_%.py,compile runtime zygote_client) \
 		$(patsubst %,tests/sandbox/runtimes/test_%.py,forks precompile source)
 
-# That release writes its public surface, a home, a backup and audit bundles.
-record-release: $(DEV) ## record a release's compatibility fixtures: COMMIT=…
+# That release writes its homes, a backup and audit bundles.
+record-release: $(DEV) ## record the data that a release stores: COMMIT=…
 	$(BIN)/python -m tests.releases.record $(or $(COMMIT),$(error name the release: COMMIT=…))
 
 # For example, make security-release WASMTIME=51.0.2. See SECURITY.md.

@@ -21,7 +21,15 @@ BUILT_IN = ("assistant", "handwritten")  # they are upgraded with the node, and 
 RETIRED_KEYS = (
     *("defaults", "large_responses", "decode_gzip_files", "entry_fields", "whole_batches"),
     *("edition", "tool_history", "hide_reasoning", "drop_unneeded_headers"),
-    *("token", "auth", "cors_origins", "otel_endpoint", "profile", "cost_weight", "quality_weight"),
+)
+IDLE_KEYS = (
+    "token",
+    "auth",
+    "cors_origins",
+    "otel_endpoint",
+    "profile",
+    "cost_weight",
+    "quality_weight",
 )
 
 
@@ -47,7 +55,7 @@ def upgraded(tmp_path_factory):
     with scripted_model() as model:
         file = server.home / "runtime.toml"
         file.write_text(file.read_text().replace(RECORDED["model_url"], model.url))
-        assert keys_in(tomllib.loads(file.read_text())) >= set(RETIRED_KEYS)
+        assert keys_in(tomllib.loads(file.read_text())) >= {*RETIRED_KEYS, *IDLE_KEYS}
         with server.running(*LISTEN):
             found = {route: server.post(route) for route in settings_home.READS}
             with office.running(*dialing(server)):
@@ -65,6 +73,11 @@ def test_runtime_toml_loses_its_retired_keys_and_keeps_its_comments(upgraded):
     text = (upgraded.server.home / "runtime.toml").read_text()
     assert keys_in(tomllib.loads(text)) & set(RETIRED_KEYS) == set()
     assert "# The owner wrote this one." in text
+
+
+def test_each_idle_setting_gets_a_note(upgraded):
+    log = upgraded.server.home.with_suffix(".log").read_text()
+    assert [key for key in IDLE_KEYS if f"'{key}' has no effect" not in log] == []
 
 
 def test_agents_keep_their_identities_and_permissions(upgraded):
