@@ -8,7 +8,7 @@ from typing import Final
 from akshi_mesh.client.uploads import File, description_of
 from akshi_mesh.features.records.operations import UPDATES_MAX, BatchErasure, RecordUpdate
 
-REQUEST_BYTES_MAX: Final = 250_000  # the node accepts 256 KiB
+REQUEST_BYTES_MAX: Final = 250_000  # the node accepts 1 MiB, which leaves space for defaults
 _LATER_KEYS_BYTES: Final = 40  # for the keys `unchanged` and `cleared` themselves
 
 

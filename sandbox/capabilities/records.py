@@ -97,6 +97,26 @@ class GetRecord(RecordRead):
     defaults: ClassVar[Json] = {"id": "", "version": None}
 
 
+def _without(
+    keys: tuple[str, ...], argument: bytes | memoryview, objects_in: Callable[[Any], list[Json]]
+) -> bytes | memoryview:
+    """Return an encoded request without `keys` in the objects that `objects_in` selects."""
+    if len(argument) > JournalCall.json_bytes_max:
+        return argument
+    data = bytes(argument)
+    if any(f'"{key}"'.encode() in data for key in keys):
+        with suppress(MalformedInput, LookupError, TypeError):  # `read` refuses such a request
+            request = json_cbor.loads(data)
+            body = read_fetch(request).body.decode(errors="replace")
+            fields = guest_json.read(body, chars_max=JournalCall.json_bytes_max)
+            for found in objects_in(fields):
+                for key in keys:
+                    if key in found:
+                        del found[key]
+            return json_cbor.dumps(request | {"body": json.dumps(fields)})
+    return argument
+
+
 class ListRecords(RecordRead):
     """Return a page of records. `ignored` names the fields of `where` that the SDK compares itself.
 
@@ -115,14 +135,7 @@ class ListRecords(RecordRead):
 
     @classmethod
     def compared_part(cls, argument: bytes | memoryview) -> bytes | memoryview:
-        if len(argument) <= cls.json_bytes_max and b'"ignored"' in (data := bytes(argument)):
-            with suppress(MalformedInput, LookupError, TypeError):  # `read` refuses such a request
-                request = json_cbor.loads(data)
-                body = read_fetch(request).body.decode(errors="replace")
-                fields = guest_json.read(body, chars_max=cls.json_bytes_max)
-                del fields["ignored"]
-                return json_cbor.dumps(request | {"body": json.dumps(fields)})
-        return argument
+        return _without(("ignored",), argument, lambda fields: [fields])
 
     def as_released(self, answer: str) -> str:
         if not answer:  # the audit rate limit kept the call from running again
@@ -223,6 +236,11 @@ class UpdateRecords(PlannedCall):
         if len({update["id"] for update in updates}) < len(updates):
             raise MalformedInput("a call can update each record only once")
         return cls(journal, {"updates": updates})
+
+    @classmethod
+    def compared_part(cls, argument: bytes | memoryview) -> bytes | memoryview:
+        """Leave out what a class adds, since a native agent's `uuid4` differs in each attempt."""
+        return _without(("initial", "derived"), argument, lambda fields: fields["updates"])
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
         write = super().flow(agent, context)

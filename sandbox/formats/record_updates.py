@@ -20,6 +20,8 @@ class UpdateFields(TypedDict):
     replace: NotRequired[bool]
     unchanged: NotRequired[list[str]]
     cleared: NotRequired[list[str]]
+    initial: NotRequired[dict[str, Any]]
+    derived: NotRequired[dict[str, Any]]
 
 
 def empty_update() -> dict[str, Any]:

@@ -18,4 +18,6 @@ def change_request(update: Mapping[str, Any]) -> ChangeRequest:
         cleared=frozenset(update.get("cleared", ())),
         apply=checked_operations(update.get("apply", {})),
         replace=update.get("replace", False),
+        initial=checked_values(update.get("initial", {})),
+        derived=checked_values(update.get("derived", {})),
     )

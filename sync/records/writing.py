@@ -1,6 +1,7 @@
 """Turn requests into patches, against an index that is current when they are committed."""
 
 from collections.abc import Callable, Collection, Sequence
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from sync.errors import JournalError
@@ -16,7 +17,9 @@ BATCH_BYTES_MAX: Final = 16 << 20  # of the records that one batch holds in memo
 class ChangeRequest(NamedTuple):
     """An update of one record, or a delete if `values` is None.
 
-    `apply` has the operations, as `checked_operations` returns them.
+    `apply` has the operations, as `checked_operations` returns them. `initial` and `derived`
+    are what a typed caller's class adds, and may differ in a retry. `initial` applies only if the
+    update creates or replaces the record. `derived` always applies, and overrides `values`.
     """
 
     id: str
@@ -27,6 +30,8 @@ class ChangeRequest(NamedTuple):
     cleared: Collection[str] = ()
     apply: FieldValues = NO_OPERATIONS
     replace: bool = False
+    initial: FieldValues = MappingProxyType({})
+    derived: FieldValues = MappingProxyType({})
 
 
 class PlannedWrite(NamedTuple):
@@ -107,15 +112,16 @@ def _changes(
 ) -> FieldValues | None:
     if request.values is None:
         return plan_delete(request.id, record, request.version)
+    initial = request.initial if request.replace or not record.fields else {}
     return plan_update(
         request.id,
         record,
         shown,
-        request.values,
+        {**initial, **request.values, **request.derived},
         apply=request.apply,
         replace=request.replace,
         force=request.force,
-        unchanged=request.unchanged,
-        cleared=request.cleared,
+        unchanged=set(request.unchanged) - initial.keys(),
+        cleared={*request.cleared, *initial},
         redaction=redaction,
     )

@@ -80,6 +80,15 @@ ALL = {
         Wrong = dataclasses.make_dataclass("Wrong", [("photo", akshi.File | None)])
         assert raised(akshi.records, "ordersTIER", Wrong) == "TypeError"
     """,
+    "defaults": """
+        import uuid
+        ref = dataclasses.field(default_factory=uuid.uuid4)
+        Order = dataclasses.make_dataclass("Order", [("n", int), ("ref", uuid.UUID, ref)])
+        typed = akshi.records("ordersTIER", Order)
+        assert typed.update("d", {"n": 1}).fields == ["n", "ref"]
+        assert typed.update("d", {"n": 2}).fields == ["n"]
+        assert typed.get("d") == typed.get("d")
+    """,
     "validators": """
         @dataclasses.dataclass
         class Person:

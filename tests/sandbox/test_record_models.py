@@ -357,7 +357,7 @@ def test_excluded_field_of_a_record_is_logged_once(akshi, logged):
 def test_where_finds_the_value_that_get_shows(akshi, kind):
     people = akshi.records("j", kind)
     people.update_many({"1": {"email": "Ann@X.org"}, "2": {"email": "bob@x.org"}})
-    assert stored(akshi) == {"email": "Ann@X.org"}
+    assert stored(akshi)["email"] == "Ann@X.org"
     assert found(people, email="ann@x.org") == ["1"]
 
 
@@ -384,7 +384,7 @@ def test_assigned_value_that_a_validator_normalizes_is_stored_as_before(akshi, k
     person = kind(email="")
     person.email = "Ann@X.org"
     akshi.records("j", kind).update("1", person)
-    assert stored(akshi) == {"email": "Ann@X.org"}
+    assert stored(akshi)["email"] == "Ann@X.org"
 
 
 def test_node_still_tests_fields_without_validators():

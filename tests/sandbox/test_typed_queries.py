@@ -141,7 +141,7 @@ def test_alias_names_the_stored_field(akshi):
     parts = akshi.records("parts", Part)
     parts.update("a", {"qty": akshi.Add(2)})
     parts.update("a", {"onHand": akshi.Add(1)})
-    assert akshi.records("parts").get("a").value == {"onHand": 3}
+    assert akshi.records("parts").get("a").value["onHand"] == 3
     assert (parts.sum("qty", ("onHand", ">", -1)), parts.count(("qty", "in", {"3", 4}))) == (3, 1)
     with pytest.raises(ValueError, match="twice"):
         parts.update("a", {"qty": 1, "onHand": akshi.Add(1)})
@@ -154,7 +154,9 @@ def test_members_must_fit_the_class(akshi):
     with pytest.raises(ValueError, match="colors"):
         parts.update("a", {"colors": akshi.Include("green")})
     with pytest.raises(ValueError, match="plain value first"):
-        parts.update("a", {"sizes": akshi.Include("m")})
+        parts.update("b", {"sizes": akshi.Include("m")})
+    parts.update("a", {"sizes": akshi.Include("m")})
+    assert parts.get("a").value.sizes == ["m", "s"]
 
 
 def test_operation_repairs_a_record_that_does_not_fit(akshi):

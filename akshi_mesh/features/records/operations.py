@@ -428,6 +428,8 @@ async def update(
     cleared: Sequence[str] = (),
     apply: dict[str, Any] | None = None,
     replace: bool = False,
+    initial: dict[str, Any] | None = None,
+    derived: dict[str, Any] | None = None,
     idempotency_key: str | None = None,
 ) -> WriteInfo:
     """Create a record, or write the fields that differ from what `version` showed.
@@ -435,7 +437,9 @@ async def update(
     `force` writes every given field. `unchanged` names fields that count as equal, and `cleared`
     those whose null is written even if the field is missing. `apply` changes counters and sets, as
     in ``{"qty": {"add": -2}, "tags": {"members": {"new": false}}}``. `replace` clears every other
-    field, and restores a deleted record.
+    field, and restores a deleted record. `initial` has further fields that are written only if the
+    record is new or replaced, and `derived` has fields that add to or override `fields`. A repeat
+    with the same `idempotency_key` may differ in those two.
     """
     caller.check_journal_write(journal)
     given = RecordUpdate(
@@ -448,6 +452,8 @@ async def update(
         cleared=list(cleared),
         apply=apply or {},
         replace=replace,
+        initial=initial or {},
+        derived=derived or {},
     )
     (write,) = await records.writer.update(caller, journal, [given], idempotency_key)
     return write

@@ -269,7 +269,9 @@ def _shown(request: ChangeRequest, update: Json) -> tuple[str, object]:
     """Describe an update for an approval."""
     values = DELETE if request.values is None else request.values
     fields = {name: json.loads(value.text) for name, value in values.items()}
-    options = {f"_{key}": update[key] for key in ("apply", "force", "replace") if update[key]}
+    # Replay disregards `initial` and `derived`, so only this text binds an approval to them.
+    keys = ("apply", "force", "replace", "initial", "derived")
+    options = {f"_{key}": update[key] for key in keys if update[key]}
     return request.id, fields | options
 
 

@@ -236,3 +236,16 @@ def test_page_can_be_compared_with_a_hash_that_release_0_10_stored():
     old, new = (records.response(json.dumps(body, ensure_ascii=False)) for body in (released, page))
     assert records.ListRecords("items", {}).as_released(new) == old
     assert records.ListRecords("items", {}).as_released("") == ""
+
+
+def test_replay_disregards_the_values_that_a_class_adds_to_an_update():
+    def compared(**keys):
+        body = json.dumps(
+            {"journal": "items", "updates": [{"id": "é", "fields": {"n": 2.0}} | keys]}
+        )
+        url = f"{records.ORIGIN.decode()}record-update"
+        argument = json_cbor.dumps({"url": url, "method": "POST", "body": body})
+        return records.UpdateRecords.compared_part(argument)
+
+    assert compared(initial={"ref": "a"}, derived={"n": 3}) == compared()
+    assert compared(initial={"ref": "a"}, force=True) != compared()

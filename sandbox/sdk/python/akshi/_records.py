@@ -241,6 +241,8 @@ class Records(Generic[T]):
                 why = f"record {record_id!r} does not exist, and a new one needs {missing}"
                 raise Mismatch(("", why))
             update |= edit.compared(shown)
+            if self._codec.stores_validated:  # as in the requests that release 0.11 stored
+                update["fields"] |= update.pop("derived", {})
             if edit.apply:
                 edit.check_totals(shown if version is None else self._stored(record_id, None))
         fields = update.setdefault("fields", edit.fields)

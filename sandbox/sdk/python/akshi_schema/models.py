@@ -8,6 +8,7 @@ import json
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import is_dataclass
 from functools import cached_property, lru_cache, partial
 from typing import Annotated, Any
 
@@ -154,9 +155,9 @@ class FieldType:
             problems = _mismatch(error, may_quote=True).args
             raise Mismatch(*((path.removeprefix("[0]"), why) for path, why in problems)) from None
 
-    def dump(self, value: Any) -> Any:
-        """Return JSON without defaults, which may be random, so that a retry stores the same."""
-        options: Json = {"round_trip": True, "exclude_unset": True, "warnings": False}
+    def dump(self, value: Any, *, exclude_unset: bool = True) -> Any:
+        """Return JSON, normally without defaults, which may be random and differ in a retry."""
+        options: Json = {"round_trip": True, "exclude_unset": exclude_unset, "warnings": False}
         return dumped(partial(self._adapter.dump_python, [value], **options))[0]
 
 
@@ -227,9 +228,9 @@ def set_fields(model: Any) -> Json:
         value = getattr(model, name, None)
         if name in names and is_secret(value):
             raise Mismatch((name, MASKED))
-        if name not in names and is_container(list(value) if isinstance(value, set) else value):
+        if name not in names and _is_mutable(value):
             default = field.get_default(call_default_factory=True, validated_data=vars(model))
-            if value != default:
+            if _is_edited(value, default):
                 names.add(name)
     dump = partial(_adapter(kind).dump_python, model, round_trip=True)
     written = {
@@ -239,6 +240,27 @@ def set_fields(model: Any) -> Json:
     }
     log_omissions(model, written)
     return written
+
+
+def _is_mutable(value: Any) -> bool:
+    return is_container(value) or isinstance(value, set) or is_dataclass(type(value))
+
+
+def _is_edited(value: Any, default: Any) -> bool:
+    """Return whether `value` differs from a new `default` in more than what factories generate."""
+    if type(value) is not type(default) or not hasattr(value, "model_fields_set"):
+        return bool(value != default)
+    return any(
+        _is_edited(member, getattr(default, name, None))
+        for name, member in value
+        if name in value.model_fields_set or _is_mutable(member)
+    )
+
+
+def dump_field(model: Any, attribute: str) -> Any:
+    """Return the JSON of one field of an instance. Raises LookupError if it is excluded."""
+    dump = partial(_adapter(type(model)).dump_python, model, round_trip=True, warnings=False)
+    return dumped(partial(dump, include={attribute})).popitem()[1]
 
 
 def _config(kind: Any) -> Any:

@@ -38,7 +38,7 @@ class RecordField:
     schema: Json
     is_required: bool
     read: Callable[[Any], Any]
-    dump: Callable[[Any], Any] = to_json
+    dump: Callable[..., Any] = to_json
     validate: Callable[..., Json] | None = None
     is_transformed: bool = False
     has_serializer: bool = False

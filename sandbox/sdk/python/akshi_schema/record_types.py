@@ -33,6 +33,7 @@ class FieldTypes:
 
     classes: tuple[type, ...] = (object,)
     default: Callable[[], Any] | None = None
+    has_factory: bool = False
 
     def allows(self, *wanted: type) -> bool:
         """Return whether the field can hold one of the classes `wanted`. A bool is not an int."""
@@ -54,17 +55,27 @@ class FieldTypes:
             for kind in self.classes
         )
 
+    def is_generated(self) -> bool:
+        """Return whether reads may differ in the default, as with `uuid4` or `date.today`."""
+        if self.default is None or not self.has_factory:
+            return False
+        try:
+            value = self.default()
+            again = self.default()
+            return bool(value != again or (isinstance(value, date | time) and value is not again))
+        except (TypeError, ValueError):  # the factory needs other fields
+            return True
+
     def default_json(self, field: RecordField) -> Any:
         """Return the JSON of the default, None without one, or MISSING if reads differ in it."""
         if self.default is None:
             return None
+        if self.is_generated():
+            return MISSING
         try:
             value = self.default()
-            again = self.default()
-            if value != again or (isinstance(value, date | time) and value is not again):
-                return MISSING  # from a factory such as `uuid4` or `date.today`
             return None if value is None else field.dump(value)
-        except (TypeError, ValueError):  # the factory needs other fields, or has no JSON form
+        except (TypeError, ValueError):  # it has no JSON form
             return MISSING
 
 
@@ -75,14 +86,20 @@ def types_of(kind: Any) -> dict[str, FieldTypes]:
         return {}
     if is_model(kind):
         return {
-            name: FieldTypes(_classes(field.annotation), _model_default(field))
+            name: FieldTypes(
+                _classes(field.annotation), _model_default(field), bool(field.default_factory)
+            )
             for name, field in kind.__pydantic_fields__.items()
         }
     origin = get_origin(kind) or kind
     own = fields(origin) if is_dataclass(origin) else ()
     defaults = {field.name: _dataclass_default(field) for field in own}
     hints = field_hints(kind)
-    return {name: FieldTypes(_classes(hints[name]), defaults.get(name)) for name in hints}
+    factories = {field.name for field in own if field.default_factory is not MISSING}
+    return {
+        name: FieldTypes(_classes(hints[name]), defaults.get(name), name in factories)
+        for name in hints
+    }
 
 
 def _model_default(field: Any) -> Callable[[], Any] | None:

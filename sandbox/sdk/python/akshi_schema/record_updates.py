@@ -1,10 +1,12 @@
 """Turn the fields of one update into the keys of its request, for the SDK and the clients.
 
 The caller reads the record between the steps, because this module does no I/O. What a retry must
-repeat (`fields`, `apply` and `replace`) depends only on the caller's arguments.
+repeat (`fields`, `apply` and `replace`) depends only on the caller's arguments. What the class
+adds may be random or depend on the stored record, so it has keys of its own, which neither a retry
+nor a replay compares: `initial` for the defaults of a new record, and `derived` for the rest.
 
-Defaults are not stored, and the node counts a missing field as 0 or as empty. With a default of 5,
-``Add(1)`` would therefore turn the 5 that a read shows into 1, so such an operation is refused.
+A record may lack a field, which the node counts as 0 or as empty. With a default of 5, ``Add(1)``
+would therefore turn the 5 that a read shows into 1, so such an operation is refused.
 """
 
 from collections.abc import Mapping
@@ -12,11 +14,14 @@ from dataclasses import MISSING
 from decimal import Decimal
 from typing import Any
 
-from .plain import Json, Mismatch, quoted, to_json
+from .files import is_file
+from .plain import Json, Mismatch, Purpose, quoted, to_json
+from .record_defaults import initial_values
 from .record_fields import RecordField
+from .record_nesting import with_generated
 from .record_operations import applied, as_decimal, is_operation
 from .record_types import FieldTypes, types_of
-from .records import RecordCodec
+from .records import RecordCodec, converting_for
 from .round_trip import is_same
 
 
@@ -53,26 +58,53 @@ class RecordEdit:
         """Return the other fields that a new record needs."""
         return self._codec.missing(self.fields | self.apply)
 
+    @converting_for(Purpose.RECORD_READ)
     def compared(self, shown: Json | None) -> Json:
-        """Return `fields`, `unchanged` and `cleared` for a typed update of the record `shown`."""
+        """Return the keys of a typed update of the record `shown`, besides the `new_keys`."""
         codec = self._codec
         totals = self._totals(shown)
         kept = None if self._replace else shown
         # The class may check a plain field against a total. On a retry, `shown` has that total.
         if totals and codec.fitting((kept or {}) | self.fields | totals) is None:
             totals = {name: (shown or {}).get(name) for name in totals}
-        stored = codec.to_store(self.fields | totals, kept)
+        given = self._with_generated(kept or {}) | totals
+        initial = initial_values(codec, self._given, given) if kept is None else {}
+        initial = {name: value for name, value in initial.items() if name not in self.apply}
+        stored = codec.to_store(given, kept, initial)
         removed = dict.fromkeys(shown or ()) if self._replace else {}
         if self._replace and not self.apply:
-            codec.check_fits(stored)
+            codec.check_fits(initial | stored)
         written = {name: value for name, value in stored.items() if name not in self.apply}
         if shown is None and self.apply:
             unchanged = []  # `check_totals` checks the new record
         else:
-            unchanged = codec.unchanged(self._given, removed | stored, shown)
+            unchanged = codec.unchanged(self._given, removed | initial | stored, shown)
         unchanged = [name for name in unchanged if name in written]
         cleared = sorted(name for name in written.keys() - unchanged if written[name] is None)
-        return {"unchanged": unchanged, "cleared": cleared, "fields": written}
+        if self._replace and shown and not isinstance(self._given, Mapping):
+            # These only equal the default that the old record showed.
+            initial |= {name: written[name] for name in unchanged if shown.get(name) is None}
+        derived = {
+            name: value
+            for name, value in written.items()
+            if name not in self.fields or not (is_file(value) or is_same(value, self.fields[name]))
+        }
+        keys = {"unchanged": unchanged, "cleared": cleared, "fields": dict(self.fields)}
+        added = {"initial": initial, "derived": derived}
+        return keys | {key: values for key, values in added.items() if values}
+
+    def _with_generated(self, kept: Json) -> Json:
+        """Return `fields`, with what factories generate for the dicts that stand for classes."""
+        fields = dict(self.fields)
+        if not isinstance(self._given, Mapping):
+            return fields
+        for name, plain in self.fields.items():
+            if isinstance(plain, dict | list) and not is_file(plain):
+                field = self._codec.field_named(name)
+                filled = with_generated(plain, field.typed(plain), kept.get(name))
+                if filled != plain and field.accepts(filled):
+                    fields[name] = filled
+        return fields
 
     def check_totals(self, current: Json | None) -> None:
         """Raise `Mismatch` unless a read would show the results of the operations on `current`."""

@@ -138,7 +138,7 @@ def _rival_value(field: RecordField, journal: str, rival: Mapping[str, Any]) -> 
 
 
 @contextmanager
-def _for(reason: Purpose) -> Iterator[None]:
+def converting_for(reason: Purpose) -> Iterator[None]:
     token = purpose.set(reason)
     try:
         yield
@@ -165,7 +165,7 @@ class RecordCodec:
     def __reduce__(self) -> tuple[Any, ...]:
         return RecordCodec, (self.kind, self.stores_validated)
 
-    @_for(Purpose.RECORD_READ)
+    @converting_for(Purpose.RECORD_READ)
     def record(self, info: Mapping[str, Any]) -> Record[Any]:
         """Convert the API's `RecordInfo`."""
         conflicts = {}
@@ -179,7 +179,7 @@ class RecordCodec:
             Record, info, value=self._value(value_with_files(info)), conflicts=conflicts
         )
 
-    @_for(Purpose.RECORD_READ)
+    @converting_for(Purpose.RECORD_READ)
     def patch(self, info: Mapping[str, Any], journal: str = "") -> RecordPatch:
         """Convert the API's `PatchInfo`."""
         values = info["values"]
@@ -196,7 +196,7 @@ class RecordCodec:
         bare = name.removeprefix("-")
         return name and name.removesuffix(bare) + self.field_named(bare).name
 
-    @_for(Purpose.RECORD_WRITE)
+    @converting_for(Purpose.RECORD_WRITE)
     def encode(self, given: Any) -> Json:
         """Return the fields to send for a mapping or an instance. A `File` stays as it is.
 
@@ -208,7 +208,7 @@ class RecordCodec:
         encoded = self._encoded(given)
         whole = None if isinstance(given, Mapping) else self._read_back(encoded)
         problems: list[tuple[str, str]] = []
-        for name, value in self._members(given).items():
+        for name, value in self.members(given).items():
             field = self._stored(self._stored_name_in(given, name))
             if field.name not in encoded or is_file(value):
                 continue
@@ -227,16 +227,17 @@ class RecordCodec:
             raise Mismatch(*problems)
         return encoded
 
-    @_for(Purpose.RECORD_READ)
-    def to_store(self, encoded: Json, shown: Json | None) -> Json:
+    @converting_for(Purpose.RECORD_READ)
+    def to_store(self, encoded: Json, shown: Json | None, initial: Json | None = None) -> Json:
         """Return the fields to store when `encoded` is written to the record `shown`.
 
         With `store_validated`, these are the values that a read would show. They include any other
-        field that a validator changes as a result.
+        field that a validator changes as a result, except the `initial` fields of a new record.
         """
         if not self.stores_validated:
             return encoded
-        merged = (shown or {}) | encoded
+        initial = initial or {}
+        merged = (shown or {}) | initial | encoded
         after = self.fitting(merged)
         if after is None:  # `unchanged` refuses this, unless the record did not fit before either
             return encoded
@@ -244,7 +245,7 @@ class RecordCodec:
         stored = dict(encoded)
         for name, field in self._fields.items():
             value = after.get(field.attribute)
-            if not field.is_transformed or is_file(value):
+            if not field.is_transformed or is_file(value) or name in initial:
                 continue
             if name in encoded:
                 is_written = encoded[name] is not None or (field.is_nullable and value is not None)
@@ -257,7 +258,7 @@ class RecordCodec:
                 stored |= self._validated(field, value, merged)
         return stored
 
-    @_for(Purpose.RECORD_READ)
+    @converting_for(Purpose.RECORD_READ)
     def unchanged(self, given: Any, encoded: Json, shown: Json | None) -> list[str]:
         """Return the fields of `encoded` that equal the typed value of the record `shown`.
 
@@ -268,12 +269,12 @@ class RecordCodec:
                 self._value(encoded)
             return []
         try:
-            before = self._members(self._value(shown))
+            before = self.members(self._value(shown))
         except Mismatch:
             before = self._each_typed(shown)
             after = self._each_typed(encoded)
         else:
-            after = self._members(self._value(shown | encoded))
+            after = self.members(self._value(shown | encoded))
         form = given if isinstance(given, Mapping) else {}
         same = []
         for field in map(self._stored, encoded):
@@ -286,12 +287,12 @@ class RecordCodec:
                 same.append(field.name)
         return same
 
-    @_for(Purpose.RECORD_READ)
+    @converting_for(Purpose.RECORD_READ)
     def check_fits(self, stored: Json) -> None:
         """Raise `Mismatch` unless a record with these stored fields can be read."""
         self._value(stored)
 
-    @_for(Purpose.RECORD_READ)
+    @converting_for(Purpose.RECORD_READ)
     def encode_value(self, name: str, value: Any) -> Any:
         """Return the JSON that a mapping's `value` for the field `name` is stored as."""
         return self._encoded({name: value})[self.field_named(name).name]
@@ -301,7 +302,7 @@ class RecordCodec:
         absent = [field for name, field in self._fields.items() if name not in encoded]
         return [field.name for field in absent if field.is_required and not field.is_nullable]
 
-    @_for(Purpose.RECORD_READ)
+    @converting_for(Purpose.RECORD_READ)
     def where(self, given: Mapping[str, Any]) -> tuple[Json, Callable[..., bool]]:
         """Split conditions into those for the node, and a test for the records that it returns.
 
@@ -332,7 +333,7 @@ class RecordCodec:
                 local.append((field, condition))
 
         def matches(record: Record[Any], stored: Json | None = None) -> bool:
-            members = self._members(record.value) if local else {}
+            members = self.members(record.value) if local else {}
             return all(
                 condition.is_met(members.get(field.attribute), (stored or {}).get(field.name))
                 for field, condition in local
@@ -340,7 +341,7 @@ class RecordCodec:
 
         return encoded, matches
 
-    @_for(Purpose.RECORD_READ)
+    @converting_for(Purpose.RECORD_READ)
     def former_conditions(self, given: Mapping[str, Any]) -> Json:
         """Return the conditions that release 0.10 sent to the node, which replay compares."""
         try:
@@ -354,7 +355,7 @@ class RecordCodec:
         return encoded
 
     def _encoded(self, given: Any) -> Json:
-        members = self._members(given)
+        members = self.members(given)
         for name, value in members.items():
             if not is_file(value) and self._contains_file(value):  # JSON would drop its bytes
                 raise Mismatch((name, "a file must be a top-level field of a record"))
@@ -442,7 +443,7 @@ class RecordCodec:
         def read(plain: Any) -> Any:
             if whole is None:
                 return field.read(plain)
-            return self._members(self._value(encoded | {field.name: plain}))[field.attribute]
+            return self.members(self._value(encoded | {field.name: plain}))[field.attribute]
 
         if whole is not None and value is None and not field.is_nullable:
             return  # None restores the default
@@ -470,18 +471,18 @@ class RecordCodec:
         """Return the field with the JSON of its validated `value`, if that would be read back."""
         with suppress(Exception):  # a validator can raise anything for its own result
             written = {field.name: field.dump(value)}
-            back = self._members(self._value(merged | written))[field.attribute]
+            back = self.members(self._value(merged | written))[field.attribute]
             if is_same(back, value) and not masked_in(value, written):
                 return written
         if has_one_form(value) and not field.has_serializer:  # the node would not find the input
             raise Mismatch((field.attribute, CHANGED))
         return {}
 
-    @_for(Purpose.RECORD_READ)
+    @converting_for(Purpose.RECORD_READ)
     def fitting(self, stored: Json) -> Mapping[str, Any] | None:
         """Return what a read would show, by attribute, or None if `stored` does not fit."""
         try:
-            return self._members(self._value(stored))
+            return self.members(self._value(stored))
         except Mismatch:
             return None
 
@@ -512,7 +513,7 @@ class RecordCodec:
         if is_file(value):
             return True
         if isinstance(value, Mapping) or is_dataclass(type(value)) or is_model(type(value)):
-            value = list(self._members(value).values())
+            value = list(self.members(value).values())
         is_collection = isinstance(value, list | tuple | set | frozenset)
         return is_collection and any(map(self._contains_file, value))
 
@@ -521,7 +522,8 @@ class RecordCodec:
             field.attribute: field.typed(stored[field.name]) for field in map(self._stored, stored)
         }
 
-    def _members(self, value: Any) -> Mapping[str, Any]:
+    def members(self, value: Any) -> Mapping[str, Any]:
+        """Return the values of a mapping or an instance, by key or attribute."""
         if is_dataclass(value):
             names = [
                 field.name for field in fields(value) if field.init or field.name in self._named

@@ -1,0 +1,120 @@
+"""Generated classes with defaults and factories show equal values in every read on two nodes."""
+
+import dataclasses
+from datetime import UTC, datetime
+from decimal import Decimal
+from random import Random
+from uuid import UUID, uuid4
+
+import pydantic
+import pytest
+
+from akshi_mesh.client.records import AsyncRecords
+from tests.promises import world
+
+pytestmark = pytest.mark.slow("processes")
+
+SEEDS = 30
+FAMILIES = ("model", "pydantic dataclass", "dataclass")
+
+
+def generated_class(seed, constant=7, depth=1):
+    """Return a class with the required field `name`. `constant` varies only its plain defaults."""
+    dice = Random(seed)
+    family = FAMILIES[seed % len(FAMILIES)]
+    choices = [
+        (int, {"default": constant}),
+        (Decimal, {"default": Decimal(constant) / 4}),
+        (str | None, {"default": None if constant == 7 else "changed"}),
+        (list[str], {"default_factory": list}),
+        (list[str], {"default_factory": lambda: ["new"]}),
+        (UUID, {"default_factory": uuid4}),
+        (UUID | None, {"default_factory": uuid4}),
+        (datetime, {"default_factory": lambda: datetime.now(UTC)}),
+    ]
+    if depth:
+        inner = generated_class(seed + len(FAMILIES), constant, depth - 1)
+        choices += [(inner, {"default_factory": lambda: inner(name="inner")})] * 2
+    fields = {f"field_{n}": dice.choice(choices) for n in range(dice.randint(2, 6))}
+    if family == "model":
+        members = {
+            name: (hint, pydantic.Field(alias=dice.choice([None, name.upper()]), **default))
+            for name, (hint, default) in fields.items()
+        }
+        return pydantic.create_model(f"Class{seed}", name=(str, ...), **members)
+    listed = [(name, hint, dataclasses.field(**how)) for name, (hint, how) in fields.items()]
+    kind = dataclasses.make_dataclass(f"Class{seed}", [("name", str), *listed])
+    return kind if family == "dataclass" else pydantic.dataclasses.dataclass(kind)
+
+
+def plain(value):
+    return pydantic.TypeAdapter(type(value)).dump_python(value)
+
+
+@pytest.fixture(scope="module")
+def clients():
+    with world.directory() as parent:
+        office, van = (world.node(parent, name) for name in ("office", "van"))
+        with world.running(office, van):
+            line = office.must("invite", "--name", "van", "--allow", "journal:items").out
+            assert van.join(line, "--name", "office", "--all-writers").code == 0
+            yield office.process.client, van.process.client
+
+
+def test_generated_classes_read_equal_on_two_nodes_twice(clients):
+    office, van = clients
+    kinds = {seed: generated_class(seed) for seed in range(SEEDS)}
+    instances = {seed: kind(name="Ann") for seed, kind in kinds.items()}
+    for seed, kind in kinds.items():
+        records = office.records("items", kind)
+        records.update(f"instance{seed}", instances[seed])
+        records.update(f"replaced{seed}", kind(name="Bob"))
+        records.update(f"replaced{seed}", instances[seed], replace=True)
+        records.update_many({f"mapping{seed}": {"name": "Bob"}})
+        assert records.update(f"mapping{seed}", {"name": "Ann"}).fields == ["name"]
+    office.records("items").update("last", {"name": ""})
+    world.wait_until(lambda: van.records("items").get("last"), "the last record")
+
+    for seed, kind in kinds.items():
+        readers = [client.records("items", kind) for client in clients] * 2
+        for name in (f"instance{seed}", f"replaced{seed}"):
+            assert [reader.get(name).value for reader in readers] == [instances[seed]] * 4, seed
+            changed = van.records("items", generated_class(seed, constant=8)).get(name)
+            assert plain(changed.value) == plain(instances[seed]), seed
+        first, *others = (reader.get(f"mapping{seed}").value for reader in readers)
+        assert others == [first] * 3, seed
+
+
+class Order(pydantic.BaseModel):
+    customer: str
+    status: str = "open"
+    ref: UUID = pydantic.Field(default_factory=uuid4)
+
+
+@pytest.mark.parametrize("replace", [False, True])
+@pytest.mark.parametrize("make", [Order, dict])
+def test_retry_with_newly_generated_values_is_a_repeat(clients, make, replace):
+    orders = clients[0].records("items", Order)
+    key = uuid4().hex
+    orders.update(key, make(customer="Ann"), replace=replace, idempotency_key=key)
+    first = orders.get(key)
+    assert orders.update(key, make(customer="Ann"), replace=replace, idempotency_key=key).is_repeat
+    assert orders.get(key) == first
+
+
+def test_record_that_is_created_during_an_update_keeps_its_values(clients, monkeypatch):
+    orders = clients[0].records("items", Order)
+    first = Order(customer="Ann", status="paid")
+    orders.update("raced", first)
+
+    async def not_yet(*_):
+        return None
+
+    monkeypatch.setattr(AsyncRecords, "_stored", not_yet)
+    assert orders.update("raced", Order(customer="Bob")).fields == ["customer"]
+
+
+def test_defaults_do_not_count_toward_the_size_of_a_batch(clients):
+    kind = pydantic.create_model("Long", text=(str, ...), terms=(str, "t" * 400))
+    records = clients[0].records("long", kind)
+    assert len(records.update_many({str(n): kind(text="a" * 300) for n in range(500)})) == 500
