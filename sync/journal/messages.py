@@ -45,7 +45,7 @@ from sync.merkle import HASH_BYTES, PATH_HASHES_MAX, Frontier
 from sync.messages import LinkDown, LinkRoom, LinkUp
 
 MESSAGE_BYTES_MAX: Final = 60 * 1024
-NAMES_MAX: Final = 128  # journals shared with one peer; any others are not shared
+NAMES_MAX: Final = 128  # journals that one link carries; see `Sharing.names`
 TAG_BYTES: Final = 8
 SIZE_BYTES: Final = 8
 ROW_BYTES: Final = LOG_ID_BYTES + SIZE_BYTES + TAG_BYTES

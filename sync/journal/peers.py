@@ -6,7 +6,7 @@ from typing import Final
 
 from sync.journal.entry import base_journal
 from sync.journal.link import DeliveryPhase, JournalLink
-from sync.journal.messages import Policy
+from sync.journal.messages import NAMES_MAX, Policy
 from sync.journal.progress import Backlog, PeerProgress
 from sync.journal.sharing import Sharing
 from sync.journal.store import JournalStore
@@ -139,6 +139,18 @@ class JournalPeers:
         if link is None or link.delivery is DeliveryPhase.AWAITING_DIGEST:
             return False
         return journal in link.mine and journal not in link.journals
+
+    def crowded_out(self, peer: bytes) -> list[str]:
+        """Return the journals that `peer` may sync, but that do not fit in one side's `Names`."""
+        link = self._sharing.links.get(peer) or self.former.get(peer)
+        if link is None or link.theirs is None:
+            return []
+        missing: set[str] = set()
+        if len(link.mine) == NAMES_MAX:
+            missing |= self._sharing.permitted(peer, link.theirs).difference(link.mine)
+        if len(link.theirs) == NAMES_MAX:
+            missing |= set(link.mine) - link.theirs
+        return sorted(missing)
 
     def accepting(self, journal: str) -> list[bytes]:
         """Return the connected peers that sync `journal`, and accept this node's entries."""

@@ -70,14 +70,26 @@ class Sharing:
         self.logs.refresh()
         return self.logs.count
 
-    def names(self, peer: bytes, also: Iterable[str] = ()) -> tuple[str, ...]:
-        """Return the names of the journals shared with `peer`, as many as fit in one message.
+    def permitted(self, peer: bytes, offered: Iterable[str] = ()) -> set[str]:
+        """Return the configured, stored and `offered` journals that `peer` may sync."""
+        candidates = {*self._policy.mesh_journals(), *self._store.journals(), *offered}
+        return {name for name in candidates if self._policy.may_sync(peer, name)}
 
-        `also` lists names to consider besides the configured and stored journals.
+    def names(self, peer: bytes, offered: Collection[str] = ()) -> tuple[str, ...]:
+        """Return the journals to announce to `peer`, which has itself announced `offered`.
+
+        `journal share` refuses a journal that would not fit in the message, but a wildcard or a
+        grant can still permit more. A new journal must not stop one that already syncs, so those
+        come first. The peer's offers come next, so that both sides choose the same journals.
+        `JournalPeers.crowded_out` reports the rest.
         """
-        candidates = {*self._policy.mesh_journals(), *self._store.journals(), *also}
-        shared = {name for name in candidates if self._policy.may_sync(peer, name)}
-        return tuple(sorted(shared)[:NAMES_MAX])
+        names = sorted(self.permitted(peer, offered))
+        if len(names) > NAMES_MAX:
+            sql = "SELECT journal FROM journal_peers WHERE peer = ?"
+            synced = {name for (name,) in self._store.database.rows(sql, (peer,))}
+            theirs = set(offered)
+            names.sort(key=lambda name: (name not in synced, name not in theirs))
+        return tuple(sorted(names[:NAMES_MAX]))
 
     def send_names(self, link: JournalLink) -> Effect:
         """Build the outgoing message that tells a peer which journals this node shares with it.

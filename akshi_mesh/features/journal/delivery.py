@@ -38,6 +38,7 @@ import trio
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.discarded_writes import DiscardedWrites
+from akshi_mesh.features.journal.link_limit import too_many_journals
 from akshi_mesh.process.machine_clock import now
 from sandbox.formats.hints import run_on
 from sandbox.pacing.signal import Signal
@@ -225,6 +226,8 @@ class JournalDelivery:
         """Return the error for a peer that will not take this node's entries, or else None."""
         peers = self._mesh.journals.peers
         name = self._trust.name_of(key)
+        if journal in peers.crowded_out(key):
+            return too_many_journals([journal], name)
         if peers.declines(key, journal):
             hint = f"{run_on(name)} akshi-node journal accept {journal}"
             return Denied(f"{name} has not accepted the journal {journal!r}", hint=hint)

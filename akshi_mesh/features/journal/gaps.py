@@ -14,6 +14,7 @@ from akshi_mesh.cli.output import plural
 from akshi_mesh.config.model import JournalConfig
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.differences import DifferenceGroup, DifferenceReports
+from akshi_mesh.features.journal.link_limit import too_many_journals
 from akshi_mesh.features.journal.notes import COMPARE_CLOCKS, SHOWN_MAX
 from akshi_mesh.features.journal.retention import JournalTrimmer
 from akshi_mesh.process.machine_clock import wall_ms
@@ -64,6 +65,7 @@ class JournalGaps:
         shared = self.engine.peers.shared_with(peer)
         groups = self.differences.groups(peer)
         gaps = _of_kind("quota", self._over_quota(peer))
+        gaps += _of_kind("limit", self._crowded_out(peer))
         for journal in sorted(shared):
             gaps += _of_kind("lost", self._lost(journal), journal)
             gaps += _of_kind("removed", self.removed(journal), journal)
@@ -81,6 +83,11 @@ class JournalGaps:
         covered = {(group.journal, group.signer) for group in groups}
         gaps += _of_kind("erasures", self._waiting_erasures(shared, covered))
         return gaps
+
+    def _crowded_out(self, peer: bytes) -> Iterator[JournalGap]:
+        if journals := self.engine.peers.crowded_out(peer):
+            error = too_many_journals(journals, self.trust.name_of(peer))
+            yield {"text": str(error), "hint": error.hint or ""}
 
     def _missing(self, journal: str, groups: Iterable[DifferenceGroup]) -> Iterator[JournalGap]:
         """Describe the holes in `journal`, except those that need a permit to be filled."""

@@ -1,6 +1,6 @@
 """Share journals with nodes, own devices and keepers, and accept the offers of peers."""
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Literal
 
@@ -9,6 +9,7 @@ from akshi_mesh.api.shapes import JournalShare
 from akshi_mesh.config.model import Scope
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.accepting import choose_peer, give_right, still_relayed
+from akshi_mesh.features.journal.link_limit import check_room
 from akshi_mesh.features.journal.operations import (
     SharedJournal,
 )
@@ -59,6 +60,7 @@ class JournalSharing:
         """Share `journal` with all present and future own devices. Raises like `share`."""
         trust = self.trust
         self._check_not_local(check_name(journal))
+        self._check_room(journal, trust.store.own_devices())
         trust.replace(trust.store.with_device_journal(journal, is_shared=True))
         names = sorted(map(trust.name_of, filter(trust.is_own_device, trust.store.own_devices())))
         entries = JournalView(self.database).counts(journal)["entries"]
@@ -78,8 +80,8 @@ class JournalSharing:
         Raises:
             JournalError: the journal name is invalid.
             NotFound: no node is named `who`.
-            Denied: the node is not trusted, the journal is configured as local, or `read_only` is
-                set but another permission lets the node write.
+            Denied: the node is not trusted, the journal is configured as local, the link has no
+                room for it, or `read_only` is set but another permission lets the node write.
         """
         trust = self.trust
         check_name(journal)
@@ -87,6 +89,7 @@ class JournalSharing:
         if trust.lookup(peer) is None:
             raise Denied(f"not trusted: {who}", hint=f"akshi-node trust add {who}")
         self._check_not_local(journal)
+        self._check_room(journal, [peer])
         before = trust.store
         given = Right("reader" if read_only else "journal", journal)
         replaced = Right("journal" if read_only else "reader", journal)
@@ -122,6 +125,10 @@ class JournalSharing:
         self._check_not_local(journal)
         fleet = self._own_fleet()
         tags = sorted(check_tags([tag]))
+        policy = self.keepers.policy
+        kept = {name for name in policy.journals() if tag in policy.tags(name)}
+        check_room(journal, kept, f"@{tag}")  # even if this node has met no keeper yet
+        self._check_room(journal, self.trust.tagged(tag))
         self.trust.add(str(fleet.did), tags=tags, allow=rights)
         self.keepers.reset(journal)
         names = ["self"] if self.keepers.policy.keeps(journal) else []
@@ -146,6 +153,11 @@ class JournalSharing:
             why = "this node is not in a fleet, so it cannot share a journal with a tag"
             raise BadRequest(why, hint="akshi-node join")
         return fleet
+
+    def _check_room(self, journal: str, peers: Iterable[bytes]) -> None:
+        for peer in peers:
+            shared = self.mesh.journals.sharing.permitted(peer)
+            check_room(journal, shared, self.trust.name_of(peer))
 
     def _check_not_local(self, journal: str) -> None:
         if self.scopes().get(journal) == "local":
