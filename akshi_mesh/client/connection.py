@@ -2,7 +2,6 @@
 
 import os
 import sys
-import warnings
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -28,8 +27,8 @@ def connect(
     Args:
         url: The address of a remote node, such as ``https://node.example.com:3211``. Defaults to
             the node on this machine.
-        token: A token from `akshi-node client add`, used with `url`. Defaults to the
-            AKSHI_CLIENT_TOKEN environment variable.
+        token: A token from `akshi-node client add`. With `url`, it defaults to the
+            AKSHI_CLIENT_TOKEN environment variable. With neither, the client is the node's owner.
         home: The home directory of a local node. The default is the same as for `akshi-node`.
         patience_s: How long `ask` and streams keep retrying after the connection is lost.
 
@@ -46,20 +45,25 @@ def connect(
             raise UsageError(why)
         from akshi_mesh.process.home import Home
 
-        if token:
-            why = "the token is ignored without a URL, so this client acts as the node's owner"
-            warnings.warn(f"{why}; use connect(URL, token=TOKEN)", RuntimeWarning, stacklevel=2)
         found = Home.find(None if home is None else Path(home), os.environ)
-        return Connecting(LocalNode(found.socket_path), token_of(found), patience_s)
+        token = token_of(found) if token is None else _checked(token)
+        return Connecting(LocalNode(found.socket_path), token, patience_s)
     token = token or os.environ.get(TOKEN_VARIABLE)
     if not token:
         raise UsageError(
             "no token was given for the remote node",
             hint="akshi-node client add NAME --allow a2a:AGENT",
         )
+    token = _checked(token)
+    return Connecting(RemoteNode(url), token, patience_s)
+
+
+def _checked(token: str) -> str:
+    if not token.strip():
+        raise UsageError("the token is empty", hint="akshi-node client add NAME --allow a2a:AGENT")
     if not token.strip().isprintable():
         raise UsageError("the token has a line break in it", hint="copy the token again")
-    return Connecting(RemoteNode(url), token.strip(), patience_s)
+    return token.strip()
 
 
 class Connecting:

@@ -13,7 +13,6 @@ Without a valid token, only the cards of exposed agents are visible.
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from contextlib import AbstractContextManager
 from functools import partial
 from ipaddress import ip_address
 from types import MappingProxyType
@@ -29,7 +28,7 @@ from starlette.types import Message, Receive, Scope, Send
 from akshi_mesh.api.encoding import encode
 from akshi_mesh.api.errors import ControlError
 from akshi_mesh.api.operation import Caller
-from akshi_mesh.api.server import Api
+from akshi_mesh.api.server import Api, ClientTokens
 from akshi_mesh.features.client.config import ClientsConfig
 from akshi_mesh.features.metrics import operations as metrics_operations
 from akshi_mesh.gateways.a2a.card import Cards
@@ -57,12 +56,8 @@ PublicHandler = Callable[[str, Request], Response | None]  # None if the path ne
 log = structlog.get_logger()
 
 
-class Clients(PushClients, Protocol):
+class Clients(ClientTokens, PushClients, Protocol):
     """The registry of API clients and their tokens."""
-
-    def caller(self, token: str) -> Caller | None: ...
-
-    def serving(self, client: str, request: trio.CancelScope) -> AbstractContextManager[None]: ...
 
     def is_exposed(self, target: str) -> bool: ...
 

@@ -7,6 +7,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 if TYPE_CHECKING:
+    from contextlib import AbstractContextManager
+
+    import trio
+
+    from akshi_mesh.api.operation import Caller
     from akshi_mesh.api.shapes import LastCopy
     from sandbox.rules.budget import SpendPolicy
 
@@ -143,6 +148,12 @@ class DashboardProvider(Protocol):
 
 
 class ClientsProvider(Protocol):
+    def caller(self, token: str) -> Caller | None:
+        """Return the API client with this token, or None if the token is invalid or expired."""
+
+    def serving(self, client: str, request: trio.CancelScope) -> AbstractContextManager[None]:
+        """Wrap a request of an API client, and cancel it if the client's token ends."""
+
     def budget(self, agent: str) -> SpendPolicy | None:
         """Return the budget of an API client, such as `client.editor`."""
 

@@ -337,8 +337,14 @@ def test_data_that_nests_too_deep_is_refused_before_it_is_sent(tmp_path: Path) -
         client.call(tasks.send, "self/echo", parts=[{"data": data}])
 
 
-def test_client_token_is_limited_to_its_permissions(served: Served) -> None:
-    with connect(served.url, token=served.reader) as node:
+@pytest.fixture(params=["url", "home"])
+def place(request: pytest.FixtureRequest, served: Served) -> dict[str, Any]:
+    """The argument of `connect` for the clients' listener, or for the local socket."""
+    return {"url": served.url} if request.param == "url" else {"home": served.node.home}
+
+
+def test_client_token_is_limited_to_its_permissions(served: Served, place: dict[str, Any]) -> None:
+    with connect(**place, token=served.reader) as node:
         assert node.call(journal.newest, "notes")["entries"][0]["text"] == "the train leaves at ten"
         for refused in (
             partial(node.call, journal.append, "notes", "x"),
@@ -350,19 +356,31 @@ def test_client_token_is_limited_to_its_permissions(served: Served) -> None:
                 refused()
         with pytest.raises(NotFound):
             node.call(journal.newest, "diary")
-    with connect(served.url, token=served.all) as node:
+    with connect(**place, token=served.all) as node:
         with pytest.raises(NotFound, match="is not allowed to send tasks"):
             node.ask("self/other", "hello")
-    with connect(served.url, token=served.all + "x") as node, pytest.raises(BadToken):
+    with connect(**place, token=served.all + "x") as node, pytest.raises(BadToken):
         node.ask("self/echo", "hello")
 
 
-def test_redaction_does_not_reveal_password_guesses_to_client(served: Served) -> None:
-    place = ("--endpoint", "https://nas.example", "--format", "Basic {base64}")
-    kept = served.node.type("secrets", "set", "nas", *place, stdin=b"administrator:hunter2024")
+def test_removing_a_token_ends_its_open_stream(served: Served, place: dict[str, Any]) -> None:
+    added = served.node.process.client.call(clients.add, "brief", allow=["journal:notes"])
+    with connect(**place, token=added.token) as node:
+        entries = node.follow("notes")
+        next(entries)
+        served.node.must("client", "remove", "brief")
+        with pytest.raises(BadToken):
+            list(entries)
+
+
+def test_redaction_does_not_reveal_password_guesses_to_client(
+    served: Served, place: dict[str, Any]
+) -> None:
+    use = ("--endpoint", "https://nas.example", "--format", "Basic {base64}")
+    kept = served.node.type("secrets", "set", "nas", *use, stdin=b"administrator:hunter2024")
     assert kept.code == 0, kept.err
     guesses = "administrator:h administrator:hunter2024"
-    with connect(served.url, token=served.all) as node:
+    with connect(**place, token=served.all) as node:
         assert node.ask("self/echo", guesses) == guesses
 
 

@@ -111,6 +111,7 @@ def test_state_in_a_missing_folder_is_an_error_of_both_kinds(node, tmp_path):
     check_round_trip(refused.value)
 
 
-def test_token_without_a_url_warns_that_the_client_is_the_owner(tmp_path):
-    with pytest.warns(RuntimeWarning, match="owner"), pytest.raises(client.NoNode):
-        client.connect(token="akshi_app", home=tmp_path)
+@pytest.mark.parametrize("token", ["", " \n"])
+def test_empty_token_without_a_url_is_refused(tmp_path, token):
+    with pytest.raises(client.UsageError, match="token"):
+        client.connect(token=token, home=tmp_path)
