@@ -12,11 +12,13 @@ covered.
 """
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final, NoReturn
 
 import trio
 
 from akshi_mesh.process.containment import contained
+from akshi_mesh.storage.upgrade_copies import KEPT_S, delete_upgrade_copies
 from sandbox.pacing.signal import Signal
 from sync.storage.database import Database
 
@@ -44,6 +46,11 @@ class Erasure:
         self._requested = Signal()
         self._awaited = Signal()  # a caller of `finish` is waiting, so skip the pause
         self._next_round = trio.Event()
+        self._has_erased = False
+
+    def note_erasure(self) -> None:
+        """Record that text was erased on purpose, so that no copy from an upgrade may keep it."""
+        self._has_erased = True
 
     def finish_soon(self) -> None:
         """Request a round. It is safe to call this in the transaction that deletes something."""
@@ -51,6 +58,7 @@ class Erasure:
 
     async def finish(self, wait_s: float = WAIT_S) -> None:
         """Start a round now, and wait up to `wait_s` for it. A timeout does not stop the round."""
+        self.note_erasure()
         self._requested.notify()
         self._awaited.notify()
         with trio.move_on_after(wait_s):
@@ -68,7 +76,7 @@ class Erasure:
             self._awaited.clear()
             this_round = self._next_round
             self._next_round = trio.Event()
-            for step in (*self.steps, self._empty_log):
+            for step in (*self.steps, self._empty_log, self._delete_upgrade_copies):
                 with contained("conversation.kept"):
                     await step()
             if not waiting.cancelled_caught:
@@ -83,3 +91,9 @@ class Erasure:
                 return
             await trio.sleep(ATTEMPT_PAUSE_S)
         self.finish_soon()  # a reader still holds the log, so try again in the next round
+
+    async def _delete_upgrade_copies(self) -> None:
+        if not self._database.in_memory:
+            age_s = None if self._has_erased else KEPT_S
+            delete = partial(delete_upgrade_copies, self._database, older_than_s=age_s)
+            await trio.to_thread.run_sync(delete, abandon_on_cancel=True)

@@ -156,12 +156,14 @@ def test_consumer_continues_when_the_entry_that_stopped_it_is_erased(node):
 
 def test_command_names_old_copies_of_the_database(node):
     (entry_id,) = write(node, "copied", "x")
-    copies = [node.home / "node.db.damaged-1", node.home / "node.db.format-15"]
-    for copy in copies:
+    copies = [node.home / "node.db.damaged-1", node.home / "node.db.format-14"]
+    recent = node.home / "node.db.format-32"
+    for copy in (*copies, recent):
         copy.touch()
     erased = node.must("journal", "erase", "copied", entry_id, "--yes", "--json")
     assert erased.objects[0]["copies"] == list(map(str, copies))
     assert all(str(copy) in erased.err for copy in copies)
+    assert not recent.exists()
 
 
 def test_purge_that_a_kill_prevented_happens_at_the_next_start(node):

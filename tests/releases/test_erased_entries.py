@@ -37,9 +37,7 @@ def test_upgraded_peer_erases_the_entry_and_fills_its_gap(tmp_path):
     with ada.running(*LISTEN):
         with old.running(*record.dialling(ada)):
             wait_for(lambda: old.texts("notes") == ["gap", "next", "later"])
-            (copy,) = old.home.glob("node.db.format-*")
-            wait_for(lambda: files_with(old, secret) == {copy.name})
+            wait_for(lambda: not files_with(old, secret))
             wait_for(lambda: "old: confirmed" in erase(entry["id"]))
             wait_for(lambda: "up to date" in ada.command("peers"))
-            assert str(copy) in old.run("journal", "erase", "notes", entry["place"]).stderr
             old.command("journal", "verify")

@@ -83,7 +83,7 @@ class JournalEraser:
 
     def old_copies(self) -> list[str]:
         path = self.database_path
-        patterns = (f"{path.name}.format-*", f"{path.name}.damaged-*")
+        patterns = (f"{path.name}.format-14", f"{path.name}.damaged-*")
         return sorted(str(copy) for pattern in patterns for copy in path.parent.glob(pattern))
 
     async def erase(self, journal: str, names: Sequence[str]) -> ErasureReport:

@@ -32,6 +32,7 @@ class JournalPurger:
         """Request a round. Call this in the transaction that erases entries of `journal`."""
         for listener in self.listeners:
             listener(journal)
+        self.erasure.note_erasure()
         self._erased.notify()
 
     def note_expiry(self) -> None:

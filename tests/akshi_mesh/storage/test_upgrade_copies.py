@@ -1,0 +1,60 @@
+"""The copy of node.db from before an upgrade goes at the first erasure, or after a week."""
+
+import os
+import time
+from contextlib import closing
+
+import pytest
+import trio
+
+from akshi_mesh.storage.erasure import Erasure
+from akshi_mesh.storage.upgrade_copies import delete_upgrade_copies
+from sync.errors import DatabaseDamaged
+from tests.sync.storage.old_formats import made
+
+
+@pytest.fixture
+def database(tmp_path):
+    with closing(made(tmp_path / "node.db")) as database:
+        yield database
+
+
+async def started(database, nursery):
+    service = Erasure(database)
+    await nursery.start(service.run)
+    return service
+
+
+def upgrade_copies(folder):
+    return sorted(path.name.removeprefix("node.db.") for path in folder.glob("node.db.format-*"))
+
+
+async def test_erasure_deletes_upgrade_copies_except_format_14(database, tmp_path, nursery):
+    for name in ("format-14", "format-14.new", "format-32"):
+        (tmp_path / f"node.db.{name}").touch()
+    await (await started(database, nursery)).finish(wait_s=60)
+    assert upgrade_copies(tmp_path) == ["format-14"]
+
+
+async def test_other_rounds_delete_an_upgrade_copy_only_after_a_week(database, tmp_path, nursery):
+    for name, days in (("format-18", 8), ("format-32", 6)):
+        copy = tmp_path / f"node.db.{name}"
+        copy.touch()
+        os.utime(copy, (0, time.time() - days * 86_400))
+    service = await started(database, nursery)
+    service.finish_soon()
+    with trio.fail_after(60):
+        while not service.requested_rounds:
+            await trio.sleep(0.01)
+    assert upgrade_copies(tmp_path) == ["format-32"]
+
+
+def test_upgrade_copy_stays_if_the_database_is_damaged(database, tmp_path):
+    (tmp_path / "node.db.format-32").touch()
+    database.empty_log()
+    with (tmp_path / "node.db").open("r+b") as file:
+        file.seek(-4_096, os.SEEK_END)
+        file.write(b"damage")
+    with pytest.raises(DatabaseDamaged):
+        delete_upgrade_copies(database, older_than_s=None)
+    assert upgrade_copies(tmp_path) == ["format-32"]
