@@ -4,10 +4,11 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from .hints import is_model
+from .hints import is_model, is_record
 from .plain import to_json
+from .record_fields import computed_keys
 from .record_operations import as_decimal
-from .record_types import types_of
+from .record_types import FieldTypes, types_of
 from .round_trip import is_instance, masked_in
 
 
@@ -34,7 +35,7 @@ def with_generated(plain: Any, value: Any, old: Any) -> Any:
     if not is_instance(value):
         return plain
     filled = dict(plain)
-    for attribute, types in types_of(type(value)).items():
+    for attribute, types in _types_in(type(value)).items():
         keys = _keys_of(type(value), attribute)
         member = getattr(value, attribute, None)
         former = next((old[key] for key in keys if key in old), None)
@@ -47,6 +48,34 @@ def with_generated(plain: Any, value: Any, old: Any) -> Any:
                     is_lasting = former is not None and types.is_generated()
                     filled[_written_key(value, attribute)] = former if is_lasting else generated
     return filled
+
+
+def with_unknown(plain: Any, types: FieldTypes, old: Any) -> Any:
+    """Return the JSON `plain`, with the members of `old` that the field's class does not define.
+
+    A newer class may define them. In a dict, a list or a union, a missing member may be intended.
+    """
+    if not (isinstance(plain, dict) and isinstance(old, dict) and len(types.classes) == 1):
+        return plain
+    (kind,) = types.classes
+    if not (is_model(kind) or is_record(kind)) or getattr(kind, "__pydantic_root_model__", False):
+        return plain
+    merged = dict(plain)
+    known = computed_keys(kind)
+    for attribute, member_types in _types_in(kind).items():
+        keys = _keys_of(kind, attribute)
+        known.update(keys)
+        if given := [key for key in keys if key in plain]:
+            former = next((old[key] for key in keys if key in old), None)
+            merged[given[0]] = with_unknown(plain[given[0]], member_types, former)
+    return {key: member for key, member in old.items() if key not in known} | merged
+
+
+def _types_in(kind: Any) -> dict[str, FieldTypes]:
+    try:
+        return types_of(kind)
+    except NameError:  # only pydantic can resolve an annotation that names a local class
+        return {}
 
 
 def _keys_of(kind: Any, attribute: str) -> list[str]:

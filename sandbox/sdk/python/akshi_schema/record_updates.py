@@ -18,11 +18,11 @@ from .files import is_file
 from .plain import Json, Mismatch, Purpose, quoted, to_json
 from .record_defaults import initial_values
 from .record_fields import RecordField
-from .record_nesting import with_generated
+from .record_nesting import with_generated, with_unknown
 from .record_operations import applied, as_decimal, is_operation
 from .record_types import FieldTypes, types_of
 from .records import RecordCodec, converting_for
-from .round_trip import is_same
+from .round_trip import Comparison, is_same
 
 
 class RecordEdit:
@@ -80,6 +80,8 @@ class RecordEdit:
         else:
             unchanged = codec.unchanged(self._given, removed | initial | stored, shown)
         unchanged = [name for name in unchanged if name in written]
+        if kept:
+            written = {name: self._with_unknown(name, written[name], kept) for name in written}
         cleared = sorted(name for name in written.keys() - unchanged if written[name] is None)
         if self._replace and shown and not isinstance(self._given, Mapping):
             # These only equal the default that the old record showed.
@@ -105,6 +107,19 @@ class RecordEdit:
                 if filled != plain and field.accepts(filled):
                     fields[name] = filled
         return fields
+
+    def _with_unknown(self, name: str, plain: Any, kept: Json) -> Any:
+        """Return a field's JSON, with the stored members that its nested class does not define."""
+        field = self._codec.field_named(name)
+        old = kept.get(name)
+        if is_file(plain) or is_file(old):
+            return plain
+        merged = with_unknown(plain, self._types.get(field.attribute, FieldTypes()), old)
+        if merged == plain:
+            return plain
+        # A validator may read such a member, as after a rename, and then it would undo the update.
+        losses = Comparison().losses(field.typed(plain), field.typed(merged))
+        return plain if field.accepts(merged) and any(losses) else merged
 
     def check_totals(self, current: Json | None) -> None:
         """Raise `Mismatch` unless a read would show the results of the operations on `current`."""
