@@ -52,6 +52,8 @@ class Feature(Enum):
         ability: A phrase for error messages that completes "the peer cannot ...".
     """
 
+    COPY_FILES = ("copy-files", "hold the files of a copy")
+
     def __init__(self, wire_name: str, ability: str) -> None:
         self.wire_name = wire_name
         self.ability = ability

@@ -28,10 +28,6 @@ PREVIOUS_RELEASE = unpack_hello(pack_hello(EPOCH, "0.11.0", BASE_FEATURES))
 TODAY = unpack_hello(pack_hello(EPOCH, RELEASE, FEATURE_NAMES))
 
 
-class Planned(Feature):
-    FLYING = ("flying", "fly")
-
-
 @pytest.fixture
 def database(tmp_path):
     database = Database.open(str(tmp_path / "node.db"), schemas=[SCHEMA])
@@ -42,18 +38,20 @@ def database(tmp_path):
 def test_peer_is_refused_with_upgrade_hint_until_it_advertises_feature(database):
     support = PeerSupport(database, me=ME)
     support.remember(BOB, PREVIOUS_RELEASE)
-    with pytest.raises(PeerTooOld, match=r"bob runs release 0\.11\.0, which cannot fly") as refused:
-        support.require(BOB, Planned.FLYING, name="bob")
+    with pytest.raises(
+        PeerTooOld, match=r"bob runs release 0\.11\.0, which cannot hold"
+    ) as refused:
+        support.require(BOB, Feature.COPY_FILES, name="bob")
     assert f"upgrade bob to akshi-mesh {RELEASE}" in refused.value.hint
 
-    support.remember(BOB, unpack_hello(pack_hello(EPOCH, RELEASE, ["flying"])))
-    assert support.supports(BOB, Planned.FLYING)
+    support.remember(BOB, unpack_hello(pack_hello(EPOCH, RELEASE, ["copy-files"])))
+    assert support.supports(BOB, Feature.COPY_FILES)
 
 
 def test_support_is_unknown_for_a_peer_that_never_connected(database):
     support = PeerSupport(database, me=ME)
-    assert not support.supports(BOB, Planned.FLYING)
-    assert not support.lacks(BOB, Planned.FLYING)
+    assert not support.supports(BOB, Feature.COPY_FILES)
+    assert not support.lacks(BOB, Feature.COPY_FILES)
     assert not support.is_too_old(BOB)
     assert not support.is_recent(BOB)
 

@@ -16,7 +16,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.backups import folders, inventory, layout, operations, store
-from akshi_mesh.features.backups.health import SEALED_KEY_NOTE, TURN_ON
+from akshi_mesh.features.backups.health import SEALED_KEY_NOTE, TURN_ON, lacking_files
 from akshi_mesh.features.backups.operations import CopyResult
 from akshi_mesh.features.backups.settings import VERSION, CopyPermit, CopySettings
 from akshi_mesh.presentation.escape import escape_text
@@ -189,6 +189,9 @@ def _copy(session: Session) -> bool:
             output.note(f"could not copy to {delivery.holder}: {delivery.why}")
         elif delivery.is_same_machine:
             output.note(f"{delivery.holder} is on this machine, so its copy does not count")
+        if delivery.has_copy and delivery.files_missing:
+            why = delivery.why_files_missing
+            output.note(lacking_files(delivery.holder, delivery.files_missing, why))
     for warning in result.left_out:
         output.note(f"the copy is incomplete: {warning}")
     last = inventory.Inventory.of(session.home)

@@ -6,13 +6,15 @@ from typing import Annotated, Final
 from identity.cbor import Between
 
 QUOTA_MB_DEFAULT: Final = 5_000  # five times what the kept copies of a ten-year-old home take
+FILES_QUOTA_MB_DEFAULT: Final = 50_000  # about 15,000 photos
 
 
 @dataclass(frozen=True, slots=True)
 class BackupsConfig:
-    """`quota_mb` limits the copies that this node holds for each of the owner's other devices."""
+    """Limits on the copies, and their files, that this node holds for each other device."""
 
     quota_mb: Annotated[int, Between(0, 1_000_000_000)] = QUOTA_MB_DEFAULT
+    files_quota_mb: Annotated[int, Between(0, 1_000_000_000)] = FILES_QUOTA_MB_DEFAULT
 
 
 SECTIONS: Final = {"backups": BackupsConfig}

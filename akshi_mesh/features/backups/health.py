@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 LAG_MS_MAX: Final = 3_600_000  # far longer than a change takes to reach an online holder
 MANUAL_AGE_MS_MAX: Final = 8 * DAY_MS  # a weekly `backup FILE` causes no warning
 TURN_ON: Final = "akshi-node backup --automatic"
-FILES_LEFT_OUT: Final = "sealed copies omit the files of journals; run: akshi-node backup FILE"
 SEALED_KEY_NOTE: Final = (
     "the node's key has a passphrase of its own, and a restored node cannot start without it"
 )
@@ -31,6 +30,12 @@ class BackupProblem(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.why}: {self.remedy}" if self.remedy else self.why
+
+
+def lacking_files(holder: str, count: int, why: str) -> str:
+    # Without an answer from the holder, the count includes the files that it got earlier.
+    amount = "1 file" if count == 1 else f"up to {count:,} files"
+    return f"the copy on {holder} lacks {amount}: {why}"
 
 
 def manual_backup_path(home: Home) -> Path:
@@ -86,6 +91,11 @@ class CopyHealth(NamedTuple):
             if holder.error:
                 yield BackupProblem(
                     f"could not copy to {self.holder_name(holder.key)}: {holder.error}"
+                )
+        for files in progress.files:
+            if files.missing:
+                yield BackupProblem(
+                    lacking_files(self.holder_name(files.key), files.missing, files.why)
                 )
         for warning in progress.left_out:
             yield BackupProblem(f"the copies are incomplete: {warning}")

@@ -14,6 +14,7 @@ from akshi_mesh.features.backups.contents import FOLDERS, BackupContents
 from akshi_mesh.features.backups.damage import find_damage
 from akshi_mesh.features.backups.health import SEALED_KEY_NOTE
 from akshi_mesh.features.backups.inventory import Inventory
+from akshi_mesh.features.backups.sealed_files.unsealing import open_files
 from akshi_mesh.features.backups.withheld import WithheldKey
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import Home
@@ -60,6 +61,9 @@ def check(session: Session, source: ChosenCopy | Path) -> None:
     with opened(session, source) as backup:
         damage = find_damage(backup.home)
         inventory = Inventory.of(backup.home)
+        files_missing = 0
+        if isinstance(source, ChosenCopy) and backup.recovery:
+            files_missing = open_files(source.path, backup.recovery, backup.home, writes=False)
     is_complete = not inventory.missing and not backup.contents.without_database
     if isinstance(source, ChosenCopy) and backup.recovery and (damage or not is_complete):
         report.point_to_good_copy(session, source, backup.recovery)
@@ -70,6 +74,8 @@ def check(session: Session, source: ChosenCopy | Path) -> None:
     made_ms = backup.contents.made_ms
     folders = [folder.path for folder in backup.contents.folders]
     text = f"{backup.name} can be restored as it was at {output.when(made_ms)}"
+    if files_missing:
+        text += f", but without {output.plural(files_missing, 'file')}"
     text = f"ok: {text}" if is_complete else f"incomplete: only part of {text}"
     session.answer(
         {
@@ -78,6 +84,7 @@ def check(session: Session, source: ChosenCopy | Path) -> None:
             "made_ms": made_ms,
             "folders": folders,
             "is_complete": is_complete,
+            "files_missing": files_missing,
             "left_out": [*inventory.missing, *inventory.left_out],
             "needs_passphrase": backup.needs_passphrase,
         },

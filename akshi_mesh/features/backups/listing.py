@@ -18,6 +18,7 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.backups import health, store
 from akshi_mesh.features.backups.health import TURN_ON, CopyHealth
 from akshi_mesh.features.backups.progress import FOLDER_KEY, CopyProgress
+from akshi_mesh.features.backups.sealed_files.store import FileStore, count_missing
 from akshi_mesh.features.backups.settings import CopySettings
 from akshi_mesh.process.home import Home, did_of
 from akshi_mesh.process.machine_clock import wall_ms
@@ -43,6 +44,7 @@ class CopyInfo:
         is_frozen: Whether it never expires, because its device is no longer in the group.
         is_incomplete, is_damaged: Whether it is known to lack a folder or database, or be corrupt.
         needs: The path of another copy that must stay beside this one, or None.
+        files_missing: How many of the journals' files it lacks, or None if their list was not sent.
     """
 
     device: str
@@ -55,6 +57,7 @@ class CopyInfo:
     is_incomplete: bool = False
     is_damaged: bool = False
     needs: str | None = None
+    files_missing: int | None = None
 
 
 def list_copies(session: Session) -> None:
@@ -79,7 +82,10 @@ def _all_copies(home: Home) -> Iterator[CopyInfo]:
             if holder.made_ms and holder.key != FOLDER_KEY:
                 name = group.name_of(holder.key)
                 is_incomplete = holder.made_ms == progress.made_ms and not progress.is_complete
-                yield CopyInfo(SELF, str(me), name, holder.made_ms, is_incomplete=is_incomplete)
+                info = CopyInfo(SELF, str(me), name, holder.made_ms, is_incomplete=is_incomplete)
+                files = progress.files_of(holder.key)
+                is_known = files.made_ms == holder.made_ms
+                yield replace(info, files_missing=files.missing if is_known else None)
         if settings.folder:
             folder = store.folder_of(Path(settings.folder), me.public_key)
             yield from _stored(folder, SELF, me.public_key, settings.folder)
@@ -88,18 +94,24 @@ def _all_copies(home: Home) -> Iterator[CopyInfo]:
 def _stored(
     folder: Path, name: str, device: bytes, holder: str, *, is_frozen: bool = False
 ) -> Iterator[CopyInfo]:
+    file_sizes = FileStore(folder).sizes()
     for copy in store.copies_in(folder):
         size_bytes = sum(path.stat().st_size for path in copy.files())
         did = str(Did(device))
         info = CopyInfo(name, did, holder, copy.received_ms, size_bytes, str(copy.path), is_frozen)
         if other := copy.needs():
             info = replace(info, needs=str(other))
+        info = replace(info, files_missing=count_missing(copy.path, file_sizes))
         label = copy.label
         yield replace(info, is_incomplete=not label.is_complete, is_damaged=label.is_damaged)
 
 
 def _row(copy: CopyInfo) -> Sequence[str]:
     marks = {"frozen": copy.is_frozen, "incomplete": copy.is_incomplete, "damaged": copy.is_damaged}
+    if copy.files_missing is None:
+        marks["files not sent"] = True
+    elif copy.files_missing:
+        marks[f"lacks {output.plural(copy.files_missing, 'file')}"] = True
     if copy.needs:
         marks[f"needs {Path(copy.needs).name}"] = True
     return (

@@ -23,12 +23,16 @@ class CopyDelivery:
     Attributes:
         why: why it does not have the copy, or empty.
         is_same_machine: whether it would be lost together with this node.
+        files_missing: how many of the journals' files it is not known to have.
+        why_files_missing: the reasons for that, or empty.
     """
 
     holder: str
     has_copy: bool
     why: str = ""
     is_same_machine: bool = False
+    files_missing: int = 0
+    why_files_missing: str = ""
 
 
 @dataclass(frozen=True, slots=True)

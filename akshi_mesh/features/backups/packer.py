@@ -16,10 +16,10 @@ from akshi_mesh.errors import OperatorError, Refused
 from akshi_mesh.features.backups import difference, folders, packing, sealed
 from akshi_mesh.features.backups.damage import check_pinned_file, check_security_files
 from akshi_mesh.features.backups.disk_space import SPARE_BYTES
-from akshi_mesh.features.backups.health import FILES_LEFT_OUT
 from akshi_mesh.features.backups.inventory import Inventory, accepted_path
 from akshi_mesh.features.backups.making import EXIT_DAMAGED, PackOrder, PackResult
 from akshi_mesh.features.backups.progress import PART_FILE
+from akshi_mesh.features.backups.sealed_files import file_list
 from akshi_mesh.features.backups.snapshot import HomeSnapshot
 from akshi_mesh.process.home import Home
 from identity.errors import AkshiError, Malformed
@@ -68,8 +68,7 @@ def _pack(order: PackOrder, *, copies_databases: bool) -> tuple[bytes, HomeSnaps
         reserve_bytes=SPARE_BYTES,
         with_files=False,
     ) as snapshot:
-        if snapshot.files:
-            snapshot.leave_out(FILES_LEFT_OUT)
+        file_list.save_sources(folder, snapshot.files)
         if order.base is None:
             base_id = sealed.NO_BASE
             content = difference.all_pieces(snapshot.entries, folder)

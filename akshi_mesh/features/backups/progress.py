@@ -18,7 +18,7 @@ from identity.cbor import Between, Record
 from identity.errors import IdentityError
 from identity.files import make_private_directory, replace_file
 
-VERSION: Final = 2
+VERSION: Final = 3
 PART_FILE: Final = "part"  # the file name of a part on the node that made it
 # The stored format identifies a holder by its device key. The folder of `--to` has this key.
 FOLDER_KEY: Final = b""
@@ -65,6 +65,22 @@ class HolderState(Record):
 
 
 @dataclass(frozen=True, slots=True)
+class FilesState(Record):
+    """Whether a destination has the files of the copy that was made at `made_ms`.
+
+    Attributes:
+        list_id: The hash of that copy's file list.
+        missing, why: How many of them it is not known to have, and the reasons.
+    """
+
+    key: bytes
+    made_ms: int = 0
+    list_id: bytes = b""
+    missing: int = 0
+    why: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class CopyProgress(Record):
     """The state of this node's copies.
 
@@ -87,12 +103,13 @@ class CopyProgress(Record):
     behind_since_ms: int = 0
     notified_ms: int = 0
     origin: bytes = b""
+    files: tuple[FilesState, ...] = ()
 
     @classmethod
     def from_value(cls, value: Any) -> Self:
-        """Also accept format 1, which lacks the last fields of this record and of its parts."""
+        """Also accept formats 1 and 2, which lack the last fields of this record or its parts."""
         match value:
-            case [1, settings, list(parts), *rest]:
+            case [1 | 2, settings, list(parts), *rest]:
                 parts = [_padded(part, MadePart(b"", 0, 0)) for part in parts]
                 defaults = cls(VERSION, CopySettings.from_value(settings))
                 value = _padded([VERSION, settings, parts, *rest], defaults)
@@ -117,6 +134,10 @@ class CopyProgress(Record):
         for folder in own_folder(home).glob("*/"):
             if folder not in kept:
                 shutil.rmtree(folder, ignore_errors=True)
+
+    def files_of(self, key: bytes) -> FilesState:
+        """Return what is known about the files at the holder `key`, which may be nothing yet."""
+        return next((state for state in self.files if state.key == key), FilesState(key))
 
     @property
     def made_ms(self) -> int:

@@ -36,6 +36,7 @@ from akshi_mesh.features.backups.report import (
     point_to_good_copy,
     report_restore,
 )
+from akshi_mesh.features.backups.sealed_files.unsealing import open_files
 from akshi_mesh.features.channels import operations as channel_operations
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.trust import operations as trust_operations
@@ -74,6 +75,7 @@ def restore_device(
         if not keeps_chats and not yes:
             with suppress(DatabaseDamaged, Damaged):  # `install` reports it, and unpairs the chats
                 keeps_chats = _still_has_phone(session, staged)
+        open_files(copy.path, recovery, staged, writes=True)
         # A new generation record makes the old machine stop if it ever comes back.
         known = (known_generations(local, copy.device) for local in copy.local_homes)
         begin_generation(staged, copy.device, recovery, chain.from_iterable(known))

@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import Collection
 from contextlib import ExitStack, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
 
@@ -17,12 +18,20 @@ import trio
 from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.backups import folders, making, sealed
-from akshi_mesh.features.backups.health import FILES_LEFT_OUT, CopyHealth
+from akshi_mesh.features.backups.health import CopyHealth, lacking_files
 from akshi_mesh.features.backups.label import CopyLabel
-from akshi_mesh.features.backups.progress import FOLDER_KEY, CopyProgress, HolderState, MadePart
+from akshi_mesh.features.backups.progress import (
+    FOLDER_KEY,
+    CopyProgress,
+    FilesState,
+    HolderState,
+    MadePart,
+)
 from akshi_mesh.features.backups.retention import DAY_MS
+from akshi_mesh.features.backups.sealed_files import delivery
+from akshi_mesh.features.backups.sealed_files.store import FileStore
 from akshi_mesh.features.backups.settings import CopySettings
-from akshi_mesh.features.backups.store import PartOffer
+from akshi_mesh.features.backups.store import PartOffer, folder_of
 from akshi_mesh.features.backups.transfer import OutgoingCopy
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import wall_ms
@@ -82,9 +91,11 @@ class CopySender:
         self._copied_erasures: int | None = None
         self._has_packer_failed = False  # perhaps because the full part's index is corrupt
         self._confirmed: set[bytes] = set()  # destinations that have the newest copy
-        self._has_reported_files = False  # once per run, since each new file is briefly only here
+        self._has_reported_files = False  # the owner is notified once per run
+        self._is_folder_check_due = False
         self._making = trio.Lock()
         self._sending = defaultdict[bytes, trio.Lock](trio.Lock)
+        self._sending_files = defaultdict[bytes, trio.Lock](trio.Lock)
         self._should_send = Signal()
         self._scope = trio.CancelScope()
 
@@ -101,7 +112,7 @@ class CopySender:
                     with contained("copy.failed"):
                         await self._find_destinations()
                     for key in self._outdated_destinations():
-                        nursery.start_soon(self.send, key)
+                        nursery.start_soon(self._catch_up, key)
                     await trio.sleep(PAUSE_S)
                     await self._should_send.wait()
 
@@ -115,6 +126,7 @@ class CopySender:
             if abs(wall_ms() - offered_ms) >= REOFFER_MS:  # a holder's copy may have been damaged
                 offered_ms = wall_ms()
                 self._confirmed.clear()
+                self._is_folder_check_due = True
             with contained("copy.failed"):
                 await self.make_if_changed()
                 self._notify_if_long_behind()
@@ -156,7 +168,8 @@ class CopySender:
         keys += [FOLDER_KEY] if self.settings.folder else []
         self.destinations = keys if is_ours else ()
         holders = tuple(state for state in self.progress.holders if state.key in keys)
-        self._set_progress(replace(self.progress, holders=holders))
+        files = tuple(state for state in self.progress.files if state.key in keys)
+        self._set_progress(replace(self.progress, holders=holders, files=files))
         return is_ours
 
     async def make_if_changed(self) -> None:
@@ -218,10 +231,6 @@ class CopySender:
         if base is None:
             self._copied_erasures = erasures
         self._confirmed.clear()
-        if FILES_LEFT_OUT in {*left_out} - {*self.progress.left_out}:
-            if not self._has_reported_files:
-                node.notify.announce_problem("backup", FILES_LEFT_OUT)
-            self._has_reported_files = True
         new_parts = (base, part) if base else (part,)
         self._set_progress(replace(self.progress, parts=new_parts, left_out=left_out))
 
@@ -234,8 +243,53 @@ class CopySender:
             if key in reachable and key not in self._confirmed and not self._sending[key].locked()
         ]
 
+    async def _catch_up(self, key: bytes) -> None:
+        await self.send(key)
+        # Files may take hours, during which many copies are made. One waiter covers all of them.
+        if not self._sending_files[key].statistics().tasks_waiting:
+            await self.send_files(key)
+
+    async def send_files(self, key: bytes) -> None:
+        """Send the newest copy's files to a destination, if it has that copy."""
+        async with self._sending_files[key]:
+            holder = self.state_of(key)
+            if not self.progress.parts or holder.error or holder.made_ms != self.progress.made_ms:
+                return
+            is_done = False
+            try:
+                with contained("copy.failed"):
+                    if key == FOLDER_KEY and self._is_folder_check_due:
+                        await self._check_folder()
+                    is_done = await delivery.deliver_files(
+                        self._node, self.progress, key, self._record_files
+                    )
+            finally:
+                if not is_done:  # the next poll tries again
+                    self._confirmed.discard(key)
+            if is_done:
+                self._notify_if_files_are_missing(key)
+
+    async def _check_folder(self) -> None:
+        """Verify some sealed files in the owner's folder, as a device does with those it holds."""
+        self._is_folder_check_due = False
+        held = FileStore(folder_of(Path(self.settings.folder), self._node.me))
+        in_thread = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
+        for file_id in await in_thread(held.due_for_check, wall_ms()):
+            await in_thread(held.verify, file_id)
+
+    def _record_files(self, files: FilesState) -> None:
+        others = (state for state in self.progress.files if state.key != files.key)
+        self._set_progress(replace(self.progress, files=(*others, files)))
+
+    def _notify_if_files_are_missing(self, key: bytes) -> None:
+        files = self.progress.files_of(key)
+        if files.missing and not self._has_reported_files:
+            self._has_reported_files = True
+            message = lacking_files(self.health.holder_name(key), files.missing, files.why)
+            self._node.notify.announce_problem("backup", f"{self.settings.permit.name}: {message}")
+
     async def send(self, key: bytes) -> None:
-        """Bring one destination up to date. The outcome goes into `progress`."""
+        """Send the newest copy to one destination. The outcome goes into `progress`."""
         async with self._sending[key]:
             parts = self.progress.parts
             if not parts:

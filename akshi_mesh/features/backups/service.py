@@ -113,9 +113,14 @@ class BackupsService:
         if not sender.progress.parts:  # a concurrent transfer has found them corrupt
             return None
         newest = sender.progress.parts[-1]
+
+        async def send(key: bytes) -> None:
+            await sender.send(key)
+            await sender.send_files(key)
+
         async with trio.open_nursery() as nursery:
             for key in sender.destinations:
-                nursery.start_soon(sender.send, key)
+                nursery.start_soon(send, key)
         if sender is not self._sender:  # a stopped sender does not record its deliveries
             return None
         deliveries = []
@@ -123,7 +128,10 @@ class BackupsService:
             has_copy = state.made_ms >= newest.made_ms and not state.error
             why = "" if has_copy else state.error or "it is offline"
             name = sender.health.holder_name(state.key)
-            deliveries.append(CopyDelivery(name, has_copy, why, state.is_same_machine))
+            files = sender.progress.files_of(state.key)
+            deliveries.append(
+                CopyDelivery(name, has_copy, why, state.is_same_machine, files.missing, files.why)
+            )
         return CopyResult(
             is_on=True,
             made_ms=newest.made_ms,

@@ -5,6 +5,7 @@ Each device has a folder, with a subfolder for each copy that is named after its
     DEVICE/20261230T221500.123Z/full        a hard link, if several copies share it
     DEVICE/20261230T221500.123Z/difference
     DEVICE/20261230T221500.123Z/label
+    DEVICE/files/                           the files of entries (`sealed_files/store.py`)
     DEVICE/incoming/PART-ID                 becomes a copy once it has arrived and is verified
 
 In the owner's folder, a copy may instead use the full part of an earlier one (`layout.py`).
@@ -25,6 +26,7 @@ from akshi_mesh.features.backups import sealed
 from akshi_mesh.features.backups.label import NO_LABEL, CopyLabel
 from akshi_mesh.features.backups.layout import Layout, has_hard_links
 from akshi_mesh.features.backups.retention import plan_retention
+from akshi_mesh.features.backups.sealed_files.store import FileStore, inherit_list
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import settled
 from identity.errors import IdentityError
@@ -170,6 +172,8 @@ class _CopySet:
             if copy.path not in needed:
                 # Rename it first. Half deleted, it would look like a valid older copy.
                 _delete(copy.path.rename(expired))
+        if any(copy.path not in needed for copy in self._copies):
+            FileStore(self._folder).delete_unlisted()
 
     def _needed_by(self, times: Collection[int]) -> set[Path]:
         """Return the folders of these copies, and those that have their full parts."""
@@ -276,6 +280,7 @@ class IncomingCopy:
                     with suppress(OSError):  # without hard links, the part is shared after all
                         os.link(part.path, complete / name)
             self._label.save(complete)
+            inherit_list(self._folder, complete)
             flush_path(complete)
             stored = complete.rename(self._folder / _name_at(self._time_after_newest(now_ms)))
             # `begin` may have created the device's folder and its parent. A directory that may
@@ -375,8 +380,11 @@ class IncomingCopy:
         protected, recent = self._plan(copy_set.labels, now_ms)
         protected_bytes = copy_set.size_bytes(protected)
         recent_bytes = copy_set.size_bytes(copy_set.labels) - protected_bytes
-        spare_bytes = self._check_reserve(needed_bytes - recent_bytes)
-        spare_bytes -= _OVERHEAD_BLOCKS * os.statvfs(self._folder).f_frsize
+        overhead_bytes = _OVERHEAD_BLOCKS * os.statvfs(self._folder).f_frsize
+        usable_bytes = shutil.disk_usage(self._folder).free + recent_bytes - self._reserve_bytes
+        if needed_bytes + overhead_bytes > usable_bytes:  # the key and databases matter more
+            FileStore(self._folder).give_way(needed_bytes + overhead_bytes - usable_bytes)
+        spare_bytes = self._check_reserve(needed_bytes - recent_bytes) - overhead_bytes
         # Half of the spare space is left for the copies of other devices, and the owner's files.
         limit_bytes = protected_bytes + spare_bytes // 2
         while recent and copy_set.size_bytes({*protected, *recent}) > limit_bytes:

@@ -10,7 +10,7 @@ import trio
 from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.features.backups import sealed, store
 from akshi_mesh.features.backups.operations import RemoteCopies
-from akshi_mesh.features.backups.transfer import receive_exactly
+from akshi_mesh.features.backups.stream_io import receive_exactly
 from akshi_mesh.process.home import Home
 from akshi_mesh.transport.streams.errors import StreamRefused
 from akshi_mesh.transport.streams.stream import LinkStream

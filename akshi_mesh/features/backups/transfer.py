@@ -21,7 +21,14 @@ from akshi_mesh.features.backups.config import BackupsConfig
 from akshi_mesh.features.backups.label import NO_LABEL, CopyLabel
 from akshi_mesh.features.backups.layout import MARKER
 from akshi_mesh.features.backups.operations import HeldCopy
+from akshi_mesh.features.backups.sealed_files.receiving import receive_files
+from akshi_mesh.features.backups.sealed_files.store import FileStore
 from akshi_mesh.features.backups.store import IncomingCopy, PartOffer
+from akshi_mesh.features.backups.stream_io import (
+    IDLE_TIMEOUT_S,
+    IN_FLIGHT_BYTES_MAX,
+    receive_exactly,
+)
 from akshi_mesh.process.home import LockHolder
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.transport.pace import crossing_s
@@ -36,9 +43,6 @@ log = structlog.get_logger()
 
 SERVICE: Final = "copy"
 CHUNK_BYTES: Final = 256 << 10  # read or written in one call to a thread
-# Long enough to verify a large part on a slow disk. The time on a slow link is added to it.
-IDLE_TIMEOUT_S: Final = 300.0
-_IN_FLIGHT_BYTES_MAX: Final = 4 << 20  # the unsent data that a timeout allows for
 RESERVE_BYTES: Final = 512 << 20  # a holder leaves this free, which is above its own disk warning
 MACHINE_ID_BYTES: Final = 16
 _PART_BYTES_LIMIT: Final = 1 << 50  # beyond any quota, and fits into an offset
@@ -87,7 +91,7 @@ class OutgoingCopy:
             in_flight_bytes = 0
             for _, file in self._seek_to_missing(offsets):
                 while data := await trio.to_thread.run_sync(file.read, CHUNK_BYTES):
-                    in_flight_bytes = min(in_flight_bytes + len(data), _IN_FLIGHT_BYTES_MAX)
+                    in_flight_bytes = min(in_flight_bytes + len(data), IN_FLIGHT_BYTES_MAX)
                     with trio.fail_after(IDLE_TIMEOUT_S + crossing_s(in_flight_bytes)):
                         await stream.send_all(data)
             with trio.fail_after(IDLE_TIMEOUT_S + crossing_s(in_flight_bytes)):
@@ -127,6 +131,7 @@ class CopyHolder:
         self._node = node
         self._root = store.held_folder(node.home)
         self._busy: set[bytes] = set()  # the devices that are sending a copy
+        self._busy_with_files: set[bytes] = set()
         # With one thread, devices cannot use up the node's other threads, and a transfer that
         # begins during `prune` waits for the deletion.
         self._thread = trio.CapacityLimiter(1)
@@ -139,14 +144,25 @@ class CopyHolder:
             )
 
     async def serve(self, stream: LinkStream, generation: bytes) -> None:
-        """Receive one copy from a machine of `generation`. Raises StreamRefused or StreamReset."""
-        offers = parse_offers(stream.request.get("parts"))
-        label = replace(parse_label(stream.request), generation=generation)
-        if stream.peer in self._busy:
+        """Receive one copy from a machine of `generation`, or the files of a copy.
+
+        Raises:
+            StreamRefused, StreamReset: It was not stored.
+        """
+        has_files = "files_of" in stream.request
+        busy = self._busy_with_files if has_files else self._busy
+        if stream.peer in busy:
             raise StreamRefused("it is still busy with another copy of this device")
-        self._busy.add(stream.peer)
+        busy.add(stream.peer)
         try:
-            await self._receive(stream, offers, label)
+            if has_files:
+                quota_bytes = self._node.config.section(BackupsConfig).files_quota_mb * 1_000_000
+                folder = store.folder_of(self._root, stream.peer)
+                await receive_files(stream, folder, quota_bytes, self._thread)
+            else:
+                offers = parse_offers(stream.request.get("parts"))
+                label = replace(parse_label(stream.request), generation=generation)
+                await self._receive(stream, offers, label)
         except sealed.InvalidCopy as failure:
             raise StreamReset(f"the copy is invalid: {failure.why}") from None
         except Refused as failure:
@@ -156,7 +172,7 @@ class CopyHolder:
         except trio.TooSlowError:
             raise StreamReset("the transfer stalled") from None
         finally:
-            self._busy.remove(stream.peer)
+            busy.remove(stream.peer)
 
     def newest_copies(self) -> list[HeldCopy]:
         return [
@@ -172,13 +188,18 @@ class CopyHolder:
                 await self._in_thread(store.prune, store.folder_of(self._root, device), wall_ms())
 
     async def verify(self) -> None:
-        """Check the signatures of all held copies, and label those that are damaged."""
+        """Check the signatures of all held copies, label the damaged ones, and check some files."""
         checker = store.CopyChecker()
         for device in store.devices_in(self._root):
             for copy in store.held_copies(self._node.home, device):
                 is_intact = await self._in_thread(checker.check, copy)
                 if not is_intact and copy.path.exists():  # it may have expired in the meantime
                     log.warning("copy.failed", why=f"the held copy {copy.path} is damaged")
+            held = FileStore(store.folder_of(self._root, device))
+            for file_id in await self._in_thread(held.due_for_check, wall_ms()):
+                if not await self._in_thread(held.verify, file_id):
+                    why = f"the held file {held.path_of(file_id)} was damaged, and is deleted"
+                    log.warning("copy.failed", why=why)
 
     async def _receive(
         self, stream: LinkStream, offers: Sequence[PartOffer], label: CopyLabel
@@ -228,15 +249,3 @@ def _parse_offer(part: object) -> PartOffer:
             if _PART_ID.fullmatch(part_id) and 0 < size_bytes < _PART_BYTES_LIMIT:
                 return PartOffer(bytes.fromhex(part_id), size_bytes)
     raise StreamRefused(_MALFORMED)
-
-
-async def receive_exactly(stream: LinkStream, size: int, *, behind_bytes: int = 0) -> bytes:
-    """Read `size` bytes, which the peer sends once it has received `behind_bytes`."""
-    data = bytearray()
-    with trio.fail_after(IDLE_TIMEOUT_S + crossing_s(size + behind_bytes)):
-        while len(data) < size:
-            received = await stream.receive_some(size - len(data))
-            if not received:
-                raise StreamReset("the transfer ended early")
-            data += received
-    return bytes(data)

@@ -210,11 +210,14 @@ async def test_idle_node_replaces_a_damaged_copy_within_a_day(tmp_path, skip, mo
         assert diary_of(copies()[0], tmp_path / "out") == []
 
 
-def test_progress_of_format_1_is_read():
+@pytest.mark.parametrize("version", [1, 2])
+def test_progress_of_an_earlier_format_is_read(version):
     settings = CopySettings(1, CopyPermit.sign(RECOVERY, DEVICE.public_key, "server"), "")
     stored = [1, settings.to_value(), [[b"f", 9, 5]], [], [[b"pi", 5, False, ""]], "", 3, 4]
     parts = (MadePart(b"f", 9, 5),)
-    expected = CopyProgress(2, settings, parts, (), (HolderState(b"pi", 5),), "", 3, 4)
+    if version == 2:
+        stored = [2, stored[1], [[b"f", 9, 5, True]], *stored[3:], b""]
+    expected = CopyProgress(3, settings, parts, (), (HolderState(b"pi", 5),), "", 3, 4)
     assert CopyProgress.from_value(stored) == expected
 
 

@@ -1,27 +1,20 @@
 """Files return after a restore: from the backup, or else from a peer."""
 
-import os
 import shutil
 
 import pytest
 import trio
 
 from akshi_mesh.config.load import load_config
-from akshi_mesh.features.backups import operations as backups
-from akshi_mesh.features.backups.health import FILES_LEFT_OUT
 from akshi_mesh.features.files.checks import files_to_back_up
 from akshi_mesh.features.files.copies import StoredCopies
-from akshi_mesh.features.journal import operations as journal
 from identity.keys import Did
 from sync import support
-from tests.akshi_mesh.features.backups.copying import copying
 from tests.akshi_mesh.features.files.stores import (
     Filer,
     attach,
-    chunks_of,
     paths_with,
     read_back,
-    source_of,
 )
 from tests.promises import world
 from tests.sync.journal_mesh import Mesh
@@ -94,17 +87,3 @@ def test_files_return_after_a_restore_and_after_fsck(tmp_path, monkeypatch):
                 world.wait_until(lambda node=node: paths_with(node, b"shared"), "the second fetch")
                 assert read_back(node, shared) == b"shared"
                 assert not paths_with(node, b"rotten")
-
-
-@pytest.mark.job("night")
-async def test_sealed_copy_omits_files_and_tells_the_owner_once(tmp_path):
-    told = []
-    async with copying(tmp_path) as (node, _):
-        node.notify.announce_problem = lambda _who, sentence: told.append(sentence)
-        for _ in range(2):
-            chunks = chunks_of(os.urandom(4 << 20))
-            upload = await node.files.receive("", "notes", chunks, size_bytes=None)
-            await node.call(journal.append, "notes", "", files=[source_of(upload)])
-            result = await node.call(backups.copy)
-            assert result.size_bytes < 4 << 20
-            assert list(result.left_out) == told == [FILES_LEFT_OUT]
