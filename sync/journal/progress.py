@@ -4,7 +4,7 @@ A journal consists of append-only logs. Peers compare a *digest* of their logs' 
 one `Row` for each log if the digests differ.
 
 Only a peer's own messages count, so entries that were pushed to it stay unconfirmed until the next
-comparison. A peer can claim anything, and only `keep_unsynced` depends on these values.
+comparison. A peer can claim anything, and only `keep` depends on these values.
 """
 
 from collections.abc import Sequence

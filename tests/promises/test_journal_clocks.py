@@ -15,13 +15,11 @@ CONFIG = """
 [[journals]]
 name = "safe"
 keep = "7d"
-keep_from = "arrival"
-keep_unsynced = true
 
 [[journals]]
 name = "plain"
 keep = "7d"
-keep_unsynced = true
+keep_from = "timestamp"
 """
 
 
@@ -56,6 +54,21 @@ def test_entry_with_old_date_is_kept_from_arrival_or_its_deletion_is_reported() 
             for clock in clocks:
                 clock.shift(2 * DAY_S)
             world.wait_until(lambda: not texts(base, "safe") + texts(board, "safe"), "the expiry")
+
+
+def test_size_limit_removes_the_oldest_entry_by_date() -> None:
+    with world.directory() as path:
+        base = world.node(path, "base", '[[journals]]\nname = "log"\nkeep = "8kB"\n')
+        board = world.node(path, "board")
+        with world.running(base, board):
+            board.must("journal", "append", "log", "a" * 5_000)
+            base.must("journal", "append", "log", "b" * 5_000)
+            base.trust(board, "journal:log", address=False)
+            board.trust(base, "journal:log")
+            world.wait_until(lambda: len(texts(board, "log")) == 2, "the entry of the base")
+            world.wait_until(lambda: "up to date" in board.must("peers").out, "the confirmation")
+            world.wait_until(lambda: len(texts(base, "log")) == 1, "the expiry")
+            assert texts(base, "log") == ["b" * 5_000]
 
 
 def test_entry_from_a_fast_clock_is_reported_and_never_becomes_the_latest() -> None:

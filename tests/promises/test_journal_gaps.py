@@ -42,7 +42,8 @@ def limited(name: str, more: str = "") -> str:
 
 def test_offline_writer_warns_then_counts_or_spares_unsynced_entries() -> None:
     with world.directory() as path:
-        config = limited("safe", "keep_unsynced = true") + limited("local") + limited("log")
+        config = limited("safe") + limited("local") + limited("log", "keep_unsynced = false")
+        config += limited("unpaired", "keep_unsynced = true")
         ann = world.node(path, "ann", config)
         bob = world.node(path, "bob")
         with world.running(ann, bob):
@@ -51,12 +52,14 @@ def test_offline_writer_warns_then_counts_or_spares_unsynced_entries() -> None:
             assert "keep_unsynced" in said.err
             for command in ("status", "doctor"):
                 assert "no peer has confirmed 2 entries of 'log'" in shown(ann, command)
-            for name in ("safe", "local", "log"):
+            for name in ("safe", "local", "unpaired", "log"):
                 append(ann, name, 200)
             ann.start()
             world.wait_until(lambda: held(ann, "log") < 100, "the expiry")
             lost = 202 - held(ann, "log")
-            assert held(ann, "safe") == 200
+            world.wait_until(lambda: "the 200 entries" in shown(ann, "status"), "the count")
+            assert (held(ann, "safe"), held(ann, "unpaired")) == (200, 200)
+            assert held(ann, "local") < 100
             assert "'local'" not in shown(ann, "status")
 
             ann.start()
@@ -65,6 +68,19 @@ def test_offline_writer_warns_then_counts_or_spares_unsynced_entries() -> None:
             assert held(bob, "safe") == 200
             assert_reports(ann, f"keep deleted {lost} entries of 'log'")
             assert_reports(bob, f"lacks {lost} older entries of 'log'")
+
+
+def test_reader_trims_the_entries_that_its_peer_refuses() -> None:
+    with world.directory() as path:
+        hub = world.node(path, "hub")
+        shop = world.node(path, "shop", limited("log"))
+        with world.running(hub, shop):
+            hub.trust(shop, "reader:log", address=False)
+            shop.trust(hub, "journal:log")
+            shop.wait_linked(hub)
+            append(shop, "log", 200)
+            world.wait_until(lambda: held(shop, "log") < 100, "the expiry")
+            assert "keep_unsynced" not in shown(shop, "status")
 
 
 def test_guest_reports_removed_entries_and_authors_that_it_leaves_out() -> None:

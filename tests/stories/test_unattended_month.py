@@ -32,7 +32,7 @@ STORM_DAYS = {1, 10, 15, 22}
 OLD_DATES_S = {8: 30 * DAY_S, 19: 50 * 365 * DAY_S}  # how far south is behind, on these days
 PROMPTS_PER_DAY = 20
 PRICES = 'price_in = "0USD"\nprice_out = "1000USD"\n'  # the model's ten tokens cost one cent
-RETENTION = mesh_journal("readings") + 'keep = "7d"\nkeep_from = "arrival"\n'
+RETENTION = mesh_journal("readings") + 'keep = "7d"\n'
 MONITOR = """import json
 
 import akshi
@@ -81,9 +81,7 @@ class FieldStations:
             directory, "base", RETENTION + model.route + PRICES, process=NodeProcess
         )
         self.stations = {
-            name: world.node(
-                directory, name, RETENTION + "keep_unsynced = true\n", process=NodeProcess
-            )
+            name: world.node(directory, name, RETENTION, process=NodeProcess)
             for name in ("north", "east", "south")
         }
         self.nodes = [self.base, *self.stations.values()]

@@ -106,7 +106,7 @@ def test_sealed_journal_entry_is_not_sent_before_the_flush(node):
 
 
 def test_received_entry_is_not_confirmed_before_the_flush(node, tmp_path, monkeypatch):
-    """With `keep_unsynced`, its writer may delete an entry as soon as it is confirmed."""
+    """With `keep`, its writer may delete an entry as soon as it is confirmed."""
     writer = Node(tmp_path / "writer.db", ALICE)
     offered = []
     monkeypatch.setattr(writer.heard, "send", lambda _, *message: not offered.append(message))

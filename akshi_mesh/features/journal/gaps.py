@@ -27,8 +27,8 @@ from sync.journal.view import AHEAD_MAX, JournalView
 from sync.storage.database import Database
 
 LOSS_SHOWN_MS: Final = 30 * DAY_MS  # long enough for a monthly look at an unattended node
-_SET: Final = "set {} in [[journals]] on this node, then: akshi-node reload"
-_SPARE: Final = _SET.format("keep_unsynced = true")
+_UNSET: Final = "remove {} from [[journals]] on this node, then: akshi-node reload"
+_SPARE: Final = _UNSET.format("keep_unsynced = false")
 _INCOMPLETE: Final = (
     "WHERE (missing OR withheld) AND journal = (SELECT id FROM journal_names WHERE name = ?)"
 )
@@ -146,15 +146,25 @@ class JournalGaps:
         if config.keep and journal in self.engine.retention.spared_for_files:
             text = f'{journal!r} exceeds keep = "{config.keep}" until a peer has its files'
             yield {"text": text, "hint": "akshi-node peers"}
-        if config.keep is None or self.engine.peers.accepting(journal):
+        count = self.engine.retention.unsynced.count(journal) if config.keep else 0
+        if not count:
             return
-        count = self.engine.retention.unsynced.count(journal)
-        waiting = f"no peer has confirmed {plural(count, 'entry')} of {journal!r}"
-        if count and config.keep_unsynced:
-            text = f'{waiting}, so the journal may grow beyond keep = "{config.keep}"'
+        entries = plural(count, "entry")
+        if journal in self.trimmer.holding:
+            text = (
+                f'{journal!r} exceeds keep = "{config.keep}", and holds the {entries} '
+                "that no peer has confirmed"
+            )
             yield {"text": text, "hint": "akshi-node peers"}
-        elif count and self.trimmer.is_shared(journal):
-            text = f'{waiting}, and keep = "{config.keep}" will delete such entries too'
+        elif (
+            config.keep_unsynced is False
+            and not self.engine.peers.accepting(journal)
+            and self.trimmer.is_shared(journal)
+        ):
+            text = (
+                f"no peer has confirmed {entries} of {journal!r}, "
+                f'and keep = "{config.keep}" will delete such entries too'
+            )
             yield {"text": text, "hint": _SPARE}
 
     def status_lines(self) -> Iterator[str]:
@@ -200,7 +210,7 @@ class JournalGaps:
         if removals.lost and self.trust.now_ms() - removals.lost_ms < LOSS_SHOWN_MS:
             lost = plural(removals.lost, "entry")
             may_recur = any(
-                config.name == journal and config.keep and not config.keep_unsynced
+                config.name == journal and config.keep and config.keep_unsynced is False
                 for config in self.journals()
             )
             text = f"keep deleted {lost} of {journal!r} that no peer had confirmed"
@@ -210,10 +220,10 @@ class JournalGaps:
     def _late(self, config: JournalConfig) -> Iterator[JournalGap]:
         sql = "SELECT entries FROM journal_late WHERE journal = ? AND at_ms > ?"
         count = self.database.value(sql, (config.name, self.trust.now_ms() - LOSS_SHOWN_MS))
-        if count and config.keep and config.keep_from != "arrival":
+        if count and config.keep and config.keep_from == "timestamp":
             entries = f"{plural(count, 'entry')} of {config.name!r}"
             text = f"keep deleted {entries} that arrived already too old (a clock may be wrong)"
-            yield {"text": text, "hint": _SET.format('keep_from = "arrival"')}
+            yield {"text": text, "hint": _UNSET.format('keep_from = "timestamp"')}
 
     def absent_from(self, journal: str) -> tuple[int, int]:
         """Return the unacknowledged part of `JournalView.absent`, with one scan for all peers."""

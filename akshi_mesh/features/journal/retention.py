@@ -3,7 +3,7 @@
 `journal refetch` undoes a removal, as far as peers still have the entries.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from functools import cache, partial
 from typing import Final, NamedTuple, NoReturn
@@ -14,6 +14,7 @@ import trio
 from akshi_mesh.config.model import JournalConfig
 from akshi_mesh.process.machine_clock import boot_id, now, now_with_sleep
 from sandbox.pacing.ticks import wait_tick
+from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import StorageUnavailable
 from sync.journal.arrival_times import ArrivalTimes
@@ -41,7 +42,11 @@ class Removals(NamedTuple):
 
 @dataclass(eq=False, repr=False)
 class JournalTrimmer:
-    """Removes old journal entries in small batches, so as not to block the event loop."""
+    """Removes old journal entries in small batches, so as not to block the event loop.
+
+    Attributes:
+        holding: The journals that exceed their limit, and have own entries that wait for a peer.
+    """
 
     mesh: SyncEngine
     view: JournalView
@@ -49,14 +54,19 @@ class JournalTrimmer:
     journals: Callable[[], Sequence[JournalConfig]]
     settled_ms: Callable[[], int]  # a clock that ignores short jumps into the future
     is_shared: Callable[[str], bool]
+    is_read_only: Callable[[str], bool]
     on_expiry: Callable[[], None]
     on_drop: Sequence[Callable[[str], None]]
+    clock: Callable[[], Moment] = now_with_sleep
+    boot: str = field(default_factory=boot_id)
+    sleep: Callable[[float], Awaitable[None]] = trio.sleep  # between the batches of `trim_all`
+    holding: set[str] = field(default_factory=set, init=False)
     _compared_ms: dict[str, list[int | None]] = field(default_factory=dict, init=False)
 
     def __post_init__(self) -> None:
         self._db = self.mesh.journals.store.database
         self._times = ArrivalTimes(
-            self._db, clock=now_with_sleep, boot=boot_id(), age_ms_of=self._age_ms_of
+            self._db, clock=self.clock, boot=self.boot, age_ms_of=self._age_ms_of
         )
         self.mesh.journals.store.arrivals.note_time.fill(self._times.note)
         self.mesh.journals.retention.on_too_old.fill(self._count_late)
@@ -85,33 +95,64 @@ class JournalTrimmer:
         task_status.started()
         while True:
             try:
-                self._times.update(self.view.journals())
-                for name in self.view.journals():  # `keep` may be set later
-                    await self._store_confirmations(name)
-                for journal in self.journals():
-                    await self._trim(journal)
+                await self.trim_all()
             except StorageUnavailable as error:
                 log.error("store.trouble", why=str(error), hint=error.hint)
             await wait_tick(POLL_S)
 
+    async def trim_all(self) -> None:
+        """Apply each journal's limit once. Raises StorageUnavailable."""
+        self._times.update(self.view.journals())
+        for name in self.view.journals():  # `keep` may be set later
+            await self._store_confirmations(name)
+        for journal in self.journals():
+            await self._trim(journal)
+
+    def _holds_unsynced(self, journal: JournalConfig) -> bool:
+        """Return whether this node's entries stay, even over the limit, until a peer has them.
+
+        By default, they only stay if a peer can be expected to take them. Otherwise, an unshared
+        journal, or one that this node may only read, would grow without a bound.
+        """
+        if journal.keep_unsynced is not None:
+            return journal.keep_unsynced
+        return self.is_shared(journal.name) and not self.is_read_only(journal.name)
+
+    def _last_expired(self, journal: JournalConfig) -> int | None:
+        """Return the argument `last_expired` of `JournalRetention.trim`.
+
+        An age counts from arrival by default, so that a delayed entry gets its whole period. A size
+        goes by date, so that a late backlog of old entries does not displace the newest ones.
+        """
+        assert journal.keep is not None
+        age_ms = journal.keep.age_ms
+        if (journal.keep_from or ("arrival" if age_ms else "timestamp")) == "timestamp":
+            return None
+        return self._times.last_expired(journal.name, age_ms, settled_ms=self.settled_ms())
+
     async def _trim(self, journal: JournalConfig) -> None:
-        if journal.keep is None:
-            self.mesh.journals.retention.spared.discard(journal.name)
-            return
         engine = self.mesh.journals
         name = journal.name
+        if journal.keep is None:
+            engine.retention.spared.discard(name)
+            return
         now_ms = self.settled_ms()
-        last = None
-        if journal.keep_from == "arrival":
-            last = self._times.last_expired(name, journal.keep.age_ms, settled_ms=now_ms)
+        last = self._last_expired(journal)
         trim = partial(engine.retention.trim, name, journal.keep, now_ms=now_ms, last_expired=last)
-        if journal.keep_unsynced or engine.peers.accepting(name):
+        is_over = partial(
+            engine.retention.is_over, name, journal.keep, now_ms=now_ms, last_expired=last
+        )
+        holds = self._holds_unsynced(journal)
+        if holds or engine.peers.accepting(name):
             await self._repeat(journal, partial(trim, spare_unsynced=True))
-            if journal.keep_unsynced or not engine.retention.unsynced.count(name):
+            if not (engine.retention.unsynced.count(name) and is_over()):
+                self.holding.discard(name)
                 return
-            if not engine.retention.is_over(name, journal.keep, now_ms=now_ms, last_expired=last):
+            if holds:
+                self.holding.add(name)
                 return
             await self._await_confirmation(name)
+        self.holding.discard(name)
         is_shared = cache(partial(self.is_shared, name))
 
         def count_loss(count: int) -> None:
@@ -129,7 +170,7 @@ class JournalTrimmer:
         # Recheck the configuration for each batch, so that a reload can stop a mistaken limit.
         while journal in self.journals() and (count := self._step(trim)):
             total += count
-            await trio.sleep(PAUSE_S)
+            await self.sleep(PAUSE_S)
         if total:
             log.debug("journal.trimmed", journal=journal.name, entries=total)
             self.on_expiry()
@@ -146,7 +187,7 @@ class JournalTrimmer:
                 after = self.mesh.journals.retention.unsynced.confirm(
                     [journal], lambda key: max(peer.size_of(key) for peer in peers), after=after
                 )
-            await trio.sleep(PAUSE_S)
+            await self.sleep(PAUSE_S)
         self._compared_ms[journal] = compared_ms
 
     async def _await_confirmation(self, journal: str) -> None:

@@ -53,6 +53,7 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         journals=lambda: in_effect(node.database, service.journals),
         settled_ms=settled_ms,
         is_shared=lambda journal: service.is_shared(journal),  # defined below
+        is_read_only=lambda journal: service.is_read_only(journal),
         on_expiry=purger.note_expiry,
         on_drop=node.hooks.on_journal_removed,
     )

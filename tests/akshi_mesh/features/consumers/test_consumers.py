@@ -488,7 +488,7 @@ async def test_removal_deletes_the_copies_in_steps(nursery, removed):
         node.service.editor = AsyncMock()
         nursery.start_soon(node.service.remove, "monitor")
     else:
-        unused = dict.fromkeys(("journals", "settled_ms", "is_shared", "on_expiry"))
+        unused = dict.fromkeys(("journals", "settled_ms", "is_shared", "is_read_only", "on_expiry"))
         for statement in TABLES:
             node.database.execute(statement)
         trimmer = JournalTrimmer(node.mesh, JournalView(node.database), on_drop=(), **unused)
