@@ -40,8 +40,18 @@ class FileCopies:
             yield row, [peer for peer in serving if may_sync(peer, row.journal)]
 
     def first_only_here(self, log: Log, end: int) -> int:
-        """Return the first of this node's entries with a file that has no copy, or else `end`."""
+        """Return the first of this node's entries with a file that no peer got, or else `end`.
+
+        A peer that had the file and has removed it counts. Otherwise, a peer with a shorter `keep`
+        would stop this node's `keep` for good.
+        """
         condition = "log = ? AND seq >= ? AND seq < ? ORDER BY seq"
         rows = FileTable(self.database).select(condition, (log.id, log.removed, end))
         own = (row for row in rows if row.is_own)
-        return next((row.seq for row, peers in self.holders(own) if not peers), end)
+        without_copy = (row for row, peers in self.holders(own) if not peers)
+        return next((row.seq for row in without_copy if not self._was_delivered(row)), end)
+
+    def _was_delivered(self, row: FileRow) -> bool:
+        sql = "SELECT peer FROM journal_file_removals WHERE file = ? AND was_held AND is_current"
+        peers = self.database.rows(sql, (row.id,))
+        return any(self.may_sync(peer, row.journal) for (peer,) in peers)

@@ -157,10 +157,10 @@ class FilesProvider(Protocol):
         """Warn about the journal's missing files again."""
 
     def missing_files(self, places: Sequence[EntryPlace], peer: bytes) -> set[EntryPlace]:
-        """Return the entries in `places` whose files are not all stored on `peer`."""
+        """Return the entries in `places` whose files have not all reached `peer`."""
 
-    def refusal_of_files(self, journal: str, peer: bytes) -> Denied | None:
-        """Return the error for a peer that will not fetch a journal's files automatically."""
+    def refusal_of_files(self, journal: str, places: set[EntryPlace], peer: bytes) -> Denied | None:
+        """Return the error for a peer that will not fetch the missing files of `places`."""
 
     def awaiting_files(self, journal: str, peer: bytes) -> set[EntryPlace]:
         """Return the entries whose files were attached here, and that `peer` has yet to fetch."""

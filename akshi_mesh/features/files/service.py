@@ -127,8 +127,8 @@ class FileService:
     def missing_files(self, places: Sequence[EntryPlace], peer: bytes) -> set[EntryPlace]:
         return self.exchange.reports.missing_files(places, peer) if self._has_any() else set()
 
-    def refusal_of_files(self, journal: str, peer: bytes) -> Denied | None:
-        return self.exchange.reports.refusal_of_files(journal, peer)
+    def refusal_of_files(self, journal: str, places: set[EntryPlace], peer: bytes) -> Denied | None:
+        return self.exchange.reports.refusal_of_files(journal, places, peer)
 
     def awaiting_files(self, journal: str, peer: bytes) -> set[EntryPlace]:
         return self.exchange.reports.awaiting_files(journal, peer) if self._has_any() else set()

@@ -9,7 +9,8 @@ An entry has reached a peer if all of these hold:
    (`sync/journal/delivered.py`), so an offline peer can count too.
 2. The peer has not discarded the entry because of an erasure (`discarded_writes.py`). An entry that
    the peer stored first and erased later did arrive.
-3. The peer has the entry's files, unless the caller passed ``files=False``.
+3. The peer has the entry's files, or had them when it removed the entry. A caller can waive this
+   with ``files=False``.
 
 `wait` checks this again whenever a confirmation, a refusal or the trust changes. Each round ends in
 the first of these results that applies:
@@ -153,8 +154,9 @@ class JournalDelivery:
             for key in keys:  # each peer removes the entries that it has from `missing`
                 unconfirmed = set(self._missing(key, journal, missing))
                 awaited = self._files.missing_files(missing, key) if files else set()
-                if awaited:  # even if this peer will never fetch them, another keeper may
-                    refused[key] = refused[key] or self._files.refusal_of_files(journal, key)
+                # Even if this peer will never fetch them, another keeper may.
+                if awaited and not refused[key]:
+                    refused[key] = self._files.refusal_of_files(journal, awaited, key)
                 missing = [place for place in missing if place in unconfirmed or place in awaited]
             if not missing:
                 return True

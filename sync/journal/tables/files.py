@@ -41,6 +41,13 @@ FILES_SCHEMA: Final = (
         file INTEGER NOT NULL REFERENCES journal_files ON DELETE CASCADE, peer BLOB NOT NULL,
         PRIMARY KEY (file, peer)
     ) STRICT, WITHOUT ROWID""",
+    # The files whose entries a peer has removed, by `keep` or `journal remove`.
+    """CREATE TABLE IF NOT EXISTS journal_file_removals (
+        file INTEGER NOT NULL REFERENCES journal_files ON DELETE CASCADE, peer BLOB NOT NULL,
+        was_held INTEGER NOT NULL,      -- the peer had listed the file before
+        is_current INTEGER NOT NULL,    -- false after a refetch or a restore on the peer
+        PRIMARY KEY (file, peer)
+    ) STRICT, WITHOUT ROWID""",
     """CREATE TABLE IF NOT EXISTS journal_file_peers (
         peer BLOB NOT NULL, journal TEXT NOT NULL,
         mode INTEGER NOT NULL,  -- flags: 1 fetches all files, 2 has no `keep`, 4 is full

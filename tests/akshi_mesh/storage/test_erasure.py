@@ -35,7 +35,7 @@ WITHOUT_TEXT = """
     agent_records approvals_queue audit_checkpoints audit_dropped audit_pruned audit_tiles
     blob_fetches recall_purges journal_arrivals journal_feed_runs journal_withdrawals
     file_trash file_uploads journal_file_backlog journal_file_usage journal_files
-    journal_file_holders journal_file_peers acknowledged_files
+    journal_file_holders journal_file_peers journal_file_removals acknowledged_files
     consumer_aside consumer_denials consumer_file_waits consumer_sizing task_entry_reads
     consumer_handled consumer_pending consumers consumers_lost erased_ids
     erasures journal_confirmations journal_peers journal_tombstones erasure_reports retired_records

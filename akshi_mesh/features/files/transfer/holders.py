@@ -8,6 +8,10 @@ Sending full lists would be too costly for a journal with many files, and they r
 the belief. So this node splits a log's files into pages, and sends a digest of the files that it
 believes the peer to hold in each page. The peer only answers with a list if the digest is wrong.
 
+A file also leaves a peer's list when the peer removes its entry, and is then never fetched again.
+So each answer says how much of the log the peer has removed, and `journal_file_removals` remembers
+whether the peer had listed each of those files. Only then does the file count as delivered.
+
 Nothing polls. Each link has two sets of ranges, and `follow` works them off:
 
 - `to_ask` has the ranges to compare. A range is added when this node's files in it change, or when
@@ -51,6 +55,21 @@ _HELD: Final = (
     f" AND {IS_SHOWN} ORDER BY seq, number LIMIT {protocol.LISTED_MAX}"
 )
 HELD_BY: Final = "EXISTS (SELECT 1 FROM journal_file_holders WHERE file = f.id AND peer = ?)"
+_REMOVAL: Final = "SELECT 1 FROM journal_file_removals WHERE file = f.id AND is_current"
+REMOVED_BY: Final = f"EXISTS ({_REMOVAL} AND peer = ?)"
+WAS_DELIVERED: Final = f"EXISTS ({_REMOVAL} AND was_held)"
+# This takes the peer twice.
+DELIVERED_TO: Final = f"({HELD_BY} OR EXISTS ({_REMOVAL} AND was_held AND peer = ?))"
+_NOTE_REMOVED: Final = (
+    "INSERT INTO journal_file_removals SELECT id, ?4, peer IS NOT NULL, true FROM journal_files"
+    f" LEFT JOIN journal_file_holders ON file = id AND peer = ?4 WHERE {_IN_RANGE} AND seq < ?5"
+    " ON CONFLICT DO UPDATE SET was_held = was_held OR excluded.was_held, is_current = true"
+    " WHERE NOT is_current"
+)
+_NOTE_NOT_REMOVED: Final = (
+    "UPDATE journal_file_removals SET is_current = false WHERE peer = ?4 AND is_current"
+    f" AND file IN (SELECT id FROM journal_files WHERE {_IN_RANGE} AND seq >= ?5)"
+)
 _Item = tuple[bytes, int, int, bytes]
 
 
@@ -176,20 +195,34 @@ class FileHolders:
     async def _ask(self, link: FileLink, asked: _ListRequest, items: Sequence[_Item]) -> None:
         journal = asked.journal
         mode = self._peers.mode(journal)
-        request = {"journal": journal, "mode": mode}
+        request = {"journal": journal, "mode": mode, "removed": True}
         if asked.watch:
             request["watch"] = True
         streams = self._peers.node.links.streams
         async with await streams.open(link.peer, "file-list", request) as stream:
             await stream.send_all(b"".join(protocol.LIST_ITEM.pack(*item) for item in items))
             await stream.send_eof()
-            self.note_mode(link.peer, journal, ord(await protocol.receive_part(stream, 1)))
+            flags = ord(await protocol.receive_part(stream, 1))
+            self.note_mode(link.peer, journal, flags)
             link.told_modes[journal] = mode
             for log, first, last, digest in items:
                 if digest != CHANGED:
+                    if flags & protocol.TELLS_REMOVED:
+                        removed = await protocol.receive_removed(stream)
+                        self._note_removed(link.peer, log, first, last, removed)
                     numbers = await protocol.receive_answer(stream, first, last)
                     if numbers is not None:
                         self._store(link, log, first, last, numbers)
+
+    def _note_removed(self, peer: bytes, log: bytes, first: int, last: int, removed: int) -> None:
+        """Record the files that `peer` has removed, before `_store` forgets that it had them."""
+        has_news = False
+        with self._db.transaction():
+            for sql in (_NOTE_REMOVED, _NOTE_NOT_REMOVED):
+                self._db.execute(sql, (log, first, last, peer, removed))
+                has_news |= self._db.changes() > 0
+        if has_news:
+            self.changed.notify()
 
     def _store(
         self, link: FileLink, log: bytes, first: int, last: int, numbers: Sequence[int]

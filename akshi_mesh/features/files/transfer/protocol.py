@@ -23,6 +23,8 @@ LIST_ITEM: Final = struct.Struct(">16sQQ8s")
 GET_ITEM: Final = struct.Struct(">16sQI")
 CHANGED: Final = bytes(8)  # in place of a digest
 SAME: Final = b"\xff\xff"  # in place of a count
+TELLS_REMOVED: Final = 0x80  # in the byte with the mode: each answer starts with a `REMOVED`
+REMOVED: Final = struct.Struct(">Q")  # the first entry of the log that the peer has not removed
 MISSING: Final = b"\0"
 PRESENT: Final = b"\1"
 
@@ -62,6 +64,11 @@ async def receive_answer(stream: LinkStream, first: int, last: int) -> Sequence[
         if all(first <= number <= last for number in numbers):
             return numbers
     raise StreamReset("the list of files is malformed")
+
+
+async def receive_removed(stream: LinkStream) -> int:
+    data = await receive_exactly(stream, REMOVED.size)
+    return min(int.from_bytes(data), NUMBER_MAX)
 
 
 async def receive_items(stream: LinkStream, item: struct.Struct) -> list[tuple[Any, ...]]:

@@ -1,24 +1,38 @@
 """Say which files have yet to arrive, for `peers`, `status` and `wait_synced`."""
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.api.shapes import PeerFiles
+from akshi_mesh.cli.output import plural
 from akshi_mesh.features.files.transfer.fetcher import FileFetcher
 from akshi_mesh.features.files.transfer.gaps import FileGaps
-from akshi_mesh.features.files.transfer.holders import HELD_BY, FileHolders
+from akshi_mesh.features.files.transfer.holders import (
+    DELIVERED_TO,
+    HELD_BY,
+    REMOVED_BY,
+    WAS_DELIVERED,
+    FileHolders,
+)
 from akshi_mesh.features.files.transfer.peers import FilePeers
 from akshi_mesh.features.files.transfer.protocol import FileMode
 from akshi_mesh.features.files.transfer.sender import FileSender
 from akshi_mesh.features.journal.notes import SHOWN_MAX
+from sandbox.formats.hints import run_on
 from sync.journal.entry import EntryPlace
 from sync.journal.tables.files import IS_AT_PEER, IS_SHOWN
 
 _TOTALS: Final = f"count(*), coalesce(sum(size_bytes), 0) FROM journal_files f WHERE {IS_SHOWN}"
 _OWN_LOGS: Final = "SELECT key FROM journal_logs WHERE run IS NOT NULL"
+
+_REMOVED_TOO_EARLY: Final = (
+    "SELECT peer, journal, count(*) FROM journal_file_removals CROSS JOIN journal_files f"  # noqa: S608
+    f" ON id = file WHERE is_current AND NOT was_held AND log IN ({_OWN_LOGS}) AND {IS_SHOWN}"
+    " GROUP BY peer, journal"
+)
 
 
 @dataclass(eq=False, repr=False)
@@ -32,9 +46,8 @@ class FileReports:
     def has_sole_copies(self, journal: str) -> bool:
         """Return whether no peer has one of the files that were attached here."""
         condition = f"log IN ({_OWN_LOGS}) AND journal = ? AND sponsor IS NOT NULL AND {IS_SHOWN}"
-        return bool(
-            self.peers.table.select(f"{condition} AND NOT {IS_AT_PEER} LIMIT 1", (journal,))
-        )
+        condition += f" AND NOT {IS_AT_PEER} AND NOT {WAS_DELIVERED} LIMIT 1"
+        return bool(self.peers.table.select(condition, (journal,)))
 
     def lacking(self, peer: bytes, journal: str) -> tuple[int, int]:
         """Return the count and size of the files here that `peer` has not confirmed."""
@@ -43,7 +56,11 @@ class FileReports:
         link = sharing.links.get(peer) or node.mesh.journals.peers.former.get(peer)
         if link and journal in link.only_theirs:  # a keeper has thousands of such peers
             return 0, 0
-        sql = f"SELECT log, {_TOTALS} AND journal = ? AND sponsor IS NOT NULL AND NOT {HELD_BY}"
+        # Only a file's author has to know whether the peer had the file before it removed it.
+        sql = (
+            f"SELECT log, {_TOTALS} AND journal = ? AND sponsor IS NOT NULL AND NOT {DELIVERED_TO}"
+            f" AND (NOT {REMOVED_BY} OR log IN ({_OWN_LOGS}))"
+        )
         sql += "" if link else f" AND log IN ({_OWN_LOGS})"
         # The peer never fetches the files of entries that it has erased, and does not say which.
         partly_erased = {
@@ -52,7 +69,8 @@ class FileReports:
             if found.author.journal == journal and found.there.hidden > found.here.hidden
         }
         count = size_bytes = 0
-        for log_id, files, log_bytes in node.database.rows(f"{sql} GROUP BY log", (journal, peer)):
+        rows = node.database.rows(f"{sql} GROUP BY log", (journal, peer, peer, peer))
+        for log_id, files, log_bytes in rows:
             log = node.mesh.journals.store.log(log_id)
             if log and node.mesh.journals.store.authors.node_of(log.name.author) in partly_erased:
                 continue
@@ -90,24 +108,32 @@ class FileReports:
         return found
 
     def missing_files(self, places: Sequence[EntryPlace], peer: bytes) -> set[EntryPlace]:
-        """Return the entries in `places` whose files are not all stored on `peer`."""
-        condition = f"log = ? AND seq = ? AND NOT {HELD_BY} LIMIT 1"
-        return {place for place in places if self.peers.table.select(condition, (*place, peer))}
+        """Return the entries in `places` whose files have not all reached `peer`."""
+        condition = f"log = ? AND seq = ? AND NOT {DELIVERED_TO} LIMIT 1"
+        select = self.peers.table.select
+        return {place for place in places if select(condition, (*place, peer, peer))}
 
-    def refusal_of_files(self, journal: str, peer: bytes) -> Denied | None:
-        """Return the error for a peer that will not fetch a journal's files automatically."""
-        node = self.peers.node
-        if FileMode.FETCHES_ALL in self.holders.mode_of(peer, journal):
-            return None
-        why = f"{node.name_of(peer)} fetches the files of {journal!r} only on demand"
-        return Denied(why, hint="to wait only for the entries, pass files=False")
+    def refusal_of_files(
+        self, journal: str, places: Collection[EntryPlace], peer: bytes
+    ) -> Denied | None:
+        """Return the error for a peer that will not fetch the missing files of `places`."""
+        name = self.peers.node.name_of(peer)
+        if FileMode.FETCHES_ALL not in self.holders.mode_of(peer, journal):
+            why = f"{name} fetches the files of {journal!r} only on demand"
+            return Denied(why, hint="to wait only for the entries, pass files=False")
+        condition = f"log = ? AND seq = ? AND {REMOVED_BY} LIMIT 1"
+        for place in sorted(places):
+            if self.peers.table.select(condition, (*place, peer)):
+                why = f"{name} removed {place} of {journal!r} before it had confirmed its files"
+                return Denied(why, hint=_refetch_hint(name, journal))
+        return None
 
     def awaiting_files(self, journal: str, peer: bytes) -> set[EntryPlace]:
         """Return the entries whose files were attached here, and that `peer` has yet to fetch."""
         if FileMode.FETCHES_ALL not in self.holders.mode_of(peer, journal):
             return set()
-        condition = f"log IN ({_OWN_LOGS}) AND journal = ? AND NOT {HELD_BY} AND {IS_SHOWN}"
-        return {row.place for row in self.peers.table.select(condition, (journal, peer))}
+        condition = f"log IN ({_OWN_LOGS}) AND journal = ? AND NOT {DELIVERED_TO} AND {IS_SHOWN}"
+        return {row.place for row in self.peers.table.select(condition, (journal, peer, peer))}
 
     def warnings(self) -> Iterator[str]:
         peers = self.peers
@@ -118,3 +144,15 @@ class FileReports:
             yield f"{node.name_of(peer)} sent wrong bytes for {count} of its files; check its disk"
         for link in [link for link in peers.links.values() if link.error][:SHOWN_MAX]:
             yield f"could not fetch files from {node.name_of(link.peer)}: {link.error}"
+        may_sync = node.mesh.journals.peers.may_sync
+        removed = [row for row in node.database.rows(_REMOVED_TOO_EARLY) if may_sync(*row[:2])]
+        for peer, journal, count in removed[:SHOWN_MAX]:
+            name = node.name_of(peer)
+            yield (
+                f"{name} removed entries of {journal!r} before it had confirmed "
+                f"{plural(count, 'file')} in them; {_refetch_hint(name, journal)}"
+            )
+
+
+def _refetch_hint(name: str, journal: str) -> str:
+    return f"{run_on(name)} akshi-node journal refetch {journal}"

@@ -87,15 +87,20 @@ class FileSender:
         if link := peers.links.get(stream.peer):
             link.told_modes[journal] = mode
             self._note_changes(link, [item[:3] for item in items if item[3] == protocol.CHANGED])
-        await stream.send_all(bytes([mode]))
+        tells_removed = stream.request.get("removed") is True
+        await stream.send_all(bytes([mode | protocol.TELLS_REMOVED if tells_removed else mode]))
         for log, first, last, digest in items:
             if digest != protocol.CHANGED:
                 started_s = time.thread_time()
                 is_shared = peers.journal_of(stream.peer, log) == journal
                 numbers = self._holders.held_here(log, first, last) if is_shared else []
+                answer = protocol.pack_answer(numbers, digest)
+                if tells_removed:
+                    stored = peers.node.mesh.journals.store.log(log) if is_shared else None
+                    answer = protocol.REMOVED.pack(stored.removed if stored else 0) + answer
                 peers.node.links.charge(stream.peer, 1000 * (time.thread_time() - started_s))
                 await peers.node.flusher.wait()  # the peer may now delete its copy
-                await stream.send_all(protocol.pack_answer(numbers, digest))
+                await stream.send_all(answer)
 
     def _note_changes(self, link: FileLink, ranges: list[tuple[bytes, int, int]]) -> None:
         changed = FileRanges()
