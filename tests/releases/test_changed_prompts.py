@@ -186,9 +186,9 @@ def test_assistant_of_0_6_resumes_although_its_tools_have_other_schemas(
             assert "completed" in task["state"].lower(), task
             assert after.command("schedule", "list").count("Row.") == 1
             approve_until_final(after, after.send("self/assistant", "Hello."))
-    schemas = [request["tools"][0]["function"]["parameters"] for request in model.requests]
-    types = [schema["properties"]["kind"].get("type") for schema in schemas]
-    assert types == [None, None, None, "string"]  # the task kept its SDK, and no prompt repeated
+    # The task kept its SDK and so its tools, and no prompt was repeated.
+    names = [request["tools"][0]["function"]["name"] for request in model.requests]
+    assert names == ["schedule", "schedule", "schedule", "set_reminder"]
 
 
 def test_builtin_assistant_of_0_5_finishes_its_turn_after_the_upgrade(tmp_path_factory):
