@@ -25,7 +25,7 @@ from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups import sealed
 from akshi_mesh.features.backups.label import NO_LABEL, CopyLabel
 from akshi_mesh.features.backups.layout import Layout, has_hard_links
-from akshi_mesh.features.backups.retention import plan_retention
+from akshi_mesh.features.backups.retention import DAY_MS, PERIODS_MS, plan_retention
 from akshi_mesh.features.backups.sealed_files.store import FileStore, inherit_list
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import settled
@@ -109,6 +109,28 @@ def prune(folder: Path, now_ms: int) -> None:
     copy_set = _CopySet(folder)
     protected, recent = plan_retention(copy_set.labels, now_ms)
     copy_set.delete_except({*protected, *recent})
+
+
+def _correct_future_dates(folder: Path, now_ms: int) -> None:
+    """Rename the copies that arrived while this machine's clock was far ahead.
+
+    Every later copy is dated just after them, so no new day or week would begin until that date.
+    But the clock may instead be wrong now. The sender's signed time decides: a copy only moves if
+    it claims to have been made between the arrival of the copy before it and now.
+    """
+    previous_ms = now_ms - PERIODS_MS[-1]
+    for copy in reversed(copies_in(folder)):
+        at_ms = copy.received_ms
+        if at_ms > now_ms + DAY_MS:
+            try:
+                made_ms, _ = sealed.read_header(copy.files()[-1])
+                if not previous_ms - DAY_MS < made_ms <= now_ms:
+                    return  # the later ones stay too, which keeps the order
+                at_ms = max(made_ms, previous_ms + 1)
+                copy.path.rename(folder / _name_at(at_ms))
+            except (OSError, IndexError):  # a damaged copy must not stop a new one
+                return
+        previous_ms = at_ms
 
 
 def link_shared_parts(folder: Path) -> None:
@@ -221,6 +243,7 @@ class IncomingCopy:
         """Return how many bytes of each part are already here. Raises Refused or OSError."""
         now_ms = settled(now_ms)
         make_private_directory(self._folder)
+        _correct_future_dates(self._folder, now_ms)
         if copies := copies_in(self._folder):
             self._examine(copies[0])
         prune(self._folder, now_ms)

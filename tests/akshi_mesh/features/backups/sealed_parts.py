@@ -19,11 +19,13 @@ def file_pieces(name, data):
     ]
 
 
-def make_part(path, content, *, base=sealed.NO_BASE, key=DEVICE, recovery=RECOVERY):
+def make_part(path, content, *, base=sealed.NO_BASE, key=DEVICE, recovery=RECOVERY, made_ms=1):
     """Write and sign a part, and return its verified description."""
     path.parent.mkdir(parents=True, exist_ok=True)
     permit = CopyPermit.sign(recovery, key.public_key, "server")
-    sealed.sign_part(path, sealed.write_part(path, content, permit, made_ms=1, base=base), key)
+    sealed.sign_part(
+        path, sealed.write_part(path, content, permit, made_ms=made_ms, base=base), key
+    )
     return sealed.verify_part(path)
 
 
