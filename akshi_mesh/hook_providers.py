@@ -10,6 +10,7 @@ from akshi_mesh.features.agents import hooks as agents
 from akshi_mesh.features.approvals import hooks as approvals
 from akshi_mesh.features.audit import hooks as audit
 from akshi_mesh.features.backups import hooks as backups
+from akshi_mesh.features.client import hooks as client
 from akshi_mesh.features.deploy import hooks as deploy
 from akshi_mesh.features.devices import hooks as devices
 from akshi_mesh.features.discovery import hooks as discovery
@@ -38,6 +39,7 @@ def fill(hooks: "HomeHooks") -> None:
     hooks.approvals = approvals
     hooks.audit = audit
     hooks.backups = backups
+    hooks.client = client
     hooks.devices = devices
     hooks.files = files
     hooks.grant = grant

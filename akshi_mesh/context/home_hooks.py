@@ -99,6 +99,11 @@ class BackupsHomeProvider(Protocol):
         """If another machine took over the node's key, return why it must not run, and a hint."""
 
 
+class ClientHomeProvider(Protocol):
+    def suspend_tokens(self, database: Database) -> None:
+        """Suspend the tokens in a backup's database, since the owner may have removed them."""
+
+
 class DevicesHomeProvider(Protocol):
     def stored_group(self, home: Home) -> StoredGroup:
         """Read the device group from its file. Raises IdentityError."""
@@ -185,6 +190,7 @@ class HomeHooks:
     approvals: ApprovalsHomeProvider
     audit: AuditHomeProvider
     backups: BackupsHomeProvider
+    client: ClientHomeProvider
     devices: DevicesHomeProvider
     files: FilesHomeProvider
     grant: GrantHomeProvider

@@ -491,6 +491,7 @@ def mark_old_home(database: "Database") -> None:
     """Format 36: mark the home for `akshi_mesh/upgrade/`, and let all consumers size batches."""
     database.execute(KEPT_DEFAULTS)
     database.execute("INSERT OR IGNORE INTO kept_defaults VALUES (?, '')", (OLD_HOME,))
+    _add_columns(database, "clients", "is_suspended INTEGER NOT NULL DEFAULT 0")
     if _columns(database, "consumer_sizing"):
         database.execute(
             "UPDATE consumer_sizing SET json = json_remove(json, '$.was_whole', '$.was_limited')"

@@ -191,6 +191,12 @@ class RunningTasks:
         with self._db.transaction():
             self._db.execute("REPLACE INTO tasks_restores VALUES (?)", (restored_ms,))
 
+    def undo_hold_sent_before(self) -> None:
+        """Undo the latest call of `hold_sent_before`."""
+        latest = "SELECT max(restored_ms) FROM tasks_restores"
+        with self._db.joined():
+            self._db.execute(f"DELETE FROM tasks_restores WHERE restored_ms = ({latest})")  # noqa: S608
+
     def hold_if_lost(self, task_id: bytes, sent_ms: int) -> bool:
         """Pause a new task if `hold_sent_before` applies to it. Return whether it does."""
         if sent_ms >= self._restored_ms:

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 def fill(hooks: HomeHooks) -> None:
     hooks.on_backup.append(_copy_labels)
+    hooks.on_restore.append(_mark_mcp_servers)
     hooks.on_recovery["data-flow labels"] = lambda old, database, _: _copy_labels(old, database)
 
 
@@ -37,6 +38,12 @@ def _copy_labels(database: Database, copy: Database) -> None:
     from akshi_mesh.features.agents.labels.store import copy_store_labels
 
     copy_store_labels(database, copy)
+
+
+def _mark_mcp_servers(database: Database) -> list[str]:
+    from akshi_mesh.features.agents.labels.restored import mark_mcp_servers
+
+    return mark_mcp_servers(database)
 
 
 def print_log(session: Session, agent: str, *, follow: bool) -> None:

@@ -128,6 +128,7 @@ def restore(
         bool, Option(help="Return a backup file's folders to their old paths.")
     ] = False,
     keep_chats: Annotated[bool, Option(help="Keep messenger chats paired.")] = False,
+    keep_tokens: Annotated[bool, Option(help="Do not suspend API clients' tokens.")] = False,
     yes: Annotated[
         bool,
         Option("--yes", help="Ask nothing: the device was not stolen, and the paths are fine."),
@@ -139,7 +140,8 @@ def restore(
     code, which can also come from standard input. For a stolen device, use --data-only.
 
     Tasks that were unfinished at backup time stay paused until you resume them, because they may
-    have made progress since. One-time scheduled tasks that have fallen due since are held too.
+    have made progress since. So are the tasks that peers sent before the restore, and one-time
+    scheduled tasks that have fallen due. Tokens are suspended until `client confirm`.
 
     Example: akshi-node restore --from server
     """
@@ -148,9 +150,10 @@ def restore(
     sources = {"FILE": file is not None, "--from": from_ is not None}
     _require_one(sources, hint="akshi-node backup --list")
     modes = {"--check": check, "--data-only": data_only, "--files-to": files_to is not None}
-    # --in-place and --keep-chats can be combined with each other, so they count as one mode.
-    modes["--in-place" if in_place else "--keep-chats"] = in_place or keep_chats
     _refuse_combination(modes)
+    options = {"--in-place": in_place, "--keep-chats": keep_chats, "--keep-tokens": keep_tokens}
+    for option, is_given in options.items():
+        _refuse_combination(modes | {option: is_given})
     if data_only:
         session.require_home()
     source: choosing.ChosenCopy | Path
@@ -170,8 +173,15 @@ def restore(
         with inspecting.opened(session, source) as opened:
             add_data(session, opened, yes=yes)
     elif isinstance(source, Path):
-        manual.restore_node(session, source, in_place=in_place, keeps_chats=keep_chats)
+        manual.restore_node(
+            session, source, in_place=in_place, keeps_chats=keep_chats, keeps_tokens=keep_tokens
+        )
     else:
         restoring.restore_device(
-            session, source, is_second_home=from_ is not None, yes=yes, keeps_chats=keep_chats
+            session,
+            source,
+            is_second_home=from_ is not None,
+            yes=yes,
+            keeps_chats=keep_chats,
+            keeps_tokens=keep_tokens,
         )

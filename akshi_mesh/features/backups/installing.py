@@ -45,6 +45,7 @@ class RestoreOptions:
 
     Attributes:
         keeps_chats: Whether messenger chats stay paired, because the owner still has the phone.
+        keeps_tokens: Whether API clients' tokens work without being confirmed.
         in_place: Whether folders return to their old paths, instead of `restored/` in the home.
         device: The device's petname, for folders that go to `~/akshi-restored/DEVICE`.
         confirm: Called with one printable line for each folder's destination, before anything is
@@ -53,6 +54,7 @@ class RestoreOptions:
     """
 
     keeps_chats: bool = False
+    keeps_tokens: bool = False
     in_place: bool = False
     device: str = "node"
     confirm: placing.ConfirmPlan | None = None
@@ -251,13 +253,17 @@ def _prepare_database(
         notes = []
         if hooks.assistant:
             notes = hooks.assistant.restore_chats(database, staged, keeps_chats=options.keeps_chats)
+        if not options.keeps_tokens:
+            hooks.client.suspend_tokens(database)
         for on_restore in hooks.on_restore:
             notes += on_restore(database) or ()
         with database.transaction():
             for on_folder_moved, (old, new) in product(hooks.on_folder_moved, moves.items()):
                 with suppress(UnicodeEncodeError):  # only UTF-8 paths can be in the database
                     on_folder_moved(database, old, new)
-        tasks_held = RunningTasks(database).hold_unfinished(f"the node was restored, {made}")
+        running = RunningTasks(database)
+        running.hold_sent_before(wall_ms())
+        tasks_held = running.hold_unfinished(f"the node was restored, {made}")
     return tasks_held, notes
 
 

@@ -77,7 +77,9 @@ def back_up_node(session: Session, file: Path, *, with_files: bool = True) -> No
     session.answer({"file": str(file), "size_bytes": size}, text=f"{file}: {size:,} bytes")
 
 
-def restore_node(session: Session, file: Path, *, in_place: bool, keeps_chats: bool) -> None:
+def restore_node(
+    session: Session, file: Path, *, in_place: bool, keeps_chats: bool, keeps_tokens: bool
+) -> None:
     """Ask for the passphrase of `file`, and install its node in the session's home.
 
     Raises:
@@ -87,7 +89,9 @@ def restore_node(session: Session, file: Path, *, in_place: bool, keeps_chats: b
         CommandFailed: The backup was unpacked, but is damaged.
     """
     installing.refuse_node(session.home)
-    options = installing.RestoreOptions(keeps_chats=keeps_chats, in_place=in_place)
+    options = installing.RestoreOptions(
+        keeps_chats=keeps_chats, keeps_tokens=keeps_tokens, in_place=in_place
+    )
     # The home is only created once the passphrase is known to be right.
     with open_backup(file, ask_backup) as content, installing.staging(session.home) as staged:
         with output.progress("restoring the node"):

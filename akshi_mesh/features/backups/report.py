@@ -13,7 +13,7 @@ from akshi_mesh.features.backups.choosing import ChosenCopy, point_to_better
 from akshi_mesh.features.backups.health import SEALED_KEY_NOTE
 from akshi_mesh.features.backups.installing import Restored, RestoredFolder
 from akshi_mesh.features.backups.inventory import Inventory
-from akshi_mesh.features.backups.lost_tasks import REPEAT_NOTE
+from akshi_mesh.features.backups.lost_tasks import PAUSE_NOTE
 from akshi_mesh.features.backups.opening import first_faulty
 from akshi_mesh.features.backups.placing import why_occupied, why_unsafe
 from akshi_mesh.features.client import operations as client_operations
@@ -79,7 +79,7 @@ def _report(session: Session, restored: Restored) -> None:
             f"paused {output.plural(restored.tasks_held, 'task')} that may have continued after "
             "the backup"
         )
-    output.note(REPEAT_NOTE)
+    output.note(PAUSE_NOTE)
     for note in restored.notes:
         output.note(note)
     for folder in restored.folders:
@@ -90,7 +90,7 @@ def _report(session: Session, restored: Restored) -> None:
         config = session.last_config()
     except UsageError as failure:  # such as a model directory that this machine lacks
         output.note(f"the node cannot start until you correct its configuration: {failure}")
-        output.note("then check its trust entries, grants and tokens, which are as they were")
+        output.note("then check its trust entries, grants and tokens")
         return
     if routes := home_hooks().inference.local_routes(config):
         output.note(
@@ -138,7 +138,15 @@ def _list_restored_permissions(session: Session) -> None:
         output.note("payments are enabled; if you stopped them after the backup:")
         output.hint("akshi-node spend kill")
     for client in session.call(client_operations.list_):
-        if client.until_ms is None or client.until_ms > wall_ms():
+        if client.until_ms is not None and client.until_ms <= wall_ms():
+            continue
+        if client.is_suspended:
+            output.note(
+                f"the token of {client.name} is suspended; unless you removed or replaced it "
+                "after the backup:"
+            )
+            output.hint(f"akshi-node client confirm {client.name}")
+        else:
             output.note(
                 f"the token of {client.name} is valid; if you removed or replaced it "
                 "after the backup:"

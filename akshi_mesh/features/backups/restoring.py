@@ -28,7 +28,7 @@ from akshi_mesh.features.backups.free_ports import LOOPBACK, choose_free_ports
 from akshi_mesh.features.backups.generations.files import begin_generation, known_generations
 from akshi_mesh.features.backups.installing import RestoreOptions
 from akshi_mesh.features.backups.inventory import Inventory
-from akshi_mesh.features.backups.lost_tasks import offer_to_hold
+from akshi_mesh.features.backups.lost_tasks import confirm_pause
 from akshi_mesh.features.backups.opening import ask_for_code, open_copy
 from akshi_mesh.features.backups.report import (
     fail_if_damaged,
@@ -48,7 +48,13 @@ from sync.errors import DatabaseDamaged
 
 
 def restore_device(
-    session: Session, copy: ChosenCopy, *, is_second_home: bool, yes: bool, keeps_chats: bool
+    session: Session,
+    copy: ChosenCopy,
+    *,
+    is_second_home: bool,
+    yes: bool,
+    keeps_chats: bool,
+    keeps_tokens: bool,
 ) -> None:
     """Restore `copy` into the session's home, or into a second home beside it.
 
@@ -84,7 +90,11 @@ def restore_device(
         port_notes = choose_free_ports(staged.config_path, ports)
         confirm = partial(_confirm_paths, yes=yes)
         options = RestoreOptions(
-            keeps_chats=keeps_chats, in_place=True, device=name, confirm=confirm
+            keeps_chats=keeps_chats,
+            keeps_tokens=keeps_tokens,
+            in_place=True,
+            device=name,
+            confirm=confirm,
         )
         result = installing.install(home, staged, options)
     restored = replace(session, home=home, config_path=None)
@@ -97,7 +107,7 @@ def restore_device(
         point_to_good_copy(session, copy, recovery)
     fail_if_damaged(result)
     if not yes:
-        offer_to_hold(home)
+        confirm_pause(home)
     _offer_start(restored, yes=yes)
 
 

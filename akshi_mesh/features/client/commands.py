@@ -1,4 +1,4 @@
-"""The `client add`, `client list` and `client remove` commands."""
+"""The `client` commands, which manage the tokens of API clients."""
 
 import sys
 from collections.abc import Sequence
@@ -29,7 +29,8 @@ def register(app: click.Group) -> None:
     command(app, "add")(add)
     empty = "no clients; add one: akshi-node client add NAME --allow a2a:AGENT"
     operation_command(app, operations.list_, output.table_of(_row, empty=empty))
-    operation_command(app, operations.remove, lambda done: output.print_lines(done["note"]))
+    for change in (operations.remove, operations.confirm):
+        operation_command(app, change, lambda done: output.print_lines(done["note"]))
 
 
 def add(
@@ -118,9 +119,10 @@ def _note_addresses(client: ClientInfo, mcp_url: str) -> None:
 
 
 def _row(client: ClientInfo) -> Sequence[str]:
+    until = "-" if client.until_ms is None else f"until {output.when(client.until_ms)}"
     return (
         client.name,
         ",".join(client.allow),
         ",".join(client.caps) or "-",
-        "-" if client.until_ms is None else f"until {output.when(client.until_ms)}",
+        "suspended" if client.is_suspended else until,
     )

@@ -23,6 +23,7 @@ class ClientInfo:
         urls: the A2A URLs of the agents in `allow`, while the node is serving them.
         links: whether every large part of an A2A result is a link.
         base_urls: `urls` with a final slash, which the JavaScript SDK needs to find the card.
+        is_suspended: whether the token was restored from a backup, and needs `confirm`.
     """
 
     name: str
@@ -34,6 +35,7 @@ class ClientInfo:
     urls: tuple[str, ...]
     links: bool = True
     base_urls: tuple[str, ...] = ()
+    is_suspended: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,3 +101,12 @@ async def remove(client: "ClientService", name: Annotated[str, "Name of the clie
     Example: akshi-node client remove editor
     """
     return {"note": client.remove(name)}
+
+
+@operations.changes(offline=True)
+async def confirm(client: "ClientService", name: Annotated[str, "Name of the client."]) -> Done:
+    """Let a token that a restore has suspended work again.
+
+    Example: akshi-node client confirm editor
+    """
+    return {"note": client.confirm(name)}

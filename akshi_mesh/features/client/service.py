@@ -45,7 +45,8 @@ CREATE TABLE IF NOT EXISTS clients (
     caps TEXT NOT NULL,
     spend TEXT,
     until_ms INTEGER,
-    made_ms INTEGER NOT NULL
+    made_ms INTEGER NOT NULL,
+    is_suspended INTEGER NOT NULL DEFAULT 0
 ) STRICT, WITHOUT ROWID
 """
 # The clients for which Markdown images are disabled.
@@ -96,6 +97,7 @@ class _Client:
     spend: str | None
     until_ms: int | None
     made_ms: int
+    is_suspended: int = 0  # from a restore until the owner confirms the token
 
     @property
     def rights(self) -> tuple[str, ...]:
@@ -238,7 +240,7 @@ class ClientService:
     # --- for the protocols ------------------------------------------------------------------------
 
     def caller(self, token: str) -> Caller | None:
-        """Return the client with this token, or None if the token is invalid or expired."""
+        """Return the client with this token, or None if it is invalid, expired or suspended."""
         found = self._callers.get(_hash(token))
         if found is None:
             return None
@@ -352,7 +354,7 @@ class ClientService:
             self._cancel_tasks(name)
         with self._database.transaction(fsync=True):
             self._database.execute(
-                "INSERT OR REPLACE INTO clients VALUES (?, ?, ?, ?, ?, ?, ?)",
+                "INSERT OR REPLACE INTO clients VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
                 tuple(getattr(client, field) for field in _Client.__slots__),
             )
             self._store_images(name, gets_them=images)
@@ -407,14 +409,31 @@ class ClientService:
     def listed(self) -> list[ClientInfo]:
         return [self._info(self._clients[name]) for name in sorted(self._clients)]
 
+    def confirm(self, name: str) -> str:
+        """End the suspension of a restored token, and return a message. Raises NotFound."""
+        client = self._find(name)
+        if client.is_suspended:
+            self._note("client-confirmed", name, client.rights)
+            with self._database.transaction(fsync=True):
+                self._database.execute(
+                    "UPDATE clients SET is_suspended = 0 WHERE name = ?", (name,)
+                )
+            self._clients[name] = replace(client, is_suspended=0)
+            self._reindex()
+        return f"confirmed: the token of {name} is not suspended"
+
+    def _find(self, name: str) -> _Client:
+        if name not in self._clients:
+            raise NotFound(f"no client {name[:80]!r}", hint="akshi-node client list")
+        return self._clients[name]
+
     def remove(self, name: str) -> str:
         """Remove a client, cancel its tasks, and return a confirmation message.
 
         Raises:
             NotFound: there is no such client.
         """
-        if name not in self._clients:
-            raise NotFound(f"no client {name[:80]!r}", hint="akshi-node client list")
+        self._find(name)
         del self._clients[name]  # first, so that it takes effect even if the write fails
         self._reindex()
         self._cancel_requests(name)
@@ -483,7 +502,9 @@ class ClientService:
     def _reindex(self) -> None:
         """Rebuild the index of clients by token hash, and start the server if a client exists."""
         self._callers = {
-            client.token_hash: (client, self._caller(client)) for client in self._clients.values()
+            client.token_hash: (client, self._caller(client))
+            for client in self._clients.values()
+            if not client.is_suspended
         }
         if self._clients and self._config.enabled:
             self._wanted.set()
@@ -523,6 +544,7 @@ class ClientService:
             urls,
             links=client.name not in self._without_links,
             base_urls=tuple(f"{url}/" for url in urls),
+            is_suspended=bool(client.is_suspended),
         )
 
     def _named(self, right: str) -> str:
@@ -584,7 +606,7 @@ def build(node: NodeContext) -> ClientService:
 
 
 def build_offline(node: StoppedNode) -> ClientService:
-    """Create the API client service for a stopped node. It can only list and remove clients."""
+    """Create the API client service for a stopped node. It cannot add clients."""
     return ClientService(
         node.database,
         node.trust,

@@ -24,6 +24,7 @@ _TRUST: Final = {
     "channel-paired": "You paired a chat with the channel {subject}",
     "channel-removed": "You removed the channel {subject}",
     "client-added": "You issued a token to the client {subject}",
+    "client-confirmed": "You confirmed the restored token of the client {subject}",
     "client-removed": "You revoked the token of the client {subject}",
     "grant-given": "You issued a grant to {node}",
     "grant-held": "A grant was issued to {node}",

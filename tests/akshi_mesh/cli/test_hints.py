@@ -413,6 +413,7 @@ ELSEWHERE = {  # other tests run these as printed
     "apparmor": "tests/akshi_mesh/features/node/test_doctor.py",
     "chat": "tests/akshi_mesh/assistant/chat/test_commands.py",
     "chat X": "tests/akshi_mesh/assistant/chat/test_commands.py",
+    "client confirm X": "tests/akshi_mesh/features/backups/test_restored_state.py",
     "client remove X": "tests/akshi_mesh/features/backups/test_backup.py",
     "trust add X --tag TAG --allow a2a:AGENT": "tests/akshi_mesh/features/trust/test_commands.py",
     "trust remove X --tag TAG": "tests/akshi_mesh/features/trust/test_commands.py",

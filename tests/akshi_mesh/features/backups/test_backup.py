@@ -222,10 +222,10 @@ def test_restore_lists_peers_and_clients_with_removal_hints(
     database = Database.open(str(Home(tmp_path / "old").database_path), schemas=clients.TABLES)
     with database.transaction():
         for row in (("editor", b"1", None), ("ended", b"2", 1)):
-            database.execute("INSERT INTO clients VALUES (?, ?, '[]', '[]', NULL, ?, 0)", row)
+            database.execute("INSERT INTO clients VALUES (?, ?, '[]', '[]', NULL, ?, 0, 0)", row)
     database.close()
     assert run("old", "backup", str(tmp_path / "file")) == 0
-    assert run("new", "restore", str(tmp_path / "file")) == 0
+    assert run("new", "restore", str(tmp_path / "file"), "--keep-tokens") == 0
     hints = re.findall("hint: akshi-node (.* remove .*)", capsys.readouterr().err)
     assert [hint.split()[-3:] for hint in hints] == [
         ["trust", "remove", "bob"],
