@@ -206,7 +206,7 @@ class SyncEngine:
         self.generation = b""  # for the hello on a link; see docs/spec/generations.md
         self._announced_for: Mapping[bytes, Announces] = {}
         self._agent_names: Mapping[bytes, frozenset[str]] = {}
-        self._write_failure: WriteFailure | None = None
+        self.write_failure: WriteFailure | None = None
         self.write_failures: dict[bytes, WriteFailure] = {}  # as reported by connected peers
         self._database = database
         self._output = output
@@ -357,8 +357,9 @@ class SyncEngine:
 
     def report_write_failure(self, failure: WriteFailure | None) -> None:
         """Tell connected peers why this node accepts no messages, or that it does again."""
-        if failure is not self._write_failure:
-            self._write_failure = failure
+        if failure is not self.write_failure:
+            self.write_failure = failure
+            self.journals.tallies.doubt_all()  # messages that it cannot store may be waiting
             for peer in self.clocks.greeted - {self.me}:
                 self._greet(peer)
 
@@ -380,8 +381,8 @@ class SyncEngine:
         names |= self._agent_names.get(peer, frozenset())
         if self.metering.is_on:
             names |= {METERED}
-        if self._write_failure:
-            names |= {self._write_failure.value}
+        if self.write_failure:
+            names |= {self.write_failure.value}
         return self._pack_hello(names, wall_ms=self._clock().wall_ms, generation=self.generation)
 
     def _greet(self, peer: bytes) -> None:

@@ -79,7 +79,9 @@ def describe_backlog(peer: "PeerInfo") -> str:
             parts.append("it has no space for files")
     if parts and peer.get("comparison") == "different":
         parts.insert(0, WITH_GAPS)  # a peer that refuses this node's entries stays behind
-    if parts or entries is None:
+    # A link that lets nothing through has no current comparison. Journals sync despite a clock.
+    is_stuck = peer.get("condition") == "blocked" and peer.get("cause") != "clock"
+    if parts or entries is None or is_stuck:
         return ", ".join(parts)
     state = sync_state(peer)
     remarks = sync_remarks(peer) if state == UP_TO_DATE else ""

@@ -291,6 +291,11 @@ class JournalTallies:
                 return TallyVerdict.PENDING  # this node has changed, and the peer may have too
         return state.verdict
 
+    def doubt_all(self) -> None:
+        """Let no earlier comparison with a connected peer count as the current one."""
+        for link in self._sharing.links.values():
+            link.tally.verdict = TallyVerdict.PENDING
+
     def is_settled(self, peer: bytes) -> bool:
         """Return False if comparing with the connected `peer` again may change the report."""
         link = self._sharing.links.get(peer)

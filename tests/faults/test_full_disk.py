@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from akshi_mesh.api.errors import ControlError
+from akshi_mesh.cli.peer_rows import describe_peer
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.audit.reader import AuditReader
 from akshi_mesh.features.dashboard import operations as dashboard
@@ -23,6 +24,7 @@ from akshi_mesh.features.grant import operations as grants
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.pool import operations as pool
+from akshi_mesh.features.records import operations as records
 from akshi_mesh.features.secrets import operations as secrets
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.features.trust import operations as trust
@@ -114,6 +116,54 @@ def _check_that_sender_names_the_cause(sender: NodeProcess) -> None:
     (report,) = typed(sender.home.path, "doctor", "--json").objects
     (finding,) = (found for found in report["findings"] if found["what"] == "peer n")
     assert (finding["ok"], finding["is_warning"]) == (True, True)
+
+
+def test_full_node_says_that_it_is_behind_and_exports_its_records(tmp_path: Path) -> None:
+    writer = ForkedNode.create("sender", tmp_path / "sender", mesh_journal("stock"))
+    with node_on_a_disk(mesh_journal("stock"), kib=DISK_KIB) as (node, disk):
+        try:
+            _start_linked(writer, node)
+            for number in range(19):
+                writer.client.call(records.update, "stock", f"r{number}", {"qty": number})
+            wait_until(lambda: _entries(node, "stock") == 19, LIMIT_S, "entries")
+            wait_until(lambda: "up to date" in _state_of_peer(node), LIMIT_S, "comparison")
+            disk.fill()
+            for number in range(19, 59):
+                writer.client.call(records.update, "stock", f"r{number}", {"qty": "x" * 9_000})
+            wait_until(lambda: _errors(node), LIMIT_S, "warning")
+
+            state = _state_of_peer(node)
+            assert "up to date" not in state
+            assert "this node's disk is full, so it accepts nothing and falls behind" in state
+            stored = _entries(node, "stock")
+            assert node.client.call(records.get, "stock", "r7")["record"]["value"] == {"qty": 7}
+            assert node.client.call(records.history, "stock", "r7")["patches"]
+            assert node.client.call(records.sum_, "stock", "qty", [["qty", "<", 3]])["sum"]
+            assert len(node.client.call(records.find, "stock", [["qty", "<", 3]])["records"]) == 3
+            counted = node.client.call(records.count, "stock")
+            assert counted["count"] == stored < 59
+            assert "disk is full" in counted["notes"][-1]["text"]
+            target = tmp_path / "stock.jsonl"
+            export = ["records", "export", "stock", "--output", str(target)]
+            ran = forks.run(
+                [*node.command, *export, "--home", str(node.home.path)], timeout=LIMIT_S
+            )
+            assert ran.returncode == 0, ran.stderr
+            assert len(target.read_text().splitlines()) == stored
+
+            disk.free()
+            wait_until(lambda: "up to date" in _state_of_peer(node), LIMIT_S, "recovery")
+            assert node.client.call(records.count, "stock") == {"count": 59, "notes": []}
+        finally:
+            writer.stop()
+
+
+def _entries(node: NodeProcess, journal: str) -> int:
+    return len(node.client.call(journals.read, journal, limit=MANY)["entries"])
+
+
+def _state_of_peer(node: NodeProcess) -> str:
+    return describe_peer(node.client.call(node_api.peers)[0])
 
 
 def test_start_on_full_disk_fails_with_hint_and_works_after_cleanup() -> None:

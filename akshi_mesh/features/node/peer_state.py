@@ -65,6 +65,14 @@ def condition_of(
 
 
 def _explain_storage(node: NodeContext, link: LinkInfo) -> LinkInfo:
+    if own := node.mesh.write_failure:
+        why = "this node cannot write to its disk"
+        hint = "akshi-node status"
+        if own is WriteFailure.DISK_FULL:
+            why = "this node's disk is full"
+            hint = "free disk space on this node"
+        why += ", so it accepts nothing and falls behind"
+        return replace(link, cause="disk", last_failure=why, hint=hint)
     failure = node.mesh.write_failures.get(link.peer)
     if failure is None:
         return link

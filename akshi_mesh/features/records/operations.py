@@ -257,7 +257,9 @@ async def get(
 ) -> FoundRecord:
     """Return a record, optionally as an earlier `version` showed it."""
     caller.check_journal(journal)
-    found = await records.reader.get(journal, record_id, version)
+    found = await records.full_disk.read(
+        lambda source: source.reader.get(journal, record_id, version)
+    )
     found["record"] = records.journals.redaction_for(caller).data(found["record"])
     return found
 
@@ -288,7 +290,11 @@ async def list_(
         query = records.lister.query(
             journal, where or {}, order_by, unsynced, conflicts=conflicts, redaction=redaction
         )
-        return (await records.lister.page(query, after, limit)).info()
+
+        async def page(source: "RecordService") -> RecordPage:
+            return (await source.lister.page(query, after, limit)).info()
+
+        return await records.full_disk.read(page)
 
 
 @operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
@@ -316,7 +322,11 @@ async def find(
     query = Query.of(journal, conditions, order_by=order_by, defaults=defaults, nullable=nullable)
     async with records.journals.turn_of(caller.client):
         redaction = records.journals.redaction_for(caller)
-        return (await records.queries.find(query, redaction, limit=limit, after=after)).page
+
+        async def page(source: "RecordService") -> FoundPage:
+            return (await source.queries.find(query, redaction, limit=limit, after=after)).page
+
+        return await records.full_disk.read(page)
 
 
 @operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
@@ -335,7 +345,8 @@ async def count(
     caller.check_journal(journal)
     query = Query.of(journal, conditions, defaults=defaults, nullable=nullable)
     async with records.journals.turn_of(caller.client):
-        return await records.queries.count(query, records.journals.redaction_for(caller))
+        redaction = records.journals.redaction_for(caller)
+        return await records.full_disk.read(lambda source: source.queries.count(query, redaction))
 
 
 @operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
@@ -355,7 +366,10 @@ async def sum_(
     caller.check_journal(journal)
     query = Query.of(journal, conditions, defaults=defaults, nullable=nullable)
     async with records.journals.turn_of(caller.client):
-        return await records.queries.sum(query, field, records.journals.redaction_for(caller))
+        redaction = records.journals.redaction_for(caller)
+        return await records.full_disk.read(
+            lambda source: source.queries.sum(query, field, redaction)
+        )
 
 
 @operations.reads(timeout_s=PATIENT_S)
@@ -377,7 +391,9 @@ async def history(
 ) -> HistoryPage:
     """Return a record's patches in the order of their arrival."""
     caller.check_journal(journal)
-    page = await records.reader.history(journal, record_id, after or "0")
+    page = await records.full_disk.read(
+        lambda source: source.reader.history(journal, record_id, after or "0")
+    )
     page["patches"] = records.journals.redaction_for(caller).data(page["patches"])
     return page
 

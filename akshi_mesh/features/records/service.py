@@ -31,6 +31,7 @@ from sync.records.schema import INDEX_TABLES, RECORDS_SCHEMA
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
     from akshi_mesh.context.stopped_node import StoppedNode
+    from akshi_mesh.features.records.full_disk import FullDiskReads
     from akshi_mesh.features.records.listing import RecordLists
     from akshi_mesh.features.records.operations import RecordInfo
     from akshi_mesh.features.records.querying import RecordQueries
@@ -66,6 +67,12 @@ class RecordService:
         from akshi_mesh.features.records.reading import RecordReads
 
         return RecordReads(self)
+
+    @cached_property
+    def full_disk(self) -> FullDiskReads:
+        from akshi_mesh.features.records.full_disk import FullDiskReads
+
+        return FullDiskReads(self)
 
     @cached_property
     def lister(self) -> RecordLists:
@@ -249,8 +256,11 @@ def build(node: NodeContext) -> RecordService:
 
 
 def build_offline(node: StoppedNode) -> RecordService:
+    return with_temporary_index(node.service("journal"))
+
+
+def with_temporary_index(journals: JournalService) -> RecordService:
     """A reader may not write node.db, so shadow its index with one in temporary tables."""
-    journals: JournalService = node.service("journal")
     journals.database.execute("PRAGMA query_only = OFF")
     missing = () if journals.database.has_table("record_use") else (RECORD_USE,)
     for statement in (*INDEX_TABLES, *missing):
