@@ -115,7 +115,7 @@ def _check_that_sender_names_the_cause(sender: NodeProcess) -> None:
         assert cause in said.out + said.err, command
     (report,) = typed(sender.home.path, "doctor", "--json").objects
     (finding,) = (found for found in report["findings"] if found["what"] == "peer n")
-    assert (finding["ok"], finding["is_warning"]) == (True, True)
+    assert not finding["ok"]
 
 
 def test_full_node_says_that_it_is_behind_and_exports_its_records(tmp_path: Path) -> None:
