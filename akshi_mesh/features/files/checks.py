@@ -59,7 +59,8 @@ def check_files(
 
 def _check_copies(table: FileTable, copies: StoredCopies) -> Iterator[Finding]:
     if count := len(table.select(f"sponsor IS NULL AND NOT {IS_AT_PEER}")):
-        yield warned("files", f"{count} neither here nor at a known peer", _REMEDY)
+        remedy = "to see whether they are on their way or lost: akshi-node peers"
+        yield warned("files", f"{count} neither here nor at a known peer", remedy)
     fetchable = copies.for_fetching()
     listed = table.select(f"sponsor IS NULL AND {IS_AT_PEER}")
     if count := sum(row not in fetchable for row in listed):

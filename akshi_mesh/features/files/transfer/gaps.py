@@ -3,8 +3,13 @@
 A file is a *gap* if its entry is shown, this node fetches all files of the journal, the file is
 missing or damaged here, and no peer that still shares the journal has listed it. Every new file is
 in that state until the peers have answered, so it counts as a file to fetch until then.
+
+Their answers prove little if the writer is not among them: entries travel faster than files, so a
+hub may still be fetching the file from a slow or sleeping writer. Such a file is *on its way*, and
+counts as a file to fetch, for as long as its entry is new here and this node accepts its writer.
 """
 
+import json
 import shlex
 from collections import Counter
 from collections.abc import Iterator
@@ -17,14 +22,24 @@ import trio
 from akshi_mesh.api.shapes import PeerGap
 from akshi_mesh.cli.output import plural
 from akshi_mesh.features.files.transfer.peers import FilePeers
+from akshi_mesh.process.machine_clock import now
+from sync.clock import DAY_MS
 from sync.journal.tables.files import IS_SHOWN
 
 CACHED_S: Final = 1.0  # `peers` asks once for each peer; trust can change without a database write
+ON_ITS_WAY_MS: Final = 7 * DAY_MS  # a laptop may be off for days in the middle of an upload
 _MISSING: Final = f"FROM journal_files f WHERE journal = ?1 AND sponsor IS NULL AND {IS_SHOWN}"
 _HOLDERS: Final = "(SELECT group_concat(hex(peer)) FROM journal_file_holders WHERE file = f.id)"
+# Whether the file's entry arrived after the time ?3 (see `sync/journal/arrival_times.py`), and the
+# file is not among the damaged ones in ?4.
+_IS_NEW: Final = """(SELECT a.last + 1 - a.stop + f.seq FROM journal_logs l
+    CROSS JOIN journal_arrivals a ON a.log = l.id WHERE l.key = f.log AND a.start <= f.seq
+    ORDER BY a.start DESC LIMIT 1)
+    > (SELECT min(after) FROM journal_marks WHERE journal = ?1 AND wall_ms > ?3)
+    AND stored NOT IN (SELECT value FROM json_each(?4))"""
 _GROUPS: Final = (
-    f"SELECT log, {_HOLDERS}, id > ?2, stored IN acknowledged_files, count(*), sum(size_bytes)"
-    f" {_MISSING} GROUP BY 1, 2, 3, 4"
+    f"SELECT log, {_HOLDERS}, id > ?2, {_IS_NEW}, stored IN acknowledged_files,"
+    f" count(*), sum(size_bytes) {_MISSING} GROUP BY 1, 2, 3, 4, 5"
 )
 _FORGET: Final = (
     "DELETE FROM acknowledged_files WHERE stored IN"
@@ -38,7 +53,7 @@ class UnlistedFiles:
 
     gaps: Counter[bytes] = field(default_factory=Counter)
     unacknowledged: Counter[bytes] = field(default_factory=Counter)  # a part of `gaps`
-    awaited: Counter[bytes] = field(default_factory=Counter)  # a peer has yet to answer
+    awaited: Counter[bytes] = field(default_factory=Counter)  # unanswered, or on their way
     awaited_bytes: Counter[bytes] = field(default_factory=Counter)
 
 
@@ -124,21 +139,34 @@ class FileGaps:
     def _count(self, journal: str) -> UnlistedFiles:
         unlisted = UnlistedFiles()
         store = self._engine.store
-        groups = self._db.rows(_GROUPS, (journal, self._peers.answered_id()))
+        since_ms = now().wall_ms - ON_ITS_WAY_MS
+        damaged = json.dumps(list(self._peers.store.damaged.names))
+        groups = self._db.rows(_GROUPS, (journal, self._peers.answered_id(), since_ms, damaged))
         is_listed = cache(self._is_listed)
-        for log_id, holders, is_awaited, is_acknowledged, count, size_bytes in groups:
+        for log_id, holders, is_awaited, is_new, is_acknowledged, count, size_bytes in groups:
             if is_listed(journal, holders):
                 continue
             log = store.log(log_id)
             assert log is not None, "logs are never deleted"
             node = store.authors.node_of(log.name.author)
-            if is_awaited:
+            is_on_its_way = is_new and not is_acknowledged and self._may_yet_send(node, journal)
+            if is_awaited or is_on_its_way:
                 unlisted.awaited[node] += count
                 unlisted.awaited_bytes[node] += size_bytes
             else:
                 unlisted.gaps[node] += count
                 unlisted.unacknowledged[node] += 0 if is_acknowledged else count
         return unlisted
+
+    def _may_yet_send(self, writer: bytes, journal: str) -> bool:
+        """Return whether `writer` is accepted here, and cannot be asked whether it has a file."""
+        if writer == self._peers.node.me or self._peers.shares(writer, journal):
+            return False
+        peers = self._engine.peers
+        relays = {*peers.announced(), *peers.former}
+        return peers.may_write(writer, journal) or any(
+            peers.may_relay(relay, journal, writer) for relay in relays
+        )
 
     def _is_listed(self, journal: str, holders: str | None) -> bool:
         """Return whether one of `holders`, given as in `_HOLDERS`, can still be asked for files."""

@@ -26,6 +26,8 @@ SITES = ("top", "middle", "bottom")
 def quick_nodes(monkeypatch):
     monkeypatch.setattr("bench.local_node.scan", SCAN_ONCE)
     monkeypatch.setattr(os, "fsync", os.fstat)
+    # The laptop is gone for good, so look at what the sites report once they stop expecting it.
+    monkeypatch.setattr("akshi_mesh.features.files.transfer.gaps.ON_ITS_WAY_MS", -1)
 
 
 def on_disk(site):
