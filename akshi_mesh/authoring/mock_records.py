@@ -15,14 +15,14 @@ from sandbox.capabilities.named_journals import response
 from sandbox.capabilities.records import Json
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sync.errors import RecordRefused
-from sync.journal.content import FILES_MARK, PATCH_MARK, EntryFile, canonical_json, text_with_files
-from sync.records.answers import count_in, find_in, sum_in
-from sync.records.changes import check_id, checked_values
+from sync.journal.content import FILES_MARK, PATCH_MARK, EntryFile, text_with_files
+from sync.records.answers import ShownRecord, UnknownFields, count_in, find_in, sum_in
+from sync.records.changes import check_id
 from sync.records.conditions import Query
 from sync.records.index import PatchPage, RecordRow, Steps, finish
 from sync.records.info import record_info
+from sync.records.lists import check_syntax, list_query, listed_place
 from sync.records.merge import PlacedPatch
-from sync.records.queries import RecordQuery
 from sync.records.staged import (
     STAGED,
     TaskIndex,
@@ -104,7 +104,7 @@ class MockRecords:
             case calls.UpdateRecords():
                 return self._update(journal, index, options["updates"])
             case calls.ListRecords():
-                return self._list(journal, index, options)
+                return self._list(call, index)
             case calls.QueryRecords():
                 return self._query(call, index)
             case calls.ListPatches():
@@ -129,16 +129,16 @@ class MockRecords:
         )
         return record_info(journal, record_id, record, signer) if record.is_visible else None
 
-    def _list(self, journal: str, index: _MockIndex, options: Json) -> Json:
-        checked_values(options["where"])
-        order_by = options["order_by"].removeprefix("-").removeprefix("+")
-        query = RecordQuery(
-            journal, order_by, options["conflicts"], canonical_json(options["where"])
-        )
-        infos = self._visible(journal, index)
+    def _list(self, call: calls.ListRecords, index: _MockIndex) -> Json:
+        query = list_query(call.journal, **call.query)
+        unknown = UnknownFields(query)
+        infos = {info["id"]: info for info in self._visible(call.journal, index)}
         found = [
-            (key.json_value, info) for info in infos if (key := query.key_of(info, info["id"]))
+            (place.key.hex(), infos[record.id])
+            for record in unknown.watch(map(ShownRecord.of, infos.values()))
+            if (place := listed_place(query, infos[record.id], record.id))
         ]
+        check_syntax(query, unknown.found(), is_empty=not found)
         return {"records": found, "after": None, "is_staged": False}
 
     def _query(self, call: calls.QueryRecords, index: _MockIndex) -> Json:

@@ -1,7 +1,7 @@
 """Join the pages of a list of records, while others may change the records between two pages."""
 
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
 from akshi_mesh.features.records.operations import RecordInfo, RecordPage
 
@@ -24,17 +24,17 @@ class PagedList(Generic[T]):
         self._convert = convert
         self._is_descending = order_by.startswith("-")
         self._limit = limit
-        self._found: dict[str, tuple[Any, T]] = {}  # the sort value and the record, by unique ID
+        self._found: dict[str, tuple[str, T]] = {}  # the sort key and the record, by unique ID
         self._is_catching_up = False
         self._rest: str | None = None  # the cursor of the next ordinary page
 
     def add(self, page: RecordPage) -> None:
         for key_id in page.get("outdated", ()):
             self._found.pop(key_id, None)
-        for (value, key_id), info in zip(page["keys"], page["records"], strict=True):
+        for (key, key_id), info in zip(page["keys"], page["records"], strict=True):
             self._found.pop(key_id, None)
             if (record := self._convert(info)) is not None:
-                self._found[key_id] = (value, record)
+                self._found[key_id] = (key, record)
         if self._is_catching_up:
             catch_up = page["after"]
         else:
@@ -48,9 +48,9 @@ class PagedList(Generic[T]):
         return self._rest is None or (self._limit is not None and len(self._found) >= self._limit)
 
     def records(self) -> list[T]:
-        def sort_key(key_id: str) -> tuple[bool, bool, Any, str]:
-            value = self._found[key_id][0]
-            return isinstance(value, str), value is not None, value, key_id
-
-        ids = sorted(self._found, key=sort_key, reverse=self._is_descending)
+        ids = sorted(
+            self._found,
+            key=lambda key_id: (self._found[key_id][0], key_id),
+            reverse=self._is_descending,
+        )
         return [self._found[key_id][1] for key_id in ids[: self._limit]]

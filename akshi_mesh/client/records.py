@@ -136,7 +136,7 @@ class AsyncRecords(Generic[T]):
 
         Args:
             where: The values that fields must equal.
-            order_by: A field, or ``-field`` to descend. It compares the stored JSON values.
+            order_by: A field, or ``-field`` to descend. The order is that of `find`.
             conflicts: Only records with a conflict.
             unsynced: Only records with changes from this node that have not reached this peer.
             limit: The most records to return.
@@ -145,7 +145,9 @@ class AsyncRecords(Generic[T]):
             raise UsageError(f"invalid limit {limit}: pass None for all records")
         with _converting(f"could not list {self.journal!r}"):
             conditions, matches = self._codec.where(where or {})
-            order_by = self._codec.stored_name(order_by)
+            order = TypedQuery(self._codec, ())
+            order_by = order.sorted_by(order_by)
+            defaults = order.options()
         page_size = min(limit or operations.PAGE_MAX, operations.PAGE_MAX)
 
         def convert(info: RecordInfo) -> Record[T] | None:
@@ -164,6 +166,7 @@ class AsyncRecords(Generic[T]):
                 unsynced=unsynced,
                 after=listed.after,
                 limit=page_size,
+                **defaults,
             )
             records.position = records.position or page["position"]
             self._report_read(page)

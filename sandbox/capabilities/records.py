@@ -122,9 +122,22 @@ class ListRecords(RecordRead):
 
     The SDK of release 0.10 left those to the node. Today's sends the same `where`, and replay
     disregards `ignored`, so that a task which that release left unfinished repeats its call.
+    Replay also disregards the default of the sorted field, which release 0.11 did not send.
     """
 
-    defaults: ClassVar[Json] = {"where": {}, "order_by": "", "conflicts": False, "after": ""}
+    defaults: ClassVar[Json] = {
+        "where": {},
+        "order_by": "",
+        "conflicts": False,
+        "after": "",
+        "defaults": {},
+        "nullable": [],
+    }
+
+    @property
+    def query(self) -> Json:
+        """The options that select and sort the records."""
+        return {name: value for name, value in self.options.items() if name != "after"}
 
     @classmethod
     def read(cls, request: object) -> Self:
@@ -135,14 +148,7 @@ class ListRecords(RecordRead):
 
     @classmethod
     def compared_part(cls, argument: bytes | memoryview) -> bytes | memoryview:
-        return _without(("ignored",), argument, lambda fields: [fields])
-
-    def as_released(self, answer: str) -> str:
-        if not answer:  # the audit rate limit kept the call from running again
-            return answer
-        page = json.loads(json.loads(answer)["body"])
-        released = {key: page[key] for key in ("records", "after", "is_staged")}
-        return response(json.dumps(released, ensure_ascii=False))
+        return _without(("ignored", "defaults", "nullable"), argument, lambda fields: [fields])
 
 
 class QueryRecords(RecordRead):

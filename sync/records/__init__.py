@@ -2,8 +2,8 @@
 
 `patch.py` is the format of those entries, `merge.py` computes a record from them, and `changes.py`
 selects an update's fields. These do no I/O, so the mock host shares them. `index.py`
-stores the merged records of a node, for `queries.py` and `writing.py`.
+stores the merged records of a node, for queries and for `writing.py`.
 Counters and sets start in `accumulator.py`.
-For `find`, `count` and `sum`, read `conditions.py`, `key_store.py` and `planner.py`.
+For `find`, `list`, `count` and `sum`, read `conditions.py`, `key_store.py` and `planner.py`.
 Specs: docs/spec/records.md and docs/spec/queries.md.
 """

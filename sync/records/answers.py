@@ -82,11 +82,14 @@ class UnknownFields:
                 self.names -= record.fields.keys()
             yield record
 
+    def found(self) -> list[str]:
+        """Return the unknown fields. A journal without records has none."""
+        return sorted(self.names) if self.has_records else []
+
     def notes(self) -> list[Json]:
         return [
             {"text": f"no record has the field {name!r}", "hint": "check its spelling"}
-            for name in sorted(self.names)
-            if self.has_records
+            for name in self.found()
         ]
 
 

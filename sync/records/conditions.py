@@ -60,6 +60,8 @@ class Query:
         defaults: The values that stand for missing or null fields.
         nullable: The fields in which null stays null, although they have a default.
         digest: Identifies the query in its cursors.
+        conflicts: Selects only the records with a conflict.
+        ranges: The JSON {LOG: [[START, STOP]]}, to select only records with a patch in these.
     """
 
     journal: str
@@ -69,6 +71,8 @@ class Query:
     defaults: Mapping[str, Any]
     nullable: frozenset[str]
     digest: str
+    conflicts: bool = False
+    ranges: str | None = None
 
     @classmethod
     def of(
@@ -116,6 +120,11 @@ class Query:
     def fields(self) -> set[str]:
         """The fields of the conditions and of the order."""
         return {self.order_by, *(condition.field for condition in self.conditions)} - {""}
+
+    @property
+    def selects_rows(self) -> bool:
+        """Whether it has a condition that SQL tests on each row, and that `matches` does not."""
+        return self.conflicts or self.ranges is not None
 
     def value_of(self, fields: Mapping[str, Any], name: str) -> Any:
         value = fields.get(name)

@@ -9,6 +9,9 @@ Otherwise *walk* the order until the page is full: matches are then common, so t
 Either way, SQLite tests the other conditions on their keys before any value is parsed. The slow
 case is a walk with conditions that are each wide, but that rarely hold together or early in the
 order. It costs a lookup for each record that it passes.
+
+The conditions `conflicts` and `ranges` have no index. SQLite tests them on every row, and only the
+few records that pass are parsed.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -42,6 +45,12 @@ from sync.records.shown import COLUMNS, shown_id, shown_rows
 from sync.sql import SqlConnection
 
 FEW_KEYS: Final = 2_000  # sorting this many takes about as long as the rest of a page
+_IDS_AT_ONCE: Final = 2_048  # searched for secrets in one step, which takes about 1 ms
+_IN_RANGES: Final = """(?2 IS NULL OR EXISTS (
+    SELECT 1 FROM journal_patches p CROSS JOIN journal_logs l ON l.id = p.log
+    CROSS JOIN json_each(?2, '$."' || lower(hex(l.key)) || '"') span
+    WHERE record = r.number AND seq >= span.value ->> 0 AND seq < span.value ->> 1))"""
+_VISIBLE: Final = f"SELECT {COLUMNS} FROM journal_records r WHERE value NOT NULL"  # noqa: S608
 # By stored ID, the `RecordInfo` that replaces a record, or None if the record is deleted.
 Overlay = Mapping[str, Mapping[str, Any] | None]
 _Rows = Iterable[tuple[Any, ...]]  # with the `COLUMNS`
@@ -63,7 +72,7 @@ class QueryPlanner:
         self._db = database
         self._query = query
         self._redaction = redaction
-        self._may_use_indexes = may_use_indexes
+        self._may_use_indexes = may_use_indexes and not query.selects_rows
         self._numbers: dict[FieldIndex, int] = {}  # of the indexes in use
         self._followed = 0  # all of them have reached this change
         self._outdated: set[int] = set()  # records before it whose keys are missing
@@ -71,23 +80,101 @@ class QueryPlanner:
         self.records = RecordIndex(database, query.journal)
         self.unknown = UnknownFields(query)
 
-    def first(self, after: SortPlace | None, count: int) -> list[Match]:
-        """Return the first `count` matches that follow `after`."""
+    def first(self, after: SortPlace | None, count: int, *, ahead: int = 0) -> list[Match]:
+        """Return the first `count` matches that follow `after`.
+
+        If that takes a scan of the whole journal, return up to `ahead`, which costs little more.
+        """
         query = self._query
         indexed: list[Match] = []
         if self._open(indexes_of(query, is_ordered=True)):
             candidates = self._shown(self._indexed(self._in_order(after)))
             indexed = list(islice(matches_after(query, candidates, after), count))
+        elif not (query.fields or self.overlay or self._has_secret_id()):
+            return list(islice(matches_after(query, self._shown(self._by_id(after)), after), count))
+        else:
+            count = max(count, ahead)
         scanned = matches_after(query, self._scanned(), after)
-        return first_matches(query, chain(indexed, scanned), count)
+        matches = first_matches(query, chain(indexed, scanned), count)
+        if query.selects_rows:
+            self._find_unknown_fields()
+        return matches
 
     def totals(self, summed: str | None) -> Totals:
         """Count the matches, and sum their field `summed` if there is one."""
-        totals = Totals(self._query, summed)
-        if self._open(indexes_of(self._query, is_ordered=False)):
+        query = self._query
+        totals = Totals(query, summed)
+        if not (summed or query.conditions or query.selects_rows or self.overlay):
+            # This index is in the order of the last changes, which is close to the order on disk.
+            totals.count = self._db.value(
+                "SELECT count(*) FROM journal_records INDEXED BY journal_records_change"
+                " WHERE journal = ? AND value NOT NULL",
+                (query.journal,),
+            )
+            return totals
+        if self._open(indexes_of(query, is_ordered=False)):
             totals.add(self._shown(self._indexed(self._in_any_order()), with_conflicts=True))
         totals.add(self._scanned(with_conflicts=True))
         return totals
+
+    def has_records(self) -> bool:
+        sql = "SELECT 1 FROM journal_records WHERE journal = ? AND value NOT NULL LIMIT 1"
+        return any(self.overlay.values()) or bool(self._db.value(sql, (self._query.journal,)))
+
+    def changed(self, since: int, numbers: range, limit: int) -> list[tuple[int, str, bool]]:
+        """Return the first records among `numbers` whose last change is after the change `since`.
+
+        Each has its number, its ID, and whether it has a patch in the query's `ranges`.
+        """
+        return self._db.rows(
+            f"SELECT number, id, {_IN_RANGES} FROM journal_records r WHERE number IN"  # noqa: S608
+            " (SELECT number FROM journal_records INDEXED BY journal_records_change"
+            " WHERE journal = ?1 AND change > ?3 AND number >= ?4 AND number < ?5"
+            " ORDER BY number LIMIT ?6) ORDER BY number",
+            (self._query.journal, self._query.ranges, since, numbers.start, numbers.stop, limit),
+        )
+
+    def count_deleted(self) -> int:
+        """Count the deleted records with a patch in the query's `ranges`."""
+        sql = (
+            "SELECT count(*) FROM journal_records r WHERE r.journal = ?1"  # noqa: S608
+            f" AND r.value IS NULL AND NOT (stale OR is_oversized) AND {_IN_RANGES}"
+        )
+        return int(self._db.value(sql, (self._query.journal, self._query.ranges)))
+
+    def _selected(self, rest: str, parameter: object) -> _Rows:
+        """Return the rows that pass `conflicts`, `ranges` and the SQL `rest`, which uses ?4."""
+        query = self._query
+        return self._db.execute(
+            f"{_VISIBLE} AND journal = ?1 AND has_conflicts >= ?3 AND {_IN_RANGES} AND {rest}",
+            (query.journal, query.ranges, query.conflicts, parameter),
+        )
+
+    def _by_id(self, after: SortPlace | None) -> _Rows:
+        """Return the rows in the order of their stored IDs, which needs no index of ours."""
+        beyond, direction = ("<", "DESC") if self._query.is_descending else (">", "ASC")
+        start = f"id {beyond} ?4" if after else "?4 IS NULL"
+        return self._selected(f"{start} ORDER BY id {direction}", after and after.id)
+
+    def _has_secret_id(self) -> bool:
+        """Return whether the order of the stored IDs could reveal a secret."""
+        sql = (
+            "SELECT max(id), json_group_array(id) FROM"
+            " (SELECT id FROM journal_records WHERE journal = ? AND id > ? ORDER BY id LIMIT ?)"
+        )
+        last = "" if self._redaction.fingerprint else None
+        while last is not None:
+            ((last, ids),) = self._db.rows(sql, (self._query.journal, last, _IDS_AT_ONCE))
+            if self._redaction.finds_in_text(ids):
+                return True
+        return False
+
+    def _find_unknown_fields(self) -> None:
+        """Look for the query's fields among all records, and not only among the selected ones."""
+        rows = self._db.execute(f"{_VISIBLE} AND journal = ?", (self._query.journal,))
+        for _ in self.unknown.watch(self._shown(rows)):
+            if not self.unknown.names:
+                return
 
     def _open(self, indexes: Sequence[FieldIndex]) -> bool:
         """Use `indexes` and return True, if they all exist."""
@@ -105,8 +192,7 @@ class QueryPlanner:
             if self._db.value(sql, (number, NULL)):
                 self.unknown.names.discard(index.field)
         if self.unknown.names:
-            sql = "SELECT 1 FROM journal_records WHERE journal = ? AND value NOT NULL LIMIT 1"
-            self.unknown.has_records = bool(self._db.value(sql, (self._query.journal,)))
+            self.unknown.has_records = self.has_records()
         return True
 
     def _indexed(self, rows: _Rows) -> _Rows:
@@ -118,12 +204,9 @@ class QueryPlanner:
 
     def _scanned(self, *, with_conflicts: bool = False) -> Iterator[ShownRecord]:
         """Yield the records that the indexes do not cover, and the overlay's records."""
-        select = f"SELECT {COLUMNS} FROM journal_records r WHERE value NOT NULL"  # noqa: S608
-        changed = self._db.execute(
-            f"{select} AND journal = ? AND change > ?", (self._query.journal, self._followed)
-        )
+        changed = self._selected("change > ?4", self._followed)
         outdated = (
-            self._db.rows(f"{select} AND number = ? AND change <= ?", (number, self._followed))
+            self._db.rows(f"{_VISIBLE} AND number = ? AND change <= ?", (number, self._followed))
             for number in self._outdated
         )
         rows = chain(changed, chain.from_iterable(outdated))

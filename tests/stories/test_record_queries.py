@@ -88,7 +88,7 @@ def test_list_uses_what_is_shown(client):
     assert ids(keys.list(where={"key": MARK})) == ["secret"]
     assert keys.list(where={"key": SECRET}) == []
     cursor = client.call(operations.list_, "keys", order_by="key", limit=1)["after"]
-    assert MARK in base64.urlsafe_b64decode(cursor).decode()
+    assert MARK.encode().hex() in base64.urlsafe_b64decode(cursor).decode()
 
 
 def test_search_and_tags_use_what_is_shown(client):

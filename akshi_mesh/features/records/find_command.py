@@ -44,8 +44,6 @@ def find(
         if order_by or limit:
             raise UsageError("--order-by and --limit do not apply to --count and --sum")
         has_matches = _print_totals(session, journal, triples, summed, is_counted=count)
-        if not has_matches and _is_empty(session, journal):
-            output.note(f"journal {journal!r} has no records here")
     else:
         has_matches = _print_records(session, journal, triples, order_by, limit)
     if not has_matches:
@@ -113,11 +111,6 @@ def _print_totals(
 
 def _has_match(session: Session, journal: str, triples: list[list[Any]]) -> bool:
     return bool(session.call(operations.count, journal, triples)["count"])
-
-
-def _is_empty(session: Session, journal: str) -> bool:
-    page = session.call(operations.find, journal, [], limit=1)
-    return not page["records"] and page["after"] is None
 
 
 def _note_foreign_syntax(parsed: Sequence[TypedCondition]) -> None:

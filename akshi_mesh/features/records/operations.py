@@ -61,7 +61,7 @@ class RecordPage(TypedDict):
     """A page of records. Only a null `after` marks the last. All pages have the same `position`.
 
     Attributes:
-        keys: for each record, the value that it is sorted by and a unique form of its ID.
+        keys: for each record, its sort key in hex and a unique form of its ID.
         catch_up: null unless records have changed since `position`. Pass it as `after` to get
             pages with the changed records that now belong on this page or on an earlier one.
         outdated: in such a page, the unique IDs of the changed records, to discard first.
@@ -71,7 +71,7 @@ class RecordPage(TypedDict):
     after: str | None
     position: str
     notes: list[Note]
-    keys: list[tuple[Any, str]]
+    keys: list[tuple[str, str]]
     catch_up: NotRequired[str | None]
     outdated: NotRequired[list[str]]
     notices: NotRequired[list[Note]]
@@ -276,23 +276,30 @@ async def list_(
     unsynced: str | None = None,
     after: str | None = None,
     limit: int = PAGE_MAX,
+    defaults: dict[str, Any] | None = None,
+    nullable: Sequence[str] = (),
 ) -> RecordPage:
     """Return the records whose fields equal `where`, sorted by ID or by the field `order_by`.
 
     ``-due`` sorts in descending order. `conflicts` selects the records with a conflict, and
-    `unsynced` those with a change of this node that has not reached that peer.
+    `unsynced` those with a change of this node that has not reached that peer. The order,
+    `defaults` and `nullable` are those of `find`.
     """
+    from sync.records.lists import list_query
+
     caller.check_journal(journal)
     if unsynced is not None:
         caller.check_journal_write(journal)
+    query = list_query(
+        journal, where or {}, order_by, conflicts=conflicts, defaults=defaults, nullable=nullable
+    )
     async with records.journals.turn_of(caller.client):
+        if unsynced is not None:
+            query = records.lister.only_unsynced(query, unsynced)
         redaction = records.journals.redaction_for(caller)
-        query = records.lister.query(
-            journal, where or {}, order_by, unsynced, conflicts=conflicts, redaction=redaction
-        )
 
         async def page(source: "RecordService") -> RecordPage:
-            return (await source.lister.page(query, after, limit)).info()
+            return (await source.lister.page(query, redaction, after, limit)).info()
 
         return await records.full_disk.read(page)
 

@@ -31,8 +31,10 @@ from sync.journal.redaction import Redaction
 from sync.journal.writer import NewEntry
 from sync.records.changes import check_id
 from sync.records.index import Steps
+from sync.records.lists import list_query, listed_place
 from sync.records.merge import MergedRecord, PlacedPatch
 from sync.records.patch import DELETE
+from sync.records.shown import shown_id
 from sync.records.staged import (
     STAGED,
     conflict_info,
@@ -70,7 +72,7 @@ class RecordAdapter:
             await index.wait_sealed()
             try:
                 if isinstance(call, calls.ListRecords):
-                    return await self._list(context, index, call.options)
+                    return await self._list(context, index, call)
                 if isinstance(call, calls.QueryRecords):
                     return await TaskQuery(self._records, self._reads, context, index).answer(call)
                 if isinstance(call, calls.ListPatches):
@@ -111,23 +113,20 @@ class RecordAdapter:
         staged = [] if page["after"] else index.staged(options["id"])
         return {"patches": [*page["patches"], *map(patch_info, staged)], "after": page["after"]}
 
-    async def _list(self, context: CallContext, index: StagedIndex, options: Json) -> Json:
+    async def _list(
+        self, context: CallContext, index: StagedIndex, call: calls.ListRecords
+    ) -> Json:
         """Return a page of the records that the task has changed, or after them, of the others."""
         lister = self._records.lister
-        query = lister.query(
-            index.journal,
-            options["where"],
-            options["order_by"],
-            None,
-            conflicts=options["conflicts"],
-            redaction=self._redaction(),
-        )
-        after = options["after"] or ":"  # a colon precedes the last ID of a staged page
+        query = list_query(index.journal, **call.query)
+        redaction = self._redaction()
+        after = call.options["after"] or ":"  # a colon precedes the last ID of a staged page
         ids = index.staged_ids(after[1:]) if after.startswith(":") else []
         is_staged = bool(ids)
         result: Json = {"records": [], "after": None, "is_staged": is_staged, "ids": []}
         if not is_staged:
-            page = await lister.page(query, None if after.startswith(":") else after, PAGE_MAX)
+            cursor = None if after.startswith(":") else after
+            page = await lister.page(query, redaction, cursor, PAGE_MAX)
             self._reads.warn(context, notes_to_show({"notes": page.notes, NOTICES: page.notices}))
             ids = [listed.id for listed in page.records if not index.staged(listed.id)]
             outdated = [key_id for name, key_id in page.outdated.items() if not index.staged(name)]
@@ -139,11 +138,11 @@ class RecordAdapter:
                 yield
                 yield from index.refresh([record_id])
                 record = index.merged(record_id)
-                info = query.redaction.data(self._records.info(index.journal, record_id, record))
-                key_id = query.key_id(record_id, index.row(record_id).number)
-                if record.is_visible and (key := query.key_of(info, key_id)):
+                info = redaction.data(self._records.info(index.journal, record_id, record))
+                key_id = shown_id(redaction, record_id, index.row(record_id).number)
+                if record.is_visible and (key := listed_place(query, info, key_id)):
                     self._note(context, record)
-                    result["records"].append((key.json_value, info))
+                    result["records"].append((key.key.hex(), info))
                     result["ids"].append(key_id)
                 size_bytes += record.size_bytes
                 if is_staged:

@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
-from akshi_mesh.api.notices import with_notices
+from akshi_mesh.api.notices import OF_QUERY, with_notices
 from akshi_mesh.features.files.folder import FREE_BYTES_MIN
 from akshi_mesh.features.journal.operations import Note
 from akshi_mesh.features.records.notes import read_notes
@@ -108,25 +108,32 @@ class RecordQueries:
     async def count(
         self, query: Query, redaction: Redaction, *, overlay: Overlay | None = None
     ) -> RecordCount:
-        totals, notes = await self._totals(query, None, redaction, overlay)
-        result = RecordCount(count=totals.count, notes=notes)
-        return with_notices(result, self._journals.read_notices(query.journal))
+        totals, notes, notices = await self._totals(query, None, redaction, overlay)
+        return with_notices(RecordCount(count=totals.count, notes=notes), notices)
 
     async def sum(
         self, query: Query, summed: str, redaction: Redaction, *, overlay: Overlay | None = None
     ) -> RecordSum:
-        totals, notes = await self._totals(query, check_field(summed), redaction, overlay)
-        result = RecordSum(sum=totals.sum, notes=notes)
-        return with_notices(result, self._journals.read_notices(query.journal))
+        totals, notes, notices = await self._totals(query, check_field(summed), redaction, overlay)
+        return with_notices(RecordSum(sum=totals.sum, notes=notes), notices)
 
     async def _totals(
         self, query: Query, summed: str | None, redaction: Redaction, overlay: Overlay | None
-    ) -> tuple[Totals, list[Note]]:
-        read = partial(QueryPlanner.totals, summed=summed)
-        totals, _, notes = await self._answer(
+    ) -> tuple[Totals, list[Note], list[Note]]:
+        """Return the totals, the notes and the notices."""
+
+        def read(planner: QueryPlanner) -> tuple[Totals, bool]:
+            totals = planner.totals(summed)
+            return totals, bool(totals.count) or planner.has_records()
+
+        (totals, has_records), _, notes = await self._answer(
             query, redaction, overlay or {}, read, is_ordered=False
         )
-        return totals, notes + cast("list[Note]", totals.notes())
+        notices = self._journals.read_notices(query.journal)
+        if not has_records:  # the total of a mistyped journal would look like an answer
+            text = f"journal {query.journal!r} has no records here"
+            notices = [*notices, Note(text=text, hint="", subject=f"{OF_QUERY}empty")]
+        return totals, notes + cast("list[Note]", totals.notes()), notices
 
     async def _answer(
         self,
@@ -140,24 +147,42 @@ class RecordQueries:
         """Return the result of `read`, a position that is not after it, and the notes."""
         index = self.records.index(query.journal)
         notes = await self._journals.fetch_from_keepers(query.journal)
-        is_running = self._journals.mesh is not None
         indexes = indexes_of(query, is_ordered=is_ordered)
 
-        def ask(database: Database) -> tuple[AnswerT, list[Note]]:
-            planner = QueryPlanner(database, query, redaction, overlay, may_use_indexes=is_running)
+        def read_with_notes(planner: QueryPlanner) -> tuple[AnswerT, list[Note]]:
             return read(planner), cast("list[Note]", planner.unknown.notes())
 
         removals = None
         while removals != index.removals():
             position = await self._reader.refresh(index)
             removals = index.removals()
-            if is_running:
-                with await self._update_indexes(query, redaction, indexes):
-                    answer, unknown = await self.records.upkeep.in_snapshot(ask)
-            else:  # no other connection sees a stopped node's temporary tables
-                answer, unknown = ask(self._journals.database)
+            answer, unknown = await self.ask(query, redaction, read_with_notes, indexes, overlay)
             await self._reader.flushed()
         return answer, str(position), notes + read_notes(self.records, query.journal) + unknown
+
+    async def ask(
+        self,
+        query: Query,
+        redaction: Redaction,
+        read: Callable[[QueryPlanner], AnswerT],
+        indexes: Sequence[FieldIndex] = (),
+        overlay: Overlay | None = None,
+    ) -> AnswerT:
+        """Run stages 2 and 3. The caller merges the patches first, and checks for erasures."""
+        is_running = self._journals.mesh is not None
+        uses_indexes = is_running and bool(indexes)
+
+        def answer(database: Database) -> AnswerT:
+            return read(
+                QueryPlanner(
+                    database, query, redaction, overlay or {}, may_use_indexes=uses_indexes
+                )
+            )
+
+        if not is_running:  # no other connection sees a stopped node's temporary tables
+            return answer(self._journals.database)
+        with await self._update_indexes(query, redaction, indexes) if indexes else nullcontext():
+            return await self.records.upkeep.in_snapshot(answer)
 
     async def _update_indexes(
         self, query: Query, redaction: Redaction, indexes: Sequence[FieldIndex]

@@ -32,7 +32,7 @@ from sync.records.index import RecordIndex
 from sync.records.info import record_info
 from sync.records.merge import MergedRecord
 from sync.records.patch import Patch
-from sync.records.queries import changes_after, check_position, issue_position
+from sync.records.positions import changes_after, check_position, issue_position
 
 if TYPE_CHECKING:
     from akshi_mesh.features.records.service import RecordService

@@ -12,7 +12,7 @@ from akshi_mesh.features.journal.record_use import holds_records
 from akshi_mesh.features.records.notes import read_notes
 from akshi_mesh.features.records.operations import JournalSummary, RecordTally
 from sync.records.index import RecordIndex
-from sync.records.queries import last_change
+from sync.records.positions import last_change
 from sync.sql import SqlConnection
 
 if TYPE_CHECKING:

@@ -205,6 +205,8 @@ def test_list_leaves_out_ignored_conditions_and_replay_compares_everything_else(
     call = request("record-list", where=where, ignored=["a"])
     assert call.call.options["where"] == {"ignored": ["a"]}
     assert call.hash == request("record-list", where=where).hash
+    sorted_by = {"defaults": {"n": 1}, "nullable": ["n"]}
+    assert call.hash == request("record-list", where=where, ignored=[], **sorted_by).hash
     assert call.hash != request("record-list", where={"a": 1}, ignored=["a"]).hash
     assert request("record-get", ignored=[]).hash != request("record-get").hash
 
@@ -228,14 +230,6 @@ def test_malformed_list_that_mentions_ignored_is_refused(body):
     fetch = {"url": f"{records.ORIGIN.decode()}record-list", "method": "POST", "body": body}
     call = asked(1, "http-fetch.fetch", (json.dumps(fetch),))
     assert isinstance(call.call, Unreadable)
-
-
-def test_page_can_be_compared_with_a_hash_that_release_0_10_stored():
-    released = {"records": [[None, {"id": "é"}]], "after": None, "is_staged": False}
-    page = released | {"ids": ["é"], "catch_up": None, "outdated": []}
-    old, new = (records.response(json.dumps(body, ensure_ascii=False)) for body in (released, page))
-    assert records.ListRecords("items", {}).as_released(new) == old
-    assert records.ListRecords("items", {}).as_released("") == ""
 
 
 def test_replay_disregards_the_values_that_a_class_adds_to_an_update():

@@ -12,7 +12,7 @@ from sync.records.changes import checked_values
 from sync.records.index import finish
 from sync.records.merge import MergedRecord, PlacedPatch
 from sync.records.patch import Patch
-from sync.records.queries import changes_after
+from sync.records.positions import changes_after
 from sync.records.writing import ChangeRequest, plan_writes
 from tests.sync.journal.erasing import ErasingMesh, remove_all
 from tests.sync.records.patching import index_of, sign

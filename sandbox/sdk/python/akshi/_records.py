@@ -82,14 +82,13 @@ class Records(Generic[T]):
             limit: The most records to return.
         """
         conditions, matches = self._codec.where(where or {})
-        query = {
-            "where": conditions,
-            "order_by": self._codec.stored_name(order_by),
-            "conflicts": conflicts,
-        }
+        order = TypedQuery(self._codec, ())
+        query = {"where": conditions, "order_by": order.sorted_by(order_by), "conflicts": conflicts}
         former = self._codec.former_conditions(where or {})
         if ignored := sorted(former.keys() - conditions.keys()):  # see `ListRecords` in the node
             query |= {"where": former | conditions, "ignored": ignored}
+        if (defaults := order.options())["defaults"]:
+            query |= defaults
         found: dict[str, tuple[Any, Record[T]]] = {}
 
         def read(after: str) -> Json:
@@ -100,6 +99,7 @@ class Records(Generic[T]):
             for (key, info), key_id in zip(page["records"], ids, strict=True):
                 record = self._fitting(info)
                 if record is not None and matches(record, info["value"]):
+                    # Keys are text, except in the pages that a task of release 0.11 replays.
                     found[key_id] = ((isinstance(key, str), key is not None, key, key_id), record)
             return page
 

@@ -1,4 +1,4 @@
-"""A `list` that was probably meant differently has the same result, and a notice."""
+"""A query that was probably meant differently is refused, or has a notice."""
 
 import logging
 from unittest.mock import patch
@@ -6,6 +6,7 @@ from unittest.mock import patch
 import pytest
 
 from akshi_mesh.client.notices import LOGGER, NoticeLog
+from sync.errors import JournalError
 from tests.akshi_mesh.features.journal.redacting import SECRET, set_secrets
 from tests.akshi_mesh.features.records.desk import Desk
 
@@ -18,12 +19,39 @@ async def desk():
     return desk
 
 
+@pytest.mark.parametrize("conflicts", [False, True])
+@pytest.mark.parametrize(
+    ("where", "remedy"),
+    [
+        ({"expiry": {"$lt": "2031"}}, "`find`"),
+        ({"expiry__lt": "2031"}, "`find`"),
+        ({"id": "5"}, "`get`"),
+    ],
+)
+async def test_where_in_another_databases_syntax_is_refused(desk, where, remedy, conflicts):
+    with pytest.raises(JournalError) as refused:
+        await desk.list_(where=where, conflicts=conflicts)
+    assert remedy in refused.value.hint
+
+
+async def test_fields_that_only_look_like_that_syntax_are_compared(desk):
+    await desk.update("7", {"id": "x", "n__lt": 1, "filter": {"$lt": 1}})
+    assert await desk.ids(where={"id": "x", "n__lt": 1, "filter": {"$lt": 1}}) == ["7"]
+    assert await desk.ids(where={"id": "y", "n__lt": 2}, conflicts=True) == []
+
+
+async def test_total_of_a_journal_without_records_has_a_notice(desk):
+    empty = Desk()
+    for total in await empty.count(), await empty.sum_("qty", [["qty", "<", 5]]):
+        assert [notice["text"] for notice in total["notices"]] == [
+            "journal 'notes' has no records here"
+        ]
+    assert "notices" not in await desk.count([["expiry", "==", "never"]])
+
+
 @pytest.mark.parametrize(
     ("options", "ids", "words"),
     [
-        ({"where": {"expiry": {"$lt": "2031"}}}, [], "`find`"),
-        ({"where": {"expiry__lt": "2031"}}, [], "`find`"),
-        ({"where": {"id": "5"}}, [], "`get`"),
         ({"where": {"expiri": "2031"}}, [], "'expiri'"),
         ({"order_by": "expiri"}, ["5", "6"], "'expiri'"),
         ({"order_by": "-id"}, ["6", "5"], "'id'"),

@@ -13,10 +13,11 @@ from akshi_mesh.api.operation import OWNER
 from akshi_mesh.client.record_pages import PagedList
 from akshi_mesh.features.records import listing, operations
 from sync.errors import JournalError, RecordRefused
-from sync.records import queries
+from sync.records import planner
 from tests.akshi_mesh.features.journal.redacting import OTHER_SECRET, PASSWORD, SECRET, set_secrets
 from tests.akshi_mesh.features.journal.world import APP
 from tests.akshi_mesh.features.records.desk import Desk
+from tests.akshi_mesh.features.records.query_oracle import is_equal, rank
 
 MARK = "[redacted]"
 VALUES = [
@@ -34,6 +35,7 @@ VALUES = [
         "x" * 200 + "a",
         "x" * 201,
     ),
+    *("10.00", "120.00", "9.50", "Zed", "2030-01-01T01:00+02:00", "2030-01-01"),
     *([1], [True], {"a": 1}, MARK, SECRET, f"a {SECRET}", "x" * 190 + SECRET, [SECRET]),
 ]
 
@@ -56,18 +58,8 @@ def shown(value):
 def expected(records, where, order_by):
     """Return the IDs that a list must have."""
 
-    def is_equal(value, wanted):
-        if isinstance(wanted, list | dict):
-            return repr(value) == repr(wanted)
-        return value == wanted and (type(value) is bool) == (type(wanted) is bool)
-
     def key(record_id):
-        value = records[record_id].get(order_by.lstrip("-"))
-        if isinstance(value, list | dict):
-            value = json.dumps(value, separators=(",", ":"))
-        if isinstance(value, str):
-            return 2, value[:200], record_id
-        return (0, 0, record_id) if value is None else (1, value, record_id)
+        return rank(records[record_id].get(order_by.lstrip("-"))), record_id
 
     ids = [
         record_id
@@ -89,9 +81,9 @@ async def listed(desk, page_size, limit=None, between=None, order_by="", **query
     return pages.records()
 
 
-async def test_list_agrees_with_plain_python(desk, monkeypatch):
-    monkeypatch.setattr(queries, "_RUN_MATCHES", 4)
-    monkeypatch.setattr(queries, "_SEARCHED_CHARS", 300)
+@pytest.mark.parametrize("indexes_max", [0, 32])
+async def test_list_agrees_with_plain_python(desk, monkeypatch, indexes_max):
+    monkeypatch.setattr("sync.records.key_store.INDEXES_MAX", indexes_max)
     monkeypatch.setattr(listing, "SORTED_MAX", 5)
     dice = random.Random(1)
     stored = {f"r{n}": {"a": value, "b": dice.choice(VALUES)} for n, value in enumerate(VALUES)}
@@ -154,10 +146,11 @@ async def test_list_ends_and_is_whole_although_every_page_is_followed_by_changes
 async def test_any_cursor_gives_a_page_or_is_refused(desk):
     await desk.update_many([{"id": name, "fields": {"n": 1}} for name in "ab"])
     dice = random.Random(2)
-    items = ["", "a", "\ud800", None, True, 0, 5, -1, 2**70, float("nan"), float("inf"), []]
+    items = ["", "a", "01", "\ud800", None, True, 0, 5, -1, 2**70, float("nan"), float("inf"), []]
     outcomes = set()
     for _ in range(400):
-        cursor = ["", *dice.choices(items, k=dice.choice([2, 2, 4, 4, 3]))]
+        key = dice.choice([dice.choices(items, k=2), dice.choice(items)])
+        cursor = ["", key, *dice.choices(items, k=dice.choice([0, 0, 2, 2, 1]))]
         after = base64.urlsafe_b64encode(json.dumps(cursor).encode()).decode()
         try:
             await desk.list_(after=after, order_by=dice.choice(["", "n"]))
@@ -206,7 +199,7 @@ async def test_no_answer_to_a_token_depends_on_the_secret():
 
 
 async def test_records_whose_ids_look_alike_are_all_listed(desk, monkeypatch):
-    monkeypatch.setattr(queries, "_IDS_AT_ONCE", 1)
+    monkeypatch.setattr(planner, "_IDS_AT_ONCE", 1)
     set_secrets(desk.journals, SECRET, OTHER_SECRET)
     names = ["A", SECRET, OTHER_SECRET, "a"]
     await desk.update_many([{"id": name, "fields": {"n": names.index(name)}} for name in names])
@@ -231,8 +224,11 @@ async def test_sort_is_not_reused_after_a_new_secret(desk):
     assert await desk.ids(after, order_by="key", limit=1) == ["b", "d", "e"]
 
 
-async def test_event_loop_redacts_only_the_page(desk):
+@pytest.mark.parametrize("indexes_max", [0, 32])
+async def test_event_loop_redacts_only_the_page(desk, monkeypatch, indexes_max):
+    monkeypatch.setattr("sync.records.key_store.INDEXES_MAX", indexes_max)
     await desk.update_many([{"id": f"r{n}", "fields": {"key": "x" * 100}} for n in range(300)])
+    await as_token(desk, "list_", order_by="key", limit=2)  # builds the index, in short turns
     redaction = desk.journals.journal_search.redaction()
     loop = threading.current_thread()
     on_loop = []

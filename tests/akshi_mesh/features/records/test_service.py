@@ -2,6 +2,7 @@
 
 import json
 import random
+from unittest import mock
 
 import pytest
 import trio
@@ -17,8 +18,9 @@ from sync.errors import JournalError, RecordRefused, UnknownPosition
 from sync.journal.content import PATCH_MARK
 from sync.keep import Keep
 from sync.record_tables import discard_index
+from sync.records.answers import ShownRecord
 from sync.records.patch import RANK_MAX
-from sync.records.queries import RecordQuery
+from sync.records.planner import QueryPlanner
 from tests.akshi_mesh.features.records.desk import Desk
 
 
@@ -134,19 +136,39 @@ async def test_where_and_order_by_take_any_field_name(desk, name):
     await desk.update_many([{"id": key, "fields": {name: value}} for key, value in values.items()])
     for key, value in values.items():
         assert await desk.ids(where={name: value, "missing": None}) == [key]
-    assert await desk.ids(order_by=f"+{name}", limit=1) == list("edhbacfg")
-    assert await desk.ids(order_by=f"-{name}", limit=3) == list("gfcabhde")
+    assert await desk.ids(order_by=f"+{name}", limit=1) == list("edhbacgf")
+    assert await desk.ids(order_by=f"-{name}", limit=3) == list("fgcabhde")
 
 
-async def test_pages_share_a_sort(desk, monkeypatch):
+async def test_pages_without_an_index_share_a_sort(desk, monkeypatch):
+    monkeypatch.setattr("sync.records.key_store.INDEXES_MAX", 0)
     numbers = random.Random(1).sample(range(50), 50)
     await desk.update_many([{"id": str(number), "fields": {"n": number}} for number in numbers])
     scans = []
-    scan = RecordQuery.scan
-    monkeypatch.setattr(RecordQuery, "scan", lambda *args: scans.append(args) or scan(*args))
+    first = QueryPlanner.first
+    monkeypatch.setattr(
+        QueryPlanner, "first", lambda *args, **kw: scans.append(args) or first(*args, **kw)
+    )
     monkeypatch.setattr(listing, "SORTED_MAX", 30)
     assert await desk.ids(order_by="n", limit=2) == list(map(str, range(50)))
     assert len(scans) == 3
+
+
+@pytest.mark.parametrize("options", [{}, {"order_by": "-n"}, {"where": {"is_odd": True}}])
+async def test_page_of_a_list_and_a_count_parse_few_records(desk, monkeypatch, options):
+    fields = [{"n": n, "is_odd": bool(n % 2), "text": "x" * 400} for n in range(400)]
+    await desk.update_many([{"id": str(item["n"]), "fields": item} for item in fields])
+    after = (await desk.list_(limit=5, **options))["after"]
+    with mock.patch("sync.records.planner.ShownRecord", wraps=ShownRecord) as parsed:
+        assert len((await desk.list_(limit=5, after=after, **options))["records"]) == 5
+        assert (await desk.count())["count"] == 400
+    assert 0 < parsed.call_count < 10
+
+
+async def test_list_sorts_a_missing_field_by_its_default(desk):
+    values = {"a": {"n": 9}, "b": {}, "c": {"n": 1}}
+    await desk.update_many([{"id": name, "fields": values[name]} for name in values])
+    assert await desk.ids(order_by="n", defaults={"n": 5}, limit=1) == ["c", "b", "a"]
 
 
 @pytest.mark.parametrize("cursor", ["x", "é", "W10=", "WyIiLG51bGwsIiJd"])
@@ -161,7 +183,7 @@ async def test_position_of_a_list_covers_changes_between_its_pages(desk):
     first = await desk.list_(limit=1, where={"n": 1}, order_by="n")
     await desk.update_many([{"id": name, "fields": {"n": 2}} for name in "ab"])
     second = await desk.list_(limit=1, where={"n": 1}, order_by="n", after=first["after"])
-    assert second["records"] == []
+    assert [record["id"] for record in second["records"]] == ["c"]
     assert await desk.changes(second["position"]) == {"a": {"n": 2}, "b": {"n": 2}}
 
 
