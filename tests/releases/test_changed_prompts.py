@@ -187,8 +187,11 @@ def test_assistant_of_0_6_resumes_although_its_tools_have_other_schemas(
             assert after.command("schedule", "list").count("Row.") == 1
             approve_until_final(after, after.send("self/assistant", "Hello."))
     # The task kept its SDK and so its tools, and no prompt was repeated.
-    names = [request["tools"][0]["function"]["name"] for request in model.requests]
-    assert names == ["schedule", "schedule", "schedule", "set_reminder"]
+    offered = [
+        {tool["function"]["name"] for tool in request["tools"]} for request in model.requests
+    ]
+    reminder_tools = [names & {"schedule", "set_reminder"} for names in offered]
+    assert reminder_tools == [{"schedule"}] * 3 + [{"set_reminder"}]
 
 
 def test_builtin_assistant_of_0_5_finishes_its_turn_after_the_upgrade(tmp_path_factory):
