@@ -31,6 +31,11 @@ def test_nodes_of_both_releases_hold_each_others_copies(tmp_path):
             node.command("backup", "--automatic", "--yes", typed=code)
             node.command("journal", "append", "diary", f"written on {node.home.name}")
             assert "has the copy" in node.command("backup", "--now")
+        (tmp_path / "roof.jpg").write_bytes(b"roof")
+        new.command("records", "update", "orders", "roof", "--file", f"photo={tmp_path}/roof.jpg")
+        (delivery,) = new.post("backups_copy")["deliveries"]
+        assert (delivery["has_copy"], delivery["files_missing"]) == (True, 1)
+        assert "upgrade it" in delivery["why_files_missing"]
         (answer,) = new.post("backups_held_elsewhere", did=new.did)
         assert (answer["holder"], answer["has_answered"]) == ("old", True)
     for holder, name in ((old, "new"), (new, "old")):
