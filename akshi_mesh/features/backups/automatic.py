@@ -17,7 +17,7 @@ from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.backups import folders, inventory, layout, operations, store
 from akshi_mesh.features.backups.health import SEALED_KEY_NOTE, TURN_ON, lacking_files
-from akshi_mesh.features.backups.operations import CopyResult
+from akshi_mesh.features.backups.operations import CopyDelivery, CopyResult
 from akshi_mesh.features.backups.settings import VERSION, CopyPermit, CopySettings
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import did_of
@@ -116,7 +116,7 @@ def _make_first_copy(session: Session, holders: list[str]) -> None:
         session.answer(CopyResult(is_on=True), text="copies begin when the node starts")
         output.hint("akshi-node run --detach")
         return
-    is_delivered = _copy(session)
+    is_delivered = bool(_copy(session))
     if not is_delivered and not holders:
         output.hint(f"add a device, or name a folder on another disk: {TURN_ON} --to FOLDER")
 
@@ -170,13 +170,16 @@ def turn_off(session: Session) -> None:
 
 
 def copy_now(session: Session) -> None:
-    """Make and send a copy. Raises CommandFailed if it reaches no holder."""
-    if not _copy(session):
+    """Make and send a copy. Raises CommandFailed unless a holder has it, with its files."""
+    deliveries = _copy(session)
+    if not deliveries:
         raise CommandFailed("no device or folder has the copy", hint="akshi-node doctor")
+    if all(delivery.files_missing for delivery in deliveries):
+        raise CommandFailed("no device or folder has all files", hint="akshi-node backup FILE")
 
 
-def _copy(session: Session) -> bool:
-    """Make and send a copy, print the result, and return whether any destination has it."""
+def _copy(session: Session) -> list[CopyDelivery]:
+    """Make and send a copy, print the result, and return the deliveries that succeeded."""
     with output.progress("copying the node"):
         result = session.call(operations.copy)
     if not result.is_on:
@@ -199,7 +202,7 @@ def _copy(session: Session) -> bool:
         output.note(escape_text(note))
     if last.missing:
         output.note("the holders keep the last complete copy; for what to do: akshi-node status")
-    return bool(holders)
+    return [delivery for delivery in result.deliveries if delivery.has_copy]
 
 
 def accept_missing(session: Session) -> None:

@@ -74,8 +74,7 @@ def check(session: Session, source: ChosenCopy | Path) -> None:
     made_ms = backup.contents.made_ms
     folders = [folder.path for folder in backup.contents.folders]
     text = f"{backup.name} can be restored as it was at {output.when(made_ms)}"
-    if files_missing:
-        text += f", but without {output.plural(files_missing, 'file')}"
+    is_complete = is_complete and not files_missing
     text = f"ok: {text}" if is_complete else f"incomplete: only part of {text}"
     session.answer(
         {

@@ -367,6 +367,7 @@ ELSEWHERE = {  # other tests run these as printed
     "backup --automatic": "tests/akshi_mesh/features/backups/test_copies.py",
     "backup --automatic --to FOLDER": "tests/akshi_mesh/features/backups/test_copies.py",
     "backup FILE": "tests/akshi_mesh/features/files/test_backups.py",
+    "fsck --hashes": "tests/akshi_mesh/features/files/test_backups.py",
     "fsck --recover X": "tests/faults/test_foreign_checkpoint.py",
     "backup --accept-missing": "tests/akshi_mesh/features/backups/test_faults.py",
     "restore X --files-to FOLDER": "tests/akshi_mesh/features/backups/test_faults.py",

@@ -12,7 +12,7 @@ from tests.akshi_mesh.features.devices.world import add_device
 from tests.akshi_mesh.features.files.stores import attach
 from tests.promises import world
 
-pytestmark = [pytest.mark.slow("processes"), pytest.mark.usefixtures("forked_packer")]
+pytestmark = [pytest.mark.slow("night"), pytest.mark.usefixtures("forked_packer")]
 
 CLERK = """import akshi
 

@@ -2,12 +2,17 @@
 
 import os
 import shutil
+from pathlib import Path
 
 import pytest
 
+from akshi_mesh.features.backups import operations
+from akshi_mesh.features.backups.sealed_files.segments import SEGMENT_BYTES
+from akshi_mesh.features.journal import operations as journal
+from tests.akshi_mesh.features.backups.copying import copying
 from tests.akshi_mesh.features.backups.device_pair import group, held, kill, turn_on
 from tests.akshi_mesh.features.backups.sealed_parts import flip_bit
-from tests.akshi_mesh.features.files.stores import attach, paths_with
+from tests.akshi_mesh.features.files.stores import attach, chunks_of, paths_with, source_of
 from tests.promises import world
 
 pytestmark = [pytest.mark.slow("processes"), pytest.mark.usefixtures("forked_packer")]
@@ -55,6 +60,7 @@ def test_device_and_folder_hold_each_file_once_and_give_it_back(directory):
         flip_bit(large)
         checked = laptop.type("restore", str(usb), "--check", "--json", stdin=mesh.stdin)
         assert checked.objects[0]["files_missing"] == 3
+        assert not checked.objects[0]["is_complete"]
         _, notes, restored = restore(mesh, usb, directory / "three")
         assert "3 of the node's 4 files" in notes
         assert restored == {b""}
@@ -88,6 +94,7 @@ def test_holder_with_a_small_quota_for_files_still_has_the_key_and_databases(dir
         attach(server, "private", small)
         server.must("journal", "append", "diary", "quinces")
         assert "lacks 1 file: they exceed its quota" in turn_on(server, mesh.stdin).err
+        assert server.type("backup", "--now").code == 5
         assert "files_quota_mb" in server.must("status").err
         assert "lacks 1 file" in server.must("backup", "--list").out
         newest = held(laptop)[0]
@@ -98,6 +105,38 @@ def test_holder_with_a_small_quota_for_files_still_has_the_key_and_databases(dir
         assert restored == {small}
         assert server.did in node.must("whoami").out
         assert "quinces" in node.must("journal", "read", "diary").out
+
+
+def test_interrupted_transfer_continues_by_itself_on_the_next_link(directory):
+    content = os.urandom(2_500_000)
+    with group(directory) as mesh:
+        attach(mesh.server, "private", content)
+        turn_on(mesh.server, mesh.stdin)
+        address = mesh.laptop.address
+        mesh.laptop.process.stop()
+        (path,) = sealed_files(mesh.laptop.home / "copies")
+        arrived = path.read_bytes()[:SEGMENT_BYTES]
+        os.truncate(path.rename(path.with_suffix(".partial")), SEGMENT_BYTES + 1_000)
+        mesh.laptop.start(listen=address)
+        world.wait_until(path.exists, "the rest of the file")
+        assert path.read_bytes().startswith(arrived)  # sealing it again would give other bytes
+        checked = mesh.laptop.type(
+            "restore", "--from=server", "--check", "--json", stdin=mesh.stdin
+        )
+        assert checked.objects[0]["files_missing"] == 0
+
+
+async def test_owner_is_told_once_that_files_are_missing(tmp_path):
+    told = []
+    async with copying(tmp_path) as (node, _):
+        node.notify.announce_problem = lambda _who, sentence: told.append(sentence)
+        for content in (b"roof", b"door"):
+            upload = await node.files.receive("", "notes", chunks_of(content), size_bytes=None)
+            await node.call(journal.append, "notes", "", files=[source_of(upload)])
+            for path in filter(Path.is_file, node.home.files_path.rglob("*")):
+                path.write_bytes(b"rust")
+            await node.call(operations.copy)
+    assert ["lacks 1 file" in sentence for sentence in told] == [True]
 
 
 def test_damaged_file_is_reported_and_not_sealed(directory):
