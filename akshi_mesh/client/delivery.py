@@ -2,16 +2,13 @@
 
 import time
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Any, Final
 
-from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.client.requests import RequestSender
 from akshi_mesh.features.journal import operations
 
 POLL_S: Final = 50.0  # per request, since proxies close one that is silent for a minute
-FIRST_POLL_S: Final = 3.0  # it doubles, so that the reason for a long wait is logged early
 
 
 async def wait_synced(
@@ -19,36 +16,16 @@ async def wait_synced(
 ) -> bool:
     operation, arguments = _question(subject)
     end_s = time.monotonic() + wait_s
-    poll_s = FIRST_POLL_S
-    logged: set[str] = set()
 
     async def ask() -> bool:
-        left_s = max(0.0, min(end_s - time.monotonic(), poll_s))
+        left_s = max(0.0, min(end_s - time.monotonic(), POLL_S))
         passed = operation.bind(*arguments, peer, wait_s=left_s, files=files)
-        is_synced = bool(await requests.call(operation, passed))
-        if not is_synced and wait_s > 0:
-            await _log_obstacle(requests, str(arguments[0]), peer, logged)
-        return is_synced
+        return bool(await requests.call(operation, passed))
 
     while not await requests.with_retries(ask, end_s=end_s):
         if not time.monotonic() < end_s:
             return False
-        poll_s = min(2 * poll_s, POLL_S)
     return True
-
-
-async def _log_obstacle(requests: RequestSender, journal: str, peer: str, logged: set[str]) -> None:
-    """Log why `peer` does not sync, if the node knows a reason that is not yet in `logged`."""
-    why = None
-    # A node that is stopping must not change the result.
-    with suppress(Unavailable):
-        operation = operations.why_unsynced
-        why = await requests.call(operation, operation.bind(journal, peer))
-    if why and why not in logged:
-        import logging  # every command loads this module, and few of them log anything
-
-        logged.add(why)
-        logging.getLogger("akshi_mesh.client").warning("%r is not synced yet: %s", journal, why)
 
 
 def _question(subject: object) -> tuple[Operation[..., Any], tuple[object, object]]:

@@ -208,8 +208,9 @@ class AsyncJournalMixin:
 
         Raises:
             Denied: The journal is not shared with the peer, the peer has not accepted it or
-                refuses this node, or it has discarded the write because it had erased the record.
-                With `files`, the peer must also support files and fetch them automatically.
+                refuses this node, this node's quota there is used up, or the peer has discarded
+                the write because it had erased the record. With `files`, the peer must also
+                fetch files automatically.
         """
         from akshi_mesh.client.delivery import wait_synced
 

@@ -465,6 +465,8 @@ class JournalEngine(JournalWriter):
             link.budget.names_answered = False  # a reply withdraws our refusals
         link.sends_all = all_writers
         link.their_terms = terms
+        if terms.full:
+            self.delivered.on_change()
         link.are_marks_stored = False
         link.only_theirs = frozenset(message.only_own)
         return self._reconciler.on_names(link, message.names)
@@ -473,7 +475,10 @@ class JournalEngine(JournalWriter):
         self, link: JournalLink, message: messages.Entries, now: Moment
     ) -> list[Effect]:
         link.progress.received(message.log, message.end, now.wall_ms)
+        was_full = message.log in self._sharing.over_quota
         effects = self._transfer.on_entries(link, message, now)
+        if was_full != (message.log in self._sharing.over_quota):
+            effects += self._sharing.update_terms(link)  # the writer may be waiting
         effects += self._transfer.fill_hole(link, message, now)
         if not any(isinstance(effect, EntriesAppended) for effect in effects):
             return effects

@@ -152,6 +152,11 @@ class JournalPeers:
             missing |= set(link.mine) - link.theirs
         return sorted(missing)
 
+    def full_at(self, peer: bytes) -> frozenset[str]:
+        """Return the journals in which a connected `peer` has no room for this node's entries."""
+        link = self._sharing.links.get(peer)
+        return link.their_terms.full & link.journals if link else frozenset()
+
     def accepting(self, journal: str) -> list[bytes]:
         """Return the connected peers that sync `journal`, and accept this node's entries."""
         links = (link for link in self._sharing.links.values() if journal in link.shared)

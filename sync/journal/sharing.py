@@ -141,7 +141,21 @@ class Sharing:
             own_writers_only=own_writers_only,
             permits=first_pairs(permits),
             writers=first_pairs(writers),
+            full=self._full_journals(link),
         )
+
+    def _full_journals(self, link: JournalLink) -> frozenset[str]:
+        """Return the journals in which entries of the peer wait for room in its quota here."""
+        if not self.over_quota:
+            return frozenset()
+        sponsor = self._policy.sponsor_of(link.peer)
+        full = set()
+        for log_id, refusal in self.over_quota.items():
+            if refusal.sponsor == sponsor and refusal.journal in link.mine:
+                log = self._store.log(log_id)
+                if link.progress.size_of(log_id) > (log.size if log else 0):
+                    full.add(refusal.journal)
+        return frozenset(full)
 
     def update_terms(self, link: JournalLink) -> list[Effect]:
         """Send `Names` again if the terms have changed."""

@@ -25,6 +25,7 @@ class Mark(IntFlag):
     READ_ONLY = 1
     TRIMMED = 2
     OWN_WRITERS_ONLY = 4
+    FULL = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +39,7 @@ class LinkTerms:
         permits: The authors whose logs the peer may supply, although the node does not admit them.
         writers: The authors that are not strangers in `own_writers_only`, because the node stores
             their logs. The two ends of the link are never strangers, and are not listed.
+        full: The journals in which the peer's own entries do not fit in its quota on the node.
     """
 
     read_only: frozenset[str] = frozenset()
@@ -45,6 +47,7 @@ class LinkTerms:
     own_writers_only: frozenset[str] = frozenset()
     permits: frozenset[JournalNode] = frozenset()
     writers: frozenset[JournalNode] = frozenset()
+    full: frozenset[str] = frozenset()
 
     @classmethod
     def of(cls, message: Names) -> Self:
@@ -58,6 +61,7 @@ class LinkTerms:
             marked(Mark.OWN_WRITERS_ONLY),
             _unpacked(message.permits, message.names),
             _unpacked(message.writers, message.names),
+            marked(Mark.FULL),
         )
 
     def added_to(self, message: Names) -> Names:
@@ -78,6 +82,8 @@ class LinkTerms:
             marks |= Mark.TRIMMED
         if journal in self.own_writers_only:
             marks |= Mark.OWN_WRITERS_ONLY
+        if journal in self.full:
+            marks |= Mark.FULL
         return marks
 
     def is_stranger(self, author: JournalNode) -> bool:

@@ -1,8 +1,6 @@
 """On real nodes, neither `wait_synced` nor an erasure's report claims more than is true."""
 
-import logging
 import shlex
-from logging.handlers import BufferingHandler
 
 import pytest
 
@@ -97,19 +95,11 @@ def test_peer_that_keeps_an_edit_does_not_confirm(nodes):
         assert "Oslo" not in laptop.must("journal", "read", "kept").out
 
 
-def test_wait_for_a_peer_that_has_removed_its_trust_logs_why(nodes, monkeypatch):
-    handler = BufferingHandler(capacity=100)
-    monkeypatch.setattr(logging.getLogger("akshi_mesh.client"), "handlers", [handler])
+def test_wait_for_a_peer_that_has_removed_its_trust_fails(nodes):
     _, laptop, guest = nodes
     laptop.must("trust", "remove", "guest")
-    with connect(home=guest.home) as node:
-        entry = node.append("unheard", "text")
-
-        def is_logged():
-            assert not node.wait_synced(entry, "laptop", wait_s=0.5)
-            return any("may not trust this node" in line.getMessage() for line in handler.buffer)
-
-        world.wait_until(is_logged, "the reason")
+    with connect(home=guest.home) as node, pytest.raises(Denied, match="may not trust this node"):
+        node.wait_synced(node.append("unheard", "text"), "laptop", wait_s=world.WAIT_S)
     laptop.trust(guest, *GUEST_SHARES)  # for the other tests, which run in any order
 
 

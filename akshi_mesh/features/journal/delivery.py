@@ -19,7 +19,8 @@ the first of these results that applies:
 - True, if every entry has arrived. A peer that refuses new entries can still have the old ones.
   A record of which this node stores no patch of its own has nothing left to deliver.
 - Denied, if waiting cannot help: the peer has discarded one of the entries, has not accepted the
-  journal, refuses this node's entries, or will never fetch the files.
+  journal, refuses this node's entries or has no quota left for them, will never fetch the files, or
+  keeps rejecting this node's connections.
 - False, if the time is up. That only means "not yet", and says nothing about the peer's disk.
 
 Otherwise, it asks the peer what it has, requests a link to it, and sleeps. A question or an entry
@@ -41,10 +42,12 @@ from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.discarded_writes import DiscardedWrites
 from akshi_mesh.features.journal.link_limit import too_many_journals
 from akshi_mesh.process.machine_clock import now
+from akshi_mesh.transport.errors import DialFailed
 from sandbox.formats.hints import run_on
 from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable
 from sync.journal.entry import EntryPlace, check_name
+from sync.journal.quota import RAISE_QUOTA
 from sync.journal.spans import Span
 
 if TYPE_CHECKING:
@@ -54,6 +57,7 @@ if TYPE_CHECKING:
 
 AGAIN_S: Final = 1.0  # until a question counts as lost; it doubles
 AGAIN_MAX_S: Final = 60.0
+REJECTED_S: Final = 10.0  # without a link; a peer that stops or starts may drop one handshake
 
 
 class JournalDelivery:
@@ -96,9 +100,8 @@ class JournalDelivery:
     def obstacle(self, journal: str, peer: str, *, with_hint: bool) -> str | None:
         """Return why waiting for `peer` may be in vain, if it ends the handshake without an answer.
 
-        That is how a node treats a caller that it does not trust. It proves nothing, and the trust
-        can return, so `wait` continues. The hint names every journal that the peer has synced, so
-        only the owner may see it.
+        That is how a node treats a caller that it does not trust. The hint names every journal
+        that the peer has synced, so only the owner may see it.
         """
         links = [self._links.info(key) for key in self._peers(journal, peer)]
         if not links or any(link.state == "up" or link.cause != "unanswered" for link in links):
@@ -175,8 +178,23 @@ class JournalDelivery:
                 return False
             if not peer.startswith("@"):  # `keepers.py` chooses among several
                 self._links.need(keys[0])
+            with trio.move_on_at(end_s):
+                await self._check_rejection(journal, peer, keys)
             with trio.move_on_at(min(end_s, again_s)):
                 await changed.wait()
+
+    async def _check_rejection(self, journal: str, peer: str, keys: Sequence[bytes]) -> None:
+        """Raise Denied if `peer` has been rejecting this node, and does so again now."""
+        if not self.obstacle(journal, peer, with_hint=False):
+            return
+        if any(self._links.info(key).since_s < REJECTED_S for key in keys):
+            return
+        for key in keys:  # the last attempt may be minutes old, and the trust may have returned
+            with suppress(DialFailed):
+                await self._links.reach(key)
+                return
+        if why := self.obstacle(journal, peer, with_hint=False):
+            raise Denied(why)
 
     def _check_discards(
         self, journal: str, places: Sequence[EntryPlace], keys: Sequence[bytes]
@@ -236,6 +254,9 @@ class JournalDelivery:
         if key in peers.refusing(journal):
             why = f"{name} refuses this node's entries in {journal!r}"
             return Denied(why, hint="akshi-node peers")
+        if journal in peers.full_at(key):
+            why = f"this node has used up its quota on {name}, so {journal!r} does not sync"
+            return Denied(why, hint=f"on {name}, {RAISE_QUOTA}")
         return None
 
 

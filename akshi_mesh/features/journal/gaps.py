@@ -65,6 +65,7 @@ class JournalGaps:
         shared = self.engine.peers.shared_with(peer)
         groups = self.differences.groups(peer)
         gaps = _of_kind("quota", self._over_quota(peer))
+        gaps += _of_kind("quota", self._over_peers_quota(peer))
         gaps += _of_kind("limit", self._crowded_out(peer))
         for journal in sorted(shared):
             gaps += _of_kind("lost", self._lost(journal), journal)
@@ -83,6 +84,12 @@ class JournalGaps:
         covered = {(group.journal, group.signer) for group in groups}
         gaps += _of_kind("erasures", self._waiting_erasures(shared, covered))
         return gaps
+
+    def _over_peers_quota(self, peer: bytes) -> Iterator[JournalGap]:
+        if self.engine.peers.full_at(peer):
+            name = self.trust.name_of(peer)
+            text = f"this node has used up its quota on {name}"
+            yield {"text": text, "hint": f"on {name}, {RAISE_QUOTA}"}
 
     def _crowded_out(self, peer: bytes) -> Iterator[JournalGap]:
         if journals := self.engine.peers.crowded_out(peer):

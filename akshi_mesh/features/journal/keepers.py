@@ -1,6 +1,6 @@
 """Connect to a journal's keepers when there is something to write or read.
 
-    a member writes         ─▶ one keeper, until it has everything that this node wrote
+    a member writes         ─▶ one keeper, until it has everything that this node wrote; again later
     a member reads          ─▶ one keeper, until this node has everything that it has
     a keeper's copy grows   ─▶ every other keeper, until they are in sync; also at startup
 
@@ -51,6 +51,9 @@ LEVEL_S: Final = 30.0  # sync timeout per keeper and round
 ROUND_S: Final = 5.0  # between rounds; an open link still carries new entries immediately
 PAUSE_MAX_S: Final = 60.0  # maximum backoff after a failed round
 MEMBER_LIST_S: Final = 900.0  # cache lifetime of the keeper list, while any keeper responds
+# A keeper may be lost or restored before it passes a member's entries on. So the member compares
+# with a keeper again after this pause, which doubles while it writes nothing new.
+RECHECK: Final = Backoff(3_600.0, 86_400.0)
 ASK_FIRST_S: Final = 0.02  # initial interval for polling the sync state; it doubles
 ASK_MAX_S: Final = 1.0
 
@@ -308,9 +311,22 @@ class Keepers:
                 self._errors.pop(journal, None)
                 failures = 0
                 await trio.sleep(ROUND_S if has_linked else 0)
-                await wake.wait()
+                await self._idle(journal, wake)
         self._errors.pop(journal, None)
         del self._wakes[journal]
+
+    async def _idle(self, journal: str, wake: trio.Event) -> None:
+        """Wait for `wake`, and meanwhile make sure that a keeper still has this node's entries."""
+        checks = 1
+        while True:
+            with trio.move_on_after(RECHECK.pause_s(checks)):
+                await wake.wait()
+                return
+            written = JournalView(self.database).written_by(journal, self.mesh.me)
+            if written and not self.policy.keeps(journal):
+                with suppress(JournalOutOfSync):  # try again after the same pause
+                    await self._sync_with_any(journal, self._sync_with)
+                    checks += 1
 
     async def _hand_over(self, journal: str) -> bool:
         """Send this node's new entries to a fleet member that stores `journal`.

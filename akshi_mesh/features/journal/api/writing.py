@@ -117,6 +117,6 @@ async def wait_synced(
 async def why_unsynced(
     journals: "JournalService", caller: Caller, journal: str, peer: str
 ) -> str | None:
-    """Return why `wait_synced` may never end, if the peer is reachable but rejects this node."""
+    """Return why `wait_synced` fails, if the peer is reachable but rejects this node."""
     caller.check_journal(journal)
     return journals.delivery.obstacle(journal, peer, with_hint=caller.client is None)

@@ -94,6 +94,20 @@ async def test_a_writer_dials_one_keeper_and_only_for_new_entries(fleet, nursery
         assert ann.dials == [keeper]
 
 
+async def test_writer_resends_if_its_keeper_is_lost(fleet, nursery, autojump_clock):
+    ann = Site(fleet, fleet.ann)
+    with ann.service(nursery) as keepers:
+        await ann.write("a")
+        fleet.cut_all()
+        ann.away = {fleet.one, fleet.two, fleet.late}
+        await trio.sleep(2 * 3_600)
+        assert not list(keepers.warnings()), "a keeper has confirmed the entry"
+        ann.away = {ann.dials[0]}
+        await trio.sleep(2 * 3_600)
+        assert fleet.at(ann.dials[-1]) == ["a"]
+        assert ann.dials[-1] is not ann.dials[0]
+
+
 async def test_a_writer_dials_a_keeper_for_an_erasure(fleet, nursery, autojump_clock):
     ann = Site(fleet, fleet.ann)
     with ann.service(nursery) as keepers:
