@@ -10,6 +10,7 @@ from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
 
+_FILES = Option("--files/--no-files", help="With FILE: include the files of journals.")
 _SHARE_PARTS = Option(
     "--share-parts/--no-share-parts",
     help="With --automatic: let the folder's copies depend on each other, to save space.",
@@ -25,9 +26,7 @@ def backup(
     session: Session,
     file: Annotated[Path | None, Argument("FILE", help="Name for a new backup file.")] = None,
     *,
-    files: Annotated[
-        bool, Option("--files/--no-files", help="With FILE: include the files of journals.")
-    ] = True,
+    files: Annotated[bool, _FILES] = True,
     automatic: Annotated[bool, Option(help="Keep sealed copies on your other devices.")] = False,
     to: Annotated[
         Path | None, Option(metavar="FOLDER", help="With --automatic: also keep them here.")
