@@ -8,6 +8,7 @@ them again from peers. If a database page is unreadable, the entries before it a
 `salvage_journals` copies them to a new database, because a corrupt file is never written to.
 """
 
+from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -154,7 +155,7 @@ def salvage_journals(
     """Copy missing, verifiable entries from a corrupt database to `fresh`, in a transaction.
 
     This leaves out the journals `skipped` and, with `obeys_erasures`, whatever `fresh` knows to be
-    erased. An erasure that waited for the owner still does.
+    erased. An erasure that waited for the owner still does, as do new ones over the daily limit.
 
     Raises:
         DatabaseDamaged: The list of logs is unreadable, so everything must come from peers.
@@ -168,6 +169,7 @@ def salvage_journals(
             if (log := source.log(key)) and log.name.id == key:
                 logs.append(log)
     checks = []
+    obeyed = Counter[bytes]() if obeys_erasures else None
     for log in sorted(logs, key=lambda log: not is_erasures(log.name.journal)):
         if base_journal(log.name.journal) in skipped:
             continue
@@ -175,7 +177,7 @@ def salvage_journals(
         _copy_author(source, target, check)
         try:
             with fresh.transaction():
-                _copy_log(source, target, log, edge.size, network, obeys_erasures=obeys_erasures)
+                _copy_log(source, target, log, edge.size, network, obeyed=obeyed)
         except UNREADABLE as failure:
             check = replace(check, proven=0, why=str(failure))
         checks.append(check)
@@ -204,9 +206,12 @@ def _copy_log(
     size: int,
     network: str,
     *,
-    obeys_erasures: bool,
+    obeyed: Counter[bytes] | None,
 ) -> None:
-    """Copy the first `size` entries of `log` to `target`, where they are missing."""
+    """Copy the first `size` entries of `log` to `target`, where they are missing.
+
+    `obeyed` is for `without_erased`, or None to ignore erasures.
+    """
     damaged = source.database
     copy = target.log(log.id) or target.create(log.name, log.previous, None)
     old_size = copy.size
@@ -218,7 +223,7 @@ def _copy_log(
             copy = target.skip(copy, holes[0].after, is_removed=True)
         if copy.size < base.size:
             copy = target.skip(copy, base)
-        wanted = without_erased(target, copy, batch, source) if obeys_erasures else batch
+        wanted = batch if obeyed is None else without_erased(target, copy, batch, source, obeyed)
         copy = merge_batch(target, copy, base, wanted, checkpoint)
         if is_erasures(log.name.journal):
             target.tombstones.index(copy, batch.start, batch.entries)

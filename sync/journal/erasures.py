@@ -113,6 +113,11 @@ class JournalErasures:
             return batch
         obeyed = {key for key in {eraser for _, eraser in erasers} if self._obeys(key, name)}
         erased = {seq for seq, eraser in erasers if eraser in obeyed}
+        node = self.store.authors.node_of(name.author)
+        if node in obeyed:
+            self.store.tombstones.note_applied(name.journal, name.id, erased, node)
+        else:  # its revocation does not bring back what it had erased before
+            erased |= self.store.tombstones.applied(name, batch.start, end, node)
         granted = self.store.tombstones.check_granted(name, batch)
         erased |= {seq for seq, eraser in granted if self.may_release(name.journal, eraser)}
         return with_tombstones(batch, erased)
@@ -167,6 +172,8 @@ class JournalErasures:
             if freed_bytes := self.store.tombstones.replace_entry(log, seq):
                 self.quotas.release(log.name, freed_bytes)
                 self.store.files.erase(log, seq)
+            node = self.store.authors.node_of(log.name.author)
+            self.store.tombstones.note_applied(journal, log.id, [seq], node)
             self.store.tombstones.refresh(log, seq, seq + 1)
         if due:
             self.store.database.require_flush()

@@ -1,26 +1,42 @@
 """Add verified entries from another database to a log that may already have some of them."""
 
+from collections import Counter
 from contextlib import suppress
 
 from sync.errors import DatabaseDamaged, JournalError
-from sync.journal.entry import Checkpoint, tombstone_of
-from sync.journal.erasures import with_tombstones
+from sync.journal.entry import Checkpoint, is_tombstone, tombstone_of
+from sync.journal.erasures import DAILY_MAX, with_tombstones
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Batch, Log
 from sync.journal.tables.tombstones import OWNER
 from sync.merkle import Frontier
 
 
-def without_erased(store: JournalStore, log: Log, batch: Batch, old: JournalStore) -> Batch:
-    """Return `batch` with tombstones for what was erased after the database `old` had stored it."""
-    valid = {OWNER, store.authors.node_of(log.name.author)}
+def without_erased(
+    store: JournalStore, log: Log, batch: Batch, old: JournalStore, obeyed: Counter[bytes]
+) -> Batch:
+    """Return `batch` with tombstones for what was erased after the database `old` had stored it.
+
+    An author's erasure that found no entry here has not passed the daily limit yet. `obeyed` counts
+    such erasures by node, and those beyond the limit are left to wait for the owner.
+    """
+    node = store.authors.node_of(log.name.author)
+    valid = {OWNER, node}
     span = (log.name.journal, log.id, batch.start, batch.frontier.size)
     erasures = {found for found in store.tombstones.erasers(*span) if found[1] in valid}
-    erasures.update(store.tombstones.check_granted(log.name, batch))
+    granted = store.tombstones.check_granted(log.name, batch)
+    erasures.update(granted)
     with suppress(DatabaseDamaged):
         if old.database.has_table("erasures"):  # one that is stored with its entry was not approved
             erasures -= {found for found in old.tombstones.erasers(*span) if found[1] != OWNER}
-    return with_tombstones(batch, {seq for seq, _ in erasures})
+    erased = {seq for seq, eraser in erasures if eraser != node or (seq, eraser) in granted}
+    erased |= store.tombstones.applied(log.name, batch.start, batch.frontier.size, node)
+    new = sorted({seq for seq, _ in erasures} - erased)
+    new = [seq for seq in new if not is_tombstone(batch.entries[seq - batch.start])]
+    del new[DAILY_MAX - obeyed[node] :]
+    obeyed[node] += len(new)
+    store.tombstones.note_applied(log.name.journal, log.id, new, node)
+    return with_tombstones(batch, erased.union(new))
 
 
 def merge_batch(

@@ -14,12 +14,15 @@ names an entry, whether or not it is valid. Two columns hold its state:
 - `unapplied` is null unless the entry is still stored. Then it is 'valid' if the erasure only waits
   to be applied, for example for the owner's approval, and 'void' if the eraser may not erase it.
 
+`applied_ms` is set once this node has obeyed an author's erasure, and is 0 if that did not count
+toward the daily limit. Such an erasure stays in force even if its signer is revoked later.
+
 Whenever either side changes, `refresh` derives `unapplied` again, and marks the withheld tombstones
 that an erasure now accounts for as erased.
 """
 # ruff: noqa: S608 - only constants are interpolated into SQL
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -204,6 +207,20 @@ class TombstoneTable:
         """Return (index, eraser) for the erasures, valid or not, that name entries in a range."""
         sql = f"SELECT DISTINCT seq, eraser FROM erasures {_IN_RANGE} AND journal = ?4"
         return self._db.rows(sql, (log_id, start, end, journal))
+
+    def note_applied(self, journal: str, log_id: bytes, seqs: Iterable[int], eraser: bytes) -> None:
+        for seq in seqs:
+            self._db.execute(
+                "UPDATE erasures SET applied_ms = 0"
+                " WHERE (log, journal, seq, eraser) = (?, ?, ?, ?) AND applied_ms IS NULL",
+                (log_id, journal, seq, eraser),
+            )
+
+    def applied(self, name: LogName, start: int, end: int, eraser: bytes) -> set[int]:
+        """Return the indexes in a range whose erasure by `eraser` this node has once obeyed."""
+        sql = f"SELECT seq FROM erasures {_IN_RANGE} AND journal = ?4 AND eraser = ?5"
+        params = (name.id, start, end, name.journal, eraser)
+        return {seq for (seq,) in self._db.rows(f"{sql} AND applied_ms NOT NULL", params)}
 
     def index(self, source: Log, start: int, records: Sequence[bytes]) -> list[EntryPlace]:
         """Index the `records` of an erasure log from `start` on, and return what they name."""

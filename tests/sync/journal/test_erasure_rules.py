@@ -7,10 +7,14 @@ import pytest
 
 from sync.errors import JournalError
 from sync.journal import messages, quota, receiver
+from sync.journal.check import salvage_journals
 from sync.journal.entry import ERASURES, Entry, EntryPlace
 from sync.journal.erasures import DAILY_MAX, DAY_MS
 from sync.journal.members import NoFleets
 from sync.journal.messages import EntryNotKept, Misbehaved, PolicyChanged
+from sync.journal.tables.schema import JOURNALS_SCHEMA
+from sync.messages import LinkUp
+from tests.databases import empty_database
 from tests.sync.journal.erasing import (
     OTHERS,
     TEXTS,
@@ -22,6 +26,7 @@ from tests.sync.journal.erasing import (
     whole_log,
 )
 from tests.sync.journal.staging import agent_of, word_of
+from tests.sync.journal_mesh import NETWORK
 
 
 @pytest.fixture
@@ -178,6 +183,53 @@ def test_blocked_node_deletes_nothing(mesh, is_admitted):
     mesh.settle(30)
     assert release(bob, ann) == int(is_admitted)
     mesh.assert_has(bob, OTHERS, erased=1)
+
+
+@pytest.mark.parametrize("when", ["stored", "released", "on arrival"])
+def test_applied_erasure_outlasts_a_removal_and_its_signers_revocation(mesh, when):
+    ann, bob, cy = mesh.nodes
+    if when == "on arrival":
+        mesh.cut_all()
+    mesh.link(ann, cy)
+    places = mesh.append(ann, numbered(DAILY_MAX + 1) if when == "released" else ["secret"])
+    mesh.settle(30)
+    entries = whole_log(ann, places[0].log)
+    mesh.cut(ann, cy)  # it keeps the entries
+    mesh.erase(ann, *places)
+    if when == "on arrival":
+        bob.handle(LinkUp(cy.id), mesh.now)
+        mesh.send(cy, bob, messages.Names(("notes",)))
+        mesh.send(cy, bob, whole_log(ann, erasure_log(ann)))
+        mesh.send(cy, bob, entries)
+    assert release(bob, ann) == (when == "released")
+    mesh.cut_all()
+    bob.policy.blocked.add(ann.id)
+    remove_all(bob)
+    with bob.database.transaction():
+        bob.store.want_again(bob.store.log(places[0].log))
+    mesh.link(bob, cy)
+    mesh.assert_has(bob, [], erased=len(places))
+
+
+def test_recovery_applies_the_daily_limit_to_erasures_that_came_after_the_repair(mesh):
+    ann, bob, _ = mesh.nodes
+    empty = ErasingMesh(2).nodes[1].database.image()
+    places = mesh.append(ann, numbered(DAILY_MAX + 2))
+    aside = empty_database(JOURNALS_SCHEMA)
+    aside.restore(bob.database.image())
+    mesh.cut_all()
+    mesh.erase(ann, *places)
+    bob.database.restore(empty)
+    bob.start(mesh.now)
+    bob.handle(LinkUp(ann.id), mesh.now)
+    mesh.send(ann, bob, messages.Names(("notes",)))
+    mesh.send(ann, bob, whole_log(ann, erasure_log(ann)))
+
+    with bob.database.transaction():
+        salvage_journals(aside, bob.database, network=NETWORK, obeys_erasures=True)
+    bob.start(mesh.now)
+    assert bob.texts(mesh.now) == numbered(DAILY_MAX + 2)[DAILY_MAX:]
+    assert release(bob, ann) == 2
 
 
 def test_blocked_node_cannot_erase_by_posing_as_an_agent(mesh):
