@@ -252,7 +252,7 @@ class GuestSql:
         self._execute_own(_PUT, (task_id, result))
         self._yield_to_backup()
         self._execute_own("COMMIT")
-        if self._limits.wipes:
+        if self._limits.wipes and not self._is_being_backed_up():
             with suppress(apsw.Error):  # then the next commit does it
                 self._db.wal_checkpoint("main", apsw.SQLITE_CHECKPOINT_TRUNCATE)
 
@@ -280,15 +280,22 @@ class GuestSql:
         if self._log is None:
             return
         pages = CHECKPOINT_PAGES
+        if self._is_being_backed_up():  # the WAL still needs room for the largest transaction
+            pages = max(pages, self._limits.file_bytes // PAGE_BYTES // 2)
+        self._db.wal_autocheckpoint(pages)
+
+    def _is_being_backed_up(self) -> bool:
+        if self._log is None:
+            return False
         try:
             probe = fcntl.fcntl(self._log, fcntl.F_DUPFD_CLOEXEC, 0)
             try:
                 fcntl.lockf(probe, fcntl.LOCK_EX | fcntl.LOCK_NB)
             finally:
                 os.close(probe)  # this unlocks; LOCK_UN uses F_SETLKW, which the jail forbids
-        except OSError:  # the WAL still needs room for the largest transaction
-            pages = max(pages, self._limits.file_bytes // PAGE_BYTES // 2)
-        self._db.wal_autocheckpoint(pages)
+        except OSError:
+            return True
+        return False
 
     def check(self) -> list[str]:
         """Run SQLite's integrity check, and return its findings."""

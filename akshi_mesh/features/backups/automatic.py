@@ -170,12 +170,14 @@ def turn_off(session: Session) -> None:
 
 
 def copy_now(session: Session) -> None:
-    """Make and send a copy. Raises CommandFailed unless a holder has it, with its files."""
+    """Make and send a copy. Raises CommandFailed unless a holder has it whole."""
     deliveries = _copy(session)
     if not deliveries:
         raise CommandFailed("no device or folder has the copy", hint="akshi-node doctor")
     if all(delivery.files_missing for delivery in deliveries):
         raise CommandFailed("no device or folder has all files", hint="akshi-node backup FILE")
+    if inventory.unaccepted_gaps(session.home, inventory.Inventory.of(session.home)):
+        raise CommandFailed("the copy is incomplete", hint="akshi-node status")
 
 
 def _copy(session: Session) -> list[CopyDelivery]:

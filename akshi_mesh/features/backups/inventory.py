@@ -19,7 +19,7 @@ from identity.device_records import TIME_MS_MAX
 from identity.errors import IdentityError
 from identity.files import make_private_directory, replace_file
 
-VERSION: Final = 1
+VERSION: Final = 2  # only an inventory with `damaged` needs it
 FILE_NAME: Final = "inventory.cbor"  # in the home, and in a backup
 ACCEPT: Final = "akshi-node backup --accept-missing"
 FOLDER_PREFIX: Final = "the content of "  # a folder's item is named with this and its path
@@ -63,14 +63,16 @@ class Inventory(Record):
     Attributes:
         left_out: Warnings about single files that are missing or unreliable.
         notes: Sentences about files that are never backed up.
+        damaged: The agents whose databases were saved, but failed their integrity check.
     """
 
     VALUES_MAX: ClassVar = 1 << 16  # thousands of agents, and the most folders that a backup has
 
-    version: Annotated[int, Between(1, VERSION)] = VERSION
+    version: Annotated[int, Between(1, VERSION)] = 1
     items: tuple[InventoryItem, ...] = ()
     left_out: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
+    damaged: tuple[str, ...] = ()
 
     @classmethod
     def read(cls, path: Path) -> Self:
@@ -91,12 +93,14 @@ class Inventory(Record):
 
     @property
     def missing(self) -> list[str]:
-        """A sentence for each folder or database that an earlier backup had, and this one lacks."""
-        return [
+        """A sentence for each folder or database that is damaged, or is only in earlier backups."""
+        gone = [
             f"{item.name} is missing, and was last backed up at {when(item.saved_ms)}"
             for item in self.items
             if item.is_missing
         ]
+        remedy = "for the remedy, run `akshi-node fsck`"
+        return [*gone, *(f"the database of {agent} is damaged; {remedy}" for agent in self.damaged)]
 
     @property
     def missing_folders(self) -> list[str]:
@@ -114,10 +118,16 @@ def accepted_path(home: Home) -> Path:
 
 def accept_missing(home: Home) -> list[str]:
     """Stop reporting what the last backup lacks, and return the sentences that described it."""
-    last = Inventory.of(home)
+    last = replace(Inventory.of(home), damaged=())  # such a copy must never displace a good one
     make_private_directory(home.copies_path)
     replace_file(accepted_path(home), last.encode())
     return [*last.missing, *last.left_out]
+
+
+def unaccepted_gaps(home: Home, inventory: Inventory) -> list[str]:
+    """Return a sentence for each thing that a backup lacks, unless the owner has accepted that."""
+    accepted = Inventory.read(accepted_path(home)).left_out
+    return [*inventory.missing, *(text for text in inventory.left_out if text not in accepted)]
 
 
 def next_items(

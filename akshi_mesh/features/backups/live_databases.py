@@ -7,6 +7,7 @@ copy is retried.
 
 import fcntl
 import os
+import struct
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -38,7 +39,7 @@ def copy_database(entries: Sequence[BackupEntry], folder: Path, reserve_bytes: i
         for _ in range(ATTEMPTS_MAX):
             lock()
             before = _state(entries)
-            lock()  # closing any descriptor of the WAL has released a lock on it
+            lock()  # closing any descriptor of the WAL releases a POSIX lock on it
             for entry in entries:
                 target = folder / entry.name
                 target.unlink(missing_ok=True)  # left over from the previous attempt
@@ -69,12 +70,21 @@ def _without_checkpoints(database: BackupEntry) -> Iterator[Callable[[], None]]:
 def _try_to_lock(descriptor: int) -> None:
     for _ in range(_LOCK_ATTEMPTS):
         try:
-            fcntl.lockf(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB, 1, _READ_LOCK_0)
+            _lock(descriptor)
             break
         except (BlockingIOError, PermissionError):  # a checkpoint is running
             time.sleep(_LOCK_PAUSE_S)
         except OSError:  # the file system has no locks
             break
+
+
+def _lock(descriptor: int) -> None:
+    if hasattr(fcntl, "F_OFD_SETLK"):
+        # Unlike a POSIX lock, this one outlasts the closing of the WAL's other descriptors.
+        flock = struct.pack("hhqqi4x", fcntl.F_RDLCK, os.SEEK_SET, _READ_LOCK_0, 1, 0)
+        fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, flock)
+    else:
+        fcntl.lockf(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB, 1, _READ_LOCK_0)
 
 
 def _state(entries: Sequence[BackupEntry]) -> dict[str, tuple[int, bytes]]:

@@ -8,13 +8,13 @@ from pathlib import Path
 from akshi_mesh.cli import output
 from akshi_mesh.cli.passphrase import ask_backup, ask_new
 from akshi_mesh.cli.session import Session
-from akshi_mesh.errors import Refused, UsageError
+from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.backups import installing, packing, pieces
 from akshi_mesh.features.backups.backup_file import open_backup, write_backup
 from akshi_mesh.features.backups.damage import check_security_files
 from akshi_mesh.features.backups.disk_space import SPARE_BYTES
 from akshi_mesh.features.backups.health import SEALED_KEY_NOTE, manual_backup_path
-from akshi_mesh.features.backups.inventory import ACCEPT
+from akshi_mesh.features.backups.inventory import ACCEPT, unaccepted_gaps
 from akshi_mesh.features.backups.report import fail_if_damaged, note_gaps, report_restore
 from akshi_mesh.features.backups.settings import CopySettings
 from akshi_mesh.features.backups.withheld import WithheldKey
@@ -26,7 +26,7 @@ def back_up_node(session: Session, file: Path, *, with_files: bool = True) -> No
     """Ask for a new passphrase, and back up the session's node to `file`.
 
     Raises:
-        Refused: The backup was written, but a busy agent's database is missing from it.
+        CommandFailed: The backup was written, but something in it is missing or damaged.
         UsageError: `file` already exists.
     """
     session.require_home()
@@ -58,23 +58,27 @@ def back_up_node(session: Session, file: Path, *, with_files: bool = True) -> No
             content = snapshot.keeping_reserve(content)
         write_backup(target, content, passphrase, has_files=with_files and bool(snapshot.files))
     note_gaps(snapshot.inventory, ())
-    if snapshot.inventory.missing:
-        output.note(f"keep your earlier backups; if that is gone on purpose: {ACCEPT}")
     if is_key_sealed(home.path):
         output.note(SEALED_KEY_NOTE)
     if busy := snapshot.without_database:
-        raise Refused(
+        raise CommandFailed(
             f"wrote {file} without the database of {', '.join(busy)}, which kept changing",
             hint=f"stop the agent during the next backup: akshi-node agents stop {busy[0]}",
         )
     # Record the time for `doctor`. The backup has succeeded even if the home's disk is failing.
     with suppress(OSError):
         make_private_directory(session.home.copies_path)
-        manual_backup_path(session.home).touch(mode=0o600)
+        if not snapshot.damaged:
+            manual_backup_path(session.home).touch(mode=0o600)
         if not CopySettings.path_in(home).exists():  # otherwise, it describes the automatic copies
             snapshot.inventory.save(home)
     size = file.stat().st_size
     session.answer({"file": str(file), "size_bytes": size}, text=f"{file}: {size:,} bytes")
+    if unaccepted_gaps(home, snapshot.inventory):
+        raise CommandFailed(
+            f"wrote {file}, but it is incomplete; keep your earlier backups",
+            hint="akshi-node fsck" if snapshot.damaged else f"if that is intended: {ACCEPT}",
+        )
 
 
 def restore_node(

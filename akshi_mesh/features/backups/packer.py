@@ -16,7 +16,7 @@ from akshi_mesh.errors import OperatorError, Refused
 from akshi_mesh.features.backups import difference, folders, packing, sealed
 from akshi_mesh.features.backups.damage import check_pinned_file, check_security_files
 from akshi_mesh.features.backups.disk_space import SPARE_BYTES
-from akshi_mesh.features.backups.inventory import Inventory, accepted_path
+from akshi_mesh.features.backups.inventory import unaccepted_gaps
 from akshi_mesh.features.backups.making import EXIT_DAMAGED, PackOrder, PackResult
 from akshi_mesh.features.backups.progress import PART_FILE
 from akshi_mesh.features.backups.sealed_files import file_list
@@ -67,6 +67,7 @@ def _pack(order: PackOrder, *, copies_databases: bool) -> tuple[bytes, HomeSnaps
         scratch_in=folder,
         reserve_bytes=SPARE_BYTES,
         with_files=False,
+        checked_ms=order.base.made_ms if order.base and order.base.is_complete else 0,
     ) as snapshot:
         file_list.save_sources(folder, snapshot.files)
         if order.base is None:
@@ -87,11 +88,10 @@ def _finish(home: Home, part_id: bytes, snapshot: HomeSnapshot) -> PackResult:
     """Store the part's inventory for the next one, and return the result."""
     inventory = snapshot.inventory
     inventory.save(home)
-    accepted = Inventory.read(accepted_path(home)).left_out
-    warnings = [warning for warning in inventory.left_out if warning not in accepted]
     busy = [f"the database of {agent} kept changing" for agent in snapshot.without_database]
-    left_out = (*inventory.missing, *busy, *warnings)[:LEFT_OUT_MAX]
-    return PackResult(part_id, snapshot.made_ms, left_out, is_complete=not inventory.missing)
+    left_out = (*busy, *unaccepted_gaps(home, inventory))[:LEFT_OUT_MAX]
+    is_complete = not (inventory.missing or busy)
+    return PackResult(part_id, snapshot.made_ms, left_out, is_complete)
 
 
 def _may_have_changed(path: Path, since_ms: int) -> bool:

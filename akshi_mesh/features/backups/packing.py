@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.features.backups import folders
+from akshi_mesh.features.backups.agent_databases import damaged_databases
 from akshi_mesh.features.backups.contents import FOLDERS_MAX, BackupContents, SavedFolder
 from akshi_mesh.features.backups.disk_space import keep_reserve
 from akshi_mesh.features.backups.folder_grants import relative_grants
@@ -24,7 +25,7 @@ from akshi_mesh.features.backups.pieces import BackupEntry
 from akshi_mesh.features.backups.snapshot import HomeSnapshot, MovingEntry
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
-from sandbox.errors import InvalidAgent
+from sandbox.errors import InvalidAgent, JailMissing
 from sync.storage.database import Database
 
 if TYPE_CHECKING:
@@ -45,13 +46,15 @@ def take_snapshot(
     scratch_in: Path | None = None,
     reserve_bytes: int = 0,
     with_files: bool = True,
+    checked_ms: int = 0,
 ) -> Iterator[HomeSnapshot]:
     """Yield the files of a backup.
 
     Without `copies_databases`, the databases are listed where they are, which spares the disk. The
     caller must then make sure that they do not change until it has read them. Temporary files go
     to `scratch_in`, or else to the home's cache, and leave `reserve_bytes` free there. Without
-    `with_files`, the files of journal entries are only listed in `HomeSnapshot.files`.
+    `with_files`, the files of journal entries are only listed in `HomeSnapshot.files`. Agents'
+    databases are checked for damage, unless they were sound at `checked_ms` and have not changed.
     """
     for old in home.cache_path.glob("backup-*"):
         if time.time() - old.stat().st_mtime > STALE_S:
@@ -59,6 +62,7 @@ def take_snapshot(
     with TemporaryDirectory(dir=scratch_in or home.cache_path, prefix="backup-") as folder:
         snapshot = HomeSnapshot(Path(folder), wall_ms(), copies_databases, reserve_bytes)
         _add_databases(home, snapshot)
+        _check_agent_databases(config, snapshot, checked_ms)
         _record_databases(home, config, snapshot)
         _list_entry_files(home, snapshot)
         if with_files:
@@ -236,6 +240,24 @@ def _add_agent_databases(home: Home, snapshot: HomeSnapshot) -> None:
         # A marker without its database would be reported as data loss.
         if marker.stem not in snapshot.without_database:
             snapshot.add(marker, f"agents/{marker.name}")
+
+
+def _check_agent_databases(config: "Config", snapshot: HomeSnapshot, checked_ms: int) -> None:
+    def has_changed(entry: BackupEntry) -> bool:
+        files = [path for path in (entry.path, entry.sibling("-wal").path) if path.exists()]
+        return any(folders.may_be_newer(path.stat().st_ctime_ns, checked_ms) for path in files)
+
+    paths = [
+        entry.path
+        for entry in snapshot.entries
+        if entry.name.startswith("agents/") and entry.name.endswith(".db") and has_changed(entry)
+    ]
+    try:
+        snapshot.damaged = damaged_databases(
+            paths, snapshot.scratch, config.sandbox.for_workers, snapshot.reserve_bytes
+        )
+    except JailMissing as missing:
+        snapshot.notes.append(f"the agents' databases were not checked: {missing}")
 
 
 def _catch_up(home: Home, copy: Path) -> None:

@@ -11,7 +11,13 @@ from typing import IO, Final
 from akshi_mesh.context.home_hooks import StoredFile
 from akshi_mesh.features.backups import folders
 from akshi_mesh.features.backups.disk_space import keep_reserve
-from akshi_mesh.features.backups.inventory import FILE_NAME, Inventory, InventoryItem, as_utf8
+from akshi_mesh.features.backups.inventory import (
+    FILE_NAME,
+    VERSION,
+    Inventory,
+    InventoryItem,
+    as_utf8,
+)
 from akshi_mesh.features.backups.live_databases import LOG_SUFFIXES, copy_database
 from akshi_mesh.features.backups.pieces import BackupEntry, BackupPiece, entries_of
 
@@ -70,6 +76,7 @@ class HomeSnapshot:
         copies_databases: Whether databases are copied to `scratch`, instead of being read in place.
         reserve_bytes: The space that must stay free on the disk of `scratch`.
         without_database: The agents whose databases kept changing, and are missing.
+        damaged: The agents whose databases failed their integrity check.
         left_out: Warnings about files that the owner would expect in the backup.
         notes: Reminders of the files that are never backed up.
         live_databases: Without `copies_databases`, the entries of agents' and messengers' databases
@@ -83,6 +90,7 @@ class HomeSnapshot:
     reserve_bytes: int = 0
     entries: list[BackupEntry] = field(default_factory=list)
     without_database: list[str] = field(default_factory=list)
+    damaged: list[str] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     live_databases: list[BackupEntry] = field(default_factory=list)
@@ -93,8 +101,13 @@ class HomeSnapshot:
 
     @property
     def inventory(self) -> Inventory:
-        left_out = as_utf8(self.left_out)
-        return Inventory(items=self.items, left_out=left_out, notes=as_utf8(self.notes))
+        return Inventory(
+            version=VERSION if self.damaged else 1,
+            items=self.items,
+            left_out=as_utf8(self.left_out),
+            notes=as_utf8(self.notes),
+            damaged=as_utf8(self.damaged),
+        )
 
     def leave_out(self, warning: str) -> None:
         """Add `warning` to `left_out`, unless the list is full."""

@@ -28,7 +28,9 @@ from identity.keys import SigningKey
 from sandbox.agent_spec import AgentSpec
 from sandbox.rules.labels import CLEAN, Label
 from sandbox.rules.secrets import SecretBinding
+from sandbox.rules.sql import SqlLimits
 from sandbox.runtimes.wasm.kept import Code, CodePart, KeptCode
+from sandbox.worker.guest_sql import GuestSql
 from sync.storage.database import Database
 from sync.tasks.schema import SCHEMA
 from tests.akshi_mesh.features.backups.conftest import Run
@@ -61,7 +63,8 @@ def file(tmp_path: Path, run: Run) -> Path:
     elsewhere.write_text(AGENT)
     home.config_path.write_text(CONFIG.format(elsewhere=elsewhere))
     (home.databases_path).mkdir(mode=0o700)
-    for name in ("clerk.db", "clerk.db-wal", "clerk.kept"):
+    GuestSql(str(home.databases_path / "clerk.db"), limits=SqlLimits()).close()
+    for name in ("clerk.db-wal", "clerk.kept"):
         (home.databases_path / name).write_text(name)
     database = Database.open(str(home.database_path), schemas=SCHEMA)
     with database.transaction():
@@ -259,7 +262,7 @@ def test_a_backup_leaves_out_folders_that_nest_too_deep(
     tmp_path.joinpath("clerk", *["d"] * 130).mkdir(parents=True)
     agent = 'name = "clerk"\nsource = "../clerk"\ntier = 2\ncommand = ["python3", "agent.py"]\n'
     Home(tmp_path / "old").config_path.write_text(f"[[agents]]\n{agent}")
-    assert run("old", "backup", str(tmp_path / "file")) == 0
+    assert run("old", "backup", str(tmp_path / "file")) == 5
     assert (
         "programs/clerk/clerk: skipped files that are nested too deeply" in capsys.readouterr().err
     )
@@ -411,7 +414,8 @@ def test_backup_includes_label_added_while_database_was_copied(tmp_path, run, mo
         return copy(*arguments)
 
     read, copy = Label.unknown("files:/notes"), snapshot.copy_database
-    (Home(tmp_path / "old").databases_path / "node.db").write_text("of an agent called node")
+    of_agent_called_node = Home(tmp_path / "old").databases_path / "node.db"
+    GuestSql(str(of_agent_called_node), limits=SqlLimits()).close()
     labels("old", CLEAN)
     monkeypatch.setattr(snapshot, "copy_database", copied)
     assert run("old", "backup", str(tmp_path / "second")) == 0

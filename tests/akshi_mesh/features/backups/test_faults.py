@@ -51,7 +51,8 @@ def test_edit_comes_back_after_the_notes_disk_is_lost(directory):
         server.must("backup", "--now")
         good = held(laptop)[0]["path"]
         (notes / "plan.md").unlink()
-        assert f"{notes} is missing" in server.must("backup", "--now").err
+        incomplete = server.type("backup", "--now")
+        assert (incomplete.code, f"{notes} is missing" in incomplete.err) == (5, True)
         assert [copy["is_incomplete"] for copy in held(laptop)[:2]] == [True, False]
         assert "--from server --files-to" in server.must("status").err
 
@@ -73,7 +74,7 @@ def test_edit_comes_back_after_the_notes_disk_is_lost(directory):
         server.start()
         server.must("trust", "add", laptop.did, "--address", laptop.address)
         server.wait_linked(laptop)
-        assert f"{notes} is missing" in server.must("backup", "--now").err
+        assert f"{notes} is missing" in server.type("backup", "--now").err
         assert str(notes) in server.must("backup", "--accept-missing").out
         assert "complete" not in server.must("status").err
         assert laptop.type(*restore, "--check", stdin=mesh.stdin).out.startswith("ok")

@@ -35,6 +35,7 @@ from akshi_mesh.features.backups.settings import CopyPermit, CopySettings
 from akshi_mesh.features.backups.withheld import WithheldKey
 from akshi_mesh.program import footprint
 from sync.support import RELEASE
+from tests.akshi_mesh.features.backups.agent_files import fill
 from tests.akshi_mesh.features.backups.lost_machine import LostMachine, write
 from tests.akshi_mesh.features.backups.sealed_parts import DEVICE, RECOVERY, make_part
 from tests.promises import world
@@ -215,7 +216,7 @@ def test_packing_keeps_the_disks_reserve(machine, monkeypatch, large):
 @pytest.mark.parametrize("lost", ["user/notes", "user/notes/lists", "old/agents"])
 @pytest.mark.parametrize("remedy", ["return", "accept", "revoke"])
 def test_copies_are_incomplete_until_a_loss_is_resolved(machine, lost, remedy):
-    write(machine.old.databases_path / "clerk0.db", "pages")
+    fill(machine.old.databases_path / "clerk0.db", 1)
     assert machine.pack().is_complete
     inventory.accept_missing(machine.old)  # this does not cover a later loss
     (machine.root / lost).rename(machine.root / "aside")
@@ -283,7 +284,7 @@ def test_files_come_from_the_newest_copy_if_it_only_lacks_a_database(machine, mo
     monkeypatch.setattr(WithheldKey, "identify", lambda _key: (DEVICE.did, False))
     CopySettings(1, CopyPermit.sign(RECOVERY, DEVICE.public_key, "server"), "").save(machine.old)
     database = machine.old.databases_path / "clerk0.db"
-    write(database, "pages")
+    fill(database, 1)
     for day in "12":
         write(machine.notes / "lists/todo.md", day)
         machine.back_up().inventory.save(machine.old)

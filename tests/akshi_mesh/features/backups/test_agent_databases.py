@@ -1,0 +1,94 @@
+"""A backup checks the agents' databases, and saves them however busy they are."""
+
+import os
+import subprocess
+import sys
+from contextlib import closing
+
+import apsw
+import pytest
+
+from akshi_mesh.features.backups.inventory import Inventory
+from akshi_mesh.features.backups.label import CopyLabel
+from akshi_mesh.features.backups.live_databases import copy_database
+from akshi_mesh.features.backups.pieces import BackupEntry
+from akshi_mesh.process.home import Home
+from tests.akshi_mesh.features.backups.agent_files import fill
+from tests.promises import world
+
+pytestmark = pytest.mark.slow("processes")
+
+WRITER = """
+import itertools, os, sys
+from sandbox.rules.sql import SqlLimits
+from sandbox.worker.guest_sql import GuestSql
+
+log = os.open(sys.argv[1] + "-wal", os.O_RDWR | os.O_CREAT)
+sql = GuestSql(sys.argv[1], limits=SqlLimits(wipes=True), log=log)
+for number in itertools.count():
+    sql.begin()
+    sql.commit(number.to_bytes(16), b"result")
+    if not number:
+        print(flush=True)
+"""
+
+
+def zero_two_pages(path):
+    with path.open("r+b") as file:
+        file.seek(20 * 4_096)
+        file.write(bytes(2 * 4_096))
+
+
+def test_backup_of_a_damaged_database_fails_but_keeps_what_is_readable(tmp_path, run, capsys):
+    assert run("old", "init") == 0
+    path = Home(tmp_path / "old").databases_path / "clerk.db"
+    fill(path, 200)
+    assert run("old", "backup", str(tmp_path / "good")) == 0
+    assert run("old", "restore", str(tmp_path / "good"), "--check") == 0
+    zero_two_pages(path)
+    assert run("old", "backup", str(tmp_path / "bad")) == 5
+    assert "clerk" in capsys.readouterr().err
+    assert run("old", "backup", "--accept-missing") == 0
+    assert run("old", "backup", str(tmp_path / "again")) == 5
+    assert run("old", "restore", str(tmp_path / "bad"), "--check") == 5
+    assert run("new", "restore", str(tmp_path / "bad")) == 0
+    assert Inventory.of(Home(tmp_path / "new")).damaged == ("clerk",)
+    assert (tmp_path / "new/agents/clerk.db").stat().st_size >= path.stat().st_size
+
+
+def test_copy_of_a_damaged_database_is_incomplete_until_it_is_replaced(directory):
+    def is_complete():
+        done = node.type("backup", "--now")
+        assert done.code in (0, 5), done.err
+        labels = sorted((directory / "disk").rglob("label"), key=os.path.getmtime)
+        assert CopyLabel.load(labels[-1].parent).is_complete == (done.code == 0)
+        return done.code == 0
+
+    node = world.node(directory, "ann")
+    path = node.process.home.databases_path / "clerk.db"
+    fill(path, 200)
+    good = path.read_bytes()
+    with world.running(node):
+        node.must("backup", "--automatic", "--to", str(directory / "disk"), "--yes")
+        assert is_complete()
+        zero_two_pages(path)
+        assert not is_complete()
+        assert not is_complete()
+        path.write_bytes(good)
+        assert is_complete()
+
+
+def test_database_that_is_wiped_at_each_commit_is_copied_whole(tmp_path):
+    path = tmp_path / "agents/clerk.db"
+    fill(path, 30_000)
+    database = BackupEntry("clerk.db", path)
+    (tmp_path / "copy").mkdir()
+    command = [sys.executable, "-c", WRITER, str(path)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as writer:
+        try:
+            assert writer.stdout.readline()
+            assert copy_database([database, database.sibling("-wal")], tmp_path / "copy")
+        finally:
+            writer.kill()
+    with closing(apsw.Connection(str(tmp_path / "copy/clerk.db"))) as copy:
+        assert copy.pragma("integrity_check") == "ok"
