@@ -62,16 +62,17 @@ class AsyncClient(AsyncJournalMixin):
 
     @overload
     def records(
-        self, journal: str, cls: "type[ValueT]", *, store_validated: bool = False
+        self, journal: str, cls: "type[ValueT]", *, store_validated: bool | None = None
     ) -> "AsyncRecords[ValueT]": ...
 
     def records(
-        self, journal: str, cls: type[Any] | None = None, *, store_validated: bool = False
+        self, journal: str, cls: type[Any] | None = None, *, store_validated: bool | None = None
     ) -> "AsyncRecords[Any]":
         """Return the records of a journal, as dicts or as instances of `cls`.
 
-        The class is a dataclass, a TypedDict or a pydantic model. With `store_validated`, an update
-        stores what the class's validators return, so that the node can evaluate `where`.
+        The class is a dataclass, a TypedDict or a pydantic model. An update stores what its
+        validators return, unless `store_validated` is false. True promises that all records were
+        stored that way, so that the node can query the fields that have validators.
         """
         from akshi_mesh.client.records import AsyncRecords
 

@@ -70,11 +70,11 @@ class Client(JournalMixin):
 
     @overload
     def records(
-        self, journal: str, cls: "type[ValueT]", *, store_validated: bool = False
+        self, journal: str, cls: "type[ValueT]", *, store_validated: bool | None = None
     ) -> "Records[ValueT]": ...
 
     def records(
-        self, journal: str, cls: type[Any] | None = None, *, store_validated: bool = False
+        self, journal: str, cls: type[Any] | None = None, *, store_validated: bool | None = None
     ) -> "Records[Any]":
         """Return the records of a journal. See `AsyncClient.records`."""
         from akshi_mesh.client.records import AsyncRecords, Records

@@ -3,24 +3,21 @@
 import sys
 import warnings
 from collections import deque
-from collections.abc import Generator, Iterable
+from collections.abc import Awaitable, Callable, Generator, Iterable
 from contextlib import closing
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Generic, Self, TypeVar
 
-from akshi_mesh.client.errors import InvalidRecord
 from akshi_mesh.client.requests import run_blocking
 from akshi_mesh.client.streams import EventStream
 
 if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
-    from akshi_schema.plain import Mismatch
-    from akshi_schema.records import Record, RecordCodec
+    from akshi_schema.records import Record
 
     from akshi_mesh.features.journal.operations import Note
     from akshi_mesh.features.records.operations import ChangeBatch, RecordChangeInfo, RecordInfo
 else:
-    from sandbox.sdk.python.akshi_schema.plain import Mismatch
-    from sandbox.sdk.python.akshi_schema.records import Record, RecordCodec
+    from sandbox.sdk.python.akshi_schema.records import Record
 
 T = TypeVar("T")
 
@@ -38,11 +35,15 @@ class ChangeStream(Generic[T]):
     """The async iterator that `AsyncRecords.watch` returns. Close it with ``async with``."""
 
     def __init__(
-        self, batches: "EventStream[ChangeBatch]", journal: str, codec: RecordCodec, after: str
+        self,
+        batches: "EventStream[ChangeBatch]",
+        journal: str,
+        fitting: "Callable[[RecordInfo], Awaitable[Record[T] | None]]",
+        after: str,
     ) -> None:
         self._batches = batches
         self._journal = journal
-        self._codec = codec
+        self._fitting = fitting
         self._awaits_position = after == "now"
         self._changes: deque[RecordChangeInfo] = deque()
 
@@ -65,10 +66,10 @@ class ChangeStream(Generic[T]):
         while True:
             while not self._changes:
                 await self._receive()
-            change = self._changes.popleft()
-            if change["record"] is None:
-                return RecordChange(change["id"], None, change["position"])
-            if record := fitting(self._codec, change["record"]):
+            info = self._changes[0]["record"]
+            record = None if info is None else await self._fitting(info)
+            change = self._changes.popleft()  # only now, so that a cancellation loses nothing
+            if info is None or record is not None:
                 return RecordChange(change["id"], record, change["position"])
 
     async def _receive(self) -> None:
@@ -90,24 +91,6 @@ def blocking_changes(stream: ChangeStream[T]) -> Generator[RecordChange[T], None
             except StopAsyncIteration:
                 return
             yield change
-
-
-def typed(codec: RecordCodec, info: "RecordInfo") -> Record[Any]:
-    try:
-        return codec.record(info)
-    except Mismatch as mismatch:
-        why = f"record {info['id']!r} does not fit {codec.kind.__name__}: {mismatch}"
-        hint = "correct it with update(), or read it without a class"
-        raise InvalidRecord(why, hint=hint) from mismatch
-
-
-def fitting(codec: RecordCodec, info: "RecordInfo") -> Record[Any] | None:
-    """Return the record, or warn and return None if it does not fit the class."""
-    try:
-        return typed(codec, info)
-    except InvalidRecord as error:
-        report(info["journal"], [{"text": f"{error}; it was skipped", "hint": error.hint}])
-        return None
 
 
 def report(journal: str, notes: "Iterable[Note]") -> None:

@@ -23,9 +23,7 @@ from akshi_mesh.client.record_streams import (
     ChangeStream,
     RecordChange,
     blocking_changes,
-    fitting,
     report,
-    typed,
 )
 from akshi_mesh.client.requests import P, RequestSender, ResultT, run_blocking
 from akshi_mesh.client.streams import EventStream
@@ -42,6 +40,7 @@ from akshi_mesh.features.records.operations import (
 
 if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     from akshi_schema.plain import Mismatch
+    from akshi_schema.record_limits import Overrun, overrun_of
     from akshi_schema.record_queries import TypedQuery
     from akshi_schema.record_updates import RecordEdit
     from akshi_schema.records import (
@@ -56,6 +55,7 @@ if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     )
 else:
     from sandbox.sdk.python.akshi_schema.plain import Mismatch
+    from sandbox.sdk.python.akshi_schema.record_limits import Overrun, overrun_of
     from sandbox.sdk.python.akshi_schema.record_queries import TypedQuery
     from sandbox.sdk.python.akshi_schema.record_updates import RecordEdit
     from sandbox.sdk.python.akshi_schema.records import (
@@ -88,7 +88,7 @@ class AsyncRecords(Generic[T]):
         journal: str,
         cls: type[T] | None,
         *,
-        store_validated: bool = False,
+        store_validated: bool | None = None,
     ) -> None:
         self.journal = journal
         self._requests = requests
@@ -102,7 +102,7 @@ class AsyncRecords(Generic[T]):
         """
         found = await self._call(operations.get, self.journal, _id_text(record_id), version=version)
         self._report_read(found)
-        return None if found["record"] is None else typed(self._codec, found["record"])
+        return None if found["record"] is None else await self._typed(found["record"])
 
     async def open(
         self,
@@ -150,8 +150,10 @@ class AsyncRecords(Generic[T]):
             defaults = order.options()
         page_size = min(limit or operations.PAGE_MAX, operations.PAGE_MAX)
 
+        fitting: dict[int, Record[T] | None] = {}  # by the identity of the page's `RecordInfo`
+
         def convert(info: RecordInfo) -> Record[T] | None:
-            record = fitting(self._codec, info)
+            record = fitting[id(info)]
             return record if record is not None and matches(record, info["value"]) else None
 
         records = RecordList[T]()
@@ -170,6 +172,7 @@ class AsyncRecords(Generic[T]):
             )
             records.position = records.position or page["position"]
             self._report_read(page)
+            fitting = {id(info): await self._fitting(info) for info in page["records"]}
             listed.add(page)
             page_size = operations.PAGE_MAX  # the first page had too few records that fit
         records += listed.records()
@@ -216,7 +219,7 @@ class AsyncRecords(Generic[T]):
                 **defaults,
             )
             self._report_read(page)
-            found += filter(None, (fitting(self._codec, info) for info in page["records"]))
+            found += filter(None, [await self._fitting(info) for info in page["records"]])
             found.position = found.position or page["position"]
             found.after = after = page["after"]
             if after is None or len(found) >= limit:
@@ -272,7 +275,7 @@ class AsyncRecords(Generic[T]):
         """
         passed = operations.watch.bind(self.journal, after=after, wait=wait)
         batches: EventStream[Any] = EventStream(self._requests, operations.watch, passed)
-        return ChangeStream(batches, self.journal, self._codec, after)
+        return ChangeStream(batches, self.journal, self._fitting, after)
 
     async def update(
         self,
@@ -412,6 +415,39 @@ class AsyncRecords(Generic[T]):
             idempotency_key=idempotency_key,
         )
         return self._written([info])[0]
+
+    async def _typed(self, info: RecordInfo) -> Record[T]:
+        try:
+            return self._codec.record(info)
+        except Mismatch as mismatch:
+            overrun = overrun_of(self._codec, info, mismatch)
+            if overrun and await self._has_operations(overrun):
+                return overrun.record
+            why = f"record {info['id']!r} does not fit {self._codec.kind.__name__}: {mismatch}"
+            hint = "correct it with update(), or read it without a class"
+            raise InvalidRecord(why, hint=hint) from mismatch
+
+    async def _has_operations(self, overrun: Overrun) -> bool:
+        patches = []
+        after = None
+        while True:
+            passed = operations.history.bind(self.journal, overrun.record.id, after=after)
+            read = partial(self._requests.call, operations.history, passed)
+            page = await self._requests.with_retries(read)  # `watch` outlives a restart
+            patches += page["patches"]
+            if overrun.is_explained_by(patches):
+                return True
+            after = page["after"]
+            if after is None:
+                return False
+
+    async def _fitting(self, info: RecordInfo) -> Record[T] | None:
+        """Return the record, or warn and return None if it does not fit the class."""
+        try:
+            return await self._typed(info)
+        except InvalidRecord as error:
+            report(self.journal, [{"text": f"{error}; it was skipped", "hint": error.hint}])
+            return None
 
     def _encoded(
         self, record_id: str, fields: object, version: str | None, *, force: bool, replace: bool

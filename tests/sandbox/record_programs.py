@@ -97,8 +97,9 @@ ALL = {
                 self.email = self.email.lower()
         people = akshi.records("ordersTIER", Person)
         validated = akshi.records("ordersTIER", Person, store_validated=True)
-        people.update("ann", {"email": "Ann@X.org"})
-        validated.update("bob", {"email": "Bob@X.org"})
+        as_given = akshi.records("ordersTIER", Person, store_validated=False)
+        as_given.update("ann", {"email": "Ann@X.org"})
+        people.update("bob", {"email": "Bob@X.org"})
         stored = [orders.get(name).value["email"] for name in ("ann", "bob")]
         assert stored == ["Ann@X.org", "bob@x.org"]
         for email in "ann@x.org", "Ann@X.org":

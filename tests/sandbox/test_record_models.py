@@ -355,7 +355,7 @@ def test_excluded_field_of_a_record_is_logged_once(akshi, logged):
 
 @pytest.mark.parametrize("kind", PEOPLE)
 def test_where_finds_the_value_that_get_shows(akshi, kind):
-    people = akshi.records("j", kind)
+    people = akshi.records("j", kind, store_validated=False)
     people.update_many({"1": {"email": "Ann@X.org"}, "2": {"email": "bob@x.org"}})
     assert stored(akshi)["email"] == "Ann@X.org"
     assert found(people, email="ann@x.org") == ["1"]
@@ -383,7 +383,7 @@ def test_where_does_not_validate_a_shown_value_again(akshi):
 def test_assigned_value_that_a_validator_normalizes_is_stored_as_before(akshi, kind):
     person = kind(email="")
     person.email = "Ann@X.org"
-    akshi.records("j", kind).update("1", person)
+    akshi.records("j", kind, store_validated=False).update("1", person)
     assert stored(akshi)["email"] == "Ann@X.org"
 
 
@@ -394,7 +394,7 @@ def test_node_still_tests_fields_without_validators():
 def test_input_that_only_a_before_validator_accepts_is_stored_validated(akshi):
     people = akshi.records("j", Person)
     people.update("1", {"email": "Ann@X.org", "tags": "a,b"})
-    assert stored(akshi) == {"email": "Ann@X.org", "tags": ["a", "b"]}
+    assert stored(akshi) == {"email": "ann@x.org", "tags": ["a", "b"]}
     assert people.update("1", {"tags": "a,b"}).fields == []
     assert found(people, tags="a,b") == found(people, tags=["a", "b"]) == ["1"]
     with pytest.raises(ValueError, match="tags: Input should be a valid list"):
@@ -501,13 +501,11 @@ def test_option_refuses_a_value_that_the_node_could_not_find():
         ("return ALIASES.get(self.a) or self", False),
         ("return Other() if self.a else self", False),
         ("assert len(self.a) < 3 and self.a[0].startswith(self.b)", True),
-        ("self.a[:] = sorted(self.a)", False),
-        ("self.a['key'] = 1", False),
-        ("del self.a[0]", False),
-        ("self.a.city = 'Oslo'", False),
-        ("self.a.append(1)", False),
-        ("tags = self.a; tags.sort()", False),
-        ("[row.pop('key') for row in self.a]", False),
+        ("self.mutable[:] = sorted(self.mutable)", False),
+        ("self.mutable.city = 'Oslo'", False),
+        ("tags = self.mutable; tags.sort()", False),
+        ("[row.pop('key') for row in self.mutable]", False),
+        ("normalize(self.mutable)", False),
     ],
 )
 def test_only_a_method_that_cannot_assign_counts_as_a_check(body, expected):

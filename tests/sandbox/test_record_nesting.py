@@ -1,9 +1,10 @@
 """An older class keeps the members of a nested object that only a newer class defines."""
 
 from dataclasses import dataclass, make_dataclass
+from typing import Annotated
 
 import pytest
-from pydantic import BaseModel, Field, create_model, model_validator
+from pydantic import AfterValidator, BaseModel, Field, create_model, model_validator
 from typing_extensions import TypedDict
 
 from tests.sandbox.sdk_guest import guest  # noqa: F401 - a fixture
@@ -98,3 +99,11 @@ def test_member_that_a_validator_reads_does_not_undo_the_update(akshi):
             return {"street": data["road"]} if "road" in data else data
 
     assert after_update(akshi, Renamed, {"road": "Elm"}, {"street": "Oak"}) == {"street": "Oak"}
+
+
+def test_validation_keeps_an_unknown_member_that_the_caller_gives(akshi):
+    class Lowered(BaseModel):
+        street: Annotated[str, AfterValidator(str.lower)]
+
+    given = {"street": "Oak", "door_code": "7"}
+    assert after_update(akshi, Lowered, NEWER, given) == NEWER | given | {"street": "oak"}

@@ -197,6 +197,88 @@ def test_field_with_a_validator_is_queried_only_if_it_is_stored_validated(akshi)
         people.update("ann", {"tags": akshi.Include("VIP")})
 
 
+def normalize(tags):
+    tags[:] = [tag.lower() for tag in tags]
+
+
+@dataclass
+class Post:
+    tags: list[str]
+    likes: int = 0
+
+    def __post_init__(self):
+        normalize(self.tags)
+
+
+class PostModel(BaseModel):
+    tags: list[str]
+    likes: int = 0
+
+    @model_validator(mode="after")
+    def check(self):
+        normalize(self.tags)
+        return self
+
+
+@pytest.mark.parametrize("kind", [Post, PostModel])
+def test_list_that_a_helper_changes_is_stored_validated_and_not_queried(akshi, kind):
+    akshi.records("posts").update("old", {"tags": ["NEWS"]})
+    posts = akshi.records("posts", kind)
+    posts.update("new", {"tags": ["News"]})
+    assert akshi.records("posts").get("new").value == {"tags": ["news"]}
+    assert len(posts.list(where={"tags": ["news"]})) == posts.count(("likes", "==", 0)) == 2
+    with pytest.raises(ValueError, match="store_validated"):
+        posts.count(("tags", "has", "news"))
+
+
+def test_input_is_stored_if_its_validated_form_would_be_validated_again(akshi):
+    class Price(BaseModel):
+        cents: int
+        convert = field_validator("cents")(lambda euros: euros * 100)
+
+    akshi.records("prices", Price).update("a", {"cents": 5})
+    assert akshi.records("prices", Price).get("a").value.cents == 500
+
+
+@dataclass(frozen=True)
+class Shelf:
+    qty: int
+    name: str = "top"
+
+    def __post_init__(self):
+        if self.qty < 0:
+            raise ValueError("qty must not be negative")
+
+
+@pytest.mark.parametrize(("kind", "name"), [(Part, "onHand"), (Shelf, "qty")])
+def test_counter_beyond_the_limit_of_its_class_is_returned_and_marked(akshi, kind, name):
+    plain = akshi.records("parts")
+    plain.update_many({"fine": {name: 4}, "over": {name: 1}, "written": {name: -9}})
+    plain.update("over", {name: akshi.Add(-3)})
+    parts = akshi.records("parts", kind)
+    for found in parts.find(), parts.list(), [parts.get("fine"), parts.get("over")]:
+        assert [(part.value.qty, bool(part.misfit)) for part in found] == [(4, False), (-2, True)]
+    assert isinstance(parts.get("over").value, kind)
+    with pytest.raises(ValueError, match=name):
+        parts.get("written")
+
+
+@pytest.mark.parametrize("fields", [{"kg": "heavy"}, {"onHand": 0.5}])
+def test_counter_does_not_excuse_a_value_of_another_type(akshi, fields):
+    akshi.records("parts").update("a", fields)
+    akshi.records("parts").update("a", {"onHand": akshi.Add(-3)})
+    assert akshi.records("parts", Part).find() == []
+
+
+def test_set_beyond_the_limit_of_its_class_is_returned_and_marked(akshi):
+    class Flag(BaseModel):
+        colors: set[Color] = Field(max_length=1)
+
+    akshi.records("flags").update("a", {"colors": akshi.Include("red", "blue")})
+    flag = akshi.records("flags", Flag).get("a")
+    assert (flag.value.colors, "colors" in flag.misfit) == (set(Color), True)
+
+
 def test_operation_is_refused_if_a_stored_field_is_derived_from_it(akshi):
     @dataclass
     class Line:

@@ -15,6 +15,7 @@ import pytest
 import trio
 
 from akshi_mesh.client import (
+    Add,
     InvalidRecord,
     NoNode,
     PartlyWritten,
@@ -72,7 +73,7 @@ def test_validated_field_is_found_with_and_without_store_validated(node, plain):
         email: str
         lowercase = pydantic.field_validator("email")(lambda email: email.lower())
 
-    people = node.process.client.records(plain.journal, Person)
+    people = node.process.client.records(plain.journal, Person, store_validated=False)
     validated = node.process.client.records(plain.journal, Person, store_validated=True)
     people.update("1", {"email": "Ann@X.org"})
     validated.update_many({"2": {"email": "ANN@X.org"}})
@@ -80,6 +81,35 @@ def test_validated_field_is_found_with_and_without_store_validated(node, plain):
     assert [record.id for record in people.list(where={"email": "ann@x.org"})] == ["1", "2"]
     validated.update("1", validated.get("1").value, force=True)
     assert [record.id for record in validated.list(where={"email": "Ann@X.org"})] == ["1", "2"]
+
+
+def test_retry_is_a_repeat_although_a_validator_derives_a_field(node, plain):
+    @dataclass
+    class Line:
+        qty: int
+        cents: int = 0
+
+        def __post_init__(self):
+            self.cents = 250 * self.qty
+
+    lines = node.process.client.records(plain.journal, Line)
+    assert not lines.update("1", {"qty": 2}, idempotency_key=plain.journal).is_repeat
+    assert lines.update("1", {"qty": 2}, idempotency_key=plain.journal).is_repeat
+    assert values(plain) == {"1": {"qty": 2, "cents": 500}}
+
+
+def test_counter_beyond_its_limit_is_marked_in_every_read(node, plain):
+    class Item(pydantic.BaseModel):
+        qty: int = pydantic.Field(ge=0)
+
+    plain.update("1", {"qty": Add(-2)})
+    items = node.process.client.records(plain.journal, Item)
+    item = items.get("1")
+    assert (item.value.qty, "qty" in item.misfit) == (items.sum("qty"), True)
+    watched = [change.record for change in items.watch(wait=False)]
+    assert items.find() == items.list() == watched == [item]
+    items.update("1", {"qty": Add(2)})
+    assert not items.get("1").misfit
 
 
 def test_typed_form_writes_only_its_edits(plain, orders):

@@ -147,13 +147,14 @@ def _together(jobs: Sequence[Callable[[], _ResultT]]) -> list[_ResultT]:
 def records(name: str, cls: None = None) -> "Records[Json]": ...
 @overload
 def records(
-    name: str, cls: type[_ResultT], *, store_validated: bool = False
+    name: str, cls: type[_ResultT], *, store_validated: bool | None = None
 ) -> "Records[_ResultT]": ...
-def records(name: str, cls: Any = None, *, store_validated: bool = False) -> Any:
+def records(name: str, cls: Any = None, *, store_validated: bool | None = None) -> Any:
     """Return the records of a journal, as dicts or instances of `cls`. Needs `journal:NAME`.
 
-    With `store_validated`, an update stores what the class's validators return, so that the node
-    can evaluate `where`.
+    An update stores what the class's validators return, unless `store_validated` is false. True
+    promises that all records were stored that way, so that the node can query the fields that have
+    validators.
     """
     from akshi._records import Records
 

@@ -9,6 +9,7 @@ from uuid import UUID
 import akshi_schema.files
 from akshi_schema.files import is_file
 from akshi_schema.plain import Mismatch
+from akshi_schema.record_limits import overrun_of
 from akshi_schema.record_queries import FieldCondition, TypedQuery
 from akshi_schema.record_updates import RecordEdit
 from akshi_schema.records import (
@@ -50,7 +51,7 @@ class Records(Generic[T]):
     """
 
     def __init__(
-        self, journal: str, cls: type[T] | None = None, *, store_validated: bool = False
+        self, journal: str, cls: type[T] | None = None, *, store_validated: bool | None = None
     ) -> None:
         self.journal = journal
         self._codec = codec_of(cls, store_validated)
@@ -63,7 +64,7 @@ class Records(Generic[T]):
     def get(self, record_id: str | UUID, *, version: str | None = None) -> Record[T] | None:
         """Return a record, now or as `version` showed it, or None if it is missing or deleted."""
         info = self._ask("get", id=_id_text(record_id), version=version)["record"]
-        return None if info is None else self._codec.record(info)
+        return None if info is None else self._typed(info)
 
     def list(
         self,
@@ -241,7 +242,7 @@ class Records(Generic[T]):
                 why = f"record {record_id!r} does not exist, and a new one needs {missing}"
                 raise Mismatch(("", why))
             update |= edit.compared(shown)
-            if self._codec.stores_validated:  # as in the requests that release 0.11 stored
+            if self._codec.is_all_validated:  # as in the requests that release 0.11 stored
                 update["fields"] |= update.pop("derived", {})
             if edit.apply:
                 edit.check_totals(shown if version is None else self._stored(record_id, None))
@@ -256,9 +257,24 @@ class Records(Generic[T]):
         info = self._ask("get", id=record_id, version=version)["record"]
         return None if info is None else value_with_files(info)
 
-    def _fitting(self, info: Json) -> Record[T] | None:
+    def _typed(self, info: Json) -> Record[T]:
         try:
             return self._codec.record(info)
+        except Mismatch as mismatch:
+            overrun = overrun_of(self._codec, info, mismatch)
+            patches = []
+            after = ""
+            while overrun and after is not None:
+                page = self._ask("history", id=info["id"], after=after)
+                patches += page["patches"]
+                if overrun.is_explained_by(patches):
+                    return overrun.record
+                after = page["after"]
+            raise
+
+    def _fitting(self, info: Json) -> Record[T] | None:
+        try:
+            return self._typed(info)
         except Mismatch:
             task.log("warning", f"skipped record {info['id']!r}: it does not fit the class")
             return None

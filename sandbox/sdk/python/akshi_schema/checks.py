@@ -7,28 +7,19 @@ them changes fields, every query on such a class would fetch the whole journal.
 import dis
 from collections.abc import Collection
 from itertools import pairwise
-from types import CodeType, MappingProxyType
 from typing import Any
 
 _LOAD_CONSTANT = ("LOAD_CONST", "LOAD_COMMON_CONSTANT")  # Python 3.15 loads None with the second
-# These change an object in place. It may be a field's value, such as a list.
-_CHANGING_STEPS = ("STORE_ATTR", "STORE_SUBSCR", "STORE_SLICE", "DELETE_ATTR", "DELETE_SUBSCR")
-_CHANGING_METHODS = {
-    name
-    for mutable, frozen in ((list, tuple), (set, frozenset), (dict, MappingProxyType))
-    for name in set(dir(mutable)) - set(dir(frozen)) - {"copy", "fromkeys"}
-    if not name.startswith("_")
-}
 
 
 def only_checks(method: Any, field_names: Collection[str]) -> bool:
-    """Return whether `method` does nothing with `self` but read its fields and return it.
+    """Return whether `method` does nothing with `self` but read these fields and return it.
 
-    The answer is False whenever its bytecode leaves any doubt. The functions that it calls are not
-    examined, so one that changes a list or another mutable argument goes unnoticed.
+    The answer is False whenever its bytecode leaves any doubt. Reading a list or another mutable
+    value is enough to change it, so the result says nothing about such a field in `field_names`.
     """
     code = getattr(method, "__code__", None)
-    if code is None or not code.co_argcount or _changes_in_place(code):
+    if code is None or not code.co_argcount:
         return False
     own = code.co_varnames[0]
     if own in code.co_cellvars or "__class__" in code.co_freevars:  # a closure, or `super()`
@@ -48,12 +39,3 @@ def only_checks(method: Any, field_names: Collection[str]) -> bool:
         elif is_own and not (following.opname == "LOAD_ATTR" and following.argval in field_names):
             return False
     return True
-
-
-def _changes_in_place(code: CodeType) -> bool:
-    """Return whether `code`, or a comprehension or function inside it, may change any object."""
-    return (
-        not _CHANGING_METHODS.isdisjoint(code.co_names)
-        or any(step.opname in _CHANGING_STEPS for step in dis.get_instructions(code))
-        or any(_changes_in_place(inner) for inner in code.co_consts if isinstance(inner, CodeType))
-    )

@@ -106,16 +106,16 @@ def fields_in(table: Json) -> dict[str, Json]:
     return table["fields"] if table["type"] in FIELD_TABLES else {}
 
 
-def transforms(node: Json, field_names: Collection[str] = ()) -> bool:
+def transforms(node: Json, field_names: Collection[str] | None = None) -> bool:
     """Return whether validation with `node` can turn a value into a different one.
 
-    If `node` is one of the `layers` of a class, pass the names of that class's fields.
+    If `node` is one of the `layers` of a class, pass the fields that its checks may read.
     """
-    if field_names and node["type"] == "function-after":
+    if field_names is not None and node["type"] == "function-after":
         return not only_checks(node["function"]["function"], field_names)
     if node.get("post_init"):
         name = "__post_init__" if node["type"] == "dataclass" else node["post_init"]
-        if not only_checks(getattr(node["cls"], name), field_names):
+        if not only_checks(getattr(node["cls"], name), field_names or ()):
             return True
     return any(node.get(key) or node.get("config", {}).get(key) for key in _TRANSFORMS)
 

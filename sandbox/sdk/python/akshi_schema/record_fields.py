@@ -1,6 +1,6 @@
 """Convert a single field of a record's class, because an update need not give the others."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import date, time
 from decimal import Decimal
@@ -16,7 +16,9 @@ from .core_schemas import fields_in, takes_raw_input, transforms
 from .hints import field_hints, is_model, is_record
 from .plain import Json, Mismatch, to_json
 from .round_trip import CHANGED, MASKED, Comparison, is_same, masked_in
+from .unions import alternatives
 
+_SCALAR_TYPES = ("string", "integer", "number", "boolean", "null")
 _WITH_SPELLINGS = (int, float, Decimal, date, time, UUID)
 
 
@@ -156,13 +158,31 @@ def fields_of(kind: Any) -> list[RecordField]:
         name: partial(shape_of(hints[name]).read, mode=RESULT) for name in whole["properties"]
     }
     post_init = getattr(get_origin(kind) or kind, "__post_init__", None)
-    may_assign = post_init is not None and not only_checks(post_init, readers)
+
+    def may_change(name: str, schema: Json) -> bool:
+        harmless = _harmless_to_read(readers, name, schema)
+        return post_init is not None and not only_checks(post_init, harmless)
+
     return [
         RecordField(
-            name, name, schema, name in whole["required"], readers[name], is_transformed=may_assign
+            name,
+            name,
+            schema,
+            name in whole["required"],
+            readers[name],
+            is_transformed=may_change(name, schema),
         )
         for name, schema in whole["properties"].items()
     ]
+
+
+def _harmless_to_read(attributes: Iterable[str], attribute: str, schema: Json) -> set[str]:
+    """Return the fields that a class's check can read without changing the field `attribute`."""
+    is_immutable = all(
+        option.get("type") in _SCALAR_TYPES or "enum" in option or "const" in option
+        for option in alternatives(schema, {})
+    )
+    return set(attributes) if is_immutable else set(attributes) - {attribute}
 
 
 def _model_fields(kind: Any) -> list[RecordField]:
@@ -171,7 +191,6 @@ def _model_fields(kind: Any) -> list[RecordField]:
     schemas = inlined(kind)["properties"]
     core = core_of(kind)
     layers = core.layers()
-    may_change_any = any(transforms(layer, kind.__pydantic_fields__) for layer in layers)
     validate = PartialModel(kind).validate
     found = []
     for attribute, field in kind.__pydantic_fields__.items():
@@ -179,6 +198,8 @@ def _model_fields(kind: Any) -> list[RecordField]:
         own = fields_in(layers[-1]).get(attribute)
         nodes = list(core.nodes(own)) if own else []
         field_type = FieldType(kind, attribute)
+        harmless = _harmless_to_read(kind.__pydantic_fields__, attribute, schemas.get(name, {}))
+        class_may_change = any(transforms(layer, harmless) for layer in layers)
         found.append(
             RecordField(
                 name,
@@ -188,7 +209,7 @@ def _model_fields(kind: Any) -> list[RecordField]:
                 field_type.read,
                 field_type.dump,
                 validate,
-                is_transformed=may_change_any or any(map(transforms, nodes)),
+                is_transformed=class_may_change or any(map(transforms, nodes)),
                 has_serializer=any("serialization" in node for node in layers + nodes),
                 takes_raw_input=any(map(takes_raw_input, layers + nodes)),
             )

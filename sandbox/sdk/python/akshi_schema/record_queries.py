@@ -85,9 +85,11 @@ class TypedQuery:
 
     def _comparable(self, name: str) -> RecordField:
         field = self._use(name)
-        if field.is_transformed and not self._codec.stores_validated:
-            why = "may be changed by a validator, but the node compares what is stored"
-            raise Mismatch((name, f"{why}; pass store_validated=True, or query without a class"))
+        if field.is_transformed and not self._codec.is_all_validated:
+            why = "may be changed by a validator, and older records may be stored unvalidated"
+            raise Mismatch(
+                (name, f"{why}; pass store_validated=True if none is, or query without a class")
+            )
         if field.has_serializer and self._types(field).is_only(date):
             why = "may be stored in another form by its serializer"
             raise Mismatch((name, f"{why}; query without a class, using that form"))

@@ -71,6 +71,8 @@ class RecordEdit:
         initial = initial_values(codec, self._given, given) if kept is None else {}
         initial = {name: value for name, value in initial.items() if name not in self.apply}
         stored = codec.to_store(given, kept, initial)
+        if self.apply and not codec.is_all_validated:  # offline operations would outdate the others
+            stored = {name: stored[name] for name in given}
         removed = dict.fromkeys(shown or ()) if self._replace else {}
         if self._replace and not self.apply:
             codec.check_fits(initial | stored)
@@ -80,8 +82,8 @@ class RecordEdit:
         else:
             unchanged = codec.unchanged(self._given, removed | initial | stored, shown)
         unchanged = [name for name in unchanged if name in written]
-        if kept:
-            written = {name: self._with_unknown(name, written[name], kept) for name in written}
+        for source in (self.fields, kept or {}):  # validation drops the caller's own as well
+            written = {name: self._with_unknown(name, written[name], source) for name in written}
         cleared = sorted(name for name in written.keys() - unchanged if written[name] is None)
         if self._replace and shown and not isinstance(self._given, Mapping):
             # These only equal the default that the old record showed.
@@ -108,10 +110,10 @@ class RecordEdit:
                     fields[name] = filled
         return fields
 
-    def _with_unknown(self, name: str, plain: Any, kept: Json) -> Any:
-        """Return a field's JSON, with the stored members that its nested class does not define."""
+    def _with_unknown(self, name: str, plain: Any, source: Json) -> Any:
+        """Return a field's JSON, with the members in `source` that its class does not define."""
         field = self._codec.field_named(name)
-        old = kept.get(name)
+        old = source.get(name)
         if is_file(plain) or is_file(old):
             return plain
         merged = with_unknown(plain, self._types.get(field.attribute, FieldTypes()), old)
@@ -143,7 +145,7 @@ class RecordEdit:
                 why = f"a validator would change the result {quoted(total)}; write a plain value"
                 raise Mismatch((field.attribute, why))
         derived = codec.to_store(totals, kept).keys() - totals.keys() - self.fields.keys()
-        if kept and derived:
+        if kept and derived and codec.is_all_validated:
             why = "is stored as a validator derives it, and offline operations would outdate it"
             raise Mismatch((min(derived), f"{why}; write plain values"))
 

@@ -56,6 +56,8 @@ class Record(Generic[T]):
         conflicts: All values of each field in conflict, with the winner first. The key
             ``_deleted`` means that a delete conflicts with an edit.
         files: The place of the entry of each field that is a file.
+        misfit: Empty, unless operations have taken a counter or a set beyond a limit of your class.
+            Then it says what the class refuses, and `value` was built without the class's checks.
     """
 
     id: str
@@ -64,6 +66,7 @@ class Record(Generic[T]):
     conflicts: dict[str, list[ConflictValue]]
     journal: str
     files: dict[str, str]
+    misfit: str = ""
 
 
 class RecordList(list[Record[T]]):
@@ -152,9 +155,11 @@ class RecordCodec:
     The methods raise `Mismatch` for data that does not fit.
     """
 
-    def __init__(self, kind: Any, store_validated: bool = False) -> None:
+    def __init__(self, kind: Any, store_validated: bool | None = None) -> None:
         self.kind = kind
-        self.stores_validated = store_validated and kind is not None
+        self._store_validated = store_validated
+        # Only the caller can know that no record was stored unvalidated.
+        self.is_all_validated = bool(store_validated) and kind is not None
         self._fields = {} if kind is None else {field.name: field for field in fields_of(kind)}
         self.by_attribute = {field.attribute: field for field in self._fields.values()}
         self._named = self.by_attribute | self._fields
@@ -163,11 +168,11 @@ class RecordCodec:
         self._computed = computed_keys(kind) - self._named.keys()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return RecordCodec, (self.kind, self.stores_validated)
+        return RecordCodec, (self.kind, self._store_validated)
 
     @converting_for(Purpose.RECORD_READ)
-    def record(self, info: Mapping[str, Any]) -> Record[Any]:
-        """Convert the API's `RecordInfo`."""
+    def record(self, info: Mapping[str, Any], value: Any = None) -> Record[Any]:
+        """Convert the API's `RecordInfo`. Pass `value` if that is converted already."""
         conflicts = {}
         for name, rivals in info["conflicts"].items():
             field = self._stored(name)
@@ -175,9 +180,9 @@ class RecordCodec:
                 from_info(ConflictValue, rival, value=_rival_value(field, info["journal"], rival))
                 for rival in rivals
             ]
-        return from_info(
-            Record, info, value=self._value(value_with_files(info)), conflicts=conflicts
-        )
+        if value is None:
+            value = self._value(value_with_files(info))
+        return from_info(Record, info, value=value, conflicts=conflicts, misfit="")
 
     @converting_for(Purpose.RECORD_READ)
     def patch(self, info: Mapping[str, Any], journal: str = "") -> RecordPatch:
@@ -231,10 +236,11 @@ class RecordCodec:
     def to_store(self, encoded: Json, shown: Json | None, initial: Json | None = None) -> Json:
         """Return the fields to store when `encoded` is written to the record `shown`.
 
-        With `store_validated`, these are the values that a read would show. They include any other
-        field that a validator changes as a result, except the `initial` fields of a new record.
+        These are the values that a read would show, unless `store_validated` is false. They include
+        any other field that a validator changes as a result, except those in `initial`.
         """
-        if not self.stores_validated:
+        has_validators = any(field.is_transformed for field in self._fields.values())
+        if self._store_validated is False or not has_validators:
             return encoded
         initial = initial or {}
         merged = (shown or {}) | initial | encoded
@@ -326,7 +332,7 @@ class RecordCodec:
             if field.name not in self._fields:
                 encoded[field.name] = stored
                 continue
-            condition = condition_for(field, value, stored, is_validated=self.stores_validated)
+            condition = condition_for(field, value, stored, is_validated=self.is_all_validated)
             if condition.is_for_node:
                 encoded[field.name] = condition.stored[0]
             else:
@@ -474,7 +480,8 @@ class RecordCodec:
             back = self.members(self._value(merged | written))[field.attribute]
             if is_same(back, value) and not masked_in(value, written):
                 return written
-        if has_one_form(value) and not field.has_serializer:  # the node would not find the input
+        # The input is stored instead, which the node would not find in a query.
+        if self.is_all_validated and has_one_form(value) and not field.has_serializer:
             raise Mismatch((field.attribute, CHANGED))
         return {}
 
