@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import asdict, replace
 
 from testnet.world.faults import Plan
+from testnet.world.keep.world import KeepWorld
 from testnet.world.oracle import PromiseBroken
 from testnet.world.splits.world import SplitWorld
 from testnet.world.world import World
@@ -48,6 +49,9 @@ def simulate(arguments: Sequence[str]) -> int:
         "--splits", action="store_true", help="revoke, remove and downgrade writers, and repair"
     )
     journals.add_argument(
+        "--keep", action="store_true", help="expire entries under outages and full disks"
+    )
+    journals.add_argument(
         "--forked", action="store_true", help="make one node sign two conflicting journal histories"
     )
     parser.add_argument(
@@ -60,8 +64,9 @@ def simulate(arguments: Sequence[str]) -> int:
         "--about", default="", metavar="TEXT", help="print only trace lines that contain TEXT"
     )
     options = parser.parse_args(arguments)
-    if options.splits and (options.shared or options.nodes < 2):
-        parser.error("--splits needs at least 2 nodes, and has no tasks for --shared to batch")
+    if (options.splits or options.keep) and (options.shared or options.nodes < 2):
+        mode = "--splits" if options.splits else "--keep"
+        parser.error(f"{mode} needs at least 2 nodes, and has no tasks for --shared to batch")
     for seed in range(options.seed, options.seed + options.seeds):
         world = _world(seed, options)
         began_s = time.perf_counter()
@@ -74,11 +79,12 @@ def simulate(arguments: Sequence[str]) -> int:
             again += " --erasures" if options.erasures else ""
             again += " --records" if options.records else ""
             again += " --splits" if options.splits else ""
+            again += " --keep" if options.keep else ""
             print(f"replay: {again}" + (" --consumers" if options.consumers else ""))
             return EXIT_VIOLATION
         if options.trace:
             print("\n".join(world.trace.last(options.trace, about=options.about)))
-        counts = world.counts if isinstance(world, SplitWorld) else {}
+        counts = world.counts if isinstance(world, SplitWorld | KeepWorld) else {}
         facts = " ".join(f"{name}={value}" for name, value in {**asdict(report), **counts}.items())
         print(f"kept: {facts} took={time.perf_counter() - began_s:.2f}s")
     return 0
@@ -87,6 +93,8 @@ def simulate(arguments: Sequence[str]) -> int:
 def _world(seed: int, options: argparse.Namespace) -> World:
     if options.splits:
         return SplitWorld(seed, nodes=options.nodes)
+    if options.keep:
+        return KeepWorld(seed, nodes=options.nodes)
     plan = replace(Plan.of(seed), forked=options.forked, shares_commits=options.shared)
     plan = replace(plan, erasures=options.erasures, records=options.records)
     return World(

@@ -7,7 +7,7 @@ or event loop. A concurrent call stays in flight until the guest calls `task.nex
 import json
 from collections.abc import Coroutine, Sequence
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from akshi_mesh.features.agents.running.attempts import task_run
 from akshi_mesh.features.agents.running.call_log import ParkingAdapter
@@ -48,6 +48,8 @@ from testnet.world.guest import STARTED, WAIT_MS, guest, text_of
 
 if TYPE_CHECKING:
     from testnet.world.process import Process
+
+ResultT = TypeVar("ResultT")
 
 
 class NonblockingTaskAdapter(TaskAdapter):
@@ -191,7 +193,7 @@ class SimulatedAttempt:
         if isinstance(wait, AskSender):
             return self._look_for_reply(wait, is_late=is_late)
         try:
-            answer = "null" if is_late else _finished(wait.first_ended(self._context()))
+            answer = "null" if is_late else run_to_end(wait.first_ended(self._context()))
             if self.is_cancelled:
                 raise PortRefused(FaultCode.CANCELLED, "the task is being cancelled")
         except PortRefused as refused:
@@ -326,7 +328,7 @@ class SimulatedAttempt:
             self._process.world.oracle.fetched(self._process, request.call.request)
             self._process.point("an act outside")
             return json.dumps({"status": 200})
-        return _finished(request.call.perform(self._context(), target))
+        return run_to_end(request.call.perform(self._context(), target))
 
     def _context(self) -> CallContext:
         """Return the parts of a `CallContext` that the simulated agents use."""
@@ -356,11 +358,11 @@ class SimulatedAttempt:
         return cast(CallContext, context)
 
 
-def _finished(coroutine: Coroutine[Any, Any, str]) -> str:
+def run_to_end(coroutine: Coroutine[Any, Any, ResultT]) -> ResultT:
     """Run a coroutine that never suspends, and return its result."""
     try:
         coroutine.send(None)
     except StopIteration as end:
-        answer: str = end.value
+        answer: ResultT = end.value
         return answer
     raise AssertionError("the coroutine suspended unexpectedly")
