@@ -70,6 +70,16 @@ ResultT = TypeVar("ResultT")
 SubjectT = TypeVar("SubjectT", bound=bytes | str)
 
 
+class GenerationCheck(Protocol):
+    """Tells the current machine of a device from one that a restore has replaced."""
+
+    def screen_for(self, peer: bytes) -> HelloScreen | None:
+        """Return the check that a hello must pass before its link is used, if any."""
+
+    def handle_hello(self, peer: bytes, hello: Hello) -> bool:
+        """Handle a hello on a link, and return False if that has closed the link."""
+
+
 class TaskRunner(Protocol):
     """The interface through which the sync engine has agents run their tasks."""
 
@@ -108,8 +118,7 @@ class MessageRouter:
         growths: how often a journal has gained entries.
         growth_observers: each is called with the name of a journal that has new entries.
         on_fork: called with the proof that an author has forked a journal.
-        screen_for: returns the check that a hello must pass before its link is used, if any.
-        on_hello: called with each hello on a link; returns False if it has closed that link.
+        generations: refuses a machine that a restore has replaced. Set by the backups feature.
         window: batches the engine's database changes into shared commits. It is only available once
             the router has been connected to the engine.
         on_message: the handler for each message type in the sync lane. A handler is called with the
@@ -137,8 +146,7 @@ class MessageRouter:
         self.on_revocation: Hook[[bytes, bytes], bool] = Hook(lambda _author, _proof: False)
         self.growth_observers: list[Callable[[str], None]] = []
         self.on_fork: Hook[[ForkFound], None] = Hook(lambda _: None)
-        self.screen_for: Hook[[bytes], HelloScreen | None] = Hook(lambda _peer: None)
-        self.on_hello: Hook[[bytes, Hello], bool] = Hook(lambda _peer, _hello: True)
+        self.generations: GenerationCheck | None = None
         self.on_message: dict[int, Callable[[bytes, bytes], None]] = {}
 
     def connect(self, engine: SyncEngine, links: Links, attempts: TaskRunner) -> None:
@@ -241,7 +249,7 @@ class MessageRouter:
         Queued tasks leave as soon as a link is up, and a peer that is too old would run them.
         Waiting for the hello costs a round trip, so a peer with a recent release is spared.
         """
-        other = self.screen_for(peer)
+        other = self.generations.screen_for(peer) if self.generations else None
         if self._engine.support.is_recent(peer):
             return other
 
@@ -312,7 +320,7 @@ class MessageRouter:
         if messages[0][0] == HELLO:  # the first message on each link
             with suppress(Malformed):
                 hello = unpack_hello(messages[0][1])
-                if not self.on_hello(peer, hello):
+                if self.generations and not self.generations.handle_hello(peer, hello):
                     return []
                 if why := self._refuse_release(peer, hello):  # the peer has been downgraded
                     self._links.close(peer, why)

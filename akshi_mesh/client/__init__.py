@@ -96,11 +96,12 @@ if TYPE_CHECKING:
     )
     from akshi_mesh.features.records.operations import BatchErasure, KeepingPeer, RecordErasure
     from akshi_mesh.features.task.operations import TaskInfo, TaskQuestion
+    from akshi_mesh.process.home import Home as Home  # not in `__all__`, as it fails on Windows
 else:
 
     def __getattr__(name: str) -> object:
         """Import these types on first use, because every command loads this package."""
-        if name in __all__:
+        if name in __all__ or name == "Home":
             for path in (
                 ".features.task.operations",
                 ".features.journal.operations",
@@ -110,6 +111,7 @@ else:
                 ".client.records",
                 "sandbox.sdk.python.akshi_schema.records",
                 "sandbox.sdk.python.akshi_schema.record_operations",
+                ".process.home",
             ):
                 if found := getattr(import_module(path, "akshi_mesh"), name, None):
                     return found

@@ -12,7 +12,7 @@ from sync.hook import Hook
 
 FEATURES = Path(__file__).parents[3] / "akshi_mesh" / "features"
 ASSISTANT = FEATURES.with_name("assistant")
-HOOK_SLOTS = 23  # may only fall: use a protocol in `context/providers`, or a list of listeners
+HOOK_SLOTS = 22  # may only fall: use a protocol in `context/providers`, or a list of listeners
 
 
 def test_hook_uses_default_until_filled_and_can_be_filled_only_once():

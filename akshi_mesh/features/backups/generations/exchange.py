@@ -224,8 +224,7 @@ class GenerationExchange:
 def attach(node: NodeContext) -> GenerationExchange:
     """Create the exchange, and register its handlers and its task with `node`."""
     exchange = GenerationExchange(node)
-    node.router.screen_for.fill(exchange.screen_for)
-    node.router.on_hello.fill(exchange.handle_hello)
+    node.router.generations = exchange
     node.router.on_message[GENERATION] = exchange.handle_generation
     node.observers.append(exchange)
     node.trust.listen(exchange.trust_changed)

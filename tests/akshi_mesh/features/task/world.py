@@ -57,6 +57,7 @@ def info(state: str = "TASK_STATE_COMPLETED", *, final: bool = True) -> TaskInfo
         "updated_ms": 2_000,
         "expires_ms": 3_000,
         "result": None,
+        "question": None,
     }
 
 
@@ -109,6 +110,9 @@ class FixedTasks:
     async def wait(self, _: Caller, task_id: str, *, wait_s: float) -> TaskInfo:
         self.asked.append(("wait", task_id, wait_s))
         return info("TASK_STATE_WORKING", final=False) if wait_s in TOO_SHORT_S else info()
+
+    async def wait_written(self, caller, task_id, *, wait_s, shown):
+        return await self.wait(caller, task_id, wait_s=wait_s)
 
     async def listed(self, *, state: str | None, limit: int, **_: object) -> list[TaskInfo]:
         self.asked.append(("listed", state, limit))
