@@ -56,7 +56,7 @@ def _send(sender, receiver, text):
     assert [path.read_bytes() for path in returned.iterdir()] == [file.read_bytes()[::-1]]
 
     sender.post("journal_append", journal="notes", tag="note", text=text)
-    sender.command("records", "update", "orders", "total", "--add", "count=1")
+    sender.command("records", "update", "orders", "total", "unit=notes", "--add", "count=1")
     sender.command("records", "update", "orders", text, "status=open", "--file", f"scan={file}")
     wait_for(lambda: text in receiver.texts("notes") and _record(receiver, text))
     assert _record(receiver, text)["value"] == _record(sender, text)["value"]

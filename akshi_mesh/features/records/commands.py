@@ -215,6 +215,9 @@ def update(
     additions: Additions = None,
     included: Included = None,
     excluded: Excluded = None,
+    create: Annotated[
+        bool, Option(help="Let --add, --include or --exclude alone create the record.")
+    ] = False,
     version: Version = None,
     force: Force = False,
     replace: Replace = False,
@@ -230,6 +233,8 @@ def update(
     if not (fields or files or apply or force):
         raise UsageError("no fields were given", hint="add one as NAME=TEXT or NAME:=JSON")
     values = parse_fields(fields)
+    if apply and not (fields or files or create) and version is None:
+        _check_exists(session, journal, record_id)
 
     def update_with(
         call: Callable[..., WriteInfo], files: dict[str, FileSource] | None, key: str | None
@@ -261,6 +266,17 @@ def update(
         else:
             write = send()
     _print_write(session, write, f"wrote {', '.join(write['fields']) or 'the record'}")
+
+
+def _check_exists(session: Session, journal: str, record_id: str) -> None:
+    """Refuse an ID that is probably mistyped. The node itself refuses a deleted record."""
+    history = session.call(operations.history, journal, record_id)
+    if not (history["patches"] or history["after"]):
+        NotePrinter().print(history)
+        raise NotFound(
+            f"nothing was written: journal {journal!r} has no record {record_id!r} here",
+            hint="check the ID, or add --create",
+        )
 
 
 @contextmanager

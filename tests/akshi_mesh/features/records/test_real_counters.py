@@ -106,7 +106,11 @@ def test_offline_depots_each_lend_one_of_ten_across_kills_and_a_hub_upgrade():
             assert call(records.update_many, "items", stock, idempotency_key="load")[0]["is_repeat"]
             depots[0].start()
             depots[0].wait_linked(hub)
-            assert not depots[0].must("records", "update", "items", "never", "--add", "qty=1").err
+            assert (
+                not depots[0]
+                .must("records", "update", "items", "never", "--add", "qty=1", "--create")
+                .err
+            )
 
 
 @pytest.fixture(scope="module")
@@ -124,13 +128,24 @@ def test_command_that_gives_up_prints_the_key_that_adds_once(office, monkeypatch
         await act()
         raise NoNode("the node did not respond")
 
-    lend = ("records", "update", "loans", "17", "--add", "qty=-1")
+    lend = ("records", "update", "loans", "17", "--create", "--add", "qty=-1")
     with monkeypatch.context() as patch:
         patch.setattr(RequestSender, "with_retries", lose_answer)
         failed = office.type(*lend)
     assert (bool(failed.code), "may have been written" in failed.err) == (True, True)
     assert "already written" in office.must(*lend, failed.err.split()[-1]).out
     assert get(office, "17", "loans")["value"] == {"qty": -1}
+
+
+@pytest.mark.parametrize("flag", ["--add", "--include", "--exclude"])
+def test_operation_alone_creates_a_record_only_with_create(office, flag):
+    update = ("records", "update", "stock", flag.strip("-"), flag, "qty=5")
+    for options in (), ("--force",):
+        refused = office.type(*update, *options)
+        assert (bool(refused.code), "--create" in refused.err) == (True, True)
+    assert not office.must("records", "history", "stock", flag.strip("-")).out
+    office.must(*update, "--create")
+    office.must(*update)
 
 
 def test_plain_write_over_a_counter_says_what_to_do(office):
