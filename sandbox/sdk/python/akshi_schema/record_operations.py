@@ -10,6 +10,7 @@ from typing import Any
 from .plain import DECIMAL, Json, to_json
 
 _EXACT = Context(prec=100)  # amounts have at most 38 digits, and the default context rounds at 28
+DIGITS_MAX = 200  # the node compares longer decimal text as text
 
 
 class FieldOperation:
@@ -43,8 +44,11 @@ class Add(FieldOperation):
             amount = to_json(amount)
         if isinstance(amount, bool) or not isinstance(amount, int | float | Decimal | str):
             raise TypeError(f"Add takes a number, not {type(amount).__name__}")
-        if as_decimal(amount) is None:
+        number = as_decimal(amount)
+        if number is None:
             raise ValueError(f"Add takes a finite number, not {amount!r}")
+        if not isinstance(amount, float) and written_out(number) is None:
+            raise ValueError(f"Add takes at most 20 digits and 18 decimals, not {number:.3e}")
         self.amount = amount
 
     def to_wire(self) -> Json:
@@ -122,6 +126,17 @@ def as_decimal(value: object) -> Decimal | None:
     if isinstance(value, str):
         return Decimal(value) if re.fullmatch(DECIMAL, value) else None
     return Decimal(value) if isinstance(value, int) and not isinstance(value, bool) else None
+
+
+def written_out(number: Decimal) -> str | None:
+    """Return a finite number without an exponent, or None if that would be too long.
+
+    The exponent is tested first, because the digits of 1e999999999 take gigabytes.
+    """
+    if abs(number.adjusted()) > DIGITS_MAX:
+        return None
+    text = f"{number:f}"
+    return text if len(text) <= DIGITS_MAX else None
 
 
 def applied(stored: Any, operation: Json) -> Any:

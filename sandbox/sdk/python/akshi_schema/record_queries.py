@@ -21,7 +21,7 @@ from .convert import TEXT_PATTERNS
 from .plain import Json, Mismatch, quoted, to_json
 from .record_conditions import condition_for
 from .record_fields import RecordField, has_one_form
-from .record_operations import as_decimal
+from .record_operations import DIGITS_MAX, as_decimal, written_out
 from .record_types import FieldTypes, types_of
 from .records import RecordCodec
 
@@ -168,7 +168,11 @@ class TypedQuery:
 
 
 def _spelled(value: Any) -> Any:
-    return f"{value:f}" if isinstance(value, Decimal) and value.is_finite() else to_json(value)
+    if not (isinstance(value, Decimal) and value.is_finite()):
+        return to_json(value)
+    if (text := written_out(value)) is None:
+        raise Mismatch(("", f"{value:.3e} has too many digits; at most {DIGITS_MAX} are compared"))
+    return text
 
 
 def _has_one_spelling(typed: Any) -> bool:
