@@ -16,6 +16,14 @@ MARK: Final = "[redacted]"
 _encode: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
+class SortedMembers(list[Any]):
+    """A list that the node has sorted, so that the place of a secret would tell how it begins.
+
+    Only such a list is shown in another order. Testing whether just any list is sorted would
+    itself compare the secret with its neighbors, which a reader may have chosen.
+    """
+
+
 @dataclass(frozen=True, slots=True)
 class Redaction:
     """Hides a fixed set of secrets. It may be used in any thread.
@@ -47,6 +55,10 @@ class Redaction:
         elif isinstance(value, dict):
             shown = self._members(value)
             whole = {MARK: MARK}
+        elif isinstance(value, SortedMembers):
+            hidden = sorted(map(self.data, filter(self.finds, value)), key=_encode)
+            shown = [item for item in value if not self.finds(item)] + hidden
+            whole = [MARK]
         elif isinstance(value, list | tuple):
             shown = [self.data(item) for item in value]
             whole = [MARK]

@@ -4,6 +4,7 @@ import json
 from collections.abc import Callable
 from typing import Any
 
+from sync.journal.redaction import SortedMembers
 from sync.records.merge import MergedRecord
 from sync.records.register import FieldWrite
 
@@ -15,7 +16,7 @@ def record_info(
     journal: str, record_id: str, merged: MergedRecord, signer: SignerOf
 ) -> dict[str, Any]:
     winners = merged.winners().items()
-    return {
+    info: dict[str, Any] = {
         "id": record_id,
         "journal": journal,
         "value": {name: json.loads(write.value.text) for name, write in winners},
@@ -26,6 +27,12 @@ def record_info(
         },
         "files": {name: write.place for name, write in winners if write.value.is_file},
     }
+    for name in filter(merged.is_total, merged.accumulators):
+        if isinstance(members := info["value"][name], list):
+            info["value"][name] = SortedMembers(members)
+            if name in info["conflicts"]:
+                info["conflicts"][name][0]["value"] = SortedMembers(members)
+    return info
 
 
 def _field_info(signer: SignerOf, write: FieldWrite) -> dict[str, Any]:

@@ -189,7 +189,7 @@ class KeyStore:
         keys = set()
         records = []
         last_change = 0
-        for row, key_id, fields in shown_rows(rows, self._redaction):
+        for row, key_id, fields in shown_rows(self._db, rows, self._redaction):
             for index, (number, _, _) in stored.items():
                 for key in index.keys_of(fields):
                     keys.add((number, key, key_id, row.number))

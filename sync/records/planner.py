@@ -309,7 +309,7 @@ class QueryPlanner:
         return sql, parameters
 
     def _shown(self, rows: _Rows, *, with_conflicts: bool = False) -> Iterator[ShownRecord]:
-        for row, key_id, fields in shown_rows(rows, self._redaction):
+        for row, key_id, fields in shown_rows(self._db, rows, self._redaction):
             if row.id in self.overlay:
                 continue
             conflicts = ()

@@ -9,9 +9,15 @@ from collections.abc import Iterable, Iterator
 from json.encoder import encode_basestring
 from typing import Any, Final, NamedTuple
 
-from sync.journal.redaction import Redaction
+from sync.journal.redaction import Redaction, SortedMembers
+from sync.sql import SqlConnection
 
 COLUMNS: Final = "r.number, r.id, r.value, r.change, r.has_conflicts"
+# The names of a row's sets as a JSON array, or null. The paths lead to the accumulators in
+# `MergedRecord.dump`, and to their latest operations. `instr` spares most rows the parsing.
+SET_NAMES: Final = """iif(instr(state, '"members"'), (
+    SELECT json_group_array(a.key) FROM json_each(state, '$[2]') a
+    WHERE a.value -> '$[2][2].members' NOT NULL), NULL)"""
 # Each call of the parser or the redactor has a high fixed cost, but a page needs only a few rows.
 _BATCH_CHARS: Final = 8 << 10
 
@@ -32,8 +38,16 @@ def shown_id(redaction: Redaction, record_id: str, number: int) -> str:
     return record_id if shown == record_id else f"{shown}\x01{number}"
 
 
+def with_sets(fields: dict[str, Any], set_names: str | None) -> dict[str, Any]:
+    """Mark the `SET_NAMES` among a row's fields, so that their redacted members are shown last."""
+    for name in json.loads(set_names) if set_names else ():
+        if isinstance(fields[name], list):
+            fields[name] = SortedMembers(fields[name])
+    return fields
+
+
 def shown_rows(
-    rows: Iterable[tuple[Any, ...]], redaction: Redaction
+    database: SqlConnection, rows: Iterable[tuple[Any, ...]], redaction: Redaction
 ) -> Iterator[tuple[StoredRow, str, dict[str, Any]]]:
     """Yield each row with its `shown_id` and its redacted fields."""
     for batch in _batches(map(StoredRow._make, rows)):
@@ -42,7 +56,9 @@ def shown_rows(
         has_secret = bool(redaction.fingerprint) and redaction.finds_in_text("\n".join(texts))
         for row, fields in zip(batch, values, strict=True):
             if has_secret:
-                yield row, shown_id(redaction, row.id, row.number), redaction.data(fields)
+                sql = f"SELECT {SET_NAMES} FROM journal_records WHERE number = ?"  # noqa: S608
+                marked = with_sets(fields, database.value(sql, (row.number,)))
+                yield row, shown_id(redaction, row.id, row.number), redaction.data(marked)
             else:
                 yield row, row.id, fields
 

@@ -33,6 +33,7 @@ from sync.records.info import record_info
 from sync.records.merge import MergedRecord
 from sync.records.patch import Patch
 from sync.records.positions import changes_after, check_position, issue_position
+from sync.records.shown import SET_NAMES, with_sets
 
 if TYPE_CHECKING:
     from akshi_mesh.features.records.service import RecordService
@@ -77,11 +78,11 @@ class RecordReads:
         names = self._journals.reader()
         size_bytes = 0
         for record_id in ids:
-            value, version, is_plain = self._db.row(
-                "SELECT value, version, NOT (has_conflicts OR has_files) FROM journal_records"
-                " WHERE journal = ? AND id = ?",
+            value, version, is_plain, set_names = self._db.row(
+                f"SELECT value, version, NOT (has_conflicts OR has_files), {SET_NAMES}"  # noqa: S608
+                " FROM journal_records WHERE journal = ? AND id = ?",
                 (index.journal, record_id),
-            ) or (None, "", True)
+            ) or (None, "", True, None)
             if value is None:
                 yield None
             elif is_plain:
@@ -89,7 +90,7 @@ class RecordReads:
                 yield RecordInfo(
                     id=record_id,
                     journal=index.journal,
-                    value=json.loads(value),
+                    value=with_sets(json.loads(value), set_names),
                     version=version,
                     conflicts={},
                     files={},

@@ -352,3 +352,23 @@ async def test_other_value_is_still_stale(desk, before, given):
     await desk.update("r", {"hours": 9})
     with pytest.raises(RecordRefused, match="hours"):
         await desk.update("r", {"hours": given}, version=version)
+
+
+@pytest.mark.parametrize("has_conflict", [False, True])
+async def test_redacted_member_of_a_set_is_shown_last(desk, has_conflict):
+    members = {"!": True, SECRET: True, "~": True}
+    await desk.update("r", {"list": ["!", SECRET, "~"]}, apply={"tags": {"members": members}})
+    if has_conflict:
+        desk.sign_in_new_log("r", json.dumps({"rank": 1, "seen": {}, "set": {"tags": []}}))
+        desk.sign_in_new_log("r", json.dumps({"rank": 1, "seen": {}, "set": {"tags": ["~"]}}))
+    tags = ["!", "~", MARK]
+    record = (await as_token(desk, "get", "r"))["record"]
+    assert record["value"] == {"list": ["!", MARK, "~"], "tags": tags}
+    assert bool(record["conflicts"]) == has_conflict
+    assert all(rivals[0]["value"] == tags for rivals in record["conflicts"].values())
+    assert await listed(desk, 5, where={"tags": tags}) == [record]
+    assert (await as_token(desk, "find", [["tags", "==", tags]]))["records"] == [record]
+    assert (await as_token(desk, "count", [["tags", "==", ["!", MARK, "~"]]]))["count"] == 0
+    (batch,) = [batch async for batch in await as_token(desk, "watch", wait=False)]
+    assert batch.changes[0]["record"] == record
+    assert (await as_token(desk, "update", "r", record["value"]))["fields"] == []
