@@ -16,6 +16,7 @@ from typing import Final, NamedTuple, Self
 
 from sync.journal.content import canonical_json
 from sync.records.accumulator import Accumulator
+from sync.records.operations import OperationKind
 from sync.records.patch import DELETED, ERASED, FALSE, NULL, RESET, TRUE, FieldValue, Patch
 from sync.records.register import LOG_BYTES, FieldWrite, MergedField, size_of
 
@@ -172,6 +173,11 @@ class MergedRecord:
     def is_total(self, name: str) -> bool:
         """Return whether operations have contributed to the value of a field."""
         return name in self.accumulators and self.accumulators[name].is_total
+
+    @property
+    def has_counter(self) -> bool:
+        """Whether the value of a field may include additions."""
+        return any(OperationKind.ADD in known.above.latest for known in self.accumulators.values())
 
     def places(self) -> set[str]:
         """Return the places of the patches whose values a reader of the record is shown."""

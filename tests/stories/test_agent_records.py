@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from akshi_mesh.client import File, NotCompleted
+from akshi_mesh.client import Add, File, NotCompleted
 from akshi_mesh.features.schedule import operations as schedules
 from tests.promises import world
 from tests.promises.journal_erasing import new_secret, wait_purged
@@ -172,6 +172,25 @@ def test_erasure_ends_the_tasks_that_hold_the_record(tier):
     assert out_of(other) == "kept"
     assert tier.run("out = fault(orders.update, 'e', {'a': 1}, force=True)") == "erased"
     wait_purged(tier.node, secret)
+
+
+@pytest.mark.parametrize("additions", [3, 300])
+def test_erasure_of_an_older_addition_ends_the_tasks_that_read_the_total(tier, additions):
+    name = f"counter{additions}"
+    places = [orders(tier).update(name, {"n": Add(1)}).places[0] for _ in range(additions)]
+    reads = (
+        f"get('{name}')",
+        f"list(where=dict(n={additions}))",
+        f"find(('n', '==', {additions}))",
+    )
+    tasks = [waiting(tier, f"orders.{read}") for read in reads]
+    adder = waiting(tier, f"orders.update('{name}', dict(n=akshi.Add(1))); out = 'added'")
+    tier.node.must("journal", "erase", orders(tier).journal, places[1], "--yes")
+    for task in tasks:
+        with pytest.raises(NotCompleted, match="erased"):
+            out_of(task)
+    adder.reply("go")
+    assert out_of(adder) == "added"
 
 
 def test_file_with_a_secret_is_neither_read_nor_attached(tier):

@@ -101,7 +101,7 @@ class RecordAdapter:
             )
         if not record.is_visible:
             return {"record": None}
-        self._note(context, record)
+        self._reads.note_record(context.task.id, index, record_id, record)
         return {"record": self._records.info(index.journal, record_id, record)}
 
     async def _history(self, context: CallContext, index: StagedIndex, options: Json) -> Json:
@@ -141,7 +141,7 @@ class RecordAdapter:
                 info = redaction.data(self._records.info(index.journal, record_id, record))
                 key_id = shown_id(redaction, record_id, index.row(record_id).number)
                 if record.is_visible and (key := listed_place(query, info, key_id)):
-                    self._note(context, record)
+                    self._reads.note_record(context.task.id, index, record_id, record)
                     result["records"].append((key.key.hex(), info))
                     result["ids"].append(key_id)
                 size_bytes += record.size_bytes
@@ -152,9 +152,6 @@ class RecordAdapter:
             return result
 
         return await self._records.drive(index.journal, steps())
-
-    def _note(self, context: CallContext, record: MergedRecord) -> None:
-        self._reads.note(context.task.id, record.places())
 
     async def plan(self, context: CallContext, call: calls.PlannedCall) -> None:
         with _as_faults():
@@ -183,7 +180,7 @@ class RecordAdapter:
         def check(record_id: str, record: MergedRecord) -> None:
             index.check_free(record_id)
             self._records.check_writable(journal, record_id, record)
-            self._note(context, record)
+            self._reads.note(context.task.id, record.places())
 
         await index.wait_sealed()
         notes = await self._records.journals.fetch_from_keepers(journal)

@@ -54,7 +54,9 @@ class TaskQuery:
         )
         task_id = self.context.task.id
         merged = [self.index.merged(record_id) for record_id in ids]
-        self.reads.note(task_id, [place for record in merged for place in record.places()])
+        with self.index.database.transaction():
+            for record_id, record in zip(ids, merged, strict=True):
+                self.reads.note_record(task_id, self.index, record_id, record)
         if [record.version for record in merged] != [info["version"] for info in page["records"]]:
             self.reads.note_journal(task_id, query.journal)  # the page shows replaced patches
         self.reads.warn(self.context, notes_to_show(page))

@@ -5,6 +5,7 @@ days later. Such a task is therefore canceled, which deletes its results and its
 """
 
 from collections.abc import Callable, Iterable
+from itertools import chain, islice
 from typing import Final, NoReturn
 
 import trio
@@ -16,12 +17,15 @@ from akshi_mesh.process.machine_clock import now
 from sandbox.capabilities.base import CallContext
 from sandbox.pacing.signal import Signal
 from sync.journal.entry import EntryPlace
+from sync.records.index import RecordIndex
+from sync.records.merge import MergedRecord
 from sync.records.staged import STAGED
 
 WHY: Final = "a record or file that it had read was erased"
 SWEEP_S: Final = 2.0  # how long the unused uploads of a finished task still count toward the quota
 DELETED_AT_ONCE: Final = 1_024
 WHOLE_JOURNAL: Final = -1  # the `seq` of a row that has a journal's name in place of a log
+PATCHES_NOTED_MAX: Final = 256  # of one counter; a page of 100 records is noted without a pause
 _NOTE: Final = "INSERT OR IGNORE INTO task_entry_reads (task, log, seq) VALUES (?, ?, ?)"
 
 
@@ -41,6 +45,23 @@ class TaskReads:
             for place in places:
                 if not place.startswith(STAGED):
                     self._db.execute(_NOTE, (task_id, *EntryPlace.parse(place)))
+
+    def note_record(
+        self, task_id: bytes, index: RecordIndex, record_id: str, record: MergedRecord
+    ) -> None:
+        """Like `note`, for the patches that a task is shown by reading `record`.
+
+        A counter's total depends on all its additions, which its state does not name. So such a
+        record stands for all its patches, and for the whole journal if those are too many.
+        """
+        self.note(task_id, record.places())
+        if not record.has_counter:
+            return
+        places = list(islice(chain.from_iterable(index.places(record_id)), PATCHES_NOTED_MAX + 1))
+        if len(places) > PATCHES_NOTED_MAX:
+            self.note_journal(task_id, index.journal)
+        else:
+            self.note(task_id, map(str, places))
 
     def note_journal(self, task_id: bytes, journal: str) -> None:
         """Like `note`, but for every entry of a journal, in one row.
