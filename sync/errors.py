@@ -215,7 +215,10 @@ _RECORD_REFUSALS = {
     "unknown-version": ("that version was erased, or is not from this node", _READ_AGAIN),
     "deleted": ("it was deleted", "to restore it, update it with force and without a version"),
     "erased": ("it was erased, and its ID cannot be used again", "use a new ID"),
-    "oversized": ("its values exceed 1 MiB", "erase the record, or entries from its history"),
+    "oversized": (
+        "its values exceed 1 MiB",
+        "exclude members that its history shows, overwrite fields with force, or erase it",
+    ),
     "frozen": ("a writer has used up its ranks", "erase that writer's entry from its history"),
 }
 

@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from sync.records.amounts import NumberForm, Total
 from sync.records.operations import OperationKind, PatchOperation, fitting_kinds
-from sync.records.patch import NULL, RANK_MAX, RESET, FieldValue, Patch
+from sync.records.patch import NULL, RESET, FieldValue, Patch
 from sync.records.register import LOG_BYTES, FieldWrite, MergedField, size_of
 
 MEMBER_OVERHEAD_BYTES: Final = 128  # so a set is limited to about 3,800 short members
@@ -30,6 +30,8 @@ EXCLUDED_KEPT: Final = 32  # members in a stored state; a patch older than these
 # A new cut copies the field's register. Beyond this many logs, one more merge costs less than the
 # copies that a writer could cause by alternating cuts and operations.
 COPIED_LOGS_MAX: Final = 256
+# Clocks differ, so they cannot order an operation and a cut whose ranks are this close.
+DOUBT_MS: Final = 3_600_000
 
 
 class MemberDecision(NamedTuple):
@@ -47,7 +49,7 @@ class AppliedOperations:
 
     Attributes:
         latest: The greatest operation of each kind.
-        least_informed: The operation whose writer had the lowest rank of the field, and that rank.
+        first_unaware: The least operation whose writer had nothing as recent as the cut.
         included_bytes: The size of the included members.
         excluded_bytes: The size of the others, of which a stored state omits the oldest.
     """
@@ -55,14 +57,15 @@ class AppliedOperations:
     total: Total = field(default_factory=Total)
     members: dict[str, MemberDecision] = field(default_factory=dict)
     latest: dict[OperationKind, FieldWrite] = field(default_factory=dict)
-    least_informed: tuple[int, FieldWrite] | None = None
+    first_unaware: FieldWrite | None = None
     included_bytes: int = 0
     excluded_bytes: int = 0
 
-    def apply(self, write: FieldWrite, had_rank: int) -> None:
+    def apply(self, write: FieldWrite, *, is_unaware: bool) -> None:
         kind, operand = PatchOperation.parse(write.value)
         self.latest[kind] = max(self.latest.get(kind, write), write)
-        self.least_informed = min(self.least_informed or (RANK_MAX, write), (had_rank, write))
+        if is_unaware:
+            self.first_unaware = min(self.first_unaware or write, write)
         if kind is OperationKind.ADD:
             self.total.add(operand)
         elif kind is OperationKind.MEMBERS:
@@ -124,7 +127,8 @@ class Accumulator:
         if write.is_operation:
             self.operations += 1
             if self.cut is None or write > self.cut:
-                self.above.apply(write, patch.had_rank(name))
+                is_unaware = self.cut is not None and patch.had_rank(name) < self.cut.rank
+                self.above.apply(write, is_unaware=is_unaware)
                 return True
             self.absorbed = _greater(self.absorbed, write)
         else:
@@ -191,11 +195,11 @@ class Accumulator:
             rivals.add(self.absorbed)
         applied = self._applied_kind()
         rivals.update(write for kind, write in self.above.latest.items() if kind is not applied)
-        # Inherited ranks count writes instead of time, so the operation may be the earlier one.
-        if self.cut and self.cut.is_ahead and self.above.least_informed:
-            had_rank, write = self.above.least_informed
-            if had_rank < self.cut.rank:
-                rivals.add(write)
+        # An operation that has not seen the cut may really be the earlier one: if a fast clock gave
+        # it its rank, or if the cut's rank is inherited, and so counts writes instead of time.
+        unaware = self.above.first_unaware
+        if self.cut and unaware and (self.cut.is_ahead or unaware.rank <= self.cut.rank + DOUBT_MS):
+            rivals.add(unaware)
         return sorted(rivals, reverse=True)
 
     def places(self) -> Iterator[str]:
@@ -233,19 +237,17 @@ class Accumulator:
             del members[member]
         total = [str(above.total.exact), above.total.form]
         writes = [self.cut, self.absorbed, self.reset]
-        effects = [total, members, above.latest, above.least_informed]
+        effects = [total, members, above.latest, above.first_unaware]
         return [writes, below, effects, self.operations], omitted
 
     @classmethod
     def from_json(cls, state: Sequence[Any]) -> Self:
-        writes, below, ((exact, form), members, latest, least_informed), operations = state
+        writes, below, ((exact, form), members, latest, unaware), operations = state
         above = AppliedOperations(Total(Decimal(exact), NumberForm(form)))
         above.latest = {
             OperationKind(kind): FieldWrite.from_json(write) for kind, write in latest.items()
         }
-        if least_informed:
-            had_rank, write = least_informed
-            above.least_informed = (had_rank, FieldWrite.from_json(write))
+        above.first_unaware = unaware and FieldWrite.from_json(unaware)
         for member, decision in members.items():
             above.decide(member, MemberDecision(*decision))
         cut, absorbed, reset = (write and FieldWrite.from_json(write) for write in writes)

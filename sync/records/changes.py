@@ -45,7 +45,7 @@ from sync.records.patch import (
     is_field_name,
 )
 from sync.records.register import size_of
-from sync.records.totals import is_same_total, members_growth, plan_operation
+from sync.records.totals import is_same_total, members_growth, only_excludes, plan_operation
 
 OLDER_MAX: Final = 8  # logs that a patch names for a field, besides its current writes' logs
 _ID: Final = re.compile(r"[^\x00-\x1f\ud800-\udfff]+")
@@ -229,6 +229,8 @@ def _is_newer(record: MergedRecord, base: MergedRecord, name: str) -> bool:
 def _check_size(
     record_id: str, record: MergedRecord, changes: FieldValues, operations: FieldValues
 ) -> None:
+    if not changes and only_excludes(operations):
+        return
     written = {**changes, **operations}
     replaced = (write.value for name in written for write in record.current(name))
     growth = sum(map(size_of, written.values())) - sum(map(size_of, replaced))

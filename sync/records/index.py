@@ -98,6 +98,16 @@ class RecordIndex:
             return MergedRecord()
         return self._state(row) or MergedRecord.of(self.page(record_id).patches)
 
+    def merge_oversized(self, record_id: str) -> Steps[MergedRecord]:
+        """Merge a record that is too large to be stored, for a write that repairs it."""
+        record = yield from merge_until(lambda: self._all_pages(record_id), None)
+        if record.memory_bytes > MERGING_BYTES_MAX:
+            raise RecordRefused(record_id, "oversized")
+        return record
+
+    def _all_pages(self, record_id: str) -> Iterator[list[PlacedPatch]]:
+        return self.pages(record_id)
+
     def _state(self, row: RecordRow) -> MergedRecord | None:
         sql = "SELECT state FROM journal_records WHERE number = ?"
         state = row.merged and self._db.value(sql, (row.number,))
@@ -186,11 +196,11 @@ class RecordIndex:
             yield from self.follow()
             after = 0
             last = self._db.value("SELECT max(number) FROM journal_records")
-            # Each new patch of an oversized record would cost a merge of its whole history.
+            # No write repairs an abandoned record, so its new patches are not worth a merge.
             while stale := self._db.rows(
                 "SELECT number, id FROM journal_records INDEXED BY journal_records_stale"
-                " WHERE journal = ? AND stale AND NOT is_oversized AND number > ? AND number <= ?"
-                " ORDER BY number LIMIT ?",
+                " WHERE journal = ? AND stale AND NOT (is_oversized AND state IS NULL)"
+                " AND number > ? AND number <= ? ORDER BY number LIMIT ?",
                 (self.journal, after, last, ROWS_MAX),
             ):
                 after = stale[-1][0]
@@ -282,8 +292,10 @@ class RecordIndex:
                 record = None
 
     def _store_merged(self, number: int, record: MergedRecord, last: int, malformed: int) -> None:
-        if record.size_bytes > RECORD_BYTES_MAX or record.memory_bytes > MERGING_BYTES_MAX:
-            self._store(number, "", None, _Merge(last, malformed, is_oversized=True))
+        is_abandoned = record.memory_bytes > MERGING_BYTES_MAX
+        if is_abandoned or record.size_bytes > RECORD_BYTES_MAX:
+            state = None if is_abandoned else ""  # `refresh_all` tells the two apart
+            self._store(number, "", None, _Merge(last, malformed, state, is_oversized=True))
             return
         values = {name: write.value for name, write in record.winners().items()}
         merge = _Merge(last, malformed, record.dump(), bool(record.conflicts()))

@@ -61,6 +61,9 @@ class TaskIndex(RecordIndex):
             record.add(placed)
         return record
 
+    def _all_pages(self, record_id: str) -> Iterator[list[PlacedPatch]]:
+        return self._pages_after(record_id, self.staged(record_id))
+
     def _pages_after(
         self, record_id: str, staged: list[PlacedPatch]
     ) -> Iterator[list[PlacedPatch]]:

@@ -18,9 +18,9 @@ def plan_operation(
     """Return the operation to write for a field. Raises JournalError if it does not fit.
 
     An operation must not compute with a secret that `redaction` hides from the caller. A total
-    that is one more than a secret is not redacted. And a set is sorted by its stored members, so
-    by including guesses, the caller could find a secret member by bisection. A patch's text is
-    sorted too, so the operation that excludes such a member may name no other.
+    that is one more than a secret is not redacted. An operation on a set would show whether its
+    member equals the secret. A patch's text is sorted, which would allow a bisection, so the
+    operation that excludes such a member may name no other.
     """
     kind, operand = PatchOperation.parse(given)
     value = json.loads(record.winner(name).text)
@@ -42,6 +42,14 @@ def plan_operation(
         hint = "exclude only the members that show [redacted], or set the whole field with force"
         raise JournalError(f"{failure} contains a secret", hint=hint)
     return PatchOperation(kind, operand | dict.fromkeys(hidden, False)).encode()
+
+
+def only_excludes(operations: Mapping[str, FieldValue]) -> bool:
+    """Return whether there are operations, and all they do is take members out of sets."""
+    return bool(operations) and all(
+        kind is OperationKind.MEMBERS and not any(operand.values())
+        for kind, operand in map(PatchOperation.parse, operations.values())
+    )
 
 
 def members_growth(record: MergedRecord, operations: Mapping[str, FieldValue]) -> int:

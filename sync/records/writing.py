@@ -10,6 +10,7 @@ from sync.records.changes import NO_OPERATIONS, FieldValues, make_patches, plan_
 from sync.records.index import RecordIndex, RecordRow, Steps
 from sync.records.merge import MergedRecord
 from sync.records.patch import Patch
+from sync.records.totals import only_excludes
 
 BATCH_BYTES_MAX: Final = 16 << 20  # of the records that one batch holds in memory
 
@@ -79,11 +80,16 @@ def plan_writes(
             record_id, values, version, *_ = request
             yield
             yield from index.refresh([record_id])
-            record = index.merged(record_id)
+            row = index.row(record_id)
+            if row.is_oversized and _may_repair(request):
+                record = yield from index.merge_oversized(record_id)
+            else:
+                record = index.merged(record_id)
             check(record_id, record)
             shown = None if version is None else record
             if values is not None and version is not None and version != record.version:
                 shown = yield from index.shown(record_id, version)
+                row = index.row(record_id)
                 record = index.merged(record_id)
                 check(record_id, record)
             changes = _changes(request, record, shown, redaction)
@@ -92,7 +98,6 @@ def plan_writes(
                 patches = patches_for(
                     index, record_id, record, changes, request.apply, now_ms=now_ms, own_log=own_log
                 )
-            row = index.row(record_id)
             planned[record_id] = PlannedWrite(record_id, patches, record, row)
             sizes[record_id] = record.memory_bytes
             if sum(sizes.values()) > BATCH_BYTES_MAX:
@@ -105,6 +110,13 @@ def plan_writes(
         if plan.patches:
             index.note_rank(plan.id, plan.patches[-1].rank)
     return list(planned.values())
+
+
+def _may_repair(request: ChangeRequest) -> bool:
+    """Return whether an update may shrink a record that its caller cannot read."""
+    if request.values is None or request.version is not None:
+        return False
+    return request.force or (not request.values and only_excludes(request.apply))
 
 
 def _changes(

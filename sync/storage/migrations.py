@@ -491,6 +491,7 @@ def mark_old_home(database: "Database") -> None:
     """Format 36: mark the home for `akshi_mesh/upgrade/`, and let all consumers size batches."""
     database.execute(KEPT_DEFAULTS)
     database.execute("INSERT OR IGNORE INTO kept_defaults VALUES (?, '')", (OLD_HOME,))
+    discard_index(database, keep_ranks=True)  # counters have another state, and more conflicts
     _add_columns(database, "clients", "is_suspended INTEGER NOT NULL DEFAULT 0")
     if _columns(database, "consumer_sizing"):
         database.execute(

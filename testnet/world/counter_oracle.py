@@ -13,6 +13,7 @@ from typing import Any, Literal, NamedTuple
 from sync.records.merge import MergedRecord
 
 AHEAD_MS = 300_000
+DOUBT_MS = 3_600_000
 Order = tuple[int, str, int]  # a write's rank, log and index
 Verb = Literal["set", "add", "members"]
 
@@ -111,9 +112,14 @@ def _is_contested(early: list[Intent]) -> bool:
 
 
 def _is_blind(early: list[Intent], late: list[Intent], held: Collection[Order]) -> bool:
-    """Return whether ranks that tell no time put an operation after a count that it did not see."""
-    if not (early and early[-1].is_ahead):
+    """Return whether a doubtful clock put an operation after a count that it did not see."""
+    if not early:
         return False
+    count = early[-1]
     # Another write of the same rank is either an equal count, or a conflict anyway.
-    counts = {intent.order for intent in early if intent.order[0] == early[-1].order[0]}
-    return any(intent.past.isdisjoint(counts) and intent.past.issubset(held) for intent in late)
+    counts = {intent.order for intent in early if intent.order[0] == count.order[0]}
+    return any(
+        intent.past.isdisjoint(counts) and intent.past.issubset(held)
+        for intent in late
+        if count.is_ahead or intent.order[0] <= count.order[0] + DOUBT_MS
+    )

@@ -96,7 +96,7 @@ def test_mock_host_runs_each_typed_program(akshi, testing, program):
 def test_offline_peers_additions_count(akshi, guest):  # noqa: F811
     host = guest[1].host(journal=True)
     items = akshi.records("items")
-    items.update("a", {"qty": 10})
+    items.update("a", {"qty": akshi.Add(10)})
     items.update("a", {"qty": akshi.Add(-1)})
     with host.as_peer("did:key:zAnn", offline=True):
         items.update("a", {"qty": akshi.Add(-1)})

@@ -12,6 +12,7 @@ from akshi_mesh.features.journal.notes import (
     refusal_notes,
 )
 from akshi_mesh.features.journal.operations import Note
+from sync.errors import RecordRefused
 from sync.journal.quota import ENTRY_OVERHEAD_BYTES, RAISE_QUOTA, describe_quota
 from sync.journal.view import JournalView
 
@@ -43,9 +44,11 @@ def read_notes(
         (journal, record_id, SHOWN_MAX),
     ):
         text = f"record {name!r} ignores {malformed:,} of its patches as malformed"
+        hint = "erase the record, or the entries at fault"
         if is_oversized:
+            hint = RecordRefused(name, "oversized").hint
             text = f"record {name!r} is left out, because its values exceed 1 MiB"
-        notes.append({"text": text, "hint": "erase the record, or the entries at fault"})
+        notes.append({"text": text, "hint": hint})
     return notes
 
 

@@ -27,3 +27,7 @@ def version_omits_replaced_additions(patch: pytest.MonkeyPatch) -> None:
 
 def inherited_rank_hides_a_count(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Patch, "dated", lambda self, _at_ms: self)
+
+
+def fast_clock_hides_a_count(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr("sync.records.accumulator.DOUBT_MS", 0)

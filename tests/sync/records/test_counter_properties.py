@@ -15,7 +15,7 @@ from tests.sync.records.patching import mutated
 
 SEEDS = range(24)
 STEP_MS = 60_000
-SKEWS_MS = [0, 0, 0, 0, 40 * STEP_MS, -40 * STEP_MS, 10**12]
+SKEWS_MS = [0, 0, 0, 0, 40 * STEP_MS, -40 * STEP_MS, 200 * STEP_MS, 10**12]
 
 
 class Node:
@@ -144,6 +144,7 @@ def test_merge_agrees_with_the_oracle(monkeypatch, seed):
         (planted.late_count_drops_later_additions, "a wrong value"),
         (planted.old_write_hides_additions, "a silent loss"),
         (planted.version_omits_replaced_additions, "a reused version"),
+        (planted.fast_clock_hides_a_count, "a silent loss"),
         (planted.inherited_rank_hides_a_count, "a silent loss"),
     ],
 )

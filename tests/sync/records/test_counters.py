@@ -21,6 +21,8 @@ from sync.records.writing import ChangeRequest, plan_writes
 from tests.sync.journal.erasing import ErasingMesh
 from tests.sync.records.patching import hiding, index_of, sign
 
+HOUR_MS = 3_600_000
+
 
 class Shelf:
     """The record `r` on one node."""
@@ -134,6 +136,7 @@ def test_first_patch_of_a_record_can_be_an_operation():
 def test_stock_take_absorbs_an_earlier_withdrawal_and_keeps_a_later_one(shelf):
     earlier = shelf.plan({}, {"qty": {"add": -2}})
     count = shelf.plan({"qty": 8})
+    shelf.now_ms += HOUR_MS
     shelf.add(-2)
     shelf.arrive(count)
     assert (shelf.value["qty"], shelf.record.conflicts()) == (6, {})
@@ -144,6 +147,20 @@ def test_stock_take_absorbs_an_earlier_withdrawal_and_keeps_a_later_one(shelf):
     assert list(shelf.record.conflicts()) == ["qty"]
     shelf.update({"qty": 7}, force=True)
     assert (shelf.value["qty"], shelf.record.conflicts()) == (7, {})
+
+
+@pytest.mark.parametrize(("ahead_ms", "is_conflict"), [(120_000, True), (HOUR_MS + 9_000, False)])
+def test_withdrawal_by_a_fast_clock_conflicts_with_a_stock_take(shelf, ahead_ms, is_conflict):
+    shelf.update({"qty": 10}, force=True)
+    (withdrawal,) = shelf.plan({}, {"qty": {"add": -3}})
+    shelf.update({"qty": 7}, force=True)
+    shelf.arrive([withdrawal._replace(rank=withdrawal.rank + ahead_ms)])
+    assert (shelf.value["qty"], "qty" in shelf.record.conflicts()) == (4, is_conflict)
+    shelf.add(1)
+    assert ("qty" in shelf.record.conflicts()) == is_conflict
+    shelf.update({"qty": 8}, force=True)
+    shelf.add(1)
+    assert (shelf.value["qty"], shelf.record.conflicts()) == (9, {})
 
 
 def test_operation_is_never_stale_but_keeps_the_other_refusals(shelf):
@@ -292,6 +309,40 @@ def test_full_set_refuses_new_members_but_can_shrink(shelf):
     assert len(shelf.value["tags"]) == 2_800
 
 
+@pytest.fixture
+def overfull(shelf):
+    """Three offline nodes have each included 2,750 members."""
+    parts = [[f"{node}/{n}/{m}" for m in range(550)] for node in "abc" for n in range(5)]
+    for patches in [shelf.plan({}, {"tags": {"members": dict.fromkeys(p, True)}}) for p in parts]:
+        shelf.arrive(patches)
+    assert shelf.value is None
+    return parts
+
+
+def listed_tags(shelf):
+    finish(shelf.index.refresh_all())
+    return json.loads(shelf.node.database.value("SELECT value FROM journal_records"))["tags"]
+
+
+def test_oversized_set_is_repaired_by_exclusions(shelf, overfull):
+    assert shelf.refusal({}, {"tags": {"members": {"new": True}}}) == ("oversized",)
+    assert shelf.refusal({"other": 1}) == ("oversized",)
+    shelf.tag({overfull[0][0]: False})
+    shelf.tag({"absent" * 200: False})
+    assert shelf.value is None
+    for part in overfull[:2]:
+        shelf.tag(dict.fromkeys(part, False))
+    assert len(listed_tags(shelf)) == 13 * 550
+
+
+def test_oversized_set_is_repaired_by_force(shelf, overfull):
+    with pytest.raises(JournalError, match="512 KiB"):
+        shelf.update({"other": 1}, force=True)
+    shelf.update({"tags": overfull[0]}, force=True)
+    assert listed_tags(shelf) == overfull[0]
+    assert shelf.record.conflicts() == {}
+
+
 def test_operations_do_not_compute_with_a_hidden_secret(shelf):
     redaction = hiding("12345678", [])
     shelf.update({"qty": 12345678}, {"tags": {"members": {"pin 12345678": True, "a": True}}})
@@ -380,6 +431,7 @@ def test_index_dates_a_count_by_its_entry(shelf):
     (fast,) = shelf.plan({"name": "tap"})
     shelf.arrive([fast._replace(rank=fast.rank + 3_600_000)])
     count = shelf.plan({"qty": 6})
+    shelf.now_ms += 3 * HOUR_MS
     shelf.add(-3)
     shelf.arrive(count)
     assert (shelf.value["qty"], list(shelf.record.conflicts())) == (3, ["qty"])
