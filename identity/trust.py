@@ -95,6 +95,9 @@ class TrustStore:
     fleets: Mapping[bytes, Fleet] = field(default_factory=lambda: MappingProxyType({}))
     # True for a journal that is shared with all own devices, and False once the owner ended that.
     device_journals: Mapping[str, bool] = field(default_factory=lambda: MappingProxyType({}))
+    # Keys that were unknown here when they were revoked. A running node adds them from its
+    # database, and they are never written to the trust file.
+    revoked_strangers: frozenset[bytes] = field(default=frozenset(), compare=False, repr=False)
 
     def __iter__(self) -> Iterator[Trusted]:
         return iter(sorted(self._trusted.values(), key=lambda trusted: trusted.public_key))
@@ -115,7 +118,10 @@ class TrustStore:
 
         Revoking the negated Ed25519 point counts too, because the same secret can sign for both.
         """
-        return public_key in self.revoked or twin(public_key) in self.revoked
+        if not (self.revoked or self.revoked_strangers):
+            return False  # the usual case, which needs no twin
+        keys = (public_key, twin(public_key))
+        return not (self.revoked.isdisjoint(keys) and self.revoked_strangers.isdisjoint(keys))
 
     def labelled(self, tag: str) -> list[bytes]:
         """Return the keys of the entries with this tag, including expired entries."""
@@ -448,7 +454,7 @@ class TrustStore:
         check_public_key(public_key)
         did = Did(public_key)
         other = twin(public_key)
-        if public_key in self.revoked or other in self.revoked:
+        if self.is_revoked(public_key):
             raise TrustRefused(
                 f"{did} was revoked by its owner",
                 hint="revocation is permanent; ask the node's owner for its new DID",

@@ -194,10 +194,10 @@ def test_key_revocation_spreads_and_is_permanent(alice: Node, bob: Node) -> None
             assert lost.type("task", "send", "bob/echo", "hello", "--timeout", "1s").code == 4
 
 
-def test_revocations_of_unknown_keys_are_ignored(
+def test_revocations_of_unknown_keys_do_not_fill_the_trust_file(
     pair: tuple[Node, Node],
 ) -> None:
-    """Promise 4: gossip about keys that this node does not know is not stored."""
+    """Promise 4: gossip about keys that this node does not know is bounded."""
     bob = pair[1]
     key = fresh_key()
     bob.must("trust", "add", str(key.did))

@@ -170,7 +170,7 @@ class GrantStore:
             # An Ed25519 key and its negation (its "twin") share one X25519 key, so the same party
             # controls both.
             other = twin(key)
-            if key in store.revoked or other in store.revoked:
+            if store.is_revoked(key):
                 return f"{Did(key)} was revoked"
             if store.get(other) is not None:
                 return f"{Did(key)} is the twin of a trusted key"

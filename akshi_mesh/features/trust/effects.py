@@ -6,6 +6,7 @@ disk is not writable; the other changes are then retried until it is.
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import NoReturn
@@ -44,6 +45,7 @@ TICK_S = 0.25
 # Revocations from peers, of keys that this node never trusted directly. A peer can make any number
 # of such keys. Beyond the limit, the node withdraws the whole grant that the key depends on.
 INDIRECT_REVOCATIONS_MAX = 256
+STRANGERS_MAX = 1_024  # revocations of unknown keys; each new one copies the set on the event loop
 # Dial members with long-running tasks before their membership expires, to get the renewed one.
 ASK_EVERY_MS = 15 * 60_000
 ASK_BEFORE_MS = 3 * 24 * 3_600_000
@@ -327,7 +329,9 @@ class Revocations:
 
     A revocation is signed by the revoked key itself, so anyone can forward it. Each one that is
     relevant to this node is stored, sent to all connected peers, and sent on every later link.
-    Others are ignored, because anyone can generate and revoke keys for free.
+
+    Anyone can generate and revoke keys for free, so the others are not forwarded, and only the
+    latest are remembered. They matter if the key is trusted later, or a peer relays its entries.
     """
 
     database: Database
@@ -347,16 +351,38 @@ class Revocations:
                 self.trust.revoke(author)
             except StorageUnavailable as error:
                 log.error("store.trouble", why=str(error), hint=error.hint)
+        for author, data in self.database.rows("SELECT author, data FROM revoked_strangers"):
+            if self._matters(author):  # it was trusted while the node was stopped
+                with suppress(StorageUnavailable):  # the revocation applies until the next start
+                    self.take(author, data)
+        rows = self.database.rows("SELECT author FROM revoked_strangers")
+        self.trust.set_revoked_strangers(frozenset(author for (author,) in rows))
+
+    def _remember_stranger(self, author: bytes, data: bytes) -> None:
+        known = self.trust.store.revoked_strangers
+        if author in known:
+            return
+        with self.database.transaction():
+            sql = "INSERT OR IGNORE INTO revoked_strangers (author, data) VALUES (?, ?)"
+            self.database.execute(sql, (author, data))
+            evicted = self.database.rows(
+                "DELETE FROM revoked_strangers"
+                " WHERE id <= (SELECT max(id) FROM revoked_strangers) - ? RETURNING author",
+                (STRANGERS_MAX,),
+            )
+        self.trust.set_revoked_strangers((known | {author}) - {key for (key,) in evicted})
 
     def take(self, author: bytes, data: bytes) -> bool:
         """Permanently distrust the key `author`, and forward its signed revocation `data` to peers.
 
-        A key that this node does not track is not stored, but any grant that was delegated to it is
-        withdrawn. Return False if the revocation is irrelevant to this node.
+        A key that this node does not track is only remembered, and any grant that was delegated to
+        it is withdrawn. Return False if the revocation is irrelevant to this node.
         """
         if not self._matters(author):
             grants = self.trust.grants
-            return grants is not None and grants.withdraw_origin(author)
+            is_withdrawn = grants is not None and grants.withdraw_origin(author)
+            self._remember_stranger(author, data)
+            return is_withdrawn
         # Write the trust file first. A crash then loses only the proof, which peers send again.
         is_dropped = self.trust.revoke(author)
         if not is_dropped and self._holds(author):

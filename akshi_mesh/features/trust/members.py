@@ -17,7 +17,7 @@ import structlog
 
 from akshi_mesh.context.trusted_nodes import KnownMember
 from identity.errors import Expired, IdentityError, TrustRefused
-from identity.keys import Did, twin
+from identity.keys import Did
 from identity.membership import (
     Membership,
     RevocationList,
@@ -387,10 +387,7 @@ class MemberBook:
         return True
 
     def _is_revoked(self, member: KnownMember) -> bool:
-        by_owners = self.trust.store.revoked
-        if by_owners and not by_owners.isdisjoint(
-            (member.key, twin(member.key), member.registrar, twin(member.registrar))
-        ):
+        if any(map(self.trust.store.is_revoked, (member.key, member.registrar))):
             return True
         return _voids(self.revocations(member.fleet), member)
 

@@ -33,7 +33,12 @@ CREATE TABLE IF NOT EXISTS revocations (
     data BLOB NOT NULL
 ) STRICT, WITHOUT ROWID
 """
-TABLES = (_REVOCATIONS, self_tags.TABLE, lifetimes.TABLE, *members.TABLES)
+_REVOKED_STRANGERS = """
+CREATE TABLE IF NOT EXISTS revoked_strangers (  -- see `Revocations`; the oldest come first
+    id INTEGER PRIMARY KEY, author BLOB NOT NULL UNIQUE, data BLOB NOT NULL
+) STRICT
+"""
+TABLES = (_REVOCATIONS, _REVOKED_STRANGERS, self_tags.TABLE, lifetimes.TABLE, *members.TABLES)
 Change = tuple[str, str, tuple[tuple[str, str], ...]]
 _NO_END: Final = "none"
 

@@ -1,6 +1,7 @@
 """Save changes to the trust file, and tell the rest of the node about them."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 from akshi_mesh.process.disk_reserve import DiskReserve
@@ -84,6 +85,10 @@ class TrustFile:
             raise StoreReadOnly(str(self._home), str(failure)) from failure
         except OSError as failure:
             raise store_error(str(self._home), failure) from failure
+
+    def set_revoked_strangers(self, keys: frozenset[bytes]) -> None:
+        """Reject `keys` from now on. None of them has any permission, so no listener is called."""
+        self._store = replace(self._store, revoked_strangers=keys)
 
     def revoke(self, public_key: bytes) -> bool:
         """Apply a verified key revocation. Return False if it was already known.

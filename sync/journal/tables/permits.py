@@ -19,6 +19,7 @@ who told it until `features/journal/device_shares.py` has joined that peer's jou
 # ruff: noqa: S608 - only constants are interpolated into SQL
 
 from collections.abc import Iterable
+from itertools import islice
 from typing import Final, NamedTuple
 
 from sync.clock import DAY_MS
@@ -26,6 +27,7 @@ from sync.journal.terms import JournalNode
 from sync.sql import SqlConnection
 
 PERMIT_MS: Final = DAY_MS  # long enough for a station that connects once a day
+INFORMED_MAX: Final = 1_024  # permits per informant, which can make up keys and revoke them
 # An own device announces its journals within seconds. If it has none, it is forgotten after this
 # time, so that it cannot supply a thief's entries to a journal that is shared much later.
 REMEMBERED_MS: Final = DAY_MS
@@ -79,7 +81,8 @@ class PermitTable:
 
     def inform(self, peer: bytes, authors: Iterable[JournalNode]) -> None:
         """Permit the informant `peer` to supply all that it has of `authors`."""
-        for author in authors:
+        count = self._db.value("SELECT count(*) FROM permits WHERE peer = ?", (peer,))
+        for author in islice(authors, max(0, INFORMED_MAX - count)):
             sql = "INSERT OR IGNORE INTO permits VALUES (?, ?, ?, NULL, NULL, NULL)"
             self._db.execute(sql, (peer, *author))
 

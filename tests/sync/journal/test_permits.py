@@ -5,6 +5,7 @@ import pytest
 from sync.journal.link import TallyVerdict
 from sync.journal.messages import Informed
 from sync.journal.tables.permits import PERMIT_MS
+from sync.journal.terms import JournalNode
 from tests.sync.journal.staging import agent_of
 from tests.sync.journal.tallying import (
     QUIET_S,
@@ -17,7 +18,7 @@ from tests.sync.journal.tallying import (
     verdicts,
     visit,
 )
-from tests.sync.journal_mesh import Mesh
+from tests.sync.journal_mesh import Mesh, Node
 
 
 def test_the_owners_permit_heals_a_split_and_then_ends():
@@ -200,3 +201,13 @@ def test_an_informant_that_never_finishes_its_tally_loses_its_permit():
     mesh.now_s += PERMIT_MS / 1000
     mesh.settle(QUIET_S)
     assert top.store.permits.of(depot.id) == []
+
+
+def test_informant_cannot_fill_the_table_with_made_up_keys(monkeypatch):
+    monkeypatch.setattr("sync.journal.tables.permits.INFORMED_MAX", 2)
+    node = Node(1)
+    peer = b"p" * 32
+    with node.database.transaction():
+        for number in range(3):
+            node.store.permits.inform(peer, [JournalNode("notes", bytes([number]) * 32)])
+    assert len(list(node.store.permits.of(peer))) == 2

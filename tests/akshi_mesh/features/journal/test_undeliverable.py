@@ -38,7 +38,7 @@ async def deliver(writer, text="text"):
 
 
 async def test_wait_fails_only_while_the_peer_rejects_this_node(tmp_path, monkeypatch):
-    monkeypatch.setattr(delivery, "REJECTED_S", 0.0, raising=False)
+    monkeypatch.setattr(delivery, "REJECTED_S", 0.0)
     async with nodes(tmp_path, hub="", shop="") as (hub, shop):
         await shop.link(hub)
         assert await deliver(shop)

@@ -549,10 +549,19 @@ def test_revocation_of_key_known_only_by_grant_is_accepted(world: World) -> None
         database, world.trust, send=lambda *_: True, linked=set(), is_author=lambda _key: False
     )
     root = granted()
-    assert not revocations.take(ANN.public_key, b"proof")
     world.grants.keep("shown", granted(BEN, ANN, root))
     assert world.why(str(BEN.did)) is None
     assert revocations.take(ANN.public_key, b"proof")
+    assert not world.trust.is_trusted(BEN.public_key)
+
+
+def test_revocation_of_unknown_key_voids_a_grant_that_is_shown_later(world: World) -> None:
+    database = Database.open(":memory:", schemas=REVOCATIONS)
+    revocations = Revocations(
+        database, world.trust, send=lambda *_: True, linked=set(), is_author=lambda _key: False
+    )
+    assert not revocations.take(ANN.public_key, b"proof")
+    world.grants.keep("shown", granted(BEN, ANN, granted()))
     assert not world.trust.is_trusted(BEN.public_key)
 
 

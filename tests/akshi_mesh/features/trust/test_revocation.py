@@ -1,6 +1,7 @@
 """Key revocations: which are accepted, who is notified, and what survives a crash."""
 
 import errno
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -18,7 +19,7 @@ from akshi_mesh.features.trust.effects import (
 from akshi_mesh.features.trust.manager import TrustManager
 from akshi_mesh.features.trust.service import TABLES, TrustService, keep
 from akshi_mesh.process import machine_clock
-from identity.errors import KeyFileError
+from identity.errors import KeyFileError, TrustRefused
 from identity.files import create_node_key
 from identity.keys import Did, SigningKey, twin
 from identity.trust import Right
@@ -75,12 +76,41 @@ def key_of(number: int) -> bytes:
     return SigningKey.from_seed(number.to_bytes(32, "big")).public_key
 
 
-def test_revocation_of_unknown_key_writes_nothing(
-    book: TrustManager, database: Database, revocations: Revocations, links: LimitedLinks
+@pytest.mark.parametrize("of", [LOST, twin(LOST)])
+def test_revocation_of_unknown_key_is_remembered_but_not_spread(
+    tmp_path: Path, database: Database, revocations: Revocations, links: LimitedLinks, of: bytes
 ) -> None:
+    assert not revocations.take(of, b"proof")
     commits = database.commits
-    assert not revocations.take(LOST, b"proof")
-    assert (links.heard, book.store.revoked, database.commits) == ([], frozenset(), commits)
+    assert not revocations.take(of, b"proof")
+    assert (links.heard, database.commits) == ([], commits)
+    later = TrustManager(tmp_path, now_ms=lambda: 0)
+    assert not later.store.revoked, "anyone can revoke new keys, so the trust file has none"
+    replace(revocations, trust=later).restore()
+    for trust in (revocations.trust, later):
+        assert trust.store.is_revoked(LOST)
+        with pytest.raises(TrustRefused, match="revoked"):
+            trust.store.add(LOST)
+
+
+def test_remembered_revocation_removes_trust_that_was_added_while_stopped(
+    tmp_path: Path, revocations: Revocations
+) -> None:
+    revocations.take(LOST, b"proof")
+    later = TrustManager(tmp_path, now_ms=lambda: 0)
+    later.replace(later.store.add(LOST))
+    replace(revocations, trust=later).restore()
+    assert (later.lookup(LOST), later.store.revoked) == (None, {LOST})
+
+
+def test_only_the_latest_revocations_of_unknown_keys_are_remembered(
+    book: TrustManager, revocations: Revocations, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("akshi_mesh.features.trust.effects.STRANGERS_MAX", 2)
+    keys = list(map(key_of, range(3)))
+    for key in keys:
+        revocations.take(key, b"proof")
+    assert list(map(book.store.is_revoked, keys)) == [False, True, True]
 
 
 @pytest.mark.parametrize("why", [errno.EROFS, errno.EMFILE, None])
