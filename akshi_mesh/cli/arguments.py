@@ -117,7 +117,6 @@ def given_text(text: str, *, bytes_max: int = STDIN_BYTES_MAX) -> str:
 
 def given_json(option: str, given: str) -> object:
     """Parse the value of `option` as JSON, or standard input if it is `-`. Raises UsageError."""
-    from akshi_mesh.cli import output
     from identity.blobs import BLOB_BYTES_MAX
     from sandbox.errors import MalformedInput
     from sandbox.formats import guest_json
@@ -128,8 +127,8 @@ def given_json(option: str, given: str) -> object:
     except MalformedInput as malformed:
         example = """write JSON, such as '{"city": "Bergen"}', or - to read standard input"""
         raise UsageError(f"{option}: {malformed}; {example}") from malformed
-    if rounding := guest_json.rounding_note(text):
-        output.note(f"{option}: {rounding}")
+    if rounding := guest_json.rounding_problem(text):
+        raise UsageError(f"{option}: {rounding}")
     return value
 
 

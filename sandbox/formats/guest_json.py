@@ -65,7 +65,7 @@ def write(value: object, *, is_long: bool = False) -> str:
     return text
 
 
-def rounding_note(text: str) -> str:
+def rounding_problem(text: str) -> str:
     """Describe the first number in the valid JSON `text` that `read` rounds, or return ""."""
     from decimal import Context
 
@@ -76,7 +76,8 @@ def rounding_note(text: str) -> str:
         if may_round and (sent := repr(float(digits))) != digits:
             exact = Context(prec=len(digits) + len(sent), traps=[]).create_decimal
             if exact(digits) != exact(sent):
-                return f"{digits[:60]} is sent as the float {sent}; for a Decimal, put it in quotes"
+                remedy = "put it in quotes to keep every digit, or write that float"
+                return f"{digits[:60]} would be rounded to the float {sent}; {remedy}"
     return ""
 
 

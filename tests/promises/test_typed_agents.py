@@ -238,12 +238,14 @@ def test_commands_warn_of_an_unreachable_class_until_it_has_a_tag():
             assert "ambiguous" not in tagged.err + node.type("doctor").out
 
 
-def test_commands_note_a_number_that_a_float_rounds(mesh, tmp_path):
+def test_commands_refuse_a_number_that_a_float_rounds(mesh, tmp_path):
     query = '{"region": "north", "year": 2026.000000000000000001}'
     inputs = tmp_path / "queries.jsonl"
     inputs.write_text(f"{query.replace('01}', '00}')}\n{query}\n{query}\n")
-    note = "2026.000000000000000001 is sent as the float 2026.0"
-    assert note in mesh.ada.must("task", "send", "self/sales", "--data", query).err
-    notes = mesh.ada.must("task", "map", "self/sales", str(inputs), "-o", f"{inputs}.out").err
-    assert f"line 2: {note}" in notes
-    assert notes.count("as the float") == 1
+    why = "2026.000000000000000001 would be rounded to the float 2026.0"
+    sent = mesh.ada.type("task", "send", "self/sales", "--data", query)
+    mapped = mesh.ada.type("task", "map", "self/sales", str(inputs), "-o", f"{inputs}.out")
+    assert (sent.code, mapped.code) == (2, 2)
+    assert why in sent.err
+    assert f"line 2: {why}" in mapped.err
+    assert not inputs.with_suffix(".jsonl.out").exists()

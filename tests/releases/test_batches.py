@@ -141,6 +141,9 @@ def test_batches_of_0_9_resume_and_repeat_nothing(tmp_path):
     assert before["program"][0]["data"] == json.loads(QUOTED)
 
     node.python = sys.executable
+    # The upgrade step for a number that is now refused: write the float that was sent for it.
+    digits = tmp_path / "digits.jsonl"
+    digits.write_text(digits.read_text().replace("1.123456789012345678", "1.1234567890123457"))
     task_ids = []
     with node.running():
         wait_for(lambda: len(waiting_tasks(node)) == len(EXPECTED))

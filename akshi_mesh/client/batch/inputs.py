@@ -136,15 +136,15 @@ class InputFile:
             raise UsageError(f"unknown encoding {encoding!r}", hint=_AS_UTF8) from None
 
     def _values(self, lines: Iterator[str]) -> Iterator[dict[str, Any]]:
-        rounding = ""  # only the first is reported
         for line in lines:
             self.line += 1
             if not line.strip():
                 self._skipped += 1
             elif self.format == "jsonl":
-                yield {"data": guest_json.read(line, chars_max=BLOB_BYTES_MAX)}
-                if not rounding and (rounding := guest_json.rounding_note(line)):
-                    self.note(f"{self.name}, line {self.line}: {rounding}")
+                data = guest_json.read(line, chars_max=BLOB_BYTES_MAX)
+                if rounding := guest_json.rounding_problem(line):
+                    raise UsageError(f"{self.name}, line {self.line}: {rounding}")
+                yield {"data": data}
             elif self.keep_quotes:
                 yield literal_part(line.rstrip("\r\n"))
             else:

@@ -46,6 +46,8 @@ class TypedCondition:
             value = text
             as_text = text
         else:
+            if operator != "prefix" and (rounding := guest_json.rounding_problem(text)):
+                raise UsageError(rounding)
             as_text = _as_text(text, value, is_list=operator == "in")
         if operator == "in" and not isinstance(value, list):
             why = f"could not read the condition {word[:60]!r}: `in` takes a JSON array"

@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Final
 
-from akshi_mesh.cli import output
 from akshi_mesh.cli.arguments import given_text
 from akshi_mesh.errors import UsageError
 from sandbox.errors import MalformedInput
@@ -55,8 +54,8 @@ def _parse_json(text: str) -> Any:
         value = guest_json.read(text)
     except MalformedInput as failure:
         raise UsageError(f"could not read {text[:60]!r}: {failure.why}", hint=_SYNTAX) from None
-    if rounding := guest_json.rounding_note(text):
-        output.note(rounding)
+    if rounding := guest_json.rounding_problem(text):
+        raise UsageError(rounding)
     return value
 
 

@@ -4,7 +4,6 @@ import json
 from collections.abc import Iterator
 from typing import IO, Any, Final
 
-from akshi_mesh.cli import output
 from akshi_mesh.errors import UsageError
 from sandbox.errors import MalformedInput
 from sandbox.formats import guest_json
@@ -17,7 +16,6 @@ _decode: Final = json.JSONDecoder().raw_decode
 def items_of(text: IO[str], name: str) -> Iterator[tuple[int, Any]]:
     """Yield each item of the array in `text`, with its line. Raises UsageError."""
     scanner = _Scanner(text)
-    rounding = ""  # only the first is reported
     try:
         scanner.take("[")
         is_open = scanner.peek() != "]" or not scanner.take("]")
@@ -27,8 +25,8 @@ def items_of(text: IO[str], name: str) -> Iterator[tuple[int, Any]]:
             source = scanner.value()
             item = guest_json.read(source, chars_max=2 * ITEM_CHARS_MAX)
             guest_json.write(item)  # refuses a lone surrogate
-            if not rounding and (rounding := guest_json.rounding_note(source)):
-                output.note(f"{name}, line {line}: {rounding}")
+            if rounding := guest_json.rounding_problem(source):
+                raise UsageError(f"{name}, line {line}: {rounding}")
             yield line, item
             is_open = scanner.take(",]") == ","
         if scanner.peek():

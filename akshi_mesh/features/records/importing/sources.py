@@ -222,7 +222,10 @@ def _document(file: InputFile, encoding: str) -> object:
     data = file.file.read(BLOB_BYTES_MAX + 1)
     file.file.seek(0)
     with suppress(MalformedInput, UnicodeError):
-        document = guest_json.read(data.decode(encoding), chars_max=BLOB_BYTES_MAX)
+        text = data.decode(encoding)
+        document = guest_json.read(text, chars_max=BLOB_BYTES_MAX)
+        if rounding := guest_json.rounding_problem(text):
+            raise UsageError(f"{file.name}: {rounding}")
         guest_json.write(document)  # refuses a lone surrogate
         return document
     return None

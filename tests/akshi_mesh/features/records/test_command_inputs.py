@@ -152,3 +152,11 @@ def test_piped_ids_are_erased_after_one_question_on_the_terminal(
     sent = [record_id for call in session.call.call_args_list for record_id in call.args[2]]
     assert (session.call.call_count, sent) == (batches, record_ids if batches else [])
     assert capsys.readouterr().err.count("permanently erase") == int(is_seen)
+
+
+def test_number_that_a_float_would_round_is_refused():
+    with pytest.raises(UsageError, match="would be rounded"):
+        parse_fields(["price:=40.000000000000000321"])
+    with pytest.raises(UsageError, match="would be rounded"):
+        TypedCondition.parse("price >= 40.000000000000000321")
+    assert TypedCondition.parse("sku prefix 40.000000000000000321").value.endswith("321")

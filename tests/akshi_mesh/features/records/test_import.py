@@ -343,3 +343,18 @@ def test_each_pass_shows_its_progress(load, monkeypatch):
     load("id\na\nb\n")
     counted = dict.fromkeys(("checking", "comparing", "writing"), "2 of 2 rows")
     assert shown == {"reading": "2 rows", **counted}
+
+
+@pytest.mark.parametrize(
+    ("name", "content"),
+    [
+        ("rows.jsonl", '{"id": "a", "price": LONG}'),
+        ("array.json", '[{"id": "a", "price": LONG}]'),
+        ("response.json", '{"count": 1,\n"results": [{"id": "a", "price": LONG}]}'),
+    ],
+)
+def test_number_that_a_float_would_round_is_refused(load, records, name, content):
+    long = "40.000000000000000321"
+    assert "would be rounded" in load(content.replace("LONG", long), name=name, code=2).err
+    load(content.replace("LONG", f'"{long}"'), name=name)
+    assert values(records) == {"a": {"price": long}}
