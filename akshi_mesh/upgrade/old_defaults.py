@@ -3,6 +3,7 @@
 from typing import Any, Final
 
 from akshi_mesh.upgrade.agent_edit import AgentEdit
+from akshi_mesh.upgrade.edited_answers import withhold_model
 from akshi_mesh.upgrade.limits import old_fuel, old_wall_clock_s
 from akshi_mesh.upgrade.marks import OF_0_1, OF_0_2
 from akshi_mesh.upgrade.old_agents import OldAgent
@@ -76,6 +77,7 @@ def _replace_0_1(agent: AgentEdit, old: OldAgent) -> None:
             "its threads and async requests now run concurrently, and an Assistant in it streams "
             "and reads the conversation"
         )
+        withhold_model(agent)
 
 
 def _replace_0_2(agent: AgentEdit) -> None:

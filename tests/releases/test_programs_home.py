@@ -76,6 +76,12 @@ def test_no_update_is_lost(of_0_1):
     assert sorted(three_at_once(of_0_1, "counter")) == ["1", "2", "3"]
 
 
+def test_censored_answer_is_not_streamed_and_other_assistants_keep_their_model(of_0_1):
+    assert "inference" in of_0_1.post("agents_caps", agent="censor")["denied"]
+    for agent in ("forgetful", "tools"):
+        assert "inference" in of_0_1.post("agents_caps", agent=agent)["capabilities"]
+
+
 def test_docstring_stays_private(of_0_1):
     assert "Not for other eyes" in (of_0_1.home.parent / "counter.py").read_text()
     directory = str(of_0_1.post("directory_agents", node="self"))
