@@ -13,9 +13,10 @@ from sandbox.gate import Request
 from sandbox.runtimes.base import RETRY_MARK, UNMATCHED_FUNCTIONS, UNMATCHED_HASH
 
 MISMATCH: Final = (
-    "cannot replay the task: an earlier attempt made another call here. Before a request, subtask,"
-    " approval, question or sleep, use akshi.task.now() and akshi.task.random() instead of the time"
-    " and random modules, and do not let global variables decide which calls are made"
+    "cannot replay the task: an earlier attempt made another call here. If the node was upgraded"
+    " in between, its new SDK can be the cause: send the task again. Otherwise, before a request,"
+    " subtask, approval, question or sleep, use akshi.task.now() and akshi.task.random() instead"
+    " of time and random, and do not let global variables decide which calls are made"
 )
 _UNDONE_WRITES: Final = (
     "journal.append",

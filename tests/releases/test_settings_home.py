@@ -178,7 +178,7 @@ def test_unfinished_assistant_task_resumes_in_tier_1(upgraded, name):
     assert (task["text"], paid, prompts) == (settings_home.PAID, [100_000, 100_000], 1)
 
 
-@pytest.mark.parametrize(("name", "why"), [("payer2", "cannot replay"), ("edition2", "edition")])
+@pytest.mark.parametrize(("name", "why"), [("payer2", "its new SDK"), ("edition2", "edition")])
 def test_unfinished_assistant_task_fails_visibly_in_tier_2_and_repeats_nothing(upgraded, name, why):
     """A task in tier 1 keeps the SDK that it started with, but one in tier 2 gets today's."""
     task, paid, prompts = finish(upgraded, name)
