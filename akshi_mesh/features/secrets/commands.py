@@ -142,6 +142,8 @@ def _print_secret(rows: Sequence[SecretInfo], *, what: str) -> None:
                 "the vault's key is stored in a file, so anyone with a copy of the home can "
                 "read the secrets"
             )
+    for name in dict.fromkeys(name for row in rows for name in row.labeled):
+        output.note(f"labels are now on for {name}, because this makes its responses private")
     _warn_of_weak(rows)
 
 

@@ -4,7 +4,7 @@ A change is audited, then written to disk, and then takes effect immediately.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Annotated, Literal
 
 from akshi_mesh.api.operation import Operations
@@ -26,6 +26,7 @@ class SecretInfo:
         is_weak: whether the value is guessable.
         revoked: the agents that may not use the secret at this endpoint; ``*`` for all.
         uses: the number of uses since the node started.
+        labeled: the deployed agents whose labels this call of `set` turned on.
     """
 
     name: str
@@ -43,6 +44,7 @@ class SecretInfo:
     set_ms: int | None
     uses: int
     last_used_ms: int | None
+    labeled: tuple[str, ...] = ()
 
 
 Agent = Annotated[str | None, "Only for this agent. Defaults to all."]
@@ -69,7 +71,8 @@ async def set_(
 
     bindings = [SecretBinding.parse(name, endpoint) for endpoint in endpoints]
     await secrets.prepare(name, value, key=key, bindings=bindings)
-    return secrets.set(
+    labeled = await secrets.label_agents(bindings, agent)  # before a task can use the secret
+    rows = secrets.set(
         name,
         value,
         endpoints=endpoints,
@@ -79,6 +82,7 @@ async def set_(
         agent=agent,
         key=key,
     )
+    return [replace(row, labeled=tuple(labeled)) for row in rows]
 
 
 @operations.changes(offline=True)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Literal
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
+from akshi_mesh.api.operation import OwnerCall
 from akshi_mesh.api.readiness import Lack
 from akshi_mesh.features.secrets.known import (
     TABLES,
@@ -65,6 +66,7 @@ class SecretsService:
     database: Database
     now_ms: Callable[[], int]
     reserve: DiskReserve | None = None
+    owner_call: OwnerCall | None = None
 
     def __post_init__(self) -> None:
         self._is_on_a_loop = False  # true on a running node, whose event loop must not block
@@ -102,6 +104,15 @@ class SecretsService:
     def _prepare(self, value: str, kind: KeyKind | None) -> None:
         judge(value)
         self.broker.known.vault.make_key(kind)
+
+    async def label_agents(self, bindings: Sequence[SecretBinding], agent: str | None) -> list[str]:
+        """Turn on the labels that a secret with these bindings calls for. Return those agents."""
+        from akshi_mesh.features.agents import operations as agents
+
+        if self.owner_call is None or not bindings:
+            return []
+        hosts = [binding.endpoint.host for binding in bindings]
+        return await self.owner_call(agents.label_for_secret, hosts, agent=agent)
 
     def set(
         self,
@@ -443,4 +454,5 @@ def _service(node: "NodeContext | StoppedNode", known: KnownSecrets) -> SecretsS
         database=node.database,
         now_ms=wall_ms,
         reserve=node.reserve,
+        owner_call=node.call,
     )

@@ -126,6 +126,28 @@ async def set_labels(agents: "StoppedAgents", agent: str, *, on: bool) -> Done:
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
+async def label_for_secret(
+    agents: "StoppedAgents", hosts: Sequence[str], *, agent: str | None = None
+) -> list[str]:
+    """Turn labels on for the deployed agents whose first private source is a new secret's host.
+
+    `secrets.set` calls this. `agent` is the only one that gets the secret. Returns their names.
+    """
+    from akshi_mesh.features.agents.changes import labels
+    from akshi_mesh.features.agents.default_labels import needs_labels
+
+    names = [
+        spec.name
+        for spec in agents.specs.values()
+        if agent in (None, spec.name)
+        and spec.labels is None
+        and needs_labels(spec, is_deployed=True, secret_hosts=hosts)
+        and not needs_labels(spec, is_deployed=True)
+    ]
+    return await agents.local.run(labels.turn_on_for_secret, names) if names else []
+
+
+@operations.changes(offline=True, timeout_s=INSTALL_S)
 async def change_labels(
     agents: "StoppedAgents",
     agent: str,

@@ -7,7 +7,13 @@ from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.shapes import Done
 from akshi_mesh.config.labels import folders_of, has_labels, why_no_effect
 from akshi_mesh.features.agents.changes.local import EditedNode
-from akshi_mesh.features.agents.changes.rights import add_labels, remove_labels
+from akshi_mesh.features.agents.changes.rights import (
+    add_labels,
+    hosts_with_secrets,
+    is_deployed,
+    remove_labels,
+)
+from akshi_mesh.features.agents.default_labels import is_undecided, needs_labels
 from akshi_mesh.features.agents.labels.store import LabelStore, other_users
 from akshi_mesh.features.agents.operations import (
     AgentLabels,
@@ -36,6 +42,27 @@ def switch(node: EditedNode, name: str, *, on: bool) -> Done:
             remove_labels(edit, name)
     node.reload()
     return {"note": f"{name} has {'labels' if on else 'no labels'}"}
+
+
+def turn_on_for_secret(node: EditedNode, names: Sequence[str]) -> list[str]:
+    """Turn labels on for those of `names` that are deployed, and have had no secret so far."""
+    edit = node.edit()
+    due = [
+        spec.name
+        for spec in edit.check().agents
+        if spec.name in names
+        and is_undecided(edit, spec.name)
+        and is_deployed(node, spec.name)
+        and not needs_labels(
+            spec, is_deployed=True, secret_hosts=hosts_with_secrets(node, spec.name)
+        )
+    ]
+    if due:
+        with changing(node.path()) as edit:
+            for name in due:
+                add_labels(edit, name)
+        node.reload()
+    return due
 
 
 def change(

@@ -1,6 +1,7 @@
 """Run blocking edits of runtime.toml in a worker thread that can call back into the node."""
 
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -59,7 +60,9 @@ class EditedNode:
         **kwargs: P.kwargs,
     ) -> ResultT:
         """Run `change` in a worker thread, once all earlier changes have finished."""
-        async with self._one_at_a_time:
+        # A change can call an operation that makes another one. `call` runs that in the same task.
+        is_nested = self._one_at_a_time.statistics().owner is trio.lowlevel.current_task()
+        async with nullcontext() if is_nested else self._one_at_a_time:
             try:
                 return await trio.to_thread.run_sync(partial(change, self, *args, **kwargs))
             except OSError as failure:

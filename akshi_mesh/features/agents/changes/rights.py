@@ -297,8 +297,7 @@ def label_after_grant(
     if not is_undecided(edit, name) or Capability.INFERENCE not in after.capabilities:
         return False
     deployed = is_deployment or is_deployed(node, name)
-    known = node.call(secrets.list_) if deployed and after.endpoints else ()
-    hosts = [EndpointRule.parse(row.endpoint).host for row in known if row.agent in (None, name)]
+    hosts = hosts_with_secrets(node, name) if deployed and after.endpoints else []
     needs = partial(needs_labels, is_deployed=deployed, secret_hosts=hosts)
     if not needs(after) or (before and needs(before)):
         return False
@@ -311,6 +310,12 @@ def label_after_grant(
         )
     add_labels(edit, name)
     return True
+
+
+def hosts_with_secrets(node: EditedNode, name: str) -> list[str]:
+    """Return the hosts to which the agent's requests would carry a secret."""
+    known = node.call(secrets.list_)
+    return [EndpointRule.parse(row.endpoint).host for row in known if row.agent in (None, name)]
 
 
 def is_deployed(node: EditedNode, name: str) -> bool:

@@ -12,6 +12,7 @@ from tests.akshi_mesh.features.agents.terminal import terminal
 from tests.akshi_mesh.features.deploy.packing import package
 from tests.akshi_mesh.features.deploy.receiving_node import Bob
 from tests.akshi_mesh.features.mcp.world import SERVER
+from tests.promises import world
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -194,3 +195,41 @@ def test_required_labels_override_a_refusal(bob):
     upload = bob.call(operations.upload, Path(package(bob.folder, "clerk", "2")).read_bytes())
     bob.call(operations.update, upload, deployer="ann", trial=False, labels=True)
     assert has_labels(bob)
+
+
+def set_secret(bob, *options):
+    done = bob.node.type("secrets", "set", "key", *options, stdin=b"not-a-real-key-1234")
+    assert done.code == 0
+    return done.err
+
+
+def test_secret_of_a_deployed_agent_alone_counts_as_a_private_source(bob):
+    set_secret(bob, "--endpoint", "example.org", "--agent", "clerk")
+    bob.deploy("inference", "http_fetch:example.org")
+    assert has_labels(bob)
+
+
+def test_deployed_agent_gets_labels_with_a_secret_that_is_set_later(bob):
+    bob.deploy("inference", "http_fetch:example.org")
+    set_secret(bob, "--endpoint", "example.com")
+    set_secret(bob, "--endpoint", "example.org", "--agent", "other")
+    assert not has_labels(bob)
+    assert "labels are now on for clerk" in set_secret(bob, "--endpoint", "example.org")
+    assert has_labels(bob)
+    forget_choice(bob)
+    set_secret(bob, "--endpoint", "example.org")  # not its first private source
+    assert not has_labels(bob)
+
+
+def test_later_secret_respects_a_refusal_of_labels(bob):
+    bob.deploy("inference", "http_fetch:example.org")
+    bob.node.must("agents", "labels", "clerk", "--off")
+    set_secret(bob, "--endpoint", "example.org")
+    assert not has_labels(bob)
+
+
+def test_later_secret_turns_labels_on_while_the_node_runs(bob):
+    bob.deploy("inference", "http_fetch:example.org")
+    with world.running(bob.node):
+        set_secret(bob, "--endpoint", "example.org")
+        assert has_labels(bob)
