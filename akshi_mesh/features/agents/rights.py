@@ -210,13 +210,50 @@ def refuse_journal_of_others(session: NodeAccess, name: str, allowed: Allowed) -
                 "which the agent would read"
             )
             raise UsageError(f"{why}; choose another --name")
+    # `refuse_inheritance` checks a new agent.
+    gains_journal = any(
+        spec.name == name and Capability.JOURNAL not in spec.capabilities for spec in specs
+    )
+    if gains_journal and (why := why_published(session, name)):
+        raise UsageError(
+            f"could not give {name} a journal of its own: {why}; "
+            f"unshare it first, or allow journal:{name} to use it as a shared journal"
+        )
+
+
+def why_published(session: NodeAccess, name: str) -> str:
+    """Return why other nodes would get the own journal of the agent `name`, or "" if none would.
+
+    A journal that an agent of this name has written to does not count: it cannot be shared by
+    accepting an offer or an invitation, so the owner has shared it as that agent's journal.
+    """
+    listed = session.call(journal_operations.list_)
+    holders = [share["name"] for info in listed if info["name"] == name for share in info["shares"]]
+    configured = session.last_config().journals
+    if not holders and any(config.name == name and config.scope == "mesh" for config in configured):
+        holders = ["the mesh"]
+    if not holders or _has_written(session, name):
+        return ""
+    return f"the journal {name} is shared with {', '.join(holders)}"
+
+
+def _has_written(session: NodeAccess, name: str) -> bool:
+    """Return whether an agent `name` on this node has written to its own journal."""
+    writers = session.call(journal_operations.writers, name)
+    return any(found["writer"] == f"self/{name}" for found in writers)
 
 
 def refuse_inheritance(session: NodeAccess, name: str, source: Path) -> None:
     """Raise WouldInherit if a new agent would get data from a different agent of that name.
 
     The name may come from a file name, which an attacker could choose in order to get that data.
+    The same goes for the shares of a journal with that name, which would publish the agent's own.
     """
+    if why := why_published(session, name):
+        raise WouldInherit(
+            f"{why}, which would publish this agent's own journal; "
+            "choose another --name, or confirm with --inherit"
+        )
     if not session.call(agents_operations.was_another, name, str(source)):
         return
     if kinds := " and ".join(left_behind(session, name)):
@@ -228,11 +265,10 @@ def refuse_inheritance(session: NodeAccess, name: str, source: Path) -> None:
 
 def left_behind(session: NodeAccess, name: str) -> list[str]:
     """Return the kinds of existing data that a new agent with this name would inherit."""
-    writers = session.call(journal_operations.writers, name)
     secrets = session.call(secrets_operations.list_)
     left = {
         "database": (session.home.databases_path / f"{name}.db").exists(),
-        "journal": any(found["writer"] == f"self/{name}" for found in writers),
+        "journal": _has_written(session, name),
         "secrets": any(secret.agent == name for secret in secrets),
         "workspaces": any((session.home.workspaces_path / name).glob("*")),
         "schedules": bool(count_stored_schedules(session, name)),

@@ -199,6 +199,8 @@ def _private(seen: PackagePreview, around: ReviewContext, *, new: Sequence[str])
             yield f"it gets the {' and '.join(seen.left)} that were kept for this name"
         elif around.callers:
             yield f"it takes the place of a removed agent: {'; '.join(around.callers[:NAMED_MAX])}"
+    if seen.why_published and Capability.JOURNAL.value in new:
+        yield f"its own journal would be published: {seen.why_published}"
     if around.is_held:
         yield STOPPED
     yield from (f"the new code gets your database {database}" for database in databases_of(seen))

@@ -103,6 +103,7 @@ class PackagePreview:
         has: the agent's current permissions and settings.
         deployer: the DID of the node that last deployed an agent with this name, or empty.
         left: the kinds of data that a new agent with this name would inherit, such as `database`.
+        why_published: why other nodes would get a new agent's own journal, or empty.
         wants_more: human-readable requests that the old package did not make.
         missing: permissions that the package requests and the agent does not have.
         unused: permissions that the agent has and the package does not request.
@@ -138,6 +139,7 @@ class PackagePreview:
     tier: int = 1
     old_tier: int = 0
     mounts: tuple[str, ...] = ()
+    why_published: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,7 @@ from akshi_mesh.features.agents.packages.format import (
     table_of,
 )
 from akshi_mesh.features.agents.packages.store import PackageStore
-from akshi_mesh.features.agents.rights import left_behind
+from akshi_mesh.features.agents.rights import left_behind, why_published
 from akshi_mesh.process.uploads import Uploads
 from identity.errors import Malformed
 from identity.files import load_trust
@@ -70,6 +70,7 @@ def preview(node: EditedNode, upload: str, agent: str | None, signer: str | None
         tier=new.tier,
         old_tier=spec.tier if spec else 0,
         mounts=spec.filesystem_mounted if spec else (),
+        why_published="" if spec else why_published(node, name),
     )
 
 

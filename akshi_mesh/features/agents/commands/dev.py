@@ -77,7 +77,7 @@ AllowOption = Annotated[
 ]
 InheritOption = Annotated[
     bool,
-    Option("--inherit", help="Reuse the data and secrets of an earlier agent with this name."),
+    Option("--inherit", help="Reuse the data, secrets and journal shares under this name."),
 ]
 PythonTierOption = Annotated[
     int | None,

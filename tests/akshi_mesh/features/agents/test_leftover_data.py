@@ -14,6 +14,7 @@ from akshi_mesh.features.agents.rights import refuse_inheritance
 def test_leftover_database_raises_would_inherit(tmp_path: Path) -> None:
     node: Any = SimpleNamespace(
         home=SimpleNamespace(databases_path=tmp_path, workspaces_path=tmp_path),
+        last_config=lambda: SimpleNamespace(journals=()),
         call=lambda operation, *_: True if operation is operations.was_another else [],
     )
     refuse_inheritance(node, "clerk", tmp_path / "clerk.py")
