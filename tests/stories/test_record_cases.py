@@ -270,6 +270,20 @@ def test_erasure_cancels_the_tasks_whose_queries_used_the_record(tier, journal):
     assert out_of(other) == 1
 
 
+@pytest.mark.parametrize("tier", [1], indirect=True)
+def test_erasure_of_an_addition_cancels_the_tasks_that_read_its_total(tier, journal):
+    owned = tier.client.records(journal)
+    writes = {name: [owned.update(name, {"n": Add(n)}) for n in (1, 2, 4)] for name in "ab"}
+    start = f"items = akshi.records({journal!r}); out = "
+    reads = ("get('a').value", "find()[0].value", "list()[0].value")
+    tasks = [waiting(tier, start + f"items.{read}") for read in reads]
+    other = waiting(tier, start + "items.get('b').value")
+    tier.node.must("journal", "erase", journal, writes["a"][1].places[0], "--yes")
+    assert all(task.info()["final"] for task in tasks)
+    other.reply("go")
+    assert out_of(other) == {"n": 7}
+
+
 def test_agent_neither_finds_nor_adds_a_secret_nor_queries_other_journals(tier, journal):
     tier.client.records(journal).update("a", {"key": SECRET})
     options = ("--endpoint", "a.example", "--agent", "plain2", "--key", "file")
