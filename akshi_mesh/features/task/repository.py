@@ -175,7 +175,11 @@ class Repository:
         and VS Code tasks.
         """
         paths = _changed_paths(self.git, tip, self.git.commit_of("HEAD"))
-        own = [f"{name.casefold()}/" for name in (*self._files_of_git(), *self._link_targets(tip))]
+        links = self._risky_links(tip)
+        if len(links) > LINKS_MAX:  # too many to follow, so any file may be the target of one
+            return list(map(_text, paths))
+        targets = self._link_targets(links)
+        own = [f"{name.casefold()}/" for name in (*self._files_of_git(), *targets)]
 
         def is_own(path: str) -> bool:  # also matches a symlink that replaces a parent directory
             name = f"{path.casefold()}/"
@@ -198,12 +202,15 @@ class Repository:
             if path.is_relative_to(top):
                 yield str(path.relative_to(top))
 
-    def _link_targets(self, tip: str) -> Iterator[str]:
-        """Yield the paths that symlinks such as .vscode or .envrc point to in commit `tip`."""
+    def _risky_links(self, tip: str) -> list[tuple[str, str]]:
+        """Return the blob and path of each symlink such as .vscode or .envrc in commit `tip`."""
         entries = self.git.names("ls-tree", "-r", "-z", "--full-tree", tip)
         links = (entry.split("\t", 1) for entry in entries if entry.startswith("120000"))
-        risky = [(fields.split()[2], path) for fields, path in links if is_run_unasked(path)]
-        for blob, path in risky[:LINKS_MAX]:
+        return [(fields.split()[2], path) for fields, path in links if is_run_unasked(path)]
+
+    def _link_targets(self, links: list[tuple[str, str]]) -> Iterator[str]:
+        """Yield the paths that `links` point to."""
+        for blob, path in links:
             with suppress(GitFailed):  # a partial clone may not have the blob
                 target = os.fsdecode(self.git.run("cat-file", "blob", blob, bytes_max=4_096))
                 yield os.path.normpath(Path(path).parent / target)

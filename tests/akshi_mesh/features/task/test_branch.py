@@ -558,6 +558,15 @@ def test_a_symlinked_editor_directory_and_later_changes_to_its_target_are_named(
     assert "read it first: 'docs/x/tasks.json'" in ends.checkout()
 
 
+def test_all_changes_are_named_if_there_are_too_many_symlinks_to_follow(ends, monkeypatch):
+    monkeypatch.setattr("akshi_mesh.features.task.repository.LINKS_MAX", 1)
+    ends.turn("mkdir x; echo 1 > x/tasks.json; ln -s a .envrc; ln -s x .vscode", "Link")
+    ends.checkout()
+    ends.owner("git merge -q coder/fix")
+    ends.turn("echo 2 > x/tasks.json", "Edit")
+    assert "read it first: 'x/tasks.json'" in ends.checkout()
+
+
 def test_turns_replaced_by_forced_push_do_not_return(ends):
     ends.turn("echo 1 > a", "Unwanted")
     ends.checkout()
