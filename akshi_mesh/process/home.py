@@ -52,7 +52,7 @@ from typing import TYPE_CHECKING, Literal, Self, cast
 from akshi_mesh.errors import Refused, Unreachable, UsageError
 from akshi_mesh.process.disk_reserve import DiskReserve
 from identity.file_format import HOME_FORMAT, check_format
-from identity.files import make_private_directory, move_away
+from identity.files import NODE_KEY, make_private_directory, move_away
 from sandbox.formats.hints import run_on
 
 if TYPE_CHECKING:
@@ -622,7 +622,19 @@ class Home:
             path = Path(os.fsdecode(self.last_config_path.read_bytes()))
         except OSError:
             return None
+        # A copy of a home, as for trying an upgrade, must not edit the original's file.
+        original = Home(path.parent)
+        if path == original.config_path and self._is_copy_of(original):
+            path = self.config_path.absolute()
         return path if path.is_absolute() and path.is_file() else None
+
+    def _is_copy_of(self, other: "Home") -> bool:
+        """Return whether `other` is another directory with the same node key."""
+        ours, theirs = self.security / NODE_KEY, other.security / NODE_KEY
+        try:
+            return not self.path.samefile(other.path) and ours.read_bytes() == theirs.read_bytes()
+        except OSError:
+            return False
 
     def is_held(self) -> bool:
         """Return whether any process holds this home's lock.

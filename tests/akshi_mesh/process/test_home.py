@@ -73,6 +73,20 @@ def test_home_remembers_config_path_of_last_run(home: Home, tmp_path: Path) -> N
     assert home.last_config() is None
 
 
+def test_copy_of_a_home_does_not_use_the_file_of_the_original(home: Home, tmp_path: Path) -> None:
+    create_node_key(home.path)
+    home.config_path.touch()
+    home.remember_config(str(home.config_path))
+    copy = Home(shutil.copytree(home.path, tmp_path / "copy"))
+    assert (home.last_config(), copy.last_config()) == (home.config_path, copy.config_path)
+
+    other = Home(tmp_path / "other")  # another node, which was started with -c
+    other.create()
+    create_node_key(other.path)
+    other.remember_config(str(home.config_path))
+    assert other.last_config() == home.config_path
+
+
 def test_simultaneous_inits_remove_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Two processes run `init`: one creates the directory, and the other its contents."""
     tmp_path.chmod(0o700)
