@@ -76,6 +76,16 @@ def upgrade_file(
     return FileUpgrade(config, is_changed=True, is_saved=True)
 
 
+def has_come_back(home: Home, file: Path) -> bool:
+    """Return whether `file` is again exactly what it was before an upgrade, as after a checkout."""
+    try:
+        return any(
+            copy.read_bytes() == file.read_bytes() for copy in home.path.glob(f"{COPY_NAME}*")
+        )
+    except OSError:
+        return False
+
+
 def _needs_upgrade(file: Path, agents: Mapping[str, OldAgent]) -> bool:
     try:
         text = decode_text(file.read_bytes(), file=file.name)

@@ -6,9 +6,10 @@ Migrating node.db to format 36 leaves the mark `OLD_HOME`. Then:
    each agent. An agent that is added later has no record, so it is never taken for an old one.
 2. The configuration file is copied and then replaced. Its edits only add missing settings, so they
    can be repeated.
-3. The records of the agents in that file are deleted.
+3. The records of the agents in that file are marked as upgraded. They count again only if the
+   earlier file comes back unchanged, which would otherwise widen the agents' tools and limits.
 
-If the file is read-only, its records stay, and step 2 is done in memory at each start and reload.
+If the file is read-only, step 3 is left out, and step 2 is done in memory at each start and reload.
 The record of an agent that no file has, as after a start with the wrong file, waits for that agent.
 """
 
@@ -26,8 +27,9 @@ from akshi_mesh.config.toml_text import Problem
 from akshi_mesh.errors import UsageError
 from akshi_mesh.process.home import Home
 from akshi_mesh.upgrade import approvals, deploy_rules, old_agents, record_files, tokens
-from akshi_mesh.upgrade.config_file import FileUpgrade, upgrade_file
-from akshi_mesh.upgrade.marks import Marks
+from akshi_mesh.upgrade.config_file import FileUpgrade, has_come_back, upgrade_file
+from akshi_mesh.upgrade.marks import Marks, named_tables
+from akshi_mesh.upgrade.old_agents import OldAgent
 from identity.files import replace_file
 from sync.errors import StorageUnavailable
 from sync.storage.database import Database
@@ -85,9 +87,9 @@ def reread(home: Home, read_config: Callable[[], Config]) -> Config:
     if not config.source:
         return config
     # This runs in a thread, which may not use the node's connection. The next start does step 3.
-    with closing(Database.read_only(str(home.database_path), as_found=True)) as database:
-        agents = old_agents.load(database)
     file = Path(config.source)
+    with closing(Database.read_only(str(home.database_path), as_found=True)) as database:
+        agents = _agents_to_upgrade(home, database, file)
     lines: list[str] = []
     upgrade = upgrade_file(home, file, agents, report=lines.extend)
     if upgrade is None or not upgrade.is_changed:
@@ -129,14 +131,27 @@ def _upgrade_files(
         with suppress(UsageError):  # it is not in use, so it must not stop the node
             load_config(other, home=home.path)  # refuses a file that other users may write
             upgrades.append(upgrade_file(home, other, agents, report=report))
-    own = upgrade_file(home, file, agents, report=report) if file else None
+    own = None
+    if file:
+        own = upgrade_file(home, file, _agents_to_upgrade(home, database, file), report=report)
     saved: set[str] = set()
     unsaved: set[str] = set()
     for upgrade in filter(None, (*upgrades, own)):
         (saved if upgrade.is_saved else unsaved).update(spec.name for spec in upgrade.config.agents)
     with suppress(StorageUnavailable):  # the next start repeats both steps
-        old_agents.forget(database, (saved - unsaved) & agents.keys())
+        old_agents.mark_upgraded(database, (saved - unsaved) & agents.keys())
     return own
+
+
+def _agents_to_upgrade(home: Home, database: Database, file: Path) -> dict[str, OldAgent]:
+    agents = old_agents.load(database)
+    if not has_come_back(home, file):
+        return agents
+    # The other built-in agents only got `labels = false`, which their owner may have just deleted.
+    tables = named_tables(_parsed(file), "agents")
+    names = {table["name"] for table in tables if table.get("builtin") in (None, "assistant")}
+    upgraded = old_agents.load(database, with_upgraded=True)
+    return agents | {name: agent for name, agent in upgraded.items() if name in names}
 
 
 def _parsed(file: Path) -> dict[str, Any]:

@@ -1,6 +1,7 @@
-"""Record what the upgrade must know about each agent of an old home, until its file is upgraded.
+"""Record what the upgrade must know about each agent of an old home.
 
-The records are rows of `agent_records`, so adding a new agent of the same name deletes them.
+The records are rows of `agent_records`, so adding a new agent of the same name deletes them. Their
+kind is `upgrade` until the agent's file is upgraded, and `upgraded` from then on.
 """
 
 import json
@@ -68,19 +69,20 @@ def record(
         database.execute(sql, (name, json.dumps(asdict(agent))))
 
 
-def load(database: Database) -> dict[str, OldAgent]:
-    """Return the agents whose settings have not been upgraded yet, by name."""
-    rows = database.rows("SELECT agent, json FROM agent_records WHERE kind = 'upgrade'")
+def load(database: Database, *, with_upgraded: bool = False) -> dict[str, OldAgent]:
+    """Return the agents whose settings have not been upgraded yet, or all old agents, by name."""
+    sql = "SELECT agent, json FROM agent_records WHERE kind = 'upgrade' OR kind = 'upgraded' AND ?"
+    rows = database.rows(sql, (with_upgraded,))
     return {name: OldAgent(**json.loads(text)) for name, text in rows}
 
 
-def forget(database: Database, names: Collection[str]) -> None:
+def mark_upgraded(database: Database, names: Collection[str]) -> None:
     if not names:
         return
+    sql = "UPDATE OR REPLACE agent_records SET kind = 'upgraded' WHERE agent = ? AND kind = ?"
     with database.transaction(fsync=True):
         for name in names:
-            sql = "DELETE FROM agent_records WHERE agent = ? AND kind = 'upgrade'"
-            database.execute(sql, (name,))
+            database.execute(sql, (name, "upgrade"))
 
 
 def _is_deployed(records: AgentRecords, name: str) -> bool:

@@ -27,11 +27,37 @@ def test_upgrade_runs_once(tmp_path, capsys):
     old = OldHome(tmp_path, ECHO + ASSISTANT, OF_0_1)
     old.start()
     capsys.readouterr()
-    old.file.write_text(ECHO + ASSISTANT)  # the owner takes the new defaults
+    old.file.write_text("# The owner takes the new defaults.\n" + ECHO + ASSISTANT)
     for config in (old.reload(), old.start()):
         assert not config.agent("echo").keeps_slots
         assert config.agent("helper").grant_tools
     assert capsys.readouterr().err == ""
+
+
+@pytest.mark.parametrize("way", ["start", "reload"])
+@pytest.mark.parametrize("mode", [0o600, 0o400])
+def test_earlier_file_that_comes_back_unchanged_widens_nothing(tmp_path, way, mode):
+    text = ECHO + ASSISTANT + ECHO.replace('"echo"', '"deployed"')
+    old = OldHome(tmp_path, text, OF_0_1)
+    old.insert("agent_records", "deployed", "deployer", '["did:key:z", "deployed/1"]')
+    first = old.start()
+    for _ in range(2):
+        old.file.unlink()
+        old.file.write_text(text)  # as git or a provisioning tool does
+        old.file.chmod(mode)
+        config = getattr(old, way)()
+        assert config.agents == first.agents
+        assert not config.agent("helper").grant_tools
+        assert config.agent("deployed").memory_mb == 64
+    assert old.copies() == [text]
+
+
+def test_owner_can_delete_the_line_that_keeps_labels_off(tmp_path):
+    text = '[[agents]]\nname = "papers"\nbuiltin = "documents"\n'
+    old = OldHome(tmp_path, text)
+    assert old.start().agent("papers").labels is None
+    old.file.write_text(text)
+    assert old.start().agent("papers").labels is not None
 
 
 def test_agent_added_to_an_old_home_without_agents_is_new(tmp_path):
@@ -112,8 +138,9 @@ def test_agent_that_no_file_has_is_upgraded_when_it_appears(tmp_path):
     assert old.start().agent("echo").keeps_slots
 
 
-def test_new_agent_with_the_name_of_an_absent_one_is_new(tmp_path):
-    old = OldHome(tmp_path, "", OF_0_1, approved=["echo"])
+@pytest.mark.parametrize("text", ["", ECHO])
+def test_new_agent_with_the_name_of_an_old_one_is_new(tmp_path, text):
+    old = OldHome(tmp_path, text, OF_0_1, approved=["echo"])
     old.start()
     with old.database() as database:
         change = VersionChange(AgentVersion("echo.py", "cid", "", ""), None)

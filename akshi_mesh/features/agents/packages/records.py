@@ -120,8 +120,8 @@ class AgentRecords:
         """Record a version change before it is written to runtime.toml."""
         if change.old is None:  # a new agent, even if an older release had one of this name
             with self._database.transaction():
-                sql = "DELETE FROM agent_records WHERE agent = ? AND kind = 'upgrade'"
-                self._database.execute(sql, (agent,))
+                sql = "DELETE FROM agent_records WHERE agent = ? AND kind IN (?, ?)"
+                self._database.execute(sql, (agent, "upgrade", "upgraded"))
         # Otherwise the code is the same.
         if change.old is None or change.old.path != change.new.path:
             new = self._stored(change.new)
