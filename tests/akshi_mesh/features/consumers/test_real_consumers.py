@@ -98,7 +98,8 @@ def entry_count(node, journal):
 @pytest.fixture(scope="module")
 def base():
     with world.directory() as directory:
-        node = world.node(directory, "base", '[[journals]]\nname = "gauge-in"\nkeep = "7d"\n')
+        config = '[[journals]]\nname = "gauge-in"\nkeep = "7d"\nkeep_from = "timestamp"\n'
+        node = world.node(directory, "base", config)
         with world.running(node):
             yield node
 
