@@ -46,7 +46,7 @@ def read_notes(
         text = f"record {name!r} ignores {malformed:,} of its patches as malformed"
         hint = "erase the record, or the entries at fault"
         if is_oversized:
-            hint = RecordRefused(name, "oversized").hint
+            hint = RecordRefused(name, "oversized").hint or hint
             text = f"record {name!r} is left out, because its values exceed 1 MiB"
         notes.append({"text": text, "hint": hint})
     return notes

@@ -258,6 +258,16 @@ async def test_malformed_and_oversized_records_leave_the_others_readable(desk):
     assert (await desk.update("huge", {"0": None}))["fields"] == ["0"]
 
 
+async def test_forced_update_brings_an_oversized_record_back_into_lists(desk):
+    desk.sign("huge", *(patch(n + 1, {str(n): "x" * 15_000}) for n in range(80)))
+    assert await desk.ids() == []
+    cleared = dict.fromkeys(map(str, range(20)))
+    for is_repeat in False, True:
+        write = await desk.update("huge", cleared, force=True, idempotency_key="repair")
+        assert (write["is_repeat"], len(write["fields"])) == (is_repeat, 20)
+    assert await desk.ids() == ["huge"]
+
+
 async def test_steady_arrivals_do_not_starve_a_stale_update(desk, monkeypatch):
     monkeypatch.setattr(service, "TURN_S", 1e-6)
     version = (await desk.update("a", {"mine": 0}))["version"]
