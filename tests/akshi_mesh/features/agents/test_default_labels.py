@@ -1,11 +1,15 @@
 """Which agents get labels without being asked, and that a refusal is remembered."""
 
+from contextlib import closing
 from pathlib import Path
 
 import pytest
+import trio
 
 from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.context.stopped_node import StoppedNode, open_database
 from akshi_mesh.features.agents import operations
+from akshi_mesh.features.secrets import operations as secrets
 from akshi_mesh.process.config_change import changing
 from akshi_mesh.program.main import main
 from tests.akshi_mesh.features.agents.terminal import terminal
@@ -233,3 +237,17 @@ def test_later_secret_turns_labels_on_while_the_node_runs(bob):
     with world.running(bob.node):
         set_secret(bob, "--endpoint", "example.org")
         assert has_labels(bob)
+
+
+def test_change_that_sets_a_secret_can_turn_labels_on(bob):
+    """Granting a bucket does that, and then one edit runs inside another."""
+    bob.deploy("inference", "http_fetch:example.org")
+    home = bob.node.process.home
+
+    def change(node):
+        node.call(secrets.set_, "key", "not-a-real-key-1234", endpoints=["example.org"])
+
+    with closing(open_database(home, writes=True)) as database:
+        node = StoppedNode(home, ConfigEdit(home.config_path).check, database)
+        trio.run(node.service("agents").local.run, change)
+    assert has_labels(bob)
