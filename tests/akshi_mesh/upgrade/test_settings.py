@@ -244,7 +244,7 @@ def test_deploy_rule_keeps_its_limits(tmp_path):
 def test_token_of_0_2_gets_no_images(tmp_path, capsys, mark, disabled):
     old = OldHome(tmp_path, "", mark)
     for name in ("old", "chosen"):
-        old.insert("clients", name, b"hash", "[]", "[]", None, None, 1_800_000_000_000)
+        old.insert("clients", name, b"hash", "[]", "[]", None, None, 1_800_000_000_000, 0)
     old.start()
     assert [name for (name,) in old.rows("SELECT * FROM clients_without_images")] == disabled
     assert "token chosen: " in capsys.readouterr().err
@@ -252,6 +252,6 @@ def test_token_of_0_2_gets_no_images(tmp_path, capsys, mark, disabled):
 
 def test_unmarked_token_from_before_the_images_option_gets_no_images(tmp_path):
     old = OldHome(tmp_path, "")
-    old.insert("clients", "old", b"hash", "[]", "[]", None, None, 1_798_310_000_000)
+    old.insert("clients", "old", b"hash", "[]", "[]", None, None, 1_798_310_000_000, 0)
     old.start()
     assert old.rows("SELECT * FROM clients_without_images") == [("old",)]
