@@ -12,6 +12,7 @@ import json
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
 import trio
@@ -25,6 +26,7 @@ from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo, TaskState, rest_of
 from akshi_mesh.gateways.a2a.large import stored
 from akshi_mesh.gateways.continuation import continued, message_id_of
+from akshi_mesh.gateways.cut_turns import CutTurns
 from akshi_mesh.gateways.transcript import Transcript
 from akshi_mesh.presentation.image_guard import ImageGuard, without_images
 from identity.blobs import NAMED_MAX, PIECE_BYTES, blob_at, fits_inline
@@ -52,7 +54,21 @@ class AgentChat:
         self._guard = ImageGuard()
         self._sent: list[str] = []  # the response chunks sent to the client so far
 
-    async def parts(self, *, is_streamed: bool) -> AsyncGenerator[ModelPart]:
+    async def whole(self, cut: CutTurns, key: bytes) -> ModelReply:
+        """Return the reply to an unstreamed request, whose `retry_key` is `key`.
+
+        If this is cancelled, the task waits in `cut` for a retry of the request.
+        """
+        task = cut.take(key) or (await self._begin())[0]
+        try:
+            while _is_working(task):
+                task = await self._wait(task["id"], WAIT_S, shown=None)
+            return await self._reply(task, "", "")
+        except BaseException:
+            cut.keep(key, task, partial(_cancel_if_working, self.api, self.caller, task))
+            raise
+
+    async def parts(self) -> AsyncGenerator[ModelPart]:
         """Yield streamed text, then the final reply. Closing the generator cancels the task."""
         task, before = await self._begin()
         shown = list[str]()
@@ -60,25 +76,23 @@ class AgentChat:
         last_status = ""
         # Clients concatenate status messages too, so they need their own guard.
         aside = ImageGuard()
-        wait_s = POLL_S if is_streamed else WAIT_S
         try:
-            while not (task["final"] or task["question"]):
-                task = await self._wait(task["id"], wait_s, shown=offset if is_streamed else None)
+            while _is_working(task):
+                task = await self._wait(task["id"], POLL_S, shown=offset)
                 if piece := task.get("piece"):
                     shown.append(piece)
                     offset += len(piece)
                     if safe := self._guarded(piece):
                         yield ModelPart(safe)
-                elif is_streamed and not (task["final"] or task["question"]):
+                elif _is_working(task):
                     if task["why"] not in ("", last_status):
                         safe = aside.write(task["why"]) + aside.flush()
                         yield ModelPart(waits=task["why"] if self.caller.gets_images else safe)
                     last_status = task["why"]
         finally:
-            if not (task["final"] or task["question"]):  # the client cannot fetch the result later
-                with trio.CancelScope(shield=True), suppress(ControlError):
-                    await self.api.call(self.caller, operations.cancel, task["id"])
-        reply = await self._reply(task, "".join(shown), before if is_streamed else "")
+            with trio.CancelScope(shield=True):  # the client cannot fetch the result later
+                await _cancel_if_working(self.api, self.caller, task)
+        reply = await self._reply(task, "".join(shown), before)
         if held := self._guard.flush():  # text still buffered when the task failed
             yield ModelPart(held)
         yield ModelPart(reply=reply)
@@ -226,6 +240,16 @@ class AgentChat:
             data += await self.api.call(self.caller, get, bytes.fromhex(task_id), cid, offset=at)
             await settle()
         return data.decode(errors="replace")
+
+
+def _is_working(task: TaskInfo) -> bool:
+    return not (task["final"] or task["question"])
+
+
+async def _cancel_if_working(api: Api, caller: Caller, task: TaskInfo) -> None:
+    if _is_working(task):
+        with suppress(ControlError):
+            await api.call(caller, operations.cancel, task["id"])
 
 
 async def _decoded(raw: str) -> list[bytes]:

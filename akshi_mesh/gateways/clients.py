@@ -98,7 +98,7 @@ async def serve_clients(
                 "a2a": agents.answer,
                 "blobs": partial(download_blob, api),
                 "mcp": McpServer(api, cleaned).answer,
-                "v1": ModelServer(api, encoded, find).answer,
+                "v1": ModelServer(api, encoded, nursery, find).answer,
                 "api": api.with_redactor(cleaned).answer,
                 "metrics": partial(scrape_metrics, api, cleaned),
             }

@@ -31,6 +31,7 @@ from akshi_mesh.features.inference import operations
 from akshi_mesh.features.inference.operations import ModelPart, ModelReply
 from akshi_mesh.gateways.a2a.card import described_agents
 from akshi_mesh.gateways.chat import AgentChat
+from akshi_mesh.gateways.cut_turns import CutTurns, retry_key
 from akshi_mesh.gateways.transcript import Transcript
 from akshi_mesh.http.server import LateStream, Stream, while_connected
 from sandbox.capabilities.inference.parsing import TEXTS_MAX
@@ -77,9 +78,11 @@ class ModelServer:
 
     api: Api
     encoded: Callable[[object], bytes]  # encodes a value as JSON, with secrets redacted
+    nursery: trio.Nursery  # for work that outlasts its request
     find: Callable[[str], str | None] = lambda _: None  # `bob/reader` to `did:key:…/reader`
 
     def __post_init__(self) -> None:
+        self._cut = CutTurns(self.nursery)
         self._turns = defaultdict[str, trio.Semaphore](partial(trio.Semaphore, 1))
         self._long = defaultdict[str, trio.Semaphore](partial(trio.Semaphore, LONG_REQUESTS_MAX))
 
@@ -166,6 +169,14 @@ class ModelServer:
             headers = request.headers.items()
             read = partial(ProgramRequest, protocol, id=id, created_s=now_s, headers=headers)
             asked, chat = await self._read(caller, data, read)
+            if chat is not None and not asked.is_streamed:
+                work = partial(retry_key, request, data)
+                key = await in_thread_if(work, is_long=len(data) > LONG_BYTES)
+                data.clear()
+                # Keep the connection alive, so that the client does not time out.
+                async with while_connected(request, says_processing=True):
+                    reply = await chat.whole(self._cut, key)
+                return self._json(asked.whole(_check(reply)))
             data.clear()
             return await self._respond(caller, request, asked, chat=chat, turn=turn)
 
@@ -203,7 +214,7 @@ class ModelServer:
     ) -> Response:
         parts: Any
         if chat is not None:
-            parts = chat.parts(is_streamed=asked.is_streamed)
+            parts = chat.parts()
         elif caller.agents and not caller.models:
             raise _no_model(asked.model)
         elif asked.is_streamed:
@@ -212,16 +223,10 @@ class ModelServer:
             whole = self._json(asked.whole(await self._prompt(caller, request, asked.prompt)))
             whole.headers.update(asked.headers())
             return whole
-        if asked.is_streamed:
-            work = partial(self._write, asked, parts, turn.pop_all())
-            stream = LateStream(work, "text/event-stream", quiet=COMMENT)
-            stream.late_headers = asked.headers
-            return stream
-        # Keep the connection alive: a client that times out retries, which would run the agent
-        # again.
-        async with while_connected(request, says_processing=True), aclosing(parts):
-            last = await anext(parts)
-        return self._json(asked.whole(_check(last.reply)))
+        work = partial(self._write, asked, parts, turn.pop_all())
+        stream = LateStream(work, "text/event-stream", quiet=COMMENT)
+        stream.late_headers = asked.headers
+        return stream
 
     async def _prompt(self, caller: Caller, request: Request, prompt: Json) -> Json:
         async with while_connected(request):

@@ -68,12 +68,13 @@ class SlowNode:
         yield
 
 
-async def ask(node, path, body, headers="", *, leaves_after_s=3_600, caller=CALLER):
+def model_server(node, nursery):
+    return ModelServer(node, lambda value: json.dumps(value).encode(), nursery, lambda name: name)
+
+
+async def ask(node, path, body, headers="", *, leaves_after_s=3_600, caller=CALLER, models=None):
     """Return a gateway's full response, and its longest silence."""
-    servers = {
-        "v1": ModelServer(node, lambda value: json.dumps(value).encode(), lambda name: name),
-        "mcp": McpServer(node, str),
-    }
+    servers = {"mcp": McpServer(node, str)}
 
     async def app(scope, receive, send):
         first, _, rest = path.partition("/")
@@ -85,6 +86,7 @@ async def ask(node, path, body, headers="", *, leaves_after_s=3_600, caller=CALL
     heard, times = b"", [trio.current_time()]
     with TemporaryDirectory(prefix="akshi") as directory:
         async with trio.open_nursery() as nursery:
+            servers["v1"] = models or model_server(node, nursery)
             await nursery.start(serve, app, socket := Path(directory) / "s")
             async with await trio.open_unix_socket(socket) as stream:
                 await stream.send_all(f"{head}{headers}\r\n{data}".encode())
@@ -96,7 +98,7 @@ async def ask(node, path, body, headers="", *, leaves_after_s=3_600, caller=CALL
             calls = list(node.calls)
             nursery.cancel_scope.cancel()
     node.calls = calls  # excludes the calls that the server's shutdown causes
-    return heard.decode(), max(later - earlier for earlier, later in pairwise(times))
+    return heard.decode(), max((later - earlier for earlier, later in pairwise(times)), default=0)
 
 
 def prompt(model, *, stream=True):
@@ -125,6 +127,44 @@ async def test_early_error_is_http_status_and_late_error_is_event(path, model, a
 async def test_disconnect_before_first_token_cancels_task(autojump_clock):
     await ask(node := SlowNode(65), PATHS[0], prompt(AGENT), leaves_after_s=25)
     assert node.calls[-1] == "task_cancel"
+
+
+async def cut(node, models, headers=""):
+    """Send an unstreamed request, and close the connection before its response."""
+    await ask(node, PATHS[0], prompt(AGENT, stream=False), headers, leaves_after_s=5, models=models)
+
+
+async def test_retry_of_a_cut_request_gets_the_result_of_its_task(nursery, autojump_clock):
+    models = model_server(node := SlowNode(65), nursery)
+    for _ in range(2):
+        await cut(node, models)
+        await trio.sleep(50)
+    heard, _ = await ask(node, PATHS[0], prompt(AGENT, stream=False), models=models)
+    await trio.sleep(120)
+    assert '"done"' in heard
+    assert (node.calls.count("task_send"), node.calls.count("task_cancel")) == (1, 0)
+    await ask(node, PATHS[0], prompt(AGENT, stream=False), models=models)
+    assert node.calls.count("task_send") == 2
+
+
+async def test_cut_request_without_a_retry_is_canceled_after_a_minute(nursery, autojump_clock):
+    models = model_server(node := SlowNode(65), nursery)
+    await cut(node, models)
+    await trio.sleep(55)
+    assert "task_cancel" not in node.calls
+    await trio.sleep(10)
+    assert node.calls[-1] == "task_cancel"
+    await cut(node, models)
+    assert node.calls.count("task_send") == 2
+
+
+@pytest.mark.parametrize(("token", "more"), [("b", {}), ("a", {"user": "ann"})])
+async def test_other_token_or_body_does_not_get_a_cut_task(token, more, nursery, autojump_clock):
+    models = model_server(node := SlowNode(65), nursery)
+    await cut(node, models, "authorization: Bearer a\r\n")
+    body = prompt(AGENT, stream=False) | more
+    await ask(node, PATHS[0], body, f"authorization: Bearer {token}\r\n", models=models)
+    assert node.calls.count("task_send") == 2
 
 
 @pytest.mark.parametrize(
