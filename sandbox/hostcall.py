@@ -189,7 +189,7 @@ class BodySink(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class WaitingClient:
-    """The client in a native agent that waits for a call's result, and may give up.
+    """The client in an agent that waits for a call's result, and may give up.
 
     Attributes:
         wait_closed: Returns once the client has stopped waiting. May raise OSError.

@@ -229,6 +229,8 @@ class Attempt:
         self.agent_context.usage.calls[request.function.name] += 1
         opened = self.context.open(request, is_started=call.is_started)
         opened.caller = call.caller
+        if call.is_started and not self.context.is_native:
+            opened.caller = self.context.waiting_guest(call.number)
         if (completed := s3_fetch.completed(request.call, opened)) is not request.call:
             request = opened.request = replace(request, call=completed)
         try:

@@ -54,7 +54,7 @@ class OpenHostCall:
     """The state of one host call in progress.
 
     Attributes:
-        caller: The native agent's client that waits for the result, if it can give up.
+        caller: The agent's client that waits for the result, if it can give up.
         is_approved: A user approved this call.
         is_started: The call is asynchronous, so the guest keeps running.
         is_marked: Whether the start of the call's wait has been stored, as a `WaitMark`.
@@ -299,6 +299,9 @@ class OpenHostCall:
     def ends_soon(self) -> bool:
         """Whether the remaining wait is too short to justify suspending and replaying the task."""
         return self.until_ms - self.wall_ms() < LONG_WAIT_MS / 2
+
+    def give_up(self, number: int) -> None:
+        self._shared.given_up[number].set()
 
     def next_ended(self) -> str | None:
         return next((str(number) for number in self._shared.ended), None)

@@ -6,6 +6,7 @@ limit is an inactivity timeout: it also pauses for servers, and resets on progre
 """
 
 import math
+from collections import defaultdict
 from collections.abc import Coroutine, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -26,7 +27,7 @@ from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.formats import guest_json, json_cbor
 from sandbox.formats.plain_text import truncate
 from sandbox.gate import Request, holds
-from sandbox.hostcall import Call
+from sandbox.hostcall import Call, WaitingClient
 from sandbox.pacing import alarm
 from sandbox.ports import Grants, TaskRun
 from sandbox.rules.approvals import Question, Subject, digest_of, nonce_of
@@ -60,6 +61,7 @@ class TaskContext:
         deadline_s: The time on trio's clock at which the guest is killed.
         calls: The open calls, by number.
         ended: Finished asynchronous calls whose results the guest has not collected.
+        given_up: By number, set once a WebAssembly guest no longer waits for that started call.
         is_abandoned: The results of the task's calls are no longer needed.
         has_turn: The task has exclusive use of the agent's database and journal.
     """
@@ -79,6 +81,7 @@ class TaskContext:
         self.answers = AnswerMemory(self.ports.memory, task.id)
         self.calls: dict[int, OpenHostCall] = {}
         self.ended: list[int] = []
+        self.given_up = defaultdict[int, trio.Event](trio.Event)
         self.worker_lease: WorkerLease | None = None
         self.is_abandoned = self.has_turn = False
         self._node = agent_context.host_context
@@ -123,6 +126,17 @@ class TaskContext:
             process.grow(Label.unknown("tasks from before its labels"))
         else:
             self._tracker.join_process(process)
+
+    def waiting_guest(self, number: int) -> WaitingClient:
+        """Return a WebAssembly guest as the client that waits for its started call `number`."""
+
+        async def wait_closed() -> None:
+            await self.given_up[number].wait()
+
+        async def has_given_up() -> bool:
+            return True  # the guest has said so
+
+        return WaitingClient(wait_closed, has_given_up)
 
     def open(self, request: Request, *, is_started: bool = False) -> OpenHostCall:
         """Register a new host call, and return its state. The caller removes it from `calls`."""

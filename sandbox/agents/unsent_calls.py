@@ -1,4 +1,4 @@
-"""Withdraw a native agent's calls that wait for approval, and that the agent no longer wants.
+"""Withdraw an agent's calls that wait for approval, and that the agent no longer wants.
 
     waiting for approval ─┬─ its client closes the connection ───▶ given up
                           └─ a later attempt makes a new call ───▶ replaced
@@ -7,6 +7,9 @@ Nothing was sent in either case. The call stays in the replay log with one of th
 its result, so no other call gets its number, to which its approval request is tied. A later attempt
 need not repeat it, and never receives that fault. `TaskCalls` decides when a call is given up or
 replaced. Spec: docs/spec/agent-abi.md.
+
+A WebAssembly guest gives up a started call with a host call, and never replaces one. It replays
+exactly, so the fault is an ordinary result.
 """
 
 from collections.abc import Sequence
@@ -53,9 +56,10 @@ class UnsentCalls:
         if not await caller.has_given_up():
             return await ask()  # this finds the same request, which the next attempt may need
         approvals.withdraw_call(question.task_id, question.number, _CLOSED)
-        # The gate only buffers a refusal. If a crash lost it, the replay of an identical retry
-        # would match this call, and not find the retry's own request.
-        context.answers.end_waits([question.number], GIVEN_UP)
+        if context.is_native:
+            # The gate only buffers a refusal. If a crash lost it, the replay of an identical retry
+            # would match this call, and not find the retry's own request.
+            context.answers.end_waits([question.number], GIVEN_UP)
         what = question.summary.partition("?")[0]  # a query string may contain sensitive data
         context.log(
             "warning",

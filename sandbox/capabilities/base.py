@@ -411,6 +411,10 @@ class CallContext(Protocol):
         """
         ...
 
+    def give_up(self, number: int) -> None:
+        """Withdraw the approval request of the started call `number`, now or once it is made."""
+        ...
+
     def next_ended(self) -> str | None:
         """Return the number of a finished asynchronous host call that the agent has not seen.
 

@@ -106,6 +106,22 @@ def conversations_of(context: CallContext) -> ConversationPort:
 
 
 @dataclass(frozen=True, slots=True)
+class GiveUpCall(CallWithoutTarget):
+    """The form `{"withdraw": NUMBER}` of `task.ask`: withdraw a started call's approval request."""
+
+    flow = no_flow
+
+    number: int
+
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
+        return NO_REPLY
+
+    def answered(self, context: CallContext, answer: str) -> None:  # noqa: ARG002 - override
+        # Unlike `perform`, this also runs in a replay, where the started call may be waiting again.
+        context.give_up(self.number)
+
+
+@dataclass(frozen=True, slots=True)
 class AskSender(CallWithoutTarget):
     """Ask the task's sender a question, and return the reply as an A2A Message.
 
@@ -125,9 +141,11 @@ class AskSender(CallWithoutTarget):
     timeout_ms: int | None = None
 
     @classmethod
-    def read(cls, question: object) -> Self:
+    def read(cls, question: object) -> "Self | GiveUpCall":  # type: ignore[override]
         if not isinstance(question, dict):
             return cls(guest_json.check_parts(question))
+        if question.keys() == {"withdraw"} and type(question["withdraw"]) is int:
+            return GiveUpCall(question["withdraw"])
         if question == {"withdraw": True}:
             return cls("")
         timeout_ms = question.get("timeout_ms")

@@ -49,6 +49,7 @@ class _Started:
     def __init__(self, function, arguments, future=None) -> None:
         self.function, self.arguments, self.future = function, arguments, future
         self.answer, self.is_dropped = None, False
+        self.number = None  # once it is open
         self.is_question = function is _task.ask
         if self.is_question and arguments[0].startswith("["):  # so that it can be withdrawn
             self.arguments = (f'{{"parts":{arguments[0]}}}',)
@@ -62,7 +63,11 @@ class _Started:
         return math.inf
 
     def drop(self) -> None:
-        """Give up the answer. A question is taken back, so that its sender does not wait."""
+        """Give up the answer.
+
+        A question is taken back, so that its sender does not wait. So is a request that waits for
+        approval, which a retry would otherwise duplicate.
+        """
         if self.is_over() or self.is_dropped:
             return
         self.is_dropped = True
@@ -71,6 +76,8 @@ class _Started:
         elif self.is_question:
             _answer(_task.ask, _WITHDRAW)
             _start_queued()
+        elif self.function is not a2a.wait:
+            _answer(_task.ask, f'{{"withdraw": {self.number}}}')
 
     def end(self, answer) -> None:
         self.answer = answer
@@ -265,6 +272,7 @@ def _start_queued() -> None:
         if isinstance(number, Err):
             started.end(number)
         else:
+            started.number = number
             _open[number] = started
 
 

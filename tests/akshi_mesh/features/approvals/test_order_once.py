@@ -49,7 +49,7 @@ async def answer(task):
 """
 CONFIG = """[[agents]]
 name = "buyer"
-tier = 2
+tier = {tier}
 {code}
 [agents.capabilities]
 http_fetch = true
@@ -80,8 +80,8 @@ def shop():
         server.shutdown()
 
 
-@pytest.mark.parametrize("kind", ["command", "sdk"])
-def test_order_is_placed_once_after_a_timeout_and_a_restart(shop, kind):
+@pytest.mark.parametrize(("kind", "tier"), [("command", 2), ("sdk", 2), ("sdk", 1)])
+def test_order_is_placed_once_after_a_timeout_and_a_restart(shop, kind, tier):
     url = f"http://127.0.0.1:{shop.server_port}/orders"
     with world.directory() as directory:
         source = directory / "code" / "buyer.py"
@@ -92,7 +92,7 @@ def test_order_is_placed_once_after_a_timeout_and_a_restart(shop, kind):
         else:
             source.write_text(f"URL = {url!r}\n{SDK}")
             code = f'source = "{source}"'
-        node = world.node(directory, "n", CONFIG.format(code=code, url=url))
+        node = world.node(directory, "n", CONFIG.format(code=code, url=url, tier=tier))
 
         def pending():
             return node.must("approvals", "list", "--json").objects
@@ -114,7 +114,8 @@ def test_order_is_placed_once_after_a_timeout_and_a_restart(shop, kind):
             before_restart = wait_for_retry()
             assert "raise the client's timeout" in node.must("agents", "logs", "buyer").out
             node.start()
-            after_restart = wait_for_retry(before_restart)
+            # Tier 1 replays its random key, so it keeps its request.
+            after_restart = wait_for_retry(before_restart if tier == 2 else "")
             assert not shop.orders
             node.must("approvals", "approve", after_restart)
             task = node.process.client.call(tasks.wait, task_id, wait_s=world.WAIT_S)
