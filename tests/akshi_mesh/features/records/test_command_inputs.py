@@ -18,7 +18,7 @@ from akshi_mesh.features.records.inputs import parse_fields, parse_operations, r
 
 PIECES = [*OPERATORS, *' "\\[]{},=!\n', " ", "qty", "5", "1e999", "null", "é", "\udc80"]
 words = st.lists(st.sampled_from(PIECES) | st.text(max_size=3), max_size=9).map("".join)
-scalars = st.none() | st.booleans() | st.integers(-(2**70), 2**70) | st.text(max_size=8)
+scalars = st.none() | st.booleans() | st.integers(-(2**63), 2**64) | st.text(max_size=8)
 scalars |= st.floats(allow_nan=False, allow_infinity=False)
 
 
@@ -32,6 +32,7 @@ scalars |= st.floats(allow_nan=False, allow_infinity=False)
         ("note == a < b", ["note", "==", "a < b"], None),
         ('zip == "10115"', ["zip", "==", "10115"], None),
         ("zip == 01067", ["zip", "==", "01067"], None),
+        (f"serial == {2**70}", ["serial", "==", str(2**70)], None),
         ("name == NaN", ["name", "==", "NaN"], None),
         ("done == true", ["done", "==", True], "true"),
         ("sku prefix 1.50", ["sku", "prefix", "1.50"], None),
