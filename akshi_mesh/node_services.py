@@ -40,7 +40,14 @@ from akshi_mesh.features.trust.permissions import WorkPermissions
 from akshi_mesh.http.fetcher import Fetcher
 from akshi_mesh.maintenance import Maintenance, watch_clock
 from akshi_mesh.process.home import Home
-from akshi_mesh.process.machine_clock import now, now_with_sleep, settled_ms, slept_s, wall_ms
+from akshi_mesh.process.machine_clock import (
+    boot_id,
+    now,
+    now_with_sleep,
+    settled_ms,
+    slept_s,
+    wall_ms,
+)
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.authenticator import HandshakeTimestamps
 from akshi_mesh.transport.dialer import load_transports
@@ -49,6 +56,7 @@ from akshi_mesh.transport.links import Links
 from identity.keys import SigningKey
 from sandbox.runtimes.scan import HostReport
 from sandbox.runtimes.wasm.zygote import Zygote
+from sync.clock import Boot
 from sync.engine import SyncEngine
 from sync.journal.engine import JournalEngine
 from sync.journal.store import JournalStore
@@ -285,6 +293,7 @@ class NodeServices(NodeContext):
             limits=TaskLimits(finished_kept_ms=self.config.section(TasksConfig).keep.age_ms),
             observer=observer,
             settled_ms=settled_ms,
+            boot=Boot(boot_id(), now_with_sleep),
         )
         return SyncEngine(
             me=self.me,

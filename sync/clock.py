@@ -34,6 +34,14 @@ class Moment:
 
 
 @dataclass(frozen=True, slots=True)
+class Boot:
+    """One boot of the machine, whose monotonic clock also counts during sleep and restarts."""
+
+    id: str
+    clock: Callable[[], Moment]
+
+
+@dataclass(frozen=True, slots=True)
 class ClockStep:
     """A jump of the wall clock, which showed the times from `first_ms` to `last_ms` before it."""
 

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from typing import assert_never
 
 from identity.envelope import Author, Envelope, Kind, own_payload
-from sync.clock import ClockStep, Moment, is_correction
+from sync.clock import Boot, ClockStep, Moment, is_correction
 from sync.errors import MalformedTask
 from sync.messages import InTransit, LinkDown, LinkRoom, LinkUp, Randomness
 from sync.tasks import messages
@@ -100,15 +100,17 @@ class TaskEngine:
         limits: TaskLimits = DEFAULT_LIMITS,
         observer: TaskObserver | None = None,
         settled_ms: Callable[[], int] | None = None,
+        boot: Boot | None = None,
     ) -> None:
         """Create an engine. Call `load` before passing it any event.
 
         `settled_ms` is a clock that ignores brief jumps (see `SettledClock`). Without it, the wall
-        clock is assumed not to jump.
+        clock is assumed not to jump. Without `boot`, the monotonic clock of the events is assumed
+        never to start again.
         """
         self._store = store
         self._limits = limits
-        self._clock = clock = TaskClock(store, settled_ms)
+        self._clock = clock = TaskClock(store, settled_ms, boot)
         self._outbox = outbox = Outbox(store, author, limits, random, observer or TaskObserver())
         self.mail = outbox.mail
         self.seal_receipt = outbox.seal_receipt

@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from identity.envelope import Author, Kind
-from sync.clock import Moment, is_correction, latest_ms
+from sync.clock import Boot, Moment, is_correction, latest_ms
 from sync.messages import InTransit, Randomness, nothing_in_transit
 from sync.tasks.events import Effect, SendEnvelope, TaskLimits, TaskObserver
 from sync.tasks.mail import OutgoingMail
@@ -564,13 +564,16 @@ class PendingReceipts:
 class TaskClock:
     """The latest wall-clock time seen, persisted so that expired tasks stay expired."""
 
-    def __init__(self, store: TaskStore, settled_ms: Callable[[], int] | None) -> None:
+    def __init__(
+        self, store: TaskStore, settled_ms: Callable[[], int] | None, boot: Boot | None
+    ) -> None:
         """Create the clock, which persists its time in `store`.
 
         `settled_ms` is an optional time source that ignores brief jumps. See `SettledClock`.
         """
         self._store = store
         self._settled_ms = settled_ms
+        self._boot = boot
         self._high_ms = 0
 
     def load(self) -> None:
@@ -593,6 +596,12 @@ class TaskClock:
     def high_ms(self, now: Moment) -> int:
         """Return the time to use for task expiry, without updating the stored high-water mark."""
         return latest_ms(now.wall_ms, self._high_ms)
+
+    def since_boot(self, now: Moment) -> tuple[str, int]:
+        """Return the ID of this boot, and its clock in milliseconds."""
+        if self._boot is None:
+            return "", int(now.mono_s * 1_000)
+        return self._boot.id, int(self._boot.clock().mono_s * 1_000)
 
     def settled_ms(self, now: Moment) -> int:
         """Return a conservative current time, for expiring and deleting tasks.

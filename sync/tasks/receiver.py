@@ -183,7 +183,7 @@ class TaskReceiver:
         if not self._has_room(envelope.author, agent, is_of_agents=is_of_agents):
             self._acknowledge(envelope, Disposition.BUSY, "its queue is full", now)
             return []
-        self._add(row)
+        self._add(row, envelope, now)
         self.devices.keep_opening(row, now)
         receipts = self._outbox.receipts
         receipts.note(row.peer, envelope.id, Disposition.ACCEPTED, now.mono_s, task_id=row.id)
@@ -211,7 +211,7 @@ class TaskReceiver:
         is_forgotten = row.expires_ms <= self._store.peer(peer).purged_through_ms
         if is_forgotten or self._why_over_quota(peer, share=SHARE_OF_AGENTS):
             return []
-        self._add(row)
+        self._add(row, envelope, now)
         return self._finish(row, Rejected("expired", "expired before it arrived"), now)
 
     def mail_read(self, now: Moment) -> list[Effect]:
@@ -450,7 +450,7 @@ class TaskReceiver:
         """
         self._clock.ms(now, exact=True)
         clock_ms = self._clock.settled_ms(now)
-        purged = self._store.received.purge(clock_ms, _PURGE_ROWS)
+        purged = self._store.received.purge(clock_ms, self._clock.since_boot(now), _PURGE_ROWS)
         for peer, (rows, size, through_ms) in purged.items():
             self._started_rows.clear()  # SQLite reuses the numbers of deleted rows
             self._store.raise_purged(peer, through_ms)
@@ -552,7 +552,7 @@ class TaskReceiver:
         # twice.
         task = offer.row(now, copy=True)
         result = messages.readdressed(_repeatable(same, now), task.id.hex())
-        self._add(task)
+        self._add(task, offer.envelope, now)
         effects = self._store_result(task, result, same.reason, now)
         self._acknowledge(offer.envelope, Disposition.DONE, "", now)
         return effects
@@ -593,12 +593,16 @@ class TaskReceiver:
         A task addressed to a pool of nodes may still be sent again in a new envelope.
         """
         row = offer.row(now, copy=True)._replace(id=offer.envelope.id)
-        self._add(row._replace(finished_ms=now.wall_ms, disposition=disposition, reason=reason))
+        row = row._replace(finished_ms=now.wall_ms, disposition=disposition, reason=reason)
+        self._add(row, offer.envelope, now)
         self._acknowledge(offer.envelope, disposition, reason, now)
         return [TaskRefusal(row.peer, reason)]
 
-    def _add(self, task: ReceivedTask) -> None:
-        self._store.received.add(task)
+    def _add(self, task: ReceivedTask, envelope: Envelope, now: Moment) -> None:
+        # The lifetime comes from the sender's two dates, because our clock may already be fast.
+        life_ms = min(task.expires_ms - envelope.issued_ms, self._limits.life_ms_max)
+        boot, boot_ms = self._clock.since_boot(now)
+        self._store.received.add(task, kept_until=(boot, boot_ms + life_ms))
         self._store.sponsor(task.peer, self._sponsor(task.peer))
         self._store.count(task.peer, received=1)
 

@@ -95,7 +95,9 @@ SCHEMA = (
         reason TEXT NOT NULL,
         title TEXT NOT NULL DEFAULT '',
         result TEXT,
-        outbox INTEGER
+        outbox INTEGER,
+        boot TEXT NOT NULL DEFAULT '',
+        kept_until_ms INTEGER NOT NULL DEFAULT 0
     ) STRICT
     """,
     """

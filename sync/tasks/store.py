@@ -512,12 +512,13 @@ class ReceivedTable:
         sql = f"SELECT id FROM tasks_received WHERE finished_ms IS NULL AND {condition}"
         return [row[0] for row in self._db.rows(f"{sql} ORDER BY number", (param,))]
 
-    def add(self, task: ReceivedTask) -> None:
+    def add(self, task: ReceivedTask, *, kept_until: tuple[str, int] = ("", 0)) -> None:
+        """Store a task. `kept_until` is a boot, and the end of its lifetime by that clock."""
         key = task.message_id and _message_key(task.peer, task.agent, task.message_id)
         self._db.execute(
-            f"INSERT INTO tasks_received ({RECEIVED.columns}, message_key)"
-            f" VALUES ({RECEIVED.marks}, ?)",
-            (*task, key),
+            f"INSERT INTO tasks_received ({RECEIVED.columns}, message_key, boot, kept_until_ms)"
+            f" VALUES ({RECEIVED.marks}, ?, ?, ?)",
+            (*task, key, *kept_until),
         )
         if task.finished_ms is None:
             self._new.add(task.id, task)
@@ -705,8 +706,13 @@ class ReceivedTable:
         )
         return left
 
-    def purge(self, before_ms: int, limit: int) -> dict[bytes, tuple[int, int, int]]:
+    def purge(
+        self, before_ms: int, since_boot: tuple[str, int], limit: int
+    ) -> dict[bytes, tuple[int, int, int]]:
         """Delete finished tasks that expired at `before_ms` or earlier.
+
+        A task of this boot also stays for its lifetime by the boot clock, `since_boot`. Otherwise
+        it could run again once a fast wall clock is corrected.
 
         Returns:
             For each peer: the number of deleted rows, the bytes of their results, and the latest
@@ -717,10 +723,11 @@ class ReceivedTable:
             DELETE FROM tasks_received WHERE number IN (
                 SELECT number FROM tasks_received
                 WHERE finished_ms IS NOT NULL AND outbox IS NULL AND expires_ms <= ?
+                AND (boot <> ? OR kept_until_ms <= ?)
                 ORDER BY number LIMIT ?)
             RETURNING peer, expires_ms, coalesce(octet_length(result), 0)
             """,
-            (before_ms, limit),
+            (before_ms, *since_boot, limit),
         )
         purged: dict[bytes, tuple[int, int, int]] = {}
         for peer, expires_ms, length in rows:

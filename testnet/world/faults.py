@@ -273,8 +273,6 @@ class Faults:
     def _set_wrong_clock(self) -> None:
         site = self._random_site()
         site.skew_ms = self._dice.choice(CLOCK_ERRORS_MS)
-        if site.skew_ms > 0:
-            self._world.oracle.were_fast.add(site.name)
         self._world.trace.note(site.name, f"has a clock {site.skew_ms / 1000:+.0f} s off")
 
         def back() -> None:

@@ -3,8 +3,7 @@
 A power loss may discard only unconfirmed data, and may repeat only GET requests. Restoring a backup
 can lose more, so the oracle records exactly which effects and sent tasks each restore removes.
 Those effects may happen twice, because the work is redone although a peer may have the first
-result, and those tasks may be missing. Such a task may also run again if a fast clock made its
-receiver delete it. No other deviation is allowed.
+result, and those tasks may be missing. No other deviation is allowed.
 """
 
 import json
@@ -64,8 +63,6 @@ class Oracle:
         self._labels: dict[bytes, str] = {}
         # The message ID of each task that started, by label and task ID.
         self._message_ids: defaultdict[str, dict[bytes, str]] = defaultdict(dict)
-        self.were_fast: set[str] = set()  # the sites whose clock was ahead at some time
-        self._deleted_early: defaultdict[str, set[bytes]] = defaultdict(set)  # task IDs by label
         self._answers: dict[tuple[str, bytes], tuple[str, ...]] = {}
         self._made: dict[tuple[str, bytes, int], bytes] = {}
         self._completed: set[tuple[str, bytes]] = set()
@@ -179,27 +176,16 @@ class Oracle:
 
     def begun(self, site: Site, task_id: bytes, label: str) -> None:
         self._labels[task_id] = label
-        message_ids = self._message_ids[label]
-        message_ids[task_id] = stored.message_id(site, task_id)
-        if site.name in self.were_fast:
-            self._deleted_early[label] |= {
-                earlier
-                for earlier in self.forgotten.intersection(message_ids)
-                if message_ids[earlier] == message_ids[task_id]
-                and stored.received(site, earlier) is None
-            }
+        self._message_ids[label][task_id] = stored.message_id(site, task_id)
 
     def _repeats_allowed(self, label: str) -> int:
         """Return how often the subtask `label` may run again because its parent was restored.
 
         The parent may reach it after a different number of calls, which changes its message ID.
-        With the same ID, it runs again only if the receiver has deleted the first run's row. A
-        simulated node has no `SettledClock`, so a brief jump of its clock is enough for that.
         """
         message_ids = self._message_ids[label]
         new_ids = max(len(set(message_ids.values())) - 1, 0)
-        forgotten = self.forgotten.intersection(message_ids)
-        return min(new_ids + len(self._deleted_early[label]), len(forgotten))
+        return min(new_ids, len(self.forgotten.intersection(message_ids)))
 
     def misbehaved(self, process: "Process", peer: bytes, why: str, *, forged: bool) -> None:
         honest = not self._world.is_forked(peer) and not self._world.is_forked(process.site.me)

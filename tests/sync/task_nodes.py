@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from identity.envelope import Author, Kind, envelope_id, open_envelope
 from identity.errors import Expired, FromTheFuture
 from identity.keys import SigningKey
-from sync.clock import Moment
+from sync.clock import Boot, Moment
 from sync.messages import LinkDown, LinkUp
 from sync.tasks.engine import TaskEngine
 from sync.tasks.events import (
@@ -92,6 +92,7 @@ class Node:
     limits: TaskLimits = field(default_factory=TaskLimits)
     observer: TaskObserver | None = None
     settled_ms: Callable[[], int] | None = None
+    boot: str = "first"
 
     def __post_init__(self) -> None:
         self.key = SigningKey.from_seed(hashlib.sha256(self.name.encode()).digest())
@@ -122,6 +123,7 @@ class Node:
             limits=self.limits,
             observer=self.observer,
             settled_ms=self.settled_ms,
+            boot=Boot(self.boot, lambda: self.clock.now),
         )
         with self.db.transaction():
             effects = self.tasks.load(self.clock.now)

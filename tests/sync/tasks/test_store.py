@@ -55,7 +55,7 @@ def change(store: TaskStore, dice: Random) -> None:
             lambda: received.set_cancel(id_, "why"),
             lambda: received.set_outbox(id_, None),
             lambda: task and received.finish(task, finished_ms=n, reason="", result="{}", outbox=n),
-            lambda: received.purge(100, 9),
+            lambda: received.purge(100, ("", 0), 9),
             lambda: outbox.get(PEERS[0], id_[0]) or outbox.add(outgoing),
             lambda: outbox.keep(PEERS[0], id_[0]),
             lambda: outbox.requeue_acknowledged(PEERS[0]),

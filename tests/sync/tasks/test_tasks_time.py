@@ -330,3 +330,39 @@ def test_tasks_work_again_once_the_clock_is_corrected(
     bob.finish_all()
     pass_time(1, ann, bob)
     assert state(ann, task_id) is TaskState.COMPLETED
+
+
+@pytest.mark.parametrize("fast_at_arrival_ms", [0, 23 * HOUR_MS])
+def test_finished_task_does_not_run_again_after_a_future_date(fast_at_arrival_ms: int) -> None:
+    ann, bob = pair()
+    right_ms = ann.clock.ahead_ms = EARLIEST_MS - START_MS
+    linked(ann, bob)
+    task_id = ann.submit(bob)
+    data = ann.wire[0].data
+    ann.clock.ahead_ms += fast_at_arrival_ms
+    deliver(ann, bob)
+    bob.finish(task_id)
+    pass_time(1, ann, bob)
+    ann.clock.ahead_ms += 900 * 24 * HOUR_MS
+    bob.restart()
+    pass_time(2 * 3_600, bob)
+    ann.clock.ahead_ms = right_ms
+    ready(bob)
+    bob.receive(ann, data)
+    assert bob.begun == [task_id]
+
+
+def test_finished_task_of_an_earlier_boot_is_deleted_at_its_expiry() -> None:
+    ann, bob = pair()
+    linked(ann, bob)
+    task_id = ann.submit(bob)
+    deliver(ann, bob)
+    bob.finish(task_id)
+    pass_time(1, ann, bob)
+    bob.boot = "second"
+    bob.restart()
+    pass_time(700, bob)
+    assert bob.store.received.get(task_id)
+    ann.clock.ahead_ms += 24 * HOUR_MS  # the machine was off
+    pass_time(700, bob)
+    assert not bob.store.received.get(task_id)
