@@ -30,6 +30,7 @@ _ROLES: Final = {
     "pg_execute_server_program": _PROGRAMS,
     "pg_read_server_files": _FILES,
     "pg_write_server_files": _FILES,
+    "pg_read_all_data": "can read every role's password hashes",  # in `pg_authid`
     # Hosted servers have these in place of the attributes.
     "azure_pg_admin": _ADMINISTERS,
     "cloudsqlsuperuser": _ADMINISTERS,

@@ -164,6 +164,7 @@ POWERS = {
     "GRANT postgres TO ROLE_": "is a superuser",
     "GRANT pg_read_server_files TO ROLE_": "files",
     "GRANT pg_write_server_files TO ROLE_": "files",
+    "GRANT pg_read_all_data TO ROLE_": "password hashes",
     "GRANT pg_execute_server_program TO ROLE_": "programs",
     "GRANT EXECUTE ON FUNCTION pg_read_file(text) TO ROLE_": "files",
     "GRANT EXECUTE ON FUNCTION lo_export(oid, text) TO ROLE_": "files",
