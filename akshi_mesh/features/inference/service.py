@@ -223,6 +223,7 @@ def build(node: "NodeContext") -> InferenceService:
     )
 
     def use(config: Config) -> None:
+        router.side.needs_jail = not config.sandbox.accepts_no_jail
         follower.on_change()
         clients.change(risks=config.risks, rate=config.section(RouterConfig).client_rate)
 
@@ -274,4 +275,5 @@ def build_offline(node: "StoppedNode") -> InferenceService:
 
     hidden = (str(node.home.security), str(node.home.database_path))
     section = ModelCatalog(node.database).merged(node.config.section(RouterConfig), name_of)
-    return InferenceService(Trials(section, connect, hidden=hidden), node)
+    needs_jail = not node.config.sandbox.accepts_no_jail
+    return InferenceService(Trials(section, connect, hidden=hidden, needs_jail=needs_jail), node)

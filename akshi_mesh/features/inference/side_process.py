@@ -3,9 +3,8 @@
 The process starts when a route or prompt needs it, and is stopped if it stalls or is no longer
 needed.
 
-It runs in the jail for native agents. Where that is unavailable, it is an ordinary child process
-with an empty environment. That is acceptable because its code is a dependency of the node and it
-never receives an API key.
+It runs in the jail for native agents, and never receives an API key. Where that jail is unavailable
+and `[sandbox] minimum` allows it, it is an ordinary child process with an empty environment.
 """
 
 import itertools
@@ -18,7 +17,7 @@ import structlog
 import trio
 
 from akshi_mesh.features.inference.side.frames import BYTES_MAX, HEADER, SideFrame, frame
-from sandbox.errors import RequestFailed
+from sandbox.errors import JailMissing, RequestFailed
 from sandbox.jail.policy import JailPolicy
 from sandbox.pacing.rate import LoopShare, settle
 from sandbox.pacing.signal import Signal
@@ -31,6 +30,7 @@ START_S: Final = 120.0  # importing the libraries takes 3 s, or far longer on a 
 STALL_S: Final = 30.0  # without a PONG; the slowest known event takes one second
 PING_S: Final = 2.0  # the ping interval while prompts are in flight
 LINE_BYTES_MAX: Final = 4 * BYTES_MAX  # the total size of all frames for one prompt
+_EXITED: Final = "the helper process exited"
 
 
 def policy(hidden: Sequence[str]) -> JailPolicy:
@@ -54,6 +54,7 @@ class Line:
         self._out = out
         self._arrived, self._frames = trio.open_memory_channel[tuple[int, bytes]](math.inf)
         self._bytes = 0
+        self._why_closed = _EXITED
 
     def send(self, kind: SideFrame, data: bytes = b"") -> None:
         """Queue a frame. The queue is only bounded by the response size limit."""
@@ -65,7 +66,7 @@ class Line:
         try:
             return await self._frames.receive()
         except trio.EndOfChannel:
-            raise SideProcessLost("the helper process exited") from None
+            raise SideProcessLost(self._why_closed) from None
 
     def deliver(self, kind: int, data: bytes) -> None:
         self._bytes += HEADER.size + len(data)
@@ -74,7 +75,8 @@ class Line:
         with suppress(trio.ClosedResourceError):
             self._arrived.send_nowait((kind, data))
 
-    def close(self) -> None:
+    def close(self, why: str = _EXITED) -> None:
+        self._why_closed = why
         self._arrived.close()
 
 
@@ -88,11 +90,13 @@ class SideProcess:
 
     Attributes:
         pid: the PID of the process or its launcher, while it is running.
+        needs_jail: whether the process may only start in a jail.
         no_jail: why the process is running without a jail, or empty.
     """
 
-    def __init__(self, hidden: Sequence[str] = ()) -> None:
+    def __init__(self, hidden: Sequence[str] = (), *, needs_jail: bool = True) -> None:
         self.pid: int | None = None
+        self.needs_jail = needs_jail
         self.no_jail = ""
         self._hidden = hidden
         self._dialects: set[str] = set()
@@ -137,13 +141,19 @@ class SideProcess:
         task_status.started()
         while True:
             await self._is_wanted.wait()
+            told = _EXITED
             try:
                 why = await self._serve()
+            except JailMissing as missing:
+                why = told = (
+                    f"the helper process cannot be jailed: {missing.why}; to run it without a "
+                    'jail, set minimum = "process" under [sandbox]'
+                )
             except OSError as failure:
                 why = str(failure)
             self.pid = None
             for line in self._lines.values():
-                line.close()
+                line.close(told)
             self._queued.close()
             self._out, self._queued = trio.open_memory_channel[bytes](math.inf)
             self._is_wanted.clear()
@@ -176,7 +186,7 @@ class SideProcess:
     @asynccontextmanager
     async def _started(self) -> AsyncIterator[Any]:
         jail = await trio.to_thread.run_sync(policy, self._hidden)
-        async with running_side(jail) as (program, self.no_jail):
+        async with running_side(jail, needs_jail=self.needs_jail) as (program, self.no_jail):
             if self.no_jail:
                 log.warning("inference.side_process_unjailed", why=self.no_jail)
             yield program

@@ -54,6 +54,7 @@ class Trials:
         hidden: paths that a helper process must not see.
         router: the running node's router, if any.
         is_halted: returns True while spending is halted.
+        needs_jail: whether a helper process that is started without `router` must be jailed.
     """
 
     section: RouterConfig
@@ -61,6 +62,7 @@ class Trials:
     hidden: Sequence[str]
     router: Router | None = None
     is_halted: Callable[[], bool] = bool
+    needs_jail: bool = True
 
     def listed(self) -> list[RouteInfo]:
         spec = self.section.spec
@@ -146,7 +148,8 @@ class Trials:
     async def _ask_all(
         self, routes: Sequence[RouteSpec], secrets: SecretsPort, running: Router | None
     ) -> list[RouteTest]:
-        router = running or Router(RouterSpec(tuple(routes)), secrets, SideProcess(self.hidden))
+        side = SideProcess(self.hidden, needs_jail=self.needs_jail)
+        router = running or Router(RouterSpec(tuple(routes)), secrets, side)
         tests: dict[str, RouteTest] = {}
 
         async def ask(spec: RouteSpec) -> None:

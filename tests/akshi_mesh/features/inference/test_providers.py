@@ -414,6 +414,7 @@ def test_watchdog_kills_stalled_helper_without_losing_response(models, monkeypat
     monkeypatch.undo()
     monkeypatch.setattr(side_program, "probe", lambda: NativeJail(None, "no landlock"))
     monkeypatch.setenv("OPENAI_API_KEY", KEY)
+    monkeypatch.setattr(models.side, "needs_jail", False)
     assert models.ask(models.of("openai", "gpt-4.1"), SKY)["text"] == strict.TEXT
     assert models.side.no_jail == "no landlock"
     assert KEY not in Path(f"/proc/{models.side.pid}/environ").read_text()
@@ -439,3 +440,16 @@ def test_request_inflated_by_library_is_sent_plain_on_paid_route(models):
     models.ask(router, table)
     assert len(json.dumps(models.body)) < router.route("ann", read_prompt(table)).tokens_in
     assert not router.states["it"].workarounds
+
+
+async def test_prompt_is_refused_if_the_helper_lacks_the_required_jail(monkeypatch, nursery):
+    monkeypatch.setattr(side_program, "probe", lambda: NativeJail(None, "no landlock"))
+    side = side_process.SideProcess()
+    await nursery.start(side.run)
+    for _ in range(2):
+        with (
+            side.line("openai", b"{}") as line,
+            pytest.raises(side_process.SideProcessLost, match=r"no landlock.*minimum"),
+        ):
+            await line.receive()
+    assert side.pid is None
