@@ -30,8 +30,8 @@ class Row(NamedTuple):
 def commands(group: Any, path: str) -> Iterator[tuple[str, Any]]:
     for name in group.list_commands(None):
         command = group.get_command(None, name)
-        if command.hidden and name != "accept-runtime":
-            continue  # an earlier name of another command
+        if command.hidden:
+            continue
         if hasattr(command, "commands"):
             if command.invoke_without_command:
                 yield f"{path} {name}", command

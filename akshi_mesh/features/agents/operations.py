@@ -116,7 +116,7 @@ from akshi_mesh.features.agents.api.removal import (
 from akshi_mesh.features.agents.api.timeouts import INSTALL_S, LIBRARIES_S, RELOAD_S
 
 if TYPE_CHECKING:
-    from akshi_mesh.features.agents.service import StoppedAgents
+    pass
 
 __all__ = [
     "ASK_LESS_COST",
@@ -157,7 +157,6 @@ __all__ = [
     "SkillInfo",
     "WayStep",
     "WebAccess",
-    "accept_runtime",
     "add",
     "add_builtin",
     "add_file",
@@ -221,12 +220,3 @@ operations.include(databases.operations)
 operations.include(buckets.operations)
 operations.include(labeling.operations)
 operations.include(removal.operations)
-
-
-@operations.changes(offline=True)
-async def accept_runtime(agents: "StoppedAgents") -> list[str]:  # noqa: ARG001 - names its service
-    """Do nothing. The Python runtime ships with the node and no longer needs approval.
-
-    Example: akshi-node agents accept-runtime
-    """
-    return []

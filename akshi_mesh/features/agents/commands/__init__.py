@@ -22,7 +22,6 @@ from akshi_mesh.features.agents.commands.dev import dev, print_log_line
 from akshi_mesh.features.agents.commands.labels import labels as show_labels
 from akshi_mesh.features.agents.commands.printing import (
     ability_text,
-    print_accepted,
     print_caps,
     print_state,
     print_usage,
@@ -60,8 +59,6 @@ def register(app: CommandGroup) -> None:
     command(app, "deploy")(changes.deploy)
     command(app, "rollback")(changes.rollback)
     command(app, "remove")(changes.remove)
-    operation_command(app, operations.accept_runtime, print_accepted)
-    app.commands["accept-runtime"].hidden = True
     command(app, "dev")(dev)
     command(app, "logs")(logs)
     command(app, "test")(run_pytest)

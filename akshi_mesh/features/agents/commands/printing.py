@@ -102,10 +102,6 @@ def print_state(agent: AgentInfo) -> None:
     output.print_lines(f"{agent['name']} {state_text(agent)}")
 
 
-def print_accepted(_: list[str]) -> None:
-    output.print_lines("nothing to do: a new runtime does not need approval")
-
-
 def state_text(agent: AgentInfo) -> str:
     return agent["state"] + (f": {agent['why']}" if agent["why"] else "")
 

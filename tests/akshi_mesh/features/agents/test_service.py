@@ -10,14 +10,12 @@ from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.features.agents import service
 from akshi_mesh.features.agents.operations import (
     ApprovedAgent,
-    accept_runtime,
     approve,
     build,
     start,
     stop,
 )
 from akshi_mesh.features.agents.service import (
-    StoppedAgents,
     file_cid,
     problems_offline,
 )
@@ -87,12 +85,10 @@ async def test_new_runtime_is_accepted_only_for_unchanged_sources(
         file.write_text("def answer(task): return ''\n")
         specs[name] = AgentSpec(name, "", source=str(file))
     components = World().service.components
-    agents = StoppedAgents(specs, components)
     noted = []
     monkeypatch.setattr(components.audit, "note", lambda _, **facts: noted.append(facts))
     for spec in specs.values():
         assert components.problem(spec, file_cid(spec)) is None
-    assert await accept_runtime.function(agents) == []
     monkeypatch.setattr(source, "runtime_digest", lambda: bytes(32))
     monkeypatch.setattr(source, "shared_digest", source.shared_digest.__wrapped__)
     monkeypatch.setattr(service, "shared_digest", source.shared_digest)
@@ -101,7 +97,6 @@ async def test_new_runtime_is_accepted_only_for_unchanged_sources(
         assert components.problem(specs["same"], file_cid(specs["same"])) is None
     problem = components.problem(specs["other"], file_cid(specs["other"]))
     assert problem.hint.startswith("akshi-node agents reload other --cid ")
-    assert await accept_runtime.function(agents) == []
     assert [record["detail"][-64:] for record in noted if record["code"] == "runtime"] == [
         source.shared_digest().hex()
     ]
