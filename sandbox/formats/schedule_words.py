@@ -38,9 +38,10 @@ LISTED_MAX: Final = 6  # more times or days are easier to read as a cron express
 _UNITS: Final = {"mo": "month", "w": "week", "d": "day", "h": "hour", "m": "minute", "s": "second"}
 # One term of a duration, such as the "30m" in "1h30m".
 _DURATION_TERM: Final = re.compile(r"([0-9]{1,9})(mo|[wdhms])")
-# "every DURATION [from START]" or "[cron] EXPRESSION", followed by an optional time zone.
+# "every DURATION [[on DAY] from START]" or "[cron] EXPRESSION", followed by an optional time zone.
 _RULE: Final = re.compile(
-    r"(?:every (?P<span>(?:[0-9]{1,9}(?:mo|[wdhms]))+)(?: from (?P<start>[-0-9]{10}T\d\d:\d\d))?"
+    r"(?:every (?P<span>(?:[0-9]{1,9}(?:mo|[wdhms]))+)"
+    r"(?:(?: on (?P<day>29|30|31))? from (?P<start>[-0-9]{10}T\d\d:\d\d))?"
     r"|(?:cron )?(?P<cron>@\w+|[\d*]\S* [\d*]\S*(?: \S+){3}))(?P<zone> \S+)?"
 )
 # A rule with an end date: "RULE until END", followed by an optional time zone.
@@ -77,7 +78,9 @@ def describe_rule(rule: str) -> str:
             if found["cron"]:
                 words = _describe_cron(found["cron"])
             elif found["start"]:
-                words = _describe_interval_from(found["span"], _parse_time(found["start"]))
+                start = _parse_time(found["start"])
+                day_of_month = int(found["day"] or start.day)
+                words = _describe_interval_from(found["span"], start, day_of_month)
             else:
                 words = _describe_interval(found["span"])
             return words + (found["zone"] or "")
@@ -93,7 +96,7 @@ def _describe_interval(span: str) -> str:
     return "every " + _joined([f"{n} {unit}" if n == 1 else f"{n} {unit}s" for n, unit in parts])
 
 
-def _describe_interval_from(span: str, start: datetime) -> str:
+def _describe_interval_from(span: str, start: datetime, day_of_month: int) -> str:
     """Describe a rule that repeats after each duration `span`, beginning at `start`."""
     weekday = WEEKDAYS[start.weekday()]
     clock = f"at {start.hour}:{start.minute:02}"
@@ -103,8 +106,8 @@ def _describe_interval_from(span: str, start: datetime) -> str:
     idioms = {"1w": f"every {weekday}", "2w": f"every other {weekday}", "12mo": "every year"}
     on_day = f" on {weekday}" if span.endswith("w") else ""
     if span.endswith("mo"):
-        on_day = f" on the {_ordinal(start.day)}"
-        on_day += " (or the month's last day)" if start.day > SHORTEST_MONTH_DAYS else ""
+        on_day = f" on the {_ordinal(day_of_month)}"
+        on_day += " (or the month's last day)" if day_of_month > SHORTEST_MONTH_DAYS else ""
     return f"{idioms.get(span, _describe_interval(span) + on_day)} {clock}, {starting}"
 
 

@@ -217,13 +217,9 @@ def _calendar_rule(
             "cannot start later, or skip weeks or months; for that, write one weekday or one date"
         )
     first = datetime.combine(days.first, earliest.time())
-    if days.unit == _Unit.MONTH and count == 1:
-        # A Recurrence takes its day from its start. So for "the 31st" to be due on 30 April, it
-        # must start on 31 March, which is harmless if that has passed.
-        skips_short_month = months_after(days.first, -1) >= earliest.date()
-        backdated = datetime.combine(months_after(days.first, -2), earliest.time())
-        if skips_short_month and backdated <= now:
-            first = backdated
+    if days.unit == _Unit.MONTH and (last := months_after(days.first, -1)) >= earliest.date():
+        # The month before lacks the day, so the rule starts on that month's last day.
+        return Recurrence(count, "mo", datetime.combine(last, first.time()), days.first.day)
     return days.unit.recurrence(count, first)
 
 

@@ -192,15 +192,18 @@ class Recurrence:
     """Every `count` units from the local time `start`. The unit is `mo`, `w`, `d`, `h` or `m`.
 
     Days, weeks and months keep the time of day when daylight saving changes. A skipped time is due
-    an hour later, and a repeated one only the first time.
+    an hour later, and a repeated one only the first time. `day` is the day of the month, if
+    the month of `start` is too short for it.
     """
 
     count: int
     unit: str
     start: datetime
+    day: int | None = None
 
     def __str__(self) -> str:
-        return f"every {self.count}{self.unit} from {self.start:%Y-%m-%dT%H:%M}"
+        on_day = f" on {self.day}" if self.day else ""
+        return f"every {self.count}{self.unit}{on_day} from {self.start:%Y-%m-%dT%H:%M}"
 
     @property
     def _longest_ms(self) -> int:
@@ -219,7 +222,9 @@ class Recurrence:
         local = self.start
         elapsed_ms = 0
         if self.unit == "mo":
-            local = datetime.combine(months_after(local.date(), number * self.count), local.time())
+            january = local.date().replace(month=1, day=self.day or local.day)  # has every day
+            day = months_after(january, local.month - 1 + number * self.count)
+            local = datetime.combine(day, local.time())
         elif self.unit in ("w", "d"):
             local += timedelta(milliseconds=number * self._longest_ms)
         else:
@@ -262,11 +267,13 @@ def parse_repeating(text: str) -> EndlessRule | EndingRule:
 
 
 def _parse_endless(text: str) -> EndlessRule:
-    if found := re.fullmatch(r"every (\d+)([a-z]+) from (.+)", text):
-        count, unit, start = found.groups()
+    if found := re.fullmatch(r"every (\d+)([a-z]+)(?: on (29|30|31))? from (.+)", text):
+        count, unit, day, start = found.groups()
         if int(count) == 0 or unit not in _UNIT_MINUTES:
             raise MalformedInput(f"invalid interval {count}{unit}")
-        return Recurrence(int(count), unit, datetime.fromisoformat(start))
+        return Recurrence(
+            int(count), unit, datetime.fromisoformat(start), int(day) if day else None
+        )
     word, _, rest = text.partition(" ")
     return Cron(rest) if word == "cron" else Interval.parse(rest)
 

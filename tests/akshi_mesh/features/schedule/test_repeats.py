@@ -1,6 +1,7 @@
 """Repeating times as people say them."""
 
 import random
+import re
 from contextlib import suppress
 from datetime import datetime, time, timedelta
 from zoneinfo import ZoneInfo
@@ -211,11 +212,15 @@ def test_schedule_add_stores_a_rule_with_a_start():
         ("2027-03-31T10:00", "every month on the 31st", ["04-30", "05-31"]),
         ("2027-04-30T10:00", "every month on the 31st", ["05-31", "06-30"]),
         ("2027-04-10T10:00", "every month on the 31st starting 1 May", ["05-31", "06-30"]),
+        ("2027-01-10T10:00", "every month on the 31st starting 1 April", ["04-30", "05-31"]),
+        ("2027-01-10T10:00", "every 2 months on the 30th starting 1 Feb", ["02-28", "04-30"]),
     ],
 )
 def test_monthly_rule_is_first_due_in_a_month_that_lacks_its_day(now, when, days):
     at_ms = round(datetime.fromisoformat(now).replace(tzinfo=BERLIN).timestamp() * 1_000)
-    rule = parse_rule(when, at_ms, BERLIN)
+    rule = parse_repeating(str(parse_rule(when, at_ms, BERLIN)))
+    assert f"starting {int(days[0][3:])} " in describe_rule(str(rule))
+    assert re.search(r"the 3\w+", when)[0] in describe_rule(str(rule))
     for day in days:
         at_ms = rule.after(at_ms, BERLIN)
         assert f"{datetime.fromtimestamp(at_ms / 1_000, BERLIN):%m-%d}" == day
