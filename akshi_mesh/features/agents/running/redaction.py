@@ -1,5 +1,6 @@
 """Remove secrets and source code from a task's outcome, before the node signs and stores it."""
 
+import json
 import re
 from collections.abc import Callable
 from dataclasses import replace
@@ -11,6 +12,9 @@ from sync.tasks.receiver import sendable
 WITHHELD = "[redacted]: the result contains a secret, and is too long or malformed without it"
 # The first line of a Python traceback frame. An exception group draws a margin to its left.
 _FRAME = re.compile(r'(?P<margin>[ |]{0,40})  File "')
+# A JSON string. The end is optional, so that an unclosed one is scanned only once.
+_STRING = re.compile(r'"(?:[^"\\]++|\\.)*+"?')
+NESTING_MAX = 8  # levels of JSON inside JSON that are decoded
 
 
 class SecretRedactor(Protocol):
@@ -67,8 +71,29 @@ def _without_source(traceback: str) -> str:
 def _redacted(outcome: messages.Outcome, redact: Callable[[str], str]) -> messages.Outcome:
     match outcome:
         case messages.Completed(parts):
-            return messages.Completed(redact(parts))
+            return messages.Completed(_redact_nested(parts, redact))
         case messages.Failed(_, why):
-            return replace(outcome, why=redact(why))
+            return replace(outcome, why=_redact_nested(why, redact))
         case _:
             return outcome
+
+
+def _redact_nested(text: str, redact: Callable[[str], str], depth: int = NESTING_MAX) -> str:
+    """Redact `text`, starting with the innermost JSON strings in it.
+
+    Each level escapes a secret's quotation marks again. A search of the outer text alone would miss
+    the secret, or replace half of an escape and leave invalid JSON.
+    """
+
+    def redact_string(found: re.Match[str]) -> str:
+        if "\\" not in found[0]:
+            return found[0]
+        try:
+            inner = json.loads(found[0])
+            inner.encode()  # refuses half of a surrogate pair
+        except ValueError:
+            return found[0]
+        shown = _redact_nested(inner, redact, depth - 1)
+        return found[0] if shown == inner else json.dumps(shown, ensure_ascii=False)
+
+    return redact(_STRING.sub(redact_string, text) if depth and "\\" in text else text)
