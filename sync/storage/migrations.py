@@ -493,6 +493,11 @@ def mark_old_home(database: "Database") -> None:
     database.execute("INSERT OR IGNORE INTO kept_defaults VALUES (?, '')", (OLD_HOME,))
     discard_index(database, keep_ranks=True)  # counters have another state, and more conflicts
     _add_columns(database, "clients", "is_suspended INTEGER NOT NULL DEFAULT 0")
+    _add_columns(database, "tasks_sent", "is_owners INTEGER NOT NULL DEFAULT 0")
+    if _columns(database, "tasks_sent"):  # nothing marks an older batch, so it counts as well
+        database.execute(
+            "UPDATE tasks_sent SET is_owners = 1 WHERE origin_task IS NULL AND client IS NULL"
+        )
     _add_columns(database, "tasks_received", "boot TEXT NOT NULL DEFAULT ''")
     _add_columns(database, "tasks_received", "kept_until_ms INTEGER NOT NULL DEFAULT 0")
     if _columns(database, "consumer_sizing"):

@@ -54,9 +54,11 @@ SCHEMA = (
         progress_ms INTEGER NOT NULL,
         progress_count INTEGER NOT NULL DEFAULT 0,
         client TEXT,
-        pool BLOB
+        pool BLOB,
+        is_owners INTEGER NOT NULL DEFAULT 0
     ) STRICT
     """,
+    "CREATE INDEX IF NOT EXISTS tasks_sent_of_owner ON tasks_sent (is_owners) WHERE is_owners = 1",
     """
     CREATE UNIQUE INDEX IF NOT EXISTS tasks_sent_message
         ON tasks_sent (message_id, peer, agent) WHERE is_named

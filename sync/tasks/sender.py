@@ -101,6 +101,7 @@ class NewTask(NamedTuple):
         at_least_once: Reassign a pool task if its member is lost.
         builtin: If set, the receiver runs the task only if `agent` is this built-in agent.
         is_attended: The user is looking at a chat that shows the task's confirmations.
+        is_bulk: The task is part of a batch, so its result displaces none of the owner's.
     """
 
     peer: bytes
@@ -123,6 +124,7 @@ class NewTask(NamedTuple):
     at_least_once: bool = False
     builtin: str = ""
     is_attended: bool = False
+    is_bulk: bool = False
 
     @property
     def sent_message_id(self) -> str | None:
@@ -228,7 +230,8 @@ class TaskSender:
             client=order.client,
             pool=pool,
         )
-        self._store.sent.add(task)
+        is_owners = not (origin or order.chain or order.client or order.is_bulk)
+        self._store.sent.add(task, is_owners=is_owners)
         self._store.count(order.peer, sent=1, queued=1, queued_bytes=size)
         self._keep_opening(order, task_id, body, now)
         if pool is not None:

@@ -248,9 +248,11 @@ class SentTable:
         sql = f"SELECT {SENT.columns} FROM tasks_sent WHERE {condition}"
         return list(map(SENT.read, self._db.rows(sql, params)))
 
-    def add(self, task: SentTask) -> None:
-        values = f"({LAST_NUMBER}) + 1, {SENT.marks}"
-        self._db.execute(f"INSERT INTO tasks_sent (number, {SENT.columns}) VALUES ({values})", task)
+    def add(self, task: SentTask, *, is_owners: bool = False) -> None:
+        """Store a task. `is_owners` marks one that the owner sent, outside a batch."""
+        values = f"({LAST_NUMBER}) + 1, ?, {SENT.marks}"
+        sql = f"INSERT INTO tasks_sent (number, is_owners, {SENT.columns}) VALUES ({values})"
+        self._db.execute(sql, (is_owners, *task))
         self._new.add(task.id, task)
 
     def get(self, task_id: bytes) -> SentTask | None:
@@ -456,8 +458,9 @@ class SentTable:
     def purge(self, before_ms: int, keep: int, limit: int) -> int:
         """Delete up to `limit` finished tasks, and return how many were deleted.
 
-        A task is deleted if it ended before `before_ms` or is not among the `keep` newest. Subtasks
-        of an unfinished task are kept, because replaying their parent would send them again.
+        A task is deleted if it ended before `before_ms` or is not among the `keep` newest. The
+        owner's tasks are counted only against each other. Subtasks of an unfinished task are kept,
+        because replaying their parent would send them again.
         """
         self._new.clear()
         self._db.execute(
@@ -465,11 +468,13 @@ class SentTable:
             DELETE FROM tasks_sent WHERE number IN (
                 SELECT number FROM tasks_sent
                 WHERE ended_ms IS NOT NULL
-                AND (ended_ms < ? OR number <= (SELECT max(number) FROM tasks_sent) - ?)
+                AND (ended_ms < ?1 OR (number <= (SELECT max(number) FROM tasks_sent) - ?2
+                    AND (NOT is_owners OR number <= (SELECT number FROM tasks_sent
+                        WHERE is_owners = 1 ORDER BY number DESC LIMIT 1 OFFSET ?2))))
                 AND (origin_task IS NULL OR NOT EXISTS (
                     SELECT 1 FROM tasks_received AS maker
                     WHERE maker.id = tasks_sent.origin_task AND maker.finished_ms IS NULL))
-                ORDER BY number LIMIT ?)
+                ORDER BY number LIMIT ?3)
             """,
             (before_ms, keep, limit),
         )

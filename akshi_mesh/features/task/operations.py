@@ -503,7 +503,7 @@ async def send_many(
     With `prefetch`, a pool member whose recent tasks were short takes several of these at a time.
     """
     template = await tasks.addressed(caller, target, scope=None, expires_s=expires_s)
-    template = template._replace(at_least_once=at_least_once)
+    template = template._replace(at_least_once=at_least_once, is_bulk=True)
     return await tasks.bulk.send(template, messages, only_known=only_known, prefetch=prefetch)
 
 

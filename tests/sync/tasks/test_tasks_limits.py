@@ -1,5 +1,7 @@
 """What happens at each limit of task delivery."""
 
+from typing import Any
+
 import pytest
 
 from identity.keys import Did
@@ -470,3 +472,27 @@ def test_delivered_results_of_local_tasks_do_not_use_the_quota() -> None:
     assert "x" * 5_000 in answer
     pass_time(2 * 24 * 3_600, ann)
     assert ann.store.peer(ann.me).kept_bytes == 0
+
+
+@pytest.mark.parametrize("sender", [{"is_bulk": True}, {"client": "editor"}, {"origin": True}])
+def test_only_the_owners_tasks_displace_the_owners_results(sender: dict[str, Any]) -> None:
+    ann, bob = pair(TaskLimits(finished_rows_max=2))
+    linked(ann, bob)
+
+    def run(**options: Any) -> bytes:
+        if "origin" in options:
+            options["origin"] = Origin(bytes(32), len(bob.begun))
+        task_id = ann.submit(bob, **options)
+        deliver(ann, bob)
+        bob.finish(task_id)
+        pass_time(700, ann, bob)
+        return task_id
+
+    def kept(*task_ids: bytes) -> list[bool]:
+        return [ann.store.sent.get(task_id) is not None for task_id in task_ids]
+
+    own = run()
+    others = [run(**sender) for _ in range(3)]
+    assert kept(own, *others) == [True, False, True, True]
+    assert kept(own, run()) == [True, True]
+    assert kept(own, run()) == [False, True]

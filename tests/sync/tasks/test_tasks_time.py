@@ -348,6 +348,8 @@ def test_finished_task_does_not_run_again_after_a_future_date(fast_at_arrival_ms
     pass_time(2 * 3_600, bob)
     ann.clock.ahead_ms = right_ms
     ready(bob)
+    linked(ann, bob)
+    pass_time(61, ann, bob)
     bob.receive(ann, data)
     assert bob.begun == [task_id]
 
