@@ -24,6 +24,7 @@ from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups.copied_items import CopiedItems, read_items
 from akshi_mesh.features.backups.copied_notes import NotesRejected, choose_folder, files_in
 from akshi_mesh.features.backups.inspecting import OpenedBackup
+from akshi_mesh.features.backups.restored_items import RestoredItems, item_key, note_key
 from akshi_mesh.features.memory import operations as memory
 from akshi_mesh.features.schedule import operations as schedules
 from akshi_mesh.presentation.exact import exact
@@ -64,16 +65,31 @@ class _Tally:
     """The outcome of the preview, or of storing the items.
 
     Attributes:
+        restored: The items that this node has had, including those of this run.
         present: The number of items that this node already has.
         left_out: The number of rejected items, by kind and reason.
         malformed: The number of database rows that could not be read as an item.
     """
 
     is_preview: bool
+    restored: RestoredItems
     new: list[_NewItem] = field(default_factory=list)
     present: int = 0
     left_out: Counter[tuple[_Kind, str]] = field(default_factory=Counter)
     malformed: int = 0
+
+    def offer(self, item: _NewItem, key: bytes) -> None:
+        """Count an item that this node lacks, unless it has had the item before."""
+        if self.is_preview and key in self.restored.keys:
+            why = (
+                "they were finished or deleted after an earlier restore; to add them again, "
+                f"delete {self.restored.path}"
+            )
+            self.left_out[item.kind, why] += 1
+            return
+        self.new.append(item)
+        if not self.is_preview:
+            self.restored.keys.add(key)
 
 
 def add_data(session: Session, backup: OpenedBackup, *, yes: bool) -> None:
@@ -88,7 +104,8 @@ def add_data(session: Session, backup: OpenedBackup, *, yes: bool) -> None:
         node.call(schedules.list_, limit=1)  # fails early if the node is stopped
         agents = session.last_config().agents
         copied = read_items(backup.home)
-        preview = _Tally(is_preview=True)
+        restored = RestoredItems(session.home, backup.did.public_key)
+        preview = _Tally(is_preview=True, restored=restored)
         _preview_items(preview, node, backup.did.public_key, copied, agents)
         _preview_notes(preview, session.home, backup, agents)
         show = output.note if session.as_json else output.print_wrapped
@@ -101,9 +118,12 @@ def add_data(session: Session, backup: OpenedBackup, *, yes: bool) -> None:
                 raise Refused(why, hint="check the list above, and repeat the command with --yes")
             question = f"Add {_format_counts(preview)} from the copy of {exact(backup.name)}?"
             click.confirm(question, abort=True, err=True)
-        done = _Tally(is_preview=False, present=preview.present)
-        for item in preview.new:
-            item.add(done)
+        done = _Tally(is_preview=False, restored=restored, present=preview.present)
+        try:
+            for item in preview.new:
+                item.add(done)
+        finally:
+            restored.save()
     _report(session, done, preview)
 
 
@@ -150,7 +170,7 @@ def _offer_item(
     if outcome == "new":
         description = f"for {agent} ({exact(_details(item))}): {exact(item.text)}"
         add = partial(_offer_item, node, device, agent, item)
-        tally.new.append(_NewItem(kind, description, add))
+        tally.offer(_NewItem(kind, description, add), item_key(agent, item))
     elif outcome == "present":
         tally.present += 1
     elif outcome == "full":
@@ -210,7 +230,8 @@ def _offer_note(note: CopiedNote, tally: _Tally) -> None:
     description = exact(f"{note.root}/{stored_path}")
     if stored_path != note.below:
         description += f" (beside {exact(note.below)}, which differs and is kept)"
-    tally.new.append(_NewItem(_Kind.NOTE, description, partial(_offer_note, note)))
+    key = note_key(note.root, note.below, note.source.stat().st_size)
+    tally.offer(_NewItem(_Kind.NOTE, description, partial(_offer_note, note)), key)
 
 
 def _counts(tally: _Tally) -> dict[_Kind, int]:

@@ -269,3 +269,20 @@ def test_command_adds_a_backup_file_to_an_assistant_with_another_name(mesh, monk
             (counts,) = new.must(*command).objects
             assert counts["facts"] == len(facts_of(new)) == 2
         assert (directory / "vault" / "plan.md").read_text() == "plan"
+
+
+def test_repeated_restore_leaves_out_what_was_deleted_since(mesh, tmp_path):
+    copy = Home(tmp_path)
+    shutil.copy(mesh.copy.database_path, tmp_path)
+    edit(
+        copy,
+        "DELETE FROM memory_facts",
+        "UPDATE stored_schedules SET text = 'deleted ' || text, due_ms = 9e12 + due_ms % 1000",
+    )
+    assert restore(mesh, copy=copy).counts["reminders"]
+    for text, schedule in schedules_of(mesh.heir).items():
+        if text.startswith("deleted "):
+            mesh.heir.must("schedule", "remove", f"{schedule.agent}/{schedule.name}")
+    again = restore(mesh, copy=copy)
+    assert (again.counts["reminders"], again.counts["jobs"]) == (0, 0)
+    assert "restored-items" in again.text
