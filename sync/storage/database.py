@@ -43,7 +43,7 @@ from sync.errors import (
     by_errno,
     store_error,
 )
-from sync.storage import migrations
+from sync.storage import log_counter, migrations
 
 Row = tuple[Any, ...]
 Durability = Literal["normal", "power"]
@@ -137,6 +137,11 @@ class Database:
         self._checkpoint_lock = threading.Lock()
         self._is_checkpointing = False  # our own checkpoint is blocking writers
         self._checkpoints_ended = 0  # counts those that blocked writers
+        # See `log_counter`. These are only used after `watch_log`.
+        self._counter: int | None = None  # as last committed
+        self._counter_saved = 0
+        self._is_count_due = False
+        self._written_at_start = 0  # of the open transaction
         self.stops: Callable[[], bool] = bool
         self.migrated: Path | None = None  # the backup of a database that was migrated
         self.commits = 0  # outermost commits since the start
@@ -166,21 +171,57 @@ class Database:
 
         Raises:
             NewerFormat: A later release wrote the database. It is left unchanged.
-            DatabaseDamaged: The file is not a checksummed database, or a table is missing.
+            DatabaseDamaged: The file is not a checksummed database, or a table or the WAL is lost.
             StorageUnavailable, StoreUnreadable: The file cannot be written, locked or opened.
         """
         connection = _connect(path, writes=True)
         try:
+            is_new = path == MEMORY or not Path(path).stat().st_size
             _refuse_newer(connection, path)
             _configure(connection, path, (("synchronous", *_SYNCHRONOUS[durability]),))
             database = cls(connection, path, durability)
             connection.set_busy_handler(database._busy_handler(timeout_s))
+            database._check_log(is_new=is_new)
             database._prepare(schemas, None if is_derived else database.back_up)
             database._open_log()
         except BaseException:
             connection.close()
             raise
         return database
+
+    def _check_log(self, *, is_new: bool) -> None:
+        """Raise `LogLost` if the WAL lacks commits that were on disk. See `log_counter`."""
+        if self.in_memory:
+            return
+        saved = log_counter.read_counter(self._path)  # first, since a running node raises both
+        if is_new:
+            with contextlib.suppress(OSError):
+                log_counter.counter_path(self._path).unlink()
+        elif self.value(log_counter.COUNTER) < saved:
+            why = f"its latest changes were in {Path(self._path).name}-wal, which was lost"
+            raise log_counter.LogLost(self._path, why)
+
+    def watch_log(self) -> None:
+        """Keep the counter with which `open` notices that this connection's WAL was lost."""
+        self._counter = self._counter_saved = self.value(log_counter.COUNTER)
+        self._is_count_due = True
+
+    def _count_commit(self) -> int | None:
+        """Increment the counter in the open transaction if that is due, and return its value."""
+        if self._counter is None or self.written == self._written_at_start:
+            return None
+        # A running checkpoint may or may not copy any given commit, so each of those is counted.
+        is_checkpointing = self._checkpoint_lock.locked()
+        if not (self._is_count_due or is_checkpointing):
+            return None
+        self._is_count_due = is_checkpointing
+        self.execute(f"{log_counter.COUNTER} = {self._counter + 1}")
+        return self._counter + 1
+
+    def _save_counter(self, flushed: int | None) -> None:
+        if flushed is not None and flushed > self._counter_saved:
+            self._counter_saved = flushed
+            log_counter.write_counter(self._path, flushed)
 
     def _prepare(self, schemas: Sequence[str], back_up: Callable[[Path], None] | None) -> None:
         """Migrate the existing tables, and create the missing ones."""
@@ -289,6 +330,7 @@ class Database:
             self._has_begun = False
             self._is_flush_required = self._is_flush_deferred = False
             self._make_room = None
+            self._written_at_start = self.written
         self._sync_wanted |= fsync
         self._make_room = self._make_room or room_maker()
         if depth:
@@ -298,6 +340,7 @@ class Database:
         try:
             yield
             _call_all(self.before_commit)
+            counter = None if depth else self._count_commit()
             if depth:
                 self.execute(f"RELEASE nested{depth}")
             elif self._has_begun and self._make_room:
@@ -306,17 +349,20 @@ class Database:
             elif self._has_begun:
                 self.execute("COMMIT")
         except BaseException:
+            self._is_count_due |= depth == 0
             self._undo(depth)
             raise
         finally:
             self._depth -= 1
         if depth == 0:
             self.commits += 1
+            self._counter = counter or self._counter
             if self._is_flush_required:
                 self.required = self.written
             if self._durability == "power":  # with synchronous = FULL, the commit has called fsync
                 self.syncs += 1
                 self.note_flushed(self.written)
+                self._save_counter(counter)
             elif self._sync_wanted and not self._is_flush_deferred:
                 self.syncs += 1
                 self.flush()
@@ -353,12 +399,14 @@ class Database:
         with self._flush_lock:
             if self._flush_failure is not None:
                 raise self._flush_failure
+            counter = self._counter
             if self._log is not None:
                 try:
                     flush_to_disk(self._log, only_data=True)
                 except OSError as error:
                     self._flush_failure = store_error(self._path, error)
                     raise self._flush_failure from error
+            self._save_counter(counter)
 
     def note_flushed(self, position: int) -> None:
         """Record that everything up to `position` is on disk.
@@ -531,6 +579,8 @@ class Database:
                 yield connection
             except apsw.Error as error:
                 raise self._translate(error, connection) from error
+            finally:
+                self._is_count_due = True
 
     def _without_writers(self, connection: apsw.Connection, mode: int) -> bool:
         """Run a checkpoint that blocks writers. Return False immediately if the WAL is in use."""
@@ -613,6 +663,9 @@ class Database:
                 self._connection.set_busy_timeout(round(wait_s * 1_000))
                 for mode in (apsw.SQLITE_CHECKPOINT_PASSIVE, apsw.SQLITE_CHECKPOINT_TRUNCATE):
                     self._connection.wal_checkpoint("main", mode)
+            if self._counter is not None and not self.log_bytes:
+                with contextlib.suppress(OSError):
+                    log_counter.counter_path(self._path).unlink()
             os.close(self._log)
             self._log = None
         self._connection.close()

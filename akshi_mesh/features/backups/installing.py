@@ -35,6 +35,7 @@ from identity.files import flush_path, make_private_directory, move_away
 from sandbox.audit import AuditEvent
 from sync.errors import DatabaseDamaged
 from sync.storage.database import Database
+from sync.storage.log_counter import counter_path
 from sync.tasks.running import RunningTasks
 from sync.tasks.schema import SCHEMA as TASKS
 
@@ -273,6 +274,7 @@ def _move_files(staged: Path, home: Path) -> None:
     The node's key is moved last, so that an interrupted restore does not look like a complete node.
     """
     stamp = wall_ms()
+    counter_path(str(Home(home).database_path)).unlink(missing_ok=True)  # of an earlier node
     for folder, _, files in os.walk(staged):
         for name in (*files, "."):
             flush_path(Path(folder, name))

@@ -31,6 +31,7 @@ from sync.errors import DatabaseDamaged, StoreError
 from sync.journal.check import LogCheck, check_journals, repair_journals
 from sync.search import forget_index
 from sync.storage.database import Database
+from sync.storage.log_counter import LogLost
 
 REPAIR = "akshi-node fsck --repair"
 PAGES_SHOWN_MAX = 5
@@ -98,6 +99,7 @@ def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
         return report_of([passed("store", "none yet")])
     for index in (path.parent / "cache").glob("search-*.db"):
         forget_index(index)  # the node rebuilds it from the intact entries
+    is_log_lost = False
     try:
         with _opened(path) as database:
             if not database.check():
@@ -106,9 +108,9 @@ def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
                 return report_of(
                     [finding_of(log) for log in found.shown] or [passed("store", "sound")]
                 )
-    except DatabaseDamaged:
-        pass  # fall back to salvaging rows into a new file
-    return report_of(salvage(path, network=network, now_ms=now_ms))
+    except DatabaseDamaged as damage:  # fall back to salvaging rows into a new file
+        is_log_lost = isinstance(damage, LogLost)
+    return report_of(salvage(path, network=network, now_ms=now_ms, is_log_lost=is_log_lost))
 
 
 @contextlib.contextmanager

@@ -25,6 +25,7 @@ from sync.errors import DatabaseDamaged
 from sync.journal.check import UNREADABLE, JournalCheck, LogCheck, check_journals, salvage_journals
 from sync.record_tables import discard_index
 from sync.storage.database import Database
+from sync.storage.log_counter import counter_path
 from sync.storage.migrations import OLD_HOME_FORMAT_MAX, mark_old_home
 
 GARBLED: Final = (*UNREADABLE, apsw.Error)  # disk failures are other `StoreError`s
@@ -54,7 +55,7 @@ _OPTIONAL_TABLES = (
 )
 
 
-def salvage(path: Path, *, network: str, now_ms: int) -> list[Finding]:
+def salvage(path: Path, *, network: str, now_ms: int, is_log_lost: bool = False) -> list[Finding]:
     """Rebuild the database at `path`, keep the old file beside it, and report what was kept."""
     from akshi_mesh.storage.tables import TABLES  # imports every service, which would be a cycle
 
@@ -79,12 +80,16 @@ def salvage(path: Path, *, network: str, now_ms: int) -> list[Finding]:
         findings = [_describe(fresh, table, incomplete, unverified) for table in tables]
         findings += journals
         findings += [warned("audit", why, "") for why in home_hooks().audit.check(fresh)[:1]]
+        if is_log_lost:  # any table may lack rows
+            incomplete = set(tables)
+            findings.append(lost("latest changes", f"lost with {path.name}-wal"))
         findings += take_precautions(fresh, incomplete | unverified)
     aside = path.with_name(f"{path.name}.damaged-{now_ms}")
     for source, target in ((path, aside), (fresh_path, path)):
         for old, new in zip(_with_logs(source), _with_logs(target), strict=True):
             if old.exists():
                 old.rename(new)
+    counter_path(str(path)).unlink(missing_ok=True)
     flush_path(path.parent)
     return [*findings, passed("damaged file", f"kept as {aside}")]
 
