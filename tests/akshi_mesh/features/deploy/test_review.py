@@ -20,7 +20,7 @@ NOTHING = AgentWishes()
 
 def seen(wishes=NOTHING, **facts):
     new = {"name": "clerk", "source": "", "deployer": "", "left": [], "denied": NOTHING}
-    new |= {"tier": 1, "mounts": ()}
+    new |= {"tier": 1, "mounts": (), "why_published": ""}
     return SimpleNamespace(
         **new | {"has": NOTHING, "old_wishes": NOTHING, "wishes": wishes} | facts
     )
@@ -69,6 +69,12 @@ def test_request_within_ceiling_needs_no_approval():
 )
 def test_request_beyond_ceiling_is_flagged(wishes):
     assert review(seen(wishes), AROUND).beyond
+
+
+@pytest.mark.parametrize("rights", [(), ("journal",)])
+def test_own_journal_that_is_already_shared_needs_approval(rights):
+    package = seen(AgentWishes(rights), why_published="the journal clerk is shared with bob")
+    assert review(package, AROUND).needs_approval is bool(rights)
 
 
 def test_http_ceiling_excludes_private_hosts_and_ceilings_do_not_combine():
