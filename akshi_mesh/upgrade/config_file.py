@@ -108,6 +108,8 @@ def _edit(edit: "ConfigEdit", agents: Mapping[str, OldAgent]) -> list[str]:
         agent = AgentEdit(edit, table["name"])
         old = agents.get(agent.name)
         old_defaults.replace_defaults(agent, old or OldAgent())
+        if old is not None or "defaults" in agent.table:
+            old_defaults.keep_utc(agent)
         if old is not None:
             old_defaults.name_lost_settings(agent, old)
             old_defaults.name_safer_defaults(agent)

@@ -55,6 +55,12 @@ def name_safer_defaults(agent: AgentEdit) -> None:
             agent.say(f"now asks before it calls a tool that {server['name']} declares destructive")
 
 
+def keep_utc(agent: AgentEdit) -> None:
+    """Keep the local time of a tier 1 Python agent, which may have stored such times."""
+    if "source" in agent.table and not agent.is_native:
+        agent.add({"utc": True}, why="its local time is still UTC")
+
+
 def _schedules(agent: AgentEdit) -> list[dict[str, Any]]:
     tables = [agent.get("schedule"), *(agent.get("schedules") or ())]
     return [table for table in tables if table]

@@ -123,7 +123,7 @@ def test_agent_that_loses_an_old_setting_is_named(tmp_path, capsys, key, mark, w
     old = OldHome(tmp_path, ECHO + granted + (key if way == "key" else ""), *marks)
     old.start()
     assert (words in capsys.readouterr().err) is (way != "neither")
-    assert old.written("echo").keys() == {"name", "source", "capabilities"}
+    assert old.written("echo").keys() == {"name", "source", "capabilities", "utc"}
 
 
 @pytest.mark.parametrize("has_keys", [False, True])
@@ -220,10 +220,11 @@ def test_deployed_agent_keeps_its_limits(tmp_path, text, memory_mb):
 
 
 def test_own_agent_gets_the_new_limits_without_an_edit(tmp_path, capsys):
-    old = OldHome(tmp_path, ECHO)
+    text = ECHO + "utc = false\n"
+    old = OldHome(tmp_path, text)
     assert old.start().agent("echo").memory_mb == 256
     assert "agent echo: now has the higher default" in capsys.readouterr().err
-    assert (tomllib.loads(old.file.read_text()), old.copies()) == (tomllib.loads(ECHO), [])
+    assert (tomllib.loads(old.file.read_text()), old.copies()) == (tomllib.loads(text), [])
 
 
 def test_deploy_rule_keeps_its_limits(tmp_path):
@@ -255,3 +256,12 @@ def test_unmarked_token_from_before_the_images_option_gets_no_images(tmp_path):
     old.insert("clients", "old", b"hash", "[]", "[]", None, None, 1_798_310_000_000, 0)
     old.start()
     assert old.rows("SELECT * FROM clients_without_images") == [("old",)]
+
+
+@pytest.mark.parametrize(
+    ("text", "keeps_utc"), [(ECHO, True), (ECHO + "tier = 2\n", False), (ASSISTANT, False)]
+)
+def test_python_agent_in_tier_1_keeps_utc(tmp_path, text, keeps_utc):
+    spec = started(tmp_path, text)
+    assert spec.utc is keeps_utc
+    assert spec.builtin or not spec.timezone

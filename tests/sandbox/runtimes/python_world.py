@@ -1,5 +1,6 @@
 """Python agents in real workers, with a host that responds immediately."""
 
+import base64
 import json
 import os
 import secrets
@@ -12,6 +13,7 @@ import trio
 from akshi_mesh.process.home import shared_cache
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.worker_session import limits_of
+from sandbox.capabilities import local_zone
 from sandbox.hostcall import Answer, Call, Faulted, GuestReturned, Run
 from sandbox.runtimes.wasm.compiler import Compiler
 from sandbox.runtimes.wasm.runtime import WasmRuntime
@@ -26,6 +28,7 @@ class Host:
     now_ms: int = 1_800_000_000_000
     functions: list[str] = field(default_factory=list)
     open: dict[int, tuple[int, str]] = field(default_factory=dict)
+    zone: bytes = b""
 
     def answers(self, call: Call) -> list[Answer]:
         self.functions.append(call.function)
@@ -42,6 +45,8 @@ class Host:
                 if end_ms <= self.now_ms + timeout_ms:
                     before, text = [Answer(number, self.open.pop(number)[1])], str(number)
                 self.now_ms = max(self.now_ms, min(end_ms, self.now_ms + timeout_ms))
+            case "http-fetch.fetch", (request,) if local_zone.URL in request:
+                text = json.dumps({"body": base64.b64encode(self.zone).decode()})
             case "http-fetch.fetch" | "inference.prompt", _:
                 text = self._slow_answer(call)
                 if call.is_started:

@@ -346,6 +346,8 @@ def _install(
         _write_version(edit, name, new, old)
         if terms.deployer:
             _limit_deployed(edit, name, terms.default_limits)
+            if edit.get((*agent, "utc")) is None:  # the time zone hints at the owner's location
+                edit.set((*agent, "utc"), True)
         has_new_labels = label_after_grant(
             node, edit, name, old, is_deployment=bool(terms.deployer)
         )

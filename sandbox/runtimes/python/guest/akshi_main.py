@@ -23,6 +23,7 @@ import akshi_files
 import akshi_imports
 import akshi_jobs
 import akshi_web
+import akshi_zone
 from componentize_py_types import Err
 from wit_world.imports import task as _task
 
@@ -99,6 +100,7 @@ def run(order: str, at: int, prepared: dict[str, bytes]) -> str:
     akshi_files.install(finder)
     akshi_alone.install()
     akshi_clock.install()
+    akshi_zone.install()
     akshi_jobs.install()
     akshi_calls.install()
     out, err = _LogLines("info"), _LogLines("warning")

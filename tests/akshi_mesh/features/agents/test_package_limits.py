@@ -56,3 +56,14 @@ def test_higher_ceiling_does_not_raise_limits_that_no_package_requests(install):
     higher = under(DeployCeiling(b"k", ""))
     assert install(operations.update, "2", higher, limits=WantedLimits(fuel=7)) == (64, 7)
     assert install(operations.update, "3", higher) == LOW
+
+
+@pytest.mark.parametrize("deployer", ["", "ann"])
+def test_only_a_deployed_agent_gets_utc(deployer):
+    with world.directory() as directory:
+        bob = Bob(directory)
+        upload = bob.call(operations.upload, Path(package(directory, "clerk", "1")).read_bytes())
+        bob.call(operations.add, upload, trial=False, deployer=deployer)
+        home = bob.node.process.home
+        (spec,) = load_config(home.config_path, home=home.path).agents
+        assert spec.utc is bool(deployer)
