@@ -15,7 +15,7 @@ from sandbox.capabilities.http_fetch import Fetch, FetchRequest, OutboundRequest
 from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
 from sandbox.formats import guest_json
 from sandbox.rules.endpoint import EndpointRule
-from sandbox.rules.labels import Egress, Flow, Label, Reach
+from sandbox.rules.labels import Egress, Flow, Label, LabelRules, Reach
 from sandbox.rules.permissions import Use
 from sandbox.rules.s3_grants import BucketGrant, is_for_s3
 from sandbox.rules.s3_requests import S3Operation, S3Refusal, S3Request, recognize
@@ -112,11 +112,17 @@ class S3Fetch(Fetch):
         return self.s3.scope
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
-        bucket = self.s3.grant.source
+        grant = self.s3.grant
+        rules = agent.labels or LabelRules()
+        label = Label.of(
+            grant.place,
+            is_outside=grant.source not in rules.trusted,
+            is_private=grant.source not in rules.public,
+        )
         is_reading = self.s3.verb == "GET"
         reach = Reach.LOOKS if is_reading else Reach.SENDS
-        exit = Egress(reach, bucket, (self.s3.scope,), is_reading=is_reading)
-        return Flow(Label.unknown(bucket), exit)
+        exit = Egress(reach, grant.place, (self.s3.scope,), is_reading=is_reading)
+        return Flow(label, exit)
 
     def use(self, target: str, state: NodeState) -> Use:
         return replace(Fetch.use(self, target, state), url=self.s3.permission_url)

@@ -87,8 +87,13 @@ class BucketGrant:
 
     @property
     def source(self) -> str:
-        """The bucket's name in labels and allow rules."""
+        """The bucket's name in the rules of its agent, which has only one server."""
         return SCHEME + self.bucket
+
+    @property
+    def place(self) -> str:
+        """The bucket's name in labels, which also reach agents that use other servers."""
+        return f"{self.source} at {self.url}"
 
     @property
     def endpoint(self) -> EndpointRule:

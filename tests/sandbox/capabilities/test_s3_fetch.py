@@ -22,7 +22,7 @@ from tests.sandbox.capabilities.flow_helpers import AGENT, ME, READ, context, ve
 
 GRANT = BucketGrant("s3://prices/2027/", "https://s3.example", "eu-north-1", "key", write=True)
 QUOTER = replace(AGENT, s3=(GRANT,))
-BUCKET = Label.unknown("s3://prices")
+BUCKET = Label.unknown("s3://prices at https://s3.example")
 
 
 def arguments(line, **more):
@@ -97,7 +97,8 @@ def test_only_deleting_an_object_is_high_risk(line, more, tier, fields):
 def test_bucket_is_an_outside_and_private_source():
     flow = call("GET /prices/2027/a").flow(QUOTER, context())
     assert (flow.source, flow.exit.is_reading) == (BUCKET, True)
-    assert LabelRules(trusted=("s3://prices",), public=("s3://prices",)).vouched(BUCKET) == CLEAN
+    vouching = replace(QUOTER, labels=LabelRules(trusted=("s3://prices",), public=("s3://prices",)))
+    assert call("GET /prices/2027/a").flow(vouching, context()).source == CLEAN
 
 
 @pytest.mark.parametrize(
@@ -225,3 +226,10 @@ def test_always_for_an_ordinary_request_names_the_origin():
 def test_buckets_are_shown_among_the_endpoints():
     agent = replace(QUOTER, endpoints=(), s3=(GRANT, replace(GRANT, path="s3://abc/", write=False)))
     assert covers(agent) == ("s3://prices/2027/ (read and write)", "s3://abc/")
+
+
+def test_data_of_a_bucket_may_not_go_to_its_namesake_on_another_server():
+    label = call("GET /prices/2027/a").flow(QUOTER, context()).source
+    other = replace(QUOTER, s3=(replace(GRANT, url="https://s4.example"),))
+    made = call("GET /", other, url="https://s4.example/prices/2027/a")
+    assert isinstance(verdict(made, other, label=label), NeedApproval)

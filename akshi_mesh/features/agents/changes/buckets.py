@@ -14,7 +14,7 @@ from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents.changes.local import EditedNode
-from akshi_mesh.features.agents.changes.private_sources import rules_to_report
+from akshi_mesh.features.agents.changes.private_sources import drop_label_rules, rules_to_report
 from akshi_mesh.features.agents.changes.rights import label_after_grant
 from akshi_mesh.features.agents.operations import BucketGiven, RightsTaken
 from akshi_mesh.features.secrets import operations as secrets
@@ -178,6 +178,10 @@ def deny(node: EditedNode, agent: str, path: str, *, write: bool) -> RightsTaken
             edit.set((*key_path, paths.index(path), "write"), False)
         else:
             _drop_table(edit, agent, path)
+            bucket = SCHEME + path.removeprefix(SCHEME).partition("/")[0]
+            if not any(other != path and other.startswith(f"{bucket}/") for other in paths):
+                rules = [f"{verb} {bucket}" for verb in ("GET", "PUT", "DELETE")]
+                drop_label_rules(edit, edit.agent(agent), [bucket, *rules])
     node.reload()
     if not write:
         _delete_key(node, agent, secret)

@@ -16,7 +16,7 @@ from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.toml_text import KeyPath
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents.changes.local import EditedNode
-from akshi_mesh.features.agents.changes.private_sources import rules_to_report
+from akshi_mesh.features.agents.changes.private_sources import drop_label_rules, rules_to_report
 from akshi_mesh.features.agents.changes.rights import add_labels, allow_databases, is_deployed
 from akshi_mesh.features.agents.operations import DatabaseGiven, RightsTaken
 from akshi_mesh.features.secrets import operations as secrets
@@ -198,7 +198,8 @@ def deny(node: EditedNode, agent: str, texts: Sequence[str]) -> RightsTaken:
                 raise BadRequest(
                     f"{agent} has no database {name}", hint=f"akshi-node agents show {agent}"
                 )
-            _drop_rules(edit, key_path, name)
+            rules = {f"{POSTGRES}:{name}", use_rule(name), use_rule(name, to_any=True)}
+            drop_label_rules(edit, key_path, rules)
             passwords.append(table.get("secret", secret_name(agent, name)))
     node.reload()
     for password in passwords:
@@ -227,13 +228,3 @@ def _drop_table(edit: ConfigEdit, agent: KeyPath, name: str) -> dict[str, Any] |
             edit.remove((*agent, "postgres", number) if len(tables) > 1 else (*agent, "postgres"))
             return dict(table)
     return None
-
-
-def _drop_rules(edit: ConfigEdit, agent: KeyPath, name: str) -> None:
-    """Remove the label rules for a database, so that they cannot apply to a later one."""
-    entries = {f"{POSTGRES}:{name}", use_rule(name), use_rule(name, to_any=True)}
-    for key in ("trusted", "public", "allow"):
-        key_path = (*agent, "labels", key)
-        for number, entry in reversed(list(enumerate(edit.get(key_path, [])))):
-            if entry in entries:
-                edit.remove((*key_path, number))

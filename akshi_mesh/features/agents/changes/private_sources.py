@@ -1,8 +1,10 @@
-"""Find the label rules that an agent needs to combine a database with its other private sources."""
+"""Find the label rules that an agent's private sources need, and remove those of a lost source."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
+from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.labels import folders_of
+from akshi_mesh.config.toml_text import KeyPath
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.secrets import operations as secrets
 from identity.trust import Capability
@@ -33,6 +35,15 @@ def rules_to_report(node: EditedNode, spec: AgentSpec) -> tuple[str, ...]:
     """Return `needed_rules` for an agent of `node`, whose secrets make endpoints private."""
     known = node.call(secrets.list_) if spec.postgres else ()
     return needed_rules(spec, [SecretBinding.parse(row.name, row.endpoint) for row in known])
+
+
+def drop_label_rules(edit: ConfigEdit, agent: KeyPath, entries: Collection[str]) -> None:
+    """Remove a source's `entries` from [agents.labels], so that no later namesake gets them."""
+    for key in ("trusted", "public", "allow"):
+        key_path = (*agent, "labels", key)
+        for number, entry in reversed(list(enumerate(edit.get(key_path, [])))):
+            if entry in entries:
+                edit.remove((*key_path, number))
 
 
 def _sources(spec: AgentSpec, hosts_with_secret: set[str]) -> Iterator[str]:

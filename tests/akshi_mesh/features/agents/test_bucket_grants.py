@@ -143,3 +143,18 @@ def test_bucket_does_not_open_the_endpoints_of_an_agent_without_http_fetch(capab
     endpoints = '[agents.endpoints]\nallowed = ["api.example"]\n'
     (agent,) = read(f"{AGENT}[agents.capabilities]\n{capabilities}\n{endpoints}{BUCKET}").agents
     assert len(agent.endpoints) == count
+
+
+def test_label_rules_go_with_the_last_prefix_of_their_bucket(tmp_path, monkeypatch):
+    monkeypatch.setattr("akshi_mesh.features.secrets.known.system_keyring", lambda: None)
+    rules = 'public = ["s3://prices"]\nallow = ["PUT s3://prices", "PUT s3://orders"]\n'
+    second = BUCKET.replace("2027", "2028").replace('"key"', '"other"')
+    node = world.node(tmp_path, "node", f"{AGENT}[agents.labels]\n{rules}{BUCKET}{second}")
+
+    def rules_after_denying(path):
+        node.must("agents", "deny", "quoter", path)
+        (agent,) = read((node.home / "runtime.toml").read_text()).agents
+        return [*agent.labels.public, *agent.labels.allow]
+
+    assert len(rules_after_denying("s3://prices/2027/")) == 3
+    assert rules_after_denying("s3://prices/2028/") == ["PUT s3://orders"]
