@@ -526,11 +526,13 @@ async def post(
     bytes_max: int,
     context: RequestContext | None = None,
     share: LoopShare | None = None,
+    inflates: bool = False,
 ) -> tuple[int, bytes]:
     """Send a POST request on a new connection, and return the response status and body.
 
     `is_private` allows non-public addresses, and `bytes_max` limits the response size. `share` is
     the budget of event loop time that the request counts against; by default it gets its own.
+    `inflates` accepts a compressed response.
 
     Raises:
         RequestFailed: The connection or the request failed.
@@ -539,7 +541,7 @@ async def post(
     with closing(HttpClient()) as client, (share or client.share).charged():
         async with client.connection(url, is_private=is_private) as connection:
             answer = await connection.ask(
-                "POST", url, headers, body, context=context, bytes_max=bytes_max
+                "POST", url, headers, body, context=context, bytes_max=bytes_max, inflates=inflates
             )
             return answer.status, await answer.read()
 

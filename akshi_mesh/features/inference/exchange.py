@@ -265,6 +265,7 @@ class Exchange:
                     data,
                     context=context.sent,
                     bytes_max=max(STREAM_BYTES_MAX, TOKEN_BYTES * context.route.max_tokens),
+                    inflates=True,
                 )
             except RequestFailed:
                 if self._may_resend(connection):

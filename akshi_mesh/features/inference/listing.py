@@ -27,5 +27,6 @@ async def get_json(url: Url, headers: Mapping[str, str], body: object = None) ->
                 b"" if body is None else json.dumps(body).encode(),
                 context=RequestContext(),
                 bytes_max=LIST_BYTES_MAX,
+                inflates=True,
             )
             return response.status, await long_json.read(await response.read())

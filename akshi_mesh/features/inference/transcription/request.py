@@ -99,6 +99,7 @@ async def request_transcript(
                 is_private=True,
                 bytes_max=RESPONSE_BYTES_MAX,
                 context=context,
+                inflates=True,
             )
     except trio.TooSlowError:
         why = f"the transcription server did not respond in {route.timeout_secs:g} s"

@@ -1,5 +1,6 @@
 """Nonstandard response streams, as real proxies and gateways send them."""
 
+import gzip
 import json
 from collections.abc import Callable
 
@@ -184,3 +185,10 @@ def test_content_parts_are_joined_and_nested_lists_rejected() -> None:
     assert received.text == "hello"
     with pytest.raises(RequestFailed):
         received.feed(delta([["no"]]))  # type: ignore[arg-type]
+
+
+async def test_response_that_is_compressed_unasked_is_decoded() -> None:
+    body = gzip.compress(HELLO.partition(b"\r\n\r\n")[2])
+    async with serving(saying(answer(body, "Content-Encoding: gzip"))) as server:
+        answered = await ask(router_of(server, price=PRICE))
+    assert (json.loads(answered.json)["text"], answered.cost.micro) == ("hello", 20)
