@@ -300,7 +300,7 @@ class TaskContext:
 
     def grants(self) -> Grants:
         """Return (party, daily spending limit) for each party on whose behalf the task runs."""
-        return tuple((party.who, party.spend_per_day) for party in self.permissions())
+        return tuple((party.account, party.spend_per_day) for party in self.permissions())
 
     def _payer(self) -> AgentSpec | None:
         """Return the local agent that sent this task to a web agent, and so pays for it."""
@@ -314,7 +314,7 @@ class TaskContext:
         spend = self.ports.spend
         if cost is None or spend is None:
             return _NOTHING_SPENT
-        grants = tuple((party.who, party.spend_per_day) for party in permissions)
+        grants = tuple((party.account, party.spend_per_day) for party in permissions)
         return spend.account(payer.name, grants)
 
     def _count(self, capability: Capability, number: int) -> bool:

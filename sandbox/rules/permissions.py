@@ -49,6 +49,7 @@ class Permissions:
         hint: The start of a command that grants more, to which `--cap` is appended, or empty.
         gone: Why the requester has lost all permissions, or None.
         name: The local nickname for the requester, or empty if the requester must not see it.
+        claimed_by: The sender that named this requester without proof, or empty.
     """
 
     who: str
@@ -57,6 +58,15 @@ class Permissions:
     hint: str = ""
     gone: str | None = None
     name: str = ""
+    claimed_by: str = ""
+
+    @property
+    def account(self) -> str:
+        """The name of the daily total that the task's spending is added to.
+
+        A sender's claim gets a total of its own, so a false one cannot use up another's budget.
+        """
+        return f"{self.who} through {self.claimed_by}" if self.claimed_by else self.who
 
 
 @dataclass(frozen=True, slots=True)

@@ -67,7 +67,8 @@ class WorkPermissions:
         for hop in run.chain:
             claimed = _node(hop)
             if claimed != self._me and claimed not in parties and self._is_on_file(claimed):
-                parties[claimed] = self._of(claimed)
+                party = replace(self._of(claimed), claimed_by=proven)
+                parties[party.account] = party
         if proven in parties and parties[proven].spend_per_day is not None:
             for giver in self._grantors(proven, agent, parties[proven]):
                 parties.setdefault(giver.who, giver)

@@ -585,3 +585,13 @@ def test_revoked_keys_of_grant_holders_do_not_fill_the_trust_file(
     assert not world.trust.is_trusted(ANN.public_key)
     assert revocations.take(ANN.public_key, b"proof"), "whom this node gave it"
     assert ANN.public_key in world.trust.store.revoked
+
+
+def test_claimed_hop_limits_a_task_without_using_up_its_own_budget(world: World) -> None:
+    for key in (ANN, BEN):
+        world.give(key, FILES)
+    ann = str(ANN.did)
+    ben = str(BEN.did)
+    run = TaskRun(bytes(32), "reader", f"{ben}/x", f"{ben}/x", (ann, f"{ben}/x"), "{}", NOW_MS)
+    parties = [(party.who, party.account) for party in world.work.permissions(run)]
+    assert parties == [(ben, ben), (ann, f"{ann} through {ben}")]
