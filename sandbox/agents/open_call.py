@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import trio
 
 from sandbox.agents.answers import WaitMark
+from sandbox.agents.machine_zone import machine_zone
 from sandbox.agents.mounts import Mount
 from sandbox.capabilities.base import (
     LONG_WAIT_MS,
@@ -455,6 +456,9 @@ class OpenHostCall:
 
     def wall_ms(self) -> int:
         return self._node.wall_ms()
+
+    def machine_zone(self) -> bytes:
+        return machine_zone()
 
     def random_bytes(self, count: int, /) -> bytes:
         return self._node.random_bytes(count)

@@ -411,6 +411,10 @@ class CallContext(Protocol):
         """
         ...
 
+    def machine_zone(self) -> bytes:
+        """Return the machine's time zone as a TZif file, or b"" for UTC."""
+        ...
+
     def give_up(self, number: int) -> None:
         """Withdraw the approval request of the started call `number`, now or once it is made."""
         ...

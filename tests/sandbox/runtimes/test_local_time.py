@@ -13,7 +13,8 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from sandbox.agent_spec import AgentSpec
-from sandbox.capabilities.local_zone import ReadLocalZone, machine_zone
+from sandbox.agents.machine_zone import machine_zone
+from sandbox.capabilities.local_zone import ReadLocalZone
 from tests.promises import world
 from tests.sandbox.runtimes.python_world import Host
 
@@ -93,5 +94,6 @@ def test_invalid_tz_means_utc(setting, monkeypatch):
 )
 async def test_only_python_agent_without_utc_learns_the_zone(agent, is_told, monkeypatch):
     monkeypatch.setenv("TZ", "Asia/Tokyo")
-    response = await ReadLocalZone().perform(SimpleNamespace(agent=agent), "")
+    context = SimpleNamespace(agent=agent, machine_zone=machine_zone)
+    response = await ReadLocalZone().perform(context, "")
     assert bool(base64.b64decode(json.loads(response)["body"])) is is_told
