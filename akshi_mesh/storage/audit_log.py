@@ -68,6 +68,16 @@ CREATE TABLE IF NOT EXISTS audit_dropped (
     through INTEGER NOT NULL
 ) STRICT
 """,
+    # The clock jumped by `by_ms` after a run of the node had written the records `first` to `last`.
+    # `from_ms` is the earliest time that it showed in that run.
+    """
+CREATE TABLE IF NOT EXISTS audit_clock_steps (
+    first INTEGER NOT NULL,
+    last INTEGER NOT NULL,
+    from_ms INTEGER NOT NULL,
+    by_ms INTEGER NOT NULL
+) STRICT
+""",
 )
 SALT_BYTES = 16
 TILE_BITS = 8

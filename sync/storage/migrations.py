@@ -498,6 +498,8 @@ def mark_old_home(database: "Database") -> None:
         database.execute(
             "UPDATE tasks_sent SET is_owners = 1 WHERE origin_task IS NULL AND client IS NULL"
         )
+    _add_columns(database, "blob_fetches", "boot TEXT NOT NULL DEFAULT ''")
+    _add_columns(database, "blob_fetches", "boot_ms INTEGER NOT NULL DEFAULT 0")
     _add_columns(database, "tasks_received", "boot TEXT NOT NULL DEFAULT ''")
     _add_columns(database, "tasks_received", "kept_until_ms INTEGER NOT NULL DEFAULT 0")
     if _columns(database, "consumer_sizing"):

@@ -36,8 +36,9 @@ from akshi_mesh.features.audit.reader import (
 from akshi_mesh.features.audit.receipts import ReceiptStore
 from akshi_mesh.features.audit.reconcile import Reconciler
 from akshi_mesh.features.audit.size_limit import SizeLimit, note_pruned
+from akshi_mesh.features.audit.true_ages import TrueAges
 from akshi_mesh.process.disk_reserve import DiskReserve
-from akshi_mesh.process.machine_clock import settled_ms, wall_ms
+from akshi_mesh.process.machine_clock import now_with_sleep, settled_ms, wall_ms
 from akshi_mesh.storage import audit_log
 from akshi_mesh.storage.audit_log import AuditLog, as_store_error
 from akshi_mesh.transport.errors import DialFailed
@@ -292,6 +293,7 @@ class Retention:
     _: KW_ONLY
     days: int
     settled_ms: Callable[[], int]  # a clock that ignores short jumps into the future
+    ages: TrueAges
     # All records up to here are expired or future-dated.
     _read_through: int = field(default=0, init=False)
     _due_through: int = field(default=0, init=False)  # the last expired record among them
@@ -344,12 +346,13 @@ class Retention:
         for kept in reader.kept(start + 1, start + ROWS_A_TURN):
             if kept.record is None:
                 break
-            if kept.record.until_ms < before_ms:
+            until_ms = kept.record.until_ms + self.ages.behind_ms(kept.seq)
+            if until_ms < before_ms:
                 self._due_through = kept.seq
-            elif not is_correction(now_ms, kept.record.until_ms):
+            elif not is_correction(now_ms, until_ms):
                 break
-            elif not 0 < self._skipped_ms < kept.record.until_ms:
-                self._skipped_ms = kept.record.until_ms
+            elif not 0 < self._skipped_ms < until_ms:
+                self._skipped_ms = until_ms
             self._read_through = kept.seq
         return self._read_through - start == ROWS_A_TURN
 
@@ -395,13 +398,14 @@ class AuditMaintenance:
         """Run one batch of due maintenance. Return True if there is more to do."""
         now_s = trio.current_time()
         try:
+            self.retention.ages.watch()
             if now_s >= self._sign_at_s:
                 self.reserve.fill()
                 self.checkpoint_signer.checkpoint()
                 self._sign_at_s = now_s + SIGN_PAUSE_S
             self.receipts.turn()
             if now_s >= self._prune_at_s and not self.retention.turn():
-                self.receipts.prune(self.retention.before_ms)
+                self.receipts.prune(self.retention.ages.surely_before_ms(self.retention.before_ms))
                 self._prune_at_s = now_s + PRUNE_PAUSE_S
             if now_s >= self._limit_at_s and self.size_limit is not None:
                 return self.size_limit.turn()
@@ -482,7 +486,8 @@ def build(node: NodeContext) -> tuple[AuditService, ReceiptStore]:
         wall_ms=wall_ms,
     )
     days = node.config.identity.audit_retention_days
-    retention = Retention(database, service, days=days, settled_ms=settled_ms)
+    ages = TrueAges(database, now_with_sleep)
+    retention = Retention(database, service, days=days, settled_ms=settled_ms, ages=ages)
     keep = node.config.section(AuditConfig).keep
     size_limit = SizeLimit(service, store, exported_path=node.home.exported_path, keep=keep)
     node.warnings.append(size_limit.warnings)

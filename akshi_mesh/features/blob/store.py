@@ -14,7 +14,7 @@ from typing import Final
 import trio
 
 from akshi_mesh.features.blob.config import QUOTA_MB_DEFAULT
-from akshi_mesh.process.machine_clock import wall_ms
+from akshi_mesh.process.machine_clock import boot_id, now_with_sleep, settled
 from identity.blobs import BLOB_BYTES_MAX, COUNTED_BYTES_MIN, PIECE_BYTES, BlobRef
 from identity.cid import wasm_cid
 from sandbox.errors import FaultCode, PortRefused
@@ -52,7 +52,9 @@ SCHEMA: Final = (
         blob INTEGER PRIMARY KEY,
         task BLOB NOT NULL,
         cid TEXT NOT NULL,
-        tried_ms INTEGER NOT NULL
+        tried_ms INTEGER NOT NULL,
+        boot TEXT NOT NULL DEFAULT '',
+        boot_ms INTEGER NOT NULL DEFAULT 0
     ) STRICT
     """,
 )
@@ -114,6 +116,7 @@ class BlobStore:
         quota_bytes: Callable[[], int] = lambda: ACCOUNT_BYTES_MAX,
     ) -> None:
         self._quota_bytes = quota_bytes
+        self._boot = boot_id()
         self._db = database
         self._leaks = leaks
         self._last: int = database.value("SELECT coalesce(max(number), 0) FROM blobs")
@@ -150,9 +153,10 @@ class BlobStore:
             self.keep(earlier)
         with self._db.transaction():
             row = upload.number, upload.holder, upload.cid
-            self._db.execute("REPLACE INTO blob_fetches VALUES (?, ?, ?, 0)", row)
-            sql = "UPDATE blob_fetches SET tried_ms = ? WHERE task = ?"
-            self._db.execute(sql, (wall_ms(), upload.holder))
+            self._db.execute("REPLACE INTO blob_fetches VALUES (?, ?, ?, 0, '', 0)", row)
+            sql = "UPDATE blob_fetches SET tried_ms = ?, boot = ?, boot_ms = ? WHERE task = ?"
+            now = now_with_sleep()
+            self._db.execute(sql, (now.wall_ms, self._boot, int(now.mono_s * 1_000), upload.holder))
         while data := self.read(upload.number, offset=upload.offset):
             upload.digest.update(data)
             upload.offset += len(data)
@@ -166,10 +170,16 @@ class BlobStore:
 
     def _is_kept(self, number: int) -> bool:
         """Return whether a blob is pinned, or belongs to a download that may still resume."""
-        sql = "SELECT 1 FROM blob_fetches WHERE blob = ? AND abs(tried_ms - ?) < ?"
-        return self.is_fresh(number) or bool(
-            self._db.value(sql, (number, wall_ms(), FETCH_KEPT_MS))
+        if self.is_fresh(number):
+            return True
+        # The date may be wrong, so it counts only for an attempt in an earlier boot.
+        sql = (
+            "SELECT 1 FROM blob_fetches WHERE blob = ?"
+            " AND abs(iif(boot = ?, boot_ms - ?, tried_ms - ?)) < ?"
         )
+        now = now_with_sleep()
+        clocks = self._boot, int(now.mono_s * 1_000), settled(now.wall_ms)
+        return bool(self._db.value(sql, (number, *clocks, FETCH_KEPT_MS)))
 
     async def resize(self, upload: Upload, size: int) -> None:
         """Change the declared size of an unfinished upload. Raises PortRefused if it cannot fit."""

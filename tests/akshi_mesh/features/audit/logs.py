@@ -8,9 +8,11 @@ from akshi_mesh.features.audit.reader import AuditReader
 from akshi_mesh.features.audit.receipts import SCHEMA as RECEIPTS_SCHEMA
 from akshi_mesh.features.audit.receipts import ReceiptStore
 from akshi_mesh.features.audit.service import CheckpointSigner, Retention
+from akshi_mesh.features.audit.true_ages import TrueAges
 from akshi_mesh.storage.audit_log import SCHEMA, AuditLog
 from identity.keys import SigningKey
 from sandbox.audit import AuditEvent, AuditRecord
+from sync.clock import Moment
 from sync.storage.database import Database
 
 KEY = SigningKey.from_seed(bytes(range(32)))
@@ -41,8 +43,12 @@ class SmallLog:
         self.database = Database.open(path, schemas=(*SCHEMA, *RECEIPTS_SCHEMA))
         self.log = AuditLog(self.database, draw=lambda _: next(salts), wall_ms=lambda: self.now_ms)
         self.checkpoint_signer = CheckpointSigner(self.database, KEY, wall_ms=lambda: self.now_ms)
+        self.jumped_ms = 0  # the part of `now_ms` that did not pass
+        self.ages = TrueAges(
+            self.database, lambda: Moment((self.now_ms - self.jumped_ms) / 1_000, self.now_ms)
+        )
         self.retention = Retention(
-            self.database, self.log, days=days, settled_ms=lambda: self.now_ms
+            self.database, self.log, days=days, settled_ms=lambda: self.now_ms, ages=self.ages
         )
         self.book = AuditReader(self.database)
         self.receipts = ReceiptStore(

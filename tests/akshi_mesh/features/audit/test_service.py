@@ -224,6 +224,22 @@ def test_future_dated_records_are_pruned_with_next_expired_record() -> None:
         assert log.book.pruned_through == pruned
 
 
+@pytest.mark.parametrize("jumps_days", [[100], [900, -900], [-50, 150]])
+def test_records_and_receipts_keep_their_age_when_the_clock_jumps(jumps_days: list[int]) -> None:
+    log = SmallLog(days=10)
+    written_ms = log.now_ms
+    log.note(3)
+    for days in jumps_days:
+        log.now_ms += days * DAY_MS
+        log.jumped_ms += days * DAY_MS
+        log.ages.watch()
+    for days, is_pruned in ((9, False), (2, True)):
+        log.now_ms += days * DAY_MS
+        log.retention.turn()
+        assert log.book.pruned_through == (3 if is_pruned else 0)
+        assert (written_ms < log.ages.surely_before_ms(log.retention.before_ms)) == is_pruned
+
+
 def test_retention_prunes_nothing_if_it_cannot_be_recorded(monkeypatch: pytest.MonkeyPatch) -> None:
     log = SmallLog(days=1)
     log.note(3)

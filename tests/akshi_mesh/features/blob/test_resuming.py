@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from akshi_mesh.features.blob import store
+from akshi_mesh.process import machine_clock
 from identity.blobs import PIECE_BYTES
 from sandbox.errors import PortRefused
 from tests.akshi_mesh.features.blob.local_world import CID, DATA, TASK, World
@@ -50,6 +51,24 @@ async def test_other_peer_or_task_cannot_claim_the_chunks(other):
     assert (await resumed(await restarted_after(), **other)).offset == 0
 
 
+@pytest.mark.parametrize(
+    ("is_rebooted", "is_settled", "is_kept"),
+    [(False, True, True), (True, False, True), (True, True, False)],
+)
+async def test_later_date_discards_chunks_only_once_settled_after_a_reboot(
+    is_rebooted, is_settled, is_kept, monkeypatch
+):
+    blobs = await restarted_after()
+    if is_rebooted:
+        monkeypatch.setattr(blobs, "_boot", "another")
+    now_ms = machine_clock.wall_ms()
+    later_ms = now_ms + 900 * store.FETCH_KEPT_MS
+    monkeypatch.setattr(machine_clock.CLOCK, "ms", lambda: later_ms)
+    monkeypatch.setattr(machine_clock, "wall_ms", lambda: later_ms)
+    monkeypatch.setattr(machine_clock, "settled_ms", lambda: later_ms if is_settled else now_ms)
+    assert (await resumed(blobs)).offset == (PIECE_BYTES if is_kept else 0)
+
+
 @pytest.mark.parametrize("cause", ["quota", "age", "end", "erasure"])
 async def test_chunks_do_not_stay_forever(cause, monkeypatch):
     blobs = await restarted_after()
@@ -57,8 +76,9 @@ async def test_chunks_do_not_stay_forever(cause, monkeypatch):
         await blobs.begin(upload := store.Upload(b"other", "by peer", 1))
         blobs.release(upload.number)
     elif cause == "age":
-        later_ms = store.wall_ms() + store.FETCH_KEPT_MS
-        monkeypatch.setattr(store, "wall_ms", lambda: later_ms)
+        now = store.now_with_sleep()
+        later = replace(now, mono_s=now.mono_s + store.FETCH_KEPT_MS / 1_000)
+        monkeypatch.setattr(store, "now_with_sleep", lambda: later)
     elif cause == "end":
         blobs.end_fetch(TASK)
     else:
