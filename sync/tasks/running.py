@@ -194,7 +194,7 @@ class RunningTasks:
     def undo_hold_sent_before(self) -> None:
         """Undo the latest call of `hold_sent_before`."""
         latest = "SELECT max(restored_ms) FROM tasks_restores"
-        with self._db.joined():
+        with self._db.transaction():
             self._db.execute(f"DELETE FROM tasks_restores WHERE restored_ms = ({latest})")  # noqa: S608
 
     def hold_if_lost(self, task_id: bytes, sent_ms: int) -> bool:
