@@ -33,6 +33,8 @@ from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 from akshi_mesh.authoring.confined_pip import RUNTIME, pip, run_python
+from akshi_mesh.authoring.environments.lock import LockedLibrary
+from akshi_mesh.authoring.environments.origins import require_origins
 from akshi_mesh.authoring.environments.survey import index_notes, require_access, survey
 from akshi_mesh.authoring.own_packages import is_ours
 from akshi_mesh.authoring.package_index import (
@@ -54,7 +56,6 @@ from akshi_mesh.authoring.sources import (
     LibrarySource,
     named_indexes,
     refuse_unknown_sources,
-    unchecked_lock_note,
 )
 from akshi_mesh.cli import output
 from akshi_mesh.config.limits import PYTHON_MEMORY_MB
@@ -153,10 +154,7 @@ def install_libraries(source: Path) -> None:
     locked = read_text(lock) if lock.exists() else ""
     sources = wanted.on_python(RUNTIME).sources if wanted.sources else []
     if wanted.sources_text and locked.startswith(_lock_header(wanted.text)):
-        names_locked = {canonicalize_name(line.partition("==")[0]) for line in locked.splitlines()}
-        if unchecked := {source.library for source in sources} & names_locked:
-            output.note(unchecked_lock_note(LOCK, unchecked))
-        sources = []
+        _check_old_lock(lock, wanted)
     elif not locked.startswith(made_for):
         if locked and not locked.startswith(_LOCK_HEADER):
             raise UsageError(f"refusing to overwrite {lock}, which was not created by akshi-node")
@@ -189,6 +187,27 @@ def install_libraries(source: Path) -> None:
     with tempfile.TemporaryDirectory(dir=folder, prefix=".libraries") as work:
         Path(work, LOCK).write_text(locked)
         Path(work, LOCK).replace(lock)
+
+
+def check_tier_1_origins(source: Path) -> None:
+    """Check the agent's lock if it ignored the sources. Raises what `require_origins` does."""
+    lock = (source if source.is_dir() else source.parent) / LOCK
+    try:
+        wanted = requirements_of(source)
+        is_old = read_text(lock).startswith(_lock_header(wanted.text))
+    except (UsageError, InvalidAgent, OSError):  # `install_libraries` reports these
+        return
+    if wanted.sources and is_old:
+        _check_old_lock(lock, wanted)
+
+
+def _check_old_lock(lock: Path, wanted: Requirements) -> None:
+    """The result is not recorded in the lock, because the agent's CID covers that file."""
+    libraries = []
+    for line in read_text(lock).splitlines()[1:]:
+        with suppress(ValueError):  # `unpack` refuses a corrupt line, and skips our own packages
+            libraries.append(LockedLibrary.parse(line))
+    require_origins(lock, libraries, wanted.on_python(RUNTIME).sources, _download)
 
 
 def _tier_1_requirements(source: Path) -> Requirements:
@@ -351,9 +370,9 @@ def _check_origins(wanted: Requirements, found: Iterable[Library]) -> None:
     """Note each library that could be a namesake. Raises UsageError for an untrusted source."""
     names: set[str] = {canonicalize_name(library.name) for library in found}
     environment = index_environment()
-    ignored = refuse_unknown_sources(wanted.sources, names, wanted.file, environment)
+    refuse_unknown_sources(wanted.sources, names, wanted.file, environment)
     named = named_indexes(wanted.sources, pip_indexes(environment))
-    for note in (*ignored, *index_notes(names - named.keys(), environment)):
+    for note in index_notes(names - named.keys(), environment):
         output.note(note)
 
 

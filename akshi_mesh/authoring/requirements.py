@@ -188,10 +188,18 @@ def _read_first_source(folder: Path, main: Path | None) -> Requirements:
             break
     found.notes += script.notes
     _adopt_sources(found, script.sources)
-    if found.file != PYPROJECT:
-        # Nothing else is read from that file, so a mistake in it does not stop the installation.
-        with suppress(UsageError, InvalidAgent, OSError):
-            adopt_uv_sources(found, settings(folder, PYPROJECT))
+    adders: tuple[tuple[str, Callable[[Table, Requirements], None]], ...] = (
+        (PYPROJECT, partial(_add_uv_sources, extras=())),
+        (PYPROJECT, _add_poetry_sources),
+        (PIPFILE, _add_pipenv_sources),
+    )
+    for file, add in adders:
+        if found.file != file:
+            # Nothing else is read from that file, so a mistake in it does not stop an installation.
+            with suppress(UsageError, InvalidAgent, OSError), _reading(file):
+                beside = Requirements(file)
+                add(settings(folder, file), beside)
+                _adopt_sources(found, beside.sources)
     return found
 
 
@@ -217,7 +225,7 @@ def _adopt_sources(found: Requirements, sources: Iterable[LibrarySource]) -> Non
     requirements.txt has no syntax for a source, so its libraries can only get one this way.
     """
     tied = {source.library for source in found.sources}
-    found.sources += [replace(new, is_optional=True) for new in sources if new.library not in tied]
+    found.sources += [new for new in sources if new.library not in tied]
 
 
 def required_python(folder: Path) -> SpecifierSet:
@@ -592,6 +600,31 @@ def _add_foreign(found: Requirements, name: str, terms: Table, folder: Path) -> 
     return True
 
 
+def _add_poetry_sources(about: Table, found: Requirements) -> None:
+    """Add the sources in all of Poetry's groups, whose libraries another file may list."""
+    poetry = table(about, "tool", "poetry")
+    indexes = {"pypi": default_index()} | {
+        source["name"].lower(): source.get("url", default_index())
+        for source in poetry.get("source", [])
+    }
+    for group in (poetry, *table(poetry, "group").values()):
+        for name, choices in table(group, "dependencies").items():
+            for terms in choices if isinstance(choices, list) else [choices]:
+                if isinstance(terms, dict) and "source" in terms:
+                    factory = import_module("poetry.core.factory").Factory
+                    text = factory.create_dependency(name, {**terms, "version": "*"}).to_pep_508()
+                    url = indexes.get(terms["source"].lower(), "")
+                    _add_source(found, name, url, text.partition(";")[2])
+
+
+def _add_pipenv_sources(about: Table, found: Requirements) -> None:
+    sources = about.get("source", [])
+    indexes = {"pypi": default_index()} | {source.get("name"): source["url"] for source in sources}
+    for name, terms in table(about, "packages").items():
+        if isinstance(terms, dict) and "index" in terms:
+            _add_source(found, name, indexes.get(terms["index"], ""), None)
+
+
 def _read_poetry(poetry: Table, found: Requirements, folder: Path) -> Iterator[str]:
     """Yield the requirements in Poetry's table, and add their sources to `found`."""
     indexes = {"pypi": default_index()}
@@ -628,12 +661,10 @@ def _read_pipfile(folder: Path, found: Requirements) -> None:
     sources = about.get("source", [])
     for source in sources:  # Pipenv searches only the first, unless a library names another
         refuse_index(source["url"], PIPFILE, AS_DEFAULT if source is sources[0] else AS_SOURCE)
-    indexes = {"pypi": default_index()} | {source.get("name"): source["url"] for source in sources}
+    _add_pipenv_sources(about, found)
     for name, given in table(about, "packages").items():
         terms = {"version": given} if isinstance(given, str) else given
         _add_foreign(found, name, terms, folder)
-        if "index" in terms:
-            _add_source(found, name, indexes.get(terms["index"], ""), None)
         version = terms.get("version", "*")
         extras = ",".join(terms.get("extras", []))
         markers = [f"{key} {terms[key]}" for key in ("sys_platform", "os_name") if key in terms]

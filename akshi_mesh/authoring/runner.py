@@ -10,13 +10,15 @@ from typing import Any
 import trio
 
 from akshi_mesh.authoring import locks
+from akshi_mesh.authoring.environments.companions import models_path
 from akshi_mesh.authoring.environments.inputs import named_pylocks
 from akshi_mesh.authoring.environments.lock import main_file
 from akshi_mesh.authoring.environments.resolve import locked_sources, update_lock
 from akshi_mesh.authoring.environments.store import CodeStore, StoredCode
 from akshi_mesh.authoring.environments.uv_project import UV_TOML
+from akshi_mesh.authoring.foreign import find_workspace
 from akshi_mesh.authoring.libraries import ImportFailed
-from akshi_mesh.authoring.requirements import FILES
+from akshi_mesh.authoring.requirements import FILES, PYPROJECT
 from akshi_mesh.authoring.specs import spec_of, with_mounts
 from akshi_mesh.authoring.testing import JailedAgents
 from akshi_mesh.authoring.trial import ProgramTrial
@@ -59,7 +61,10 @@ def requirement_files(source: Path) -> list[Path]:
     """Return the files, existing or not, that can list the libraries of the agent at `source`."""
     folder = source if source.is_dir() else source.parent
     names = (*FILES, *locks.READERS, UV_TOML, f"{main_file(source).name}.lock")
-    return [*(folder / name for name in names), *named_pylocks(folder)]
+    files = [*(folder / name for name in names), *named_pylocks(folder)]
+    if (root := find_workspace(folder)[0]) != folder.resolve():
+        files += (root / name for name in (locks.UV_LOCK, PYPROJECT, UV_TOML))
+    return files
 
 
 def install_code(home: Home, spec: AgentSpec) -> RunnerCode:
@@ -68,6 +73,9 @@ def install_code(home: Home, spec: AgentSpec) -> RunnerCode:
     Call `require_jail` first, so that nothing is downloaded in vain.
     """
     source = Path(spec.source)
+    if (models := models_path(source)).is_symlink():
+        why = f"{models} is a symlink, which cannot be part of an agent's source"
+        raise UsageError(why, hint="replace it with a copy")
     sources = []
     if not source.resolve().is_relative_to(home.packages_path.resolve()):  # that lock is signed
         update_lock(source, output.note)

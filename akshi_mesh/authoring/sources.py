@@ -36,14 +36,12 @@ class LibrarySource:
     """The index that a project names for `library`, wherever `marker` holds.
 
     `library` is a canonical name. `url` has no credentials, and is empty if the project refers to
-    an index that it does not define. A source `is_optional` if it is not in the file that lists the
-    libraries. Such a project installs, with a note, even if pip lacks that index.
+    an index that it does not define.
     """
 
     library: str
     url: str
     marker: Marker | None = None
-    is_optional: bool = False
 
     def among(self, indexes: Sequence[PipIndex]) -> PipIndex | None:
         return next((index for index in indexes if index.is_at(self.url)), None)
@@ -104,24 +102,15 @@ def refuse_unknown_sources(
     resolved: Collection[str],
     file: str,
     environment: Mapping[str, str],
-) -> list[str]:
+) -> None:
     """Raise UsageError if one of the `resolved` libraries names an index that pip lacks.
 
     This cannot be decided earlier for a library that is not a direct requirement: it may be a
-    dependency of one, or only a development tool. Return a note for each optional source that
-    pip lacks.
+    dependency of one, or only a development tool.
     """
     indexes = pip_indexes(environment)
-    notes = []
     for source in sources:
         if source.library not in resolved or source.among(indexes) or _is_pypi(source.url):
-            continue
-        if source.is_optional:
-            notes.append(
-                f"the source of {source.library} is ignored, because {source.url[:200]!r} is not "
-                f"one of pip's indexes, so this may be a namesake; to use it, {AS_SOURCE}, and "
-                "install the libraries afresh"
-            )
             continue
         if not source.url:
             why = f"{file}: the source of {source.library} is not defined"
@@ -130,12 +119,3 @@ def refuse_unknown_sources(
         if "PIP_NO_INDEX" not in environment:  # pip has skipped a folder of wheels
             why = f"{file}: the source of {source.library} does not exist: {source.url[:200]!r}"
             raise UsageError(why, hint="create or mount that folder")
-    return notes
-
-
-def unchecked_lock_note(lock: str, libraries: Iterable[str]) -> str:
-    """Return the note for a lock that was resolved without the project's sources."""
-    return (
-        f"{lock} was made without the index that is named for {', '.join(sorted(libraries))}, "
-        "so it may have a namesake from another index; to use the named index, delete the lock"
-    )

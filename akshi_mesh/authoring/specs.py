@@ -63,10 +63,8 @@ def with_mounts(
     """Return `spec` with `folders` granted and mounted. Scans them, and raises UsageError."""
     if not folders:
         return spec
-    from sandbox.runtimes.credential_files import EXPOSED_REMEDY, why_exposed
     from sandbox.runtimes.native.runner.data_scan import scan
 
-    existing = spec.filesystem_mounted
     try:
         spec = replace(
             spec,
@@ -75,13 +73,9 @@ def with_mounts(
             filesystem_mounted=tuple(folders),
             labels=spec.labels or LabelRules(),
         )
-        scanned = scan(folders, [str(home)])
+        scan(folders, [str(home)])
     except (InvalidAgent, MalformedInput) as refused:
         raise UsageError(refused.why) from refused
-    for folder, found in zip(folders, scanned, strict=True):
-        # An existing mount keeps working, and `doctor` warns of it.
-        if folder not in existing and (exposed := found.exposed()):
-            raise UsageError(f"could not mount {folder}: {why_exposed(exposed)}; {EXPOSED_REMEDY}")
     if why := why_refused(spec, folders, (), risks):
         raise UsageError(why)
     return spec

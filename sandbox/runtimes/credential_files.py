@@ -1,13 +1,10 @@
 """Recognize files such as `.env` under every name that opens them. These functions block."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from pathlib import Path
-from typing import Final
 
 from sandbox.kernel import spellings
 from sandbox.rules.data_folders import CREDENTIALS
-
-EXPOSED_REMEDY: Final = "move such files out of the folder, or use a case-sensitive file system"
 
 
 def is_credential(path: str, top: Path) -> bool:
@@ -33,12 +30,13 @@ def may_open_credential(path: str, top: Path) -> bool:
     )
 
 
-def exposed_among(blanked: Iterable[str], top: Path) -> list[str]:
-    """Return the `blanked` files in `top` that a jailed program can read by another spelling."""
-    return sorted(path for path in blanked if spellings.escapes_cover(Path(path), top))
-
-
-def why_exposed(files: Sequence[str]) -> str:
-    """Describe a non-empty result of `exposed_among`."""
+def why_exposed(blanked: Iterable[str], top: Path) -> str:
+    """Return why a jailed program could read one of the `blanked` files in `top`, or ""."""
+    files = sorted(path for path in blanked if spellings.escapes_cover(Path(path), top))
+    if not files:
+        return ""
     more = f" and {len(files) - 1:,} more" if len(files) > 1 else ""
-    return f"the file system ignores case, so the jail cannot hide {files[0]}{more}"
+    return (
+        f"the file system ignores case, so the jail cannot hide {files[0]}{more}; move such files "
+        "out of the folder, or use a case-sensitive file system"
+    )

@@ -78,6 +78,7 @@ _INDEX_FAILURE: Final = re.compile(
     r"|error: (?:incomplete-download|connection-|ssl-|proxy-)|Read timed out|Connection broken"
 )
 _DENIED: Final = re.compile(r"Could not fetch URL (\S{1,2000})/([\w.-]{1,200})/: 401 ")
+_OUTSIDE: Final = re.compile(r"^\.\./\.\./[^.,\n][^,\n]{0,4000}(?=,sha256=)", re.M)
 _WRONG_HASH: Final = "DO NOT MATCH THE HASHES"
 _ATTEMPTS_MAX: Final = 8  # each one downloads again, and a peer can choose the lock
 _MENTIONED: Final = re.compile(r"(?:the requirement|Collecting|\n   ) ([\w.-]{1,200})==")
@@ -94,7 +95,21 @@ def environment_key(lock: Lock) -> str:
 
 
 def is_installed(folder: Path) -> bool:
-    return (folder / STAMP).is_file()
+    return (folder / STAMP).is_file() and not _lacks_files(folder)
+
+
+def _lacks_files(folder: Path) -> bool:
+    """Return whether `pip --target` has left out commands or data files, as it did for 0.10.
+
+    It records those as `../../PATH`. In a virtual environment, such a path is an existing file in
+    `lib/`.
+    """
+    for record in folder.glob("lib/*/site-packages/*.dist-info/RECORD"):
+        with suppress(OSError):
+            for path in _OUTSIDE.findall(record.read_text(errors="replace")):
+                if not os.path.lexists(record.parents[1] / path):
+                    return True
+    return False
 
 
 def install(

@@ -5,14 +5,16 @@ An outdated uv lock then only states preferences, as it does for uv, so that a n
 move a version. Any other lock file is a set of constraints.
 """
 
+import sys
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 from packaging.version import Version
 
+from akshi_mesh.authoring.confined_pip import pip
 from akshi_mesh.authoring.environments.compile import (
     SourceOnly,
     UvCompiler,
@@ -22,6 +24,7 @@ from akshi_mesh.authoring.environments.compile import (
 )
 from akshi_mesh.authoring.environments.downgrades import build_hint, refuse_downgrades
 from akshi_mesh.authoring.environments.inputs import LockInputs, named_pylocks, with_lock
+from akshi_mesh.authoring.environments.install import libraries_here
 from akshi_mesh.authoring.environments.lock import (
     PYTHON_VERSION,
     UNRELATED_PACKAGE,
@@ -31,6 +34,7 @@ from akshi_mesh.authoring.environments.lock import (
     main_file,
     read_lock,
 )
+from akshi_mesh.authoring.environments.origins import require_origins
 from akshi_mesh.authoring.environments.survey import index_notes
 from akshi_mesh.authoring.environments.this_machine import applies_here, merge, without_wheel_here
 from akshi_mesh.authoring.environments.uv_export import UvExport, export
@@ -44,10 +48,10 @@ from akshi_mesh.authoring.sources import (
     is_trusted,
     named_indexes,
     refuse_unknown_sources,
-    unchecked_lock_note,
 )
 from akshi_mesh.errors import UsageError
 from identity.files import replace_file
+from sandbox.errors import InvalidAgent
 
 OnNote = Callable[[str], object]
 
@@ -131,10 +135,7 @@ def _update_lock(source: Path, on_note: OnNote) -> Lock:
 def _keep(source: Path, lock: Lock, inputs: LockInputs, on_note: OnNote) -> Lock:
     """Return a lock that is current, and say what was ignored when it was made."""
     name = lock_path(source).name
-    if not inputs.has_used_sources(lock):
-        locked = {library.name for library in lock.libraries}
-        if unchecked := locked & {named.library for named in inputs.needs.sources}:
-            on_note(unchecked_lock_note(name, unchecked))
+    lock = _with_checked_origins(source, lock, inputs)
     if inputs.was_unread and " " not in lock.made_for:
         if not inputs.project.lock_file:  # otherwise, the differences are named
             unread = "uv's settings" if inputs.project.settings.text else inputs.needs.lock.file
@@ -143,6 +144,37 @@ def _keep(source: Path, lock: Lock, inputs: LockInputs, on_note: OnNote) -> Lock
         with suppress(OSError):  # the folder may be read-only
             replace_file(lock_path(source), str(lock).encode(), mode=0o644)
     return lock
+
+
+def check_tier_2_origins(source: Path) -> None:
+    """Check the agent's lock if it ignored the sources. Raises what `require_origins` does."""
+    try:
+        lock = read_lock(source)
+        inputs = LockInputs.read(source)
+    except (UsageError, InvalidAgent, OSError, ValueError):  # `update_lock` reports these
+        return
+    if inputs.match(lock):
+        _with_checked_origins(source, lock, inputs)
+
+
+def _with_checked_origins(source: Path, lock: Lock, inputs: LockInputs) -> Lock:
+    """Check a current lock that ignored the sources, and record the success in its header."""
+    if inputs.has_used_sources(lock) or not inputs.needs.sources:
+        return lock
+    indexed = [lib for lib in libraries_here(lock) if lib.name not in inputs.wheels.libraries]
+    sources = inputs.needs.on_python(PYTHON_VERSION).sources
+    require_origins(lock_path(source), indexed, sources, _download)
+    checked, unchecked = inputs.requirement_hashes
+    lock = replace(lock, made_for=lock.made_for.replace(unchecked, checked))
+    with suppress(OSError):  # the folder may be read-only
+        replace_file(lock_path(source), str(lock).encode(), mode=0o644)
+    return lock
+
+
+def _download(pin: str, into: Path, settings: Mapping[str, str]) -> None:
+    (into / "pin").write_text(pin)
+    options = ("--require-hashes", "--no-deps", "--dest", str(into), "-r", str(into / "pin"))
+    pip("download", *options, into=into, python=Path(sys.executable), settings=settings)
 
 
 def _foreign(needs: Requirements, exported: UvExport | None) -> list[ForeignLibrary]:
@@ -253,7 +285,7 @@ def _from_export(
     indexed = [pin for pin in exported.pins if pin.name not in wheels.libraries]
     compiler.needs = replace(compiler.needs, lock=LockFile())  # another version may be needed here
     libraries = _repaired(libraries, indexed, compiler, on_note)
-    _check_sources(libraries, compiler, on_note)
+    _check_sources(libraries, compiler)
     return Lock(tuple(libraries), str(exported.python & inputs.python & ">=3.11"))
 
 
@@ -280,7 +312,7 @@ def _resolve(
         for pin in pins
     ]
     libraries = _repaired(libraries, pins, compiler, on_note)
-    _check_sources(libraries, compiler, on_note)
+    _check_sources(libraries, compiler)
     sources = compiler.needs.on_python(PYTHON_VERSION).sources if compiler.needs.sources else []
     tied = named_indexes(sources, pip_indexes(compiler.environment))
     # The folder of the agent's own wheels is not an index in which a namesake could be.
@@ -327,13 +359,9 @@ def _repaired(
     return merge(libraries, local)
 
 
-def _check_sources(
-    libraries: Sequence[LockedLibrary], compiler: UvCompiler, on_note: OnNote
-) -> None:
+def _check_sources(libraries: Sequence[LockedLibrary], compiler: UvCompiler) -> None:
     needs = compiler.needs
-    names = _names(libraries)
-    for note in refuse_unknown_sources(needs.sources, names, needs.file, compiler.environment):
-        on_note(note)
+    refuse_unknown_sources(needs.sources, _names(libraries), needs.file, compiler.environment)
 
 
 def _differences(lock: Lock, exported: UvExport, inputs: LockInputs) -> str:

@@ -28,11 +28,14 @@ from akshi_mesh.authoring.environments.companions import wheel_files, wheels_pat
 from akshi_mesh.authoring.environments.lock import PYTHON_VERSION, LockedLibrary
 from akshi_mesh.authoring.foreign import ForeignLibrary
 from akshi_mesh.authoring.package_index import NoWheel
-from akshi_mesh.authoring.requirements import Requirements, WantedLibrary
+from akshi_mesh.authoring.requirements import Requirements, WantedLibrary, read_text
 from akshi_mesh.authoring.sources import LibrarySource
 from akshi_mesh.errors import UsageError
+from identity.files import replace_file
+from sandbox.errors import InvalidAgent
 
 _METADATA: Final = re.compile(r"[^/]{1,500}\.dist-info/METADATA")
+_COMMIT: Final = re.compile(r"git\+.*@([0-9a-f]{40})(?:#.*)?")
 _METADATA_BYTES_MAX: Final = 1 << 20  # the dependencies precede the description
 _EXTRA: Final = re.compile(r'extra == "([\w.-]{1,200})"')
 # Tools write to these without changing the library.
@@ -157,6 +160,8 @@ class OwnWheels:
         for library in listed:
             self._require_version(library.name, library.version, library.location)
             own = self.libraries[library.name]
+            if commit := _COMMIT.fullmatch(library.location):
+                self._require_commit(library, commit[1])
             oldest = own.files[0]
             built_ns = oldest.stat().st_mtime_ns
             for path in self._inputs(library.path) if library.path else ():
@@ -208,6 +213,24 @@ class OwnWheels:
         if version and version != own.version:
             why = f"{self.folder} has {name} {own.version}, but the project's lock has {version}"
             raise UsageError(why, hint=self.remedy(target, replaces=own))
+
+    def _require_commit(self, library: ForeignLibrary, commit: str) -> None:
+        """A wheel does not name its commit, so a dotfile records the one that it was first for."""
+        own = self.libraries[library.name]
+        record = self.folder / f".{library.name}.commit"
+        words = []
+        with suppress(OSError, InvalidAgent):
+            words = read_text(record).split()
+        if not set(words).isdisjoint(own.hashes) and words[0] != commit:
+            why = (
+                f"the wheel of {library.name} was built for commit {words[0][:40]}, but the "
+                f"project has {commit}"
+            )
+            outdated = replace(own, files=(*own.files, record))
+            raise UsageError(why, hint=self.remedy(library.location, replaces=outdated))
+        if words != [commit, *own.hashes]:
+            with suppress(OSError):  # the folder may be read-only
+                replace_file(record, " ".join([commit, *own.hashes]).encode(), mode=0o644)
 
     def _inputs(self, location: Path) -> Iterator[Path]:
         """Yield the files of a path dependency. After a restore, it may not exist."""

@@ -394,11 +394,11 @@ class AgentService(StoppedAgents):
         runner.start()
         return self._info(runner.status)
 
-    def stop(self, name: str) -> AgentInfo:
+    def stop(self, name: str, *, why: str = HELD, hint: str = "") -> AgentInfo:
         """Kill an agent's workers immediately. Its tasks wait until `start`."""
         runner = self.supervisor.agent(name)
         # Stop first and write the audit record later, so that a full disk cannot prevent the stop.
-        runner.hold(HELD, hint=f"akshi-node agents start {name}")
+        runner.hold(why, hint=hint or f"akshi-node agents start {name}")
         self.on_stop(name)
         self._note(name, "stopped")
         return self._info(runner.status)

@@ -121,7 +121,6 @@ def _findings(session: Session) -> "Iterator[Finding]":
         if notice := home_hooks().proxy.unused_notice(config):
             yield passed("proxy", notice)
         yield from _labels(session, config)
-        yield from _mounts(session, config)
     yield from _isolation(config)
     yield from check_advisories(session.home, config)
     if session.home.exists:
@@ -151,12 +150,6 @@ def _labels(session: Session, config: "Config") -> "Iterator[Finding]":
         with suppress(AkshiError):  # a secret that is passed to a program has no host
             hosts.append((agent, EndpointRule.parse(place).host))
     return label_findings(config.agents, hosts)
-
-
-def _mounts(session: Session, config: "Config") -> "Iterator[Finding]":
-    from akshi_mesh.features.node.mount_checks import mount_findings
-
-    return mount_findings(config.agents, [str(session.home.path)])
 
 
 def _checked(session: Session) -> str:

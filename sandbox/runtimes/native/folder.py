@@ -14,7 +14,7 @@ from typing import Final
 
 from identity.cid import wasm_cid
 from sandbox.errors import InvalidAgent
-from sandbox.runtimes.credential_files import exposed_among, is_credential
+from sandbox.runtimes.credential_files import is_credential, why_exposed
 
 FILES_MAX: Final = 200_000  # a large virtual environment has 50,000
 # The search path for bare program names: first in the agent's directory, then on the system.
@@ -63,7 +63,8 @@ class ProgramFolder:
     def credentials(self) -> tuple[str, ...]:
         """Return the real paths of likely credential files, such as `.env`, in the directory.
 
-        Raises the same errors as `cid`, and `InvalidAgent` if there are too many.
+        Raises the same errors as `cid`, and `InvalidAgent` if there are too many, or if the
+        jail cannot hide one.
         """
         root = self.path.resolve()
         named = (root / name for name, _ in self._files() if is_credential(f"{root}/{name}", root))
@@ -74,11 +75,10 @@ class ProgramFolder:
                 "the folder"
             )
             raise InvalidAgent(str(self.path), why=why)
-        return tuple(sorted(str(path) for path in real if path.is_relative_to(root)))
-
-    def exposed(self) -> list[str]:
-        """Return the `credentials` that the jail cannot hide. Raises the same errors."""
-        return exposed_among(self.credentials(), self.path.resolve())
+        files = tuple(sorted(str(path) for path in real if path.is_relative_to(root)))
+        if why := why_exposed(files, root):
+            raise InvalidAgent(str(self.path), why=why)
+        return files
 
     def program(self, name: str) -> str:
         """Return the absolute path of the program `name`.

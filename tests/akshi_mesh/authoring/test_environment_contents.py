@@ -8,12 +8,14 @@ from dataclasses import replace
 
 import pytest
 
-from akshi_mesh.authoring.environments.install import install
+from akshi_mesh.authoring.environments.install import install, is_installed
 from akshi_mesh.authoring.environments.layout import base_interpreter
 from akshi_mesh.authoring.environments.resolve import update_lock
 from akshi_mesh.authoring.environments.source import SourceVersion, source_files
 from akshi_mesh.authoring.environments.space import LibraryQuota
 from akshi_mesh.authoring.environments.store import CodeStore
+from akshi_mesh.authoring.runner import install_code, requirement_files
+from akshi_mesh.errors import UsageError
 from akshi_mesh.process.home import Home
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import InvalidAgent
@@ -124,3 +126,27 @@ def test_model_folder_of_another_agent_is_refused(agent, tmp_path):
     other = replace(spec_of(tmp_path / "b.py"), filesystem_allowed=(str(agent.parent / SNAPSHOT),))
     with pytest.raises(InvalidAgent, match="granted to another agent"):
         CodeStore(Home(tmp_path / "home")).copy(spec_of(agent), [other])
+
+
+def test_symlink_to_a_model_cache_is_refused(agent, tmp_path):
+    agent.with_suffix(".tier2.hf").symlink_to(write(tmp_path / "cache/weights").parent)
+    with pytest.raises(UsageError, match=r"agent\.tier2\.hf is a symlink"):
+        install_code(Home(tmp_path / "home"), spec_of(agent))
+
+
+def test_lock_of_a_workspace_is_watched(agent, tmp_path):
+    write(tmp_path / "pyproject.toml", "tool.uv.workspace.members = ['project']")
+    assert tmp_path / "uv.lock" in requirement_files(agent)
+
+
+def test_environment_without_its_commands_is_installed_again(wheels, tmp_path):
+    publish(wheels, "tool", code=MAIN, files=TOOL | {"tool-1.0.data/data/lib/libtool.so": ""})
+    lock = update_lock(agent_needing(tmp_path, "tool"))
+    folder = tmp_path / "environment"
+    install(lock, folder)
+    assert is_installed(folder)
+    (record,) = folder.rglob("RECORD")
+    record.write_text(record.read_text().replace("../../../", "../../"))  # as 0.10 left it
+    (folder / "bin/entry").unlink()
+    install(lock, folder)
+    assert (folder / "bin/entry").exists()

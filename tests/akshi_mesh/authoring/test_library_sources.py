@@ -1,6 +1,5 @@
 """A library that names its index comes from that index only, although a namesake is newer."""
 
-import os
 import re
 import shutil
 import subprocess
@@ -8,6 +7,7 @@ import sys
 from dataclasses import replace
 
 import pytest
+import trio
 from uv import find_uv_bin
 
 from akshi_mesh.authoring.environments.install import install
@@ -23,6 +23,7 @@ from akshi_mesh.authoring.package_index import IndexUnreachable, NoWheel
 from akshi_mesh.authoring.runner import install_code
 from akshi_mesh.authoring.specs import spec_of
 from akshi_mesh.errors import UsageError
+from akshi_mesh.features.agents.running import lock_origins
 from akshi_mesh.process.home import Home
 from tests.akshi_mesh.features.agents.project_files import write
 from tests.package_indexes import PASSWORD, QUOTED_PASSWORD, serving_index, use_indexes
@@ -39,6 +40,7 @@ url = 'URL'
 explicit = true
 """
 POETRY = "[[tool.poetry.source]]\nname = 'ours'\nurl = 'URL'\npriority = 'explicit'\n"
+PIPFILE = "packages.corp.index = 'ours'\n[[source]]\nname = 'ours'\nurl = 'URL'\n"
 HEADER = "".join(f"# {line}\n" for line in ["dependencies = ['corp']", *UV.splitlines()])
 PROJECTS = {
     "script": {"agent.py": f"# /// script\n{HEADER}# ///\n{CODE}"},
@@ -224,35 +226,58 @@ def test_failed_comparison_of_indexes_is_only_a_note(project, capsys, monkeypatc
     assert "could not query the package indexes" in notes(capsys)
 
 
-def test_locks_that_ignored_the_source_stay_and_get_a_note(project, public, capsys):
-    agent = project("uv")
-    pin = f"corp==99.0 --hash=sha256:{public.namesake}"
+def old_locks(agent, version, digest):
+    """Write both tiers' locks as 0.10 did, which ignored sources."""
+    pin = f"corp=={version} --hash=sha256:{digest}"
     made_for_1 = "dfa6f5f847f02e93eb713c9b400f9c9a3000d7f2fe442a4be3be6d05ac8fb91c"
     made_for_2 = "220f442ab40d17a7d0be8f8b37e25962525dace1e0e4aa3dbe824dad689a1d1c"
-    written_by_0_10 = {
-        lock_path(agent): str(Lock((LockedLibrary.parse(pin),), made_for=made_for_2)),
-        agent.with_name(LOCK): f"# locks requirements.txt {made_for_1}\n{pin}\n",
-    }
-    for path, text in written_by_0_10.items():
-        path.write_text(text)
+    lock = Lock((LockedLibrary.parse(pin),), made_for=made_for_2)
+    lock_path(agent).write_text(str(lock))
+    agent.with_name(LOCK).write_text(f"# locks requirements.txt {made_for_1}\n{pin}\n")
     assert not is_lock_stale(agent)
-    for installer, path in zip((in_tier_2, in_tier_1), written_by_0_10, strict=True):
-        assert origin(installer(agent)) == "public"
-        assert path.read_text() == written_by_0_10[path]
-        assert f"{path.name} was made without the index that" in notes(capsys)
+    return lock
 
 
-def test_documented_check_finds_only_the_right_wheel(private, tmp_path):
-    def download(version):
-        options = f"--isolated --no-deps --only-binary :all: -i {private.login_url}"
-        argv = [sys.executable, "-m", "pip", "download", *options.split(), f"corp=={version}"]
-        environment = os.environ | {"PIP_CONFIG_FILE": os.devnull}
-        return subprocess.run(argv, cwd=tmp_path, env=environment, check=False).returncode
+@pytest.mark.parametrize(("installer", "version"), [(in_tier_2, "1.0"), (in_tier_1, "99.0")])
+def test_old_lock_with_a_namesake_is_refused(project, public, installer, version):
+    agent = project("uv")
+    old_locks(agent, version, public.publish("corp", version))
+    with pytest.raises(UsageError, match=f"corp {version}.*namesake"):
+        installer(agent)
+    assert not public.was_asked_for("corp")
 
-    assert download("99.0") != 0
-    assert download("1.0") == 0
-    argv = [sys.executable, "-m", "pip", "hash", *tmp_path.glob("corp-*.whl")]
-    assert private.corp in subprocess.check_output(argv, text=True)
+
+@pytest.mark.parametrize("tier", [1, 2])
+async def test_node_stops_an_agent_with_a_namesake_once_the_index_answers(
+    project, public, private, monkeypatch, tier
+):
+    agent = project("uv")
+    old_locks(agent, "1.0", public.publish("corp", "1.0"))
+    monkeypatch.setattr(lock_origins, "RETRY_S", 0.1)
+    spec = replace(spec_of("a", "agent.py", {}), source=str(agent), tier=tier)
+    stopped = []
+    origins = lock_origins.LockOrigins({"a": spec}, lambda *call: stopped.append(call))
+    private.password = "renewed"
+    async with trio.open_nursery() as nursery:
+        await nursery.start(origins.run)
+        while not (warnings := list(origins.warnings())):
+            await trio.sleep(0.05)
+        assert "is unknown" in warnings[0]
+        assert not stopped
+        private.password = PASSWORD
+    ((name, why, _),) = stopped
+    assert (name, "namesake" in why, list(origins.warnings())) == ("a", True, [])
+
+
+def test_old_lock_with_the_right_wheel_keeps_its_content_id(project, private):
+    agent = project("uv")
+    lock = old_locks(agent, "1.0", private.corp)
+    text = agent.with_name(LOCK).read_text()
+    assert origin(in_tier_1(agent)) == "private"
+    assert agent.with_name(LOCK).read_text() == text
+    assert update_lock(agent).digest == lock.digest
+    private.password = "renewed"  # the check is not repeated
+    assert update_lock(agent).digest == lock.digest
 
 
 # A node that receives a package has only the lock, with the hashes from the sender's index.
@@ -291,6 +316,8 @@ def test_receiver_without_the_index_is_not_advised_to_use_the_namesake(
     ("installer", "files"),
     [
         (as_program, {"requirements.txt": "corp\n", "pyproject.toml": UV}),
+        (in_tier_2, {"requirements.txt": "corp\n", **PROJECTS["poetry"]}),
+        (in_tier_2, {"requirements.txt": "corp\n", "Pipfile": PIPFILE}),
         (in_tier_2, {"requirements.txt": "corp\n", "pyproject.toml": PROJECT + UV}),
         (
             in_tier_2,
@@ -307,10 +334,10 @@ def test_source_applies_to_a_library_that_another_file_lists(project, public, in
 
 
 @pytest.mark.parametrize("installer", [in_tier_2, as_program])
-def test_unknown_source_beside_requirements_txt_only_gets_a_note(project, capsys, installer):
+def test_unknown_source_beside_requirements_txt_is_refused(project, installer):
     files = {"requirements.txt": "corp\n", "pyproject.toml": PROJECT + UV}
-    assert origin(installer(project(files, "https://wheels.example/simple"))) == "public"
-    assert "the source of corp is ignored" in notes(capsys)
+    with pytest.raises(UsageError, match="cannot choose its own package index"):
+        installer(project(files, "https://wheels.example/simple"))
 
 
 @pytest.mark.parametrize("text", ["not toml", "tool.uv.index = 3\ntool.uv.sources.corp = 4\n"])

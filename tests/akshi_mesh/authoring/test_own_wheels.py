@@ -133,6 +133,14 @@ def test_upper_bound_of_another_library_is_not_a_downgrade(index, folder):
     assert "words 1.0" in update_lock(agent_needing(folder, "speech", "words")).versions
 
 
+@pytest.mark.usefixtures("words")
+def test_downgrade_from_an_intermediate_release_is_refused(index, folder):
+    publish(index, "words", "3.0")
+    publish(index, "speech", needs=["words<3"])
+    refusal = refusal_of(agent_needing(folder, "speech"), NoWheel)
+    assert "words 1.0 instead of 2.0" in str(refusal)
+
+
 def test_newest_release_without_a_wheel_gets_a_note(index, folder):
     for name in ("words", "other"):
         publish(index, name)
@@ -199,6 +207,19 @@ def test_git_dependency_is_cloned_only_by_the_user(folder, tmp_path):
     agent = agent_needing(folder, f"shared @ git+{library.as_uri()}@v1")
     follow(refusal_of(agent, NoWheel).hint)
     assert update_lock(agent).versions == ["shared 1.0"]
+
+
+def test_wheel_of_another_commit_is_refused(folder):
+    def needing(commit):
+        return agent_needing(folder, f"shared @ git+https://example.invalid/shared@{commit * 40}")
+
+    own_wheel(needing("a"), "shared")
+    assert update_lock(needing("a")).versions == ["shared 1.0"]
+    refusal = refusal_of(needing("b"))
+    assert f"commit {'a' * 40}" in str(refusal)
+    follow(refusal.hint.replace("pip wheel", "true"))
+    own_wheel(needing("b"), "shared")  # the same bytes
+    assert update_lock(needing("b")).versions == ["shared 1.0"]
 
 
 def test_no_index_is_asked_for_an_own_wheel(folder, tmp_path, monkeypatch):

@@ -15,11 +15,10 @@ import pytest
 
 from akshi_mesh.authoring.specs import spec_of, with_mounts
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.node.mount_checks import mount_findings
 from sandbox.agents.agent_context import AgentContext
 from sandbox.agents.mounts import Mount
 from sandbox.capabilities.filesystem import GuestPath
-from sandbox.errors import ActFailed, FaultCode
+from sandbox.errors import ActFailed, FaultCode, InvalidAgent
 from sandbox.runtimes.native.folder import ProgramFolder
 from sandbox.runtimes.native.runner.data_scan import scan
 from sandbox.runtimes.native.workspace_jail import why_not_readable
@@ -80,29 +79,24 @@ def read(mount, name):
     ("file", "entry", "other"),
     [(".env", ".env", ".ENV"), (".ENV", ".ENV", ".env"), ("app/.env", "app", "APP")],
 )
-def test_new_mount_is_refused_and_existing_one_gets_a_warning(data, alias, file, entry, other):
-    existing = mounted(data)
+def test_mount_whose_credentials_cannot_be_hidden_is_refused(data, alias, file, entry, other):
     write(data / file)
     alias(data / entry, other)
     with pytest.raises(UsageError, match=f"ignores case.*{file}"):
         mounted(data)
-    assert with_mounts(existing, [str(data)], data.parent / "home") == existing
-    assert [*scan([str(data)], [])[0].blanks] == [f"/data/{file}"]
-    (finding,) = mount_findings([existing], [])
-    assert finding["is_warning"]
-    assert str(data / file) in finding["why"]
+    with pytest.raises(InvalidAgent, match=f"ignores case.*{file}"):  # before each process starts
+        scan([str(data)], [])
 
 
 def test_folder_without_credentials_may_ignore_case(data, alias):
     alias(data / "a.csv", "A.CSV")
-    assert not list(mount_findings([mounted(data)], []))
+    assert mounted(data).filesystem_mounted
     assert read(Mount(str(data), hides_credentials=True), "A.CSV") == "rows"
 
 
 def test_names_that_differ_in_case_stay_different_files(data):
     for name in (".env", ".ENV", "REPORT.ENV", "a~1", "home/key", "HOME/key"):
         write(data / name)
-    assert not list(mount_findings([mounted(data)], []))
     assert [*scan([str(data)], [])[0].blanks] == ["/data/.env"]
     mount = Mount(str(data), (str(data / "home"),), hides_credentials=True)
     assert {read(mount, name) for name in (".ENV", "REPORT.ENV", "a~1", "HOME/key")} == {"hunter2"}
@@ -141,9 +135,7 @@ async def test_sdk_hides_credentials_only_while_the_folder_is_mounted(data, alia
     assert read(context.mounts[str(data)], ".ENV") == "hunter2"
 
 
-def test_doctor_warns_of_credentials_in_a_programs_own_folder(data, alias):
+def test_program_whose_credentials_cannot_be_hidden_is_refused(data, alias):
     alias(write(data / ".ENV"), ".env")
-    assert ProgramFolder(data).credentials() == (str(data / ".ENV"),)
-    program = replace(AGENT, source=str(data), command=("true",))
-    (finding,) = mount_findings([program], [])
-    assert str(data / ".ENV") in finding["why"]
+    with pytest.raises(InvalidAgent, match=r"cannot hide .*\.ENV"):
+        ProgramFolder(data).credentials()

@@ -18,7 +18,6 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.presentation.escape import escape_text
 from sandbox.agent_spec import ENV_MAX, variable_error
 from sandbox.rules.secrets import CREDENTIAL_NAME, is_for_vault
-from sandbox.runtimes.credential_files import EXPOSED_REMEDY, exposed_among, why_exposed
 from sandbox.runtimes.files import read_file
 from sandbox.runtimes.native.folder import ProgramFolder
 from sandbox.runtimes.native.image import ENVIRONMENT
@@ -82,9 +81,6 @@ def environment_from(
 def _note_masked(folder: Path, *, offers_copy: bool) -> None:
     root = folder.resolve()
     credentials = ProgramFolder(folder).credentials()
-    if exposed := exposed_among(credentials, root):
-        output.note(escape_text(f"{why_exposed(exposed)}; {EXPOSED_REMEDY}"))
-        return
     masked = {Path(path).relative_to(root) for path in credentials}
     if (folder / ".env").is_symlink():  # its target is masked, or is outside the jail
         masked.add(Path(".env"))

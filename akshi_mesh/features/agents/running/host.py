@@ -31,6 +31,7 @@ from akshi_mesh.features.agents.running.call_log import CallLog, ParkingAdapter
 from akshi_mesh.features.agents.running.deadlocks import DeadlockCheck
 from akshi_mesh.features.agents.running.journal_adapter import EntrySearch, JournalAdapter
 from akshi_mesh.features.agents.running.journal_tags import warn_of_journal_as_tag
+from akshi_mesh.features.agents.running.lock_origins import LockOrigins
 from akshi_mesh.features.agents.running.needs import AgentNeeds
 from akshi_mesh.features.agents.running.redaction import SecretRedactor
 from akshi_mesh.features.agents.running.runner_codes import RunnerCodes
@@ -145,6 +146,9 @@ class AgentHost:
         )
         self.service = self._service()
         node.early_runs += self.supervisor.run, self.attempts.run
+        origins = LockOrigins(node.agents, self._stop_unsafe)
+        node.warnings.append(origins.warnings)
+        node.runs.append(origins.run)
         node.agent_host = self
 
     async def precompile(self) -> None:
@@ -352,6 +356,10 @@ class AgentHost:
         self._follow_erasures(native)
         node.warnings.append(lambda: self._failed_imports() if native.runners else ())
         return TieredRuntime(wasm, native), codes
+
+    def _stop_unsafe(self, agent: str, why: str, hint: str) -> None:
+        self.service.stop(agent, why=why, hint=f"{hint}; then: akshi-node agents start {agent}")
+        self.node.notify.announce_problem(agent, f"{agent} was stopped: {why}.")
 
     def _failed_imports(self) -> list[str]:
         return [

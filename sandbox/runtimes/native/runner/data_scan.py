@@ -22,7 +22,7 @@ from pathlib import Path
 from sandbox.errors import InvalidAgent
 from sandbox.jail.policy import SYSTEM
 from sandbox.rules.data_folders import jail_path
-from sandbox.runtimes.credential_files import exposed_among, is_credential
+from sandbox.runtimes.credential_files import is_credential, why_exposed
 from sandbox.runtimes.native.folder import CREDENTIALS_MAX
 from sandbox.runtimes.native.workspace_jail import why_not_readable
 
@@ -37,11 +37,6 @@ class DataFolder:
     target: str  # the path in the jail
     file_id: _FileId
     blanks: dict[str, _FileId]  # the files that must appear empty, by their paths in the jail
-
-    def exposed(self) -> list[str]:
-        """Return the host's paths of the `blanks` that the jail cannot hide in every spelling."""
-        blanked = (self.source + path.removeprefix(self.target) for path in self.blanks)
-        return exposed_among(blanked, Path(self.source))
 
     def is_at(self, folder: str) -> bool:
         """Return whether the path `folder` still leads to this folder."""
@@ -61,6 +56,8 @@ def scan(folders: Sequence[str], hidden: Sequence[str]) -> tuple[DataFolder, ...
             blanks = {} if why else _blanks(real, target, hidden)
             if len(blanks) > CREDENTIALS_MAX:
                 why = f"it has more than {CREDENTIALS_MAX:,} files such as .env; move them out"
+            blanked = (str(real) + path.removeprefix(target) for path in blanks)
+            why = why or why_exposed(blanked, real)
             found.append(DataFolder(str(real), target, _id(real.stat()), blanks))
         except OSError as failure:
             why = str(failure)
