@@ -1,7 +1,7 @@
 """Report wasmtime security advisories as findings, for `doctor` and `advisories check`."""
 
 import hashlib
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from datetime import UTC, date, datetime
 from pathlib import Path
@@ -22,6 +22,7 @@ from sandbox.advisories.status import (
 )
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import MalformedInput
+from sandbox.kernel import seccomp
 from sandbox.worker import engine_library
 from sync.errors import StorageUnavailable
 from sync.storage.database import Database
@@ -31,6 +32,9 @@ REPLACE: Final = (
     f"delete the advisory file if it is in the home, or otherwise reinstall the package; {REFRESH}"
 )
 BUILD: Final = "akshi-node advisories build-engine"
+_BUILD_ADVICE: Final = (
+    "; if you run agents that you do not trust, build the patched engine (needs Rust)"
+)
 UPGRADE: Final = "upgrade akshi-mesh, and run only agents that you trust until then"
 
 
@@ -58,6 +62,29 @@ def feature_users(home: Home, agents: Iterable[AgentSpec]) -> FeatureUsers:
         if database.has_table("agent_features"):
             used = dict(database.rows("SELECT agent, names FROM agent_features"))
     return {spec.name: {*spec.wasm_features, *used.get(spec.name, "").split()} for spec in agents}
+
+
+def is_engine_exposed(home: Home, agents: Iterable[AgentSpec]) -> bool:
+    """Return whether a crafted component might escape the engine, and then meet no kernel jail.
+
+    This blocks. Raises MalformedInput if the list of advisories is damaged.
+    """
+    if seccomp.available():
+        return False
+    catalog = read_catalog(home.advisories_path)
+    return bool(compare(catalog, installed_engine(), feature_users(home, agents)).reaching)
+
+
+def doctor_finding(home: Home, agents: Sequence[AgentSpec]) -> Finding:
+    """Report all advisories in one finding, which passes if no agent runs in the engine."""
+    users = feature_users(home, agents)
+    finding, *details = advisory_findings(home.advisories_path, users, warn_if_fixable=True)
+    if not details:
+        return finding
+    if all(agent.is_native or agent.url for agent in agents):
+        why = f"{finding['why'].removesuffix(_BUILD_ADVICE)}; no agent runs in WebAssembly"
+        return {"what": finding["what"], "ok": True, "why": why, "remedy": ""}
+    return {**finding, "why": f"{finding['why']}; for details: akshi-node advisories check"}
 
 
 def advisory_findings(
@@ -102,7 +129,7 @@ def advisory_findings(
     remedy = next((remedy for remedy in (REFRESH, UPGRADE, BUILD) if remedy in remedies), "")
     why = summary(status, old_days=OLD_DAYS if age_days_max is None else age_days_max)
     if remedy == BUILD:
-        why += "; if you run agents that you do not trust, build the patched engine (needs Rust)"
+        why += _BUILD_ADVICE
     yield finding("advisories", why, remedy)
     yield from details
 

@@ -94,8 +94,8 @@ def test_component_keeps_its_webassembly_feature(of_0_1, agent):
     assert of_0_1.ask(f"self/{agent}", "") == "ok"
 
 
-def test_doctor_reports_the_advisory_of_a_kept_feature(of_0_1):
-    assert "uses the WebAssembly features" in of_0_1.run("doctor").stdout
+def test_check_reports_the_advisory_of_a_kept_feature(of_0_1):
+    assert "uses the WebAssembly features" in of_0_1.run("advisories", "check").stdout
 
 
 def test_polling_loop_still_ends(either):

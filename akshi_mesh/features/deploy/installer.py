@@ -45,6 +45,7 @@ from akshi_mesh.features.deploy.review import (
 from akshi_mesh.features.deploy.rights import DeployRights
 from akshi_mesh.features.deploy.transfer import PackageFetcher
 from akshi_mesh.features.secrets import operations as secrets
+from akshi_mesh.process.advisories import is_engine_exposed
 from akshi_mesh.process.uploads import Uploads
 from identity.errors import AkshiError
 from identity.keys import Did
@@ -63,6 +64,10 @@ LIBRARY_BYTES_MAX: Final = 16 << 30  # per sender; fits two versions of PyTorch 
 RETRY_S: Final = 2.0  # doubles while the package index is unreachable
 RETRY_S_MAX: Final = 300.0
 NOT_YOURS: Final = "the node's owner changed or removed the agent"
+EXPOSED: Final = (
+    "the node has no kernel jail, and its WebAssembly engine has a known vulnerability; deploy a "
+    "Python agent, or have its owner run `akshi-node advisories check`"
+)
 ONLY_THERE: Final = (
     "the node could not apply the deployment; its owner can see why with `deploy received`"
 )
@@ -292,6 +297,10 @@ class OrderInstaller:
             raise _Declined(str(refusal)) from refusal
         if seen.name != row.order.agent:
             raise _Declined("the package contains a different agent than the one being deployed")
+        if seen.is_component and await trio.to_thread.run_sync(
+            is_engine_exposed, self.node.home, self.node.config.agents
+        ):
+            raise _Declined(EXPOSED)
         context = await self._review_context(row)
         sender = self.node.name_of(row.peer)
         if seen.is_installed and seen.deployer == context.sender:

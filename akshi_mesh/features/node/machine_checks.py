@@ -136,11 +136,10 @@ def check_host(host: "HostReport") -> "Finding":
 
 
 def check_advisories(home: "Home", config: "Config | None") -> "Iterator[Finding]":
-    from akshi_mesh.process.advisories import advisory_findings, engine_finding, feature_users
+    from akshi_mesh.process.advisories import doctor_finding, engine_finding
 
-    users = feature_users(home, config.agents if config else ())
     yield engine_finding()
-    yield from advisory_findings(home.advisories_path, users, warn_if_fixable=True)
+    yield doctor_finding(home, config.agents if config else ())
 
 
 def check_files() -> "Iterator[Finding]":

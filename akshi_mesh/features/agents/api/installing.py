@@ -112,6 +112,7 @@ class PackagePreview:
         denied: requested permissions that the owner revoked, which a deployment cannot grant.
         old_tier: the agent's current tier, or 0 if there is no such agent.
         mounts: the agent's mounted folders, which the new code could read.
+        is_component: whether the package has its own WebAssembly, instead of Python.
     """
 
     name: str
@@ -140,6 +141,7 @@ class PackagePreview:
     old_tier: int = 0
     mounts: tuple[str, ...] = ()
     why_published: str = ""
+    is_component: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -123,6 +123,12 @@ def bad_in_doctor(run):
     ]
 
 
+def add_agent(home):
+    (home / "clerk.py").write_text("def answer(task): ...")
+    with (home / "runtime.toml").open("a") as file:
+        file.write('\n[[agents]]\nname = "clerk"\nsource = "clerk.py"\n')
+
+
 def test_critical_advisory_fails_check_and_doctor_until_dismissed(run, osv, home):
     assert (run("advisories", "check")[0], bad_in_doctor(run)) == (0, [])
     osv.pages = [(200, {"vulns": [FIXED], "next_page_token": "1"}), (200, {"vulns": [record()]})]
@@ -132,7 +138,9 @@ def test_critical_advisory_fails_check_and_doctor_until_dismissed(run, osv, home
     code, text = run("advisories", "check")
     assert (code, "TEST-0001" in text, "not assessed yet" in text) == (5, True, True)
     assert not [line for line in text.splitlines() if line.startswith("ok")]
-    assert (run("doctor")[0], bad_in_doctor(run)) == (5, ["advisories", "advisory TEST-0001"])
+    assert bad_in_doctor(run) == [], "no agent runs in the engine"
+    add_agent(home)
+    assert (run("doctor")[0], bad_in_doctor(run)) == (5, ["advisories"])
     assert scan(home / "advisories.json").facts()["advisories"] == "TEST-0001"
 
     assert run("advisories", "dismiss", "TEST-0001", "it needs Winch")[0] == 0
@@ -146,7 +154,7 @@ def test_shipped_advisory_fails_check_until_dismissed(run, saved, tmp_path, monk
     shutil.rmtree(home)
     assert run("advisories", "refresh", "--shipped", saved(record()))[0] == 5
     assert run("advisories", "check", "--shipped")[0] == 5
-    assert bad_in_doctor(run) == ["advisories", "advisory TEST-0001"]
+    assert "1 affecting this node" in run("doctor")[1]
     assert run("advisories", "dismiss", "--shipped", "TEST-0001", "it needs Winch")[0] == 0
     assert run("advisories", "check", "--shipped")[0] == 0
 

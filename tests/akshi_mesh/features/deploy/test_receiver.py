@@ -221,6 +221,31 @@ async def test_package_name_must_match_order(tmp_path):
     )
 
 
+@pytest.mark.parametrize(
+    ("is_component", "has_jail", "reaching", "is_refused"),
+    [
+        (True, False, 1, True),
+        (False, False, 1, False),
+        (True, True, 1, False),
+        (True, False, 0, False),
+    ],
+)
+async def test_component_needs_a_jail_while_an_advisory_reaches_the_engine(
+    tmp_path, monkeypatch, is_component, has_jail, reaching, is_refused
+):
+    monkeypatch.setattr("sandbox.kernel.seccomp.available", lambda: has_jail)
+    status = SimpleNamespace(reaching=[Mock()] * reaching)
+    monkeypatch.setattr("akshi_mesh.process.advisories.compare", lambda *_: status)
+    bob = Bob(tmp_path)
+    ann = bob.peer()
+    (tmp_path / "packages").mkdir()
+    bob.orders.path((ann, "clerk"), ORDER.digest).write_bytes(b"package")
+    installer = installer_of(bob, SimpleNamespace(name="clerk", is_component=is_component))
+    installer._review_context = AsyncMock(side_effect=Refused("reviewed"))
+    row = await carried_out(bob, ann, ORDER, installer)
+    assert ("no kernel jail" in row.why, row.cause == "reviewed") == (is_refused, not is_refused)
+
+
 async def test_deploy_approval_requests_are_limited_in_rate_and_size(tmp_path, mock_clock):
     bob = Bob(tmp_path)
     ann, installer = bob.peer(), installer_of(bob, [])
