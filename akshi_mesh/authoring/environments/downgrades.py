@@ -7,9 +7,9 @@ Resolving with builds for comparison would run the libraries' code. So these pro
 listings and the metadata of wheels:
 
 1. One run without dependencies gives the newest allowed wheel of each locked library.
-2. For each library that is behind, the project is resolved with any newer version of it. If a
-   dependency has no wheel, uv names it. uv says the same of a release for a newer Python, so pip
-   confirms the source release.
+2. Each library that is behind is resolved alone at that version, and then with the project at any
+   newer one. If a dependency has no wheel, uv names it. uv says the same of a release for a newer
+   Python, so pip confirms the source release.
 3. The project is resolved without those dependencies. A library that moves forward was forced back.
    One that stays is held by something else, such as another library's upper bound.
 """
@@ -67,7 +67,14 @@ def refuse_downgrades(
         on_note(f"could not check whether a missing wheel holds a library back: {newest[-300:]}")
         return
     behind = [name for name, version in locked.items() if newest.get(name, version) > version]
-    causes = {name: _unbuilt_dependencies(compiler, name, locked[name]) for name in behind}
+    project = [requirement_line(library, compiler.needs) for library in compiler.needs.wanted]
+    causes = {
+        name: _unbuilt_dependencies(
+            compiler, name, [f"{name}=={newest[name]}", *_declared(compiler, name)]
+        )
+        | _unbuilt_dependencies(compiler, name, [f"{name}>{locked[name].public}", *project])
+        for name in behind
+    }
     _refuse_forced(compiler, wheels, locked, causes)
     for name, version in locked.items():
         if release := _unbuilt_release(compiler, name, newest.get(name, version)):
@@ -127,10 +134,8 @@ def _refuse_forced(
     )
 
 
-def _unbuilt_dependencies(compiler: UvCompiler, name: str, version: Version) -> Versions:
-    """Return what a library needs above `version`, if only missing wheels hold it back."""
-    lines = [requirement_line(library, compiler.needs) for library in compiler.needs.wanted]
-    lines.append(f"{name}>{version.public}")
+def _unbuilt_dependencies(compiler: UvCompiler, name: str, lines: list[str]) -> Versions:
+    """Return what the library `name` needs, if only missing wheels prevent resolving `lines`."""
     found: Versions = {}
     for _ in range(_ROUNDS_MAX):
         result = compiler.for_this_machine(lines, excludes=list(found))
