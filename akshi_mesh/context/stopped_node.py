@@ -129,6 +129,10 @@ def call_offline(
             upgrade(home, database, read_config)
         service = StoppedNode(home, read_config, database).service(operation.feature)
         result: ResultT = trio.run(operation.run, service, OWNER, arguments)
+        if operation.erases:
+            from akshi_mesh.storage.upgrade_copies import delete_upgrade_copies
+
+            delete_upgrade_copies(database, older_than_s=None)
         return result
 
 

@@ -114,7 +114,10 @@ def remove_fact_and_conversations(home, marker):
 
 
 def ask_to_forget_and_remove_conversations(home, marker):
+    upgrade_copy = home.desktop.home / "node.db.format-32"
+    upgrade_copy.touch()
     say(home, call("forget", fact="locker code"), "forget")
+    world.wait_until(lambda: not upgrade_copy.exists(), "the end of the upgrade's copy")
     remove_found_conversations(home, marker)
 
 

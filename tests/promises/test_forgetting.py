@@ -84,10 +84,13 @@ def test_offline_node_deletes_its_copy_when_it_returns(nodes):
     bob.process.stop()
     assert "bob has not responded" in forget(ann, "late")["why"]
     assert tables_with(ann, "racecar") == []
+    upgrade_copy = bob.home / "node.db.format-32"
+    upgrade_copy.touch()
     with pytest.raises(AssertionError, match="is deleted, but bob has not responded"):
         send(ann, "count", "late")
     bob.start(listen=address)
     wait_until(lambda: not tables_with(bob, "racecar"), "the end of bob's copy")
+    wait_until(lambda: not upgrade_copy.exists(), "the end of the database from before an upgrade")
 
 
 def send_file(node, tmp_path, secret, target="bob/clerk"):

@@ -249,6 +249,7 @@ def build(node: "NodeContext") -> MemoryService:
 
     def fact_erased(agent: str) -> None:
         service.copies.fact_erased(agent)
+        node.erasure.note_erasure()
         node.erasure.finish_soon()
 
     def conversation_erased(agent: str) -> None:

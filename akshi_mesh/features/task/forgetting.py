@@ -219,6 +219,7 @@ class ForgetService:
                 if is_done and peer in self.eraser.devices():
                     await self.erasure.finish(ERASURE_S)
                 elif is_done:
+                    self.erasure.note_erasure()
                     self.erasure.finish_soon()
                 self.send(peer, replace(message, is_done=is_done).encode())
 

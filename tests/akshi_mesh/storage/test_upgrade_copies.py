@@ -7,6 +7,7 @@ from contextlib import closing
 import pytest
 import trio
 
+from akshi_mesh.program.main import main
 from akshi_mesh.storage.erasure import Erasure
 from akshi_mesh.storage.upgrade_copies import delete_upgrade_copies
 from sync.errors import DatabaseDamaged
@@ -58,3 +59,16 @@ def test_upgrade_copy_stays_if_the_database_is_damaged(database, tmp_path):
     with pytest.raises(DatabaseDamaged):
         delete_upgrade_copies(database, older_than_s=None)
     assert upgrade_copies(tmp_path) == ["format-32"]
+
+
+def test_erasure_on_a_stopped_node_deletes_the_upgrade_copy(tmp_path):
+    def run(*arguments):
+        return main(["--home", str(tmp_path), *arguments])
+
+    assert run("init") == 0
+    (tmp_path / "runtime.toml").write_text('[[agents]]\nname = "echo"\nbuiltin = "python"\n')
+    (tmp_path / "node.db.format-32").touch()
+    run("client", "remove", "nobody")
+    assert upgrade_copies(tmp_path) == ["format-32"]
+    assert run("memory", "clear", "echo") == 0
+    assert upgrade_copies(tmp_path) == []
