@@ -309,16 +309,21 @@ class DevicesService:
             self.entries.backdate(dict(map(astuple, welcome.members)))
             self._state.save()
         name = self._node.name_of(sponsor)
-        notes = self._join_notes(name, distrusted, has_welcome=welcome is not None)
+        notes = self._join_notes(name, distrusted, welcome)
         return GroupJoined(f"joined your devices as {own.name} ({own.role})", tuple(notes))
 
     def _join_notes(
-        self, sponsor: str, distrusted: dict[bytes, str], *, has_welcome: bool
+        self, sponsor: str, distrusted: dict[bytes, str], welcome: Welcome | None
     ) -> Iterator[str]:
-        if not has_welcome:
+        if welcome is None:
             yield (
                 f"{sponsor} did not say which devices it has blocked, so this device trusts "
                 "all members; repeat any `trust remove` here, after: akshi-node devices list"
+            )
+        elif len(welcome.blocks) == BLOCKS_MAX:  # members come first, and always fit
+            yield (
+                f"{sponsor} may block more former devices than the {BLOCKS_MAX} that it could "
+                "name; if one of the others is added again, repeat its `trust remove` here"
             )
         for key, name in distrusted.items():
             if key not in self._state.members():

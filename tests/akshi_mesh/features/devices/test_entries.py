@@ -9,7 +9,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from akshi_mesh.features.devices.contacts import dialable
 from akshi_mesh.features.devices.entries import GroupEntries
-from akshi_mesh.features.devices.exchange import GroupExchange, GroupMessage, Welcome
+from akshi_mesh.features.devices.exchange import BLOCKS_MAX, GroupExchange, GroupMessage, Welcome
 from akshi_mesh.features.devices.service import DevicesService, build
 from akshi_mesh.features.devices.state import FILE_NAME, GroupState
 from akshi_mesh.features.trust.service import TrustService
@@ -247,6 +247,19 @@ async def test_join_lists_the_trusted_non_members_that_the_sponsor_blocks(tmp_pa
     (note,) = (await service.join(key("server"), GROUP)).notes
     assert new.entry("rented") is None
     assert note.startswith("rented is no longer trusted here, because server blocks it")
+
+
+async def test_join_says_that_a_full_welcome_may_lack_blocks(tmp_path):
+    new = Member("laptop")
+    new.trust.replace(new.trust.store.add(key("server"), petname="server"))
+    node = MagicMock(me=key("laptop"), key=signer("laptop"), trust=new.trust, agents={})
+    node.name_of = new.trust.name_of
+    node.home.security = tmp_path
+    service = DevicesService(node)
+    welcome = Welcome(tuple(key(f"gone-{number}") for number in range(BLOCKS_MAX)), ())
+    service.exchange.join = AsyncMock(return_value=(new_group("server", "laptop"), welcome))
+    (note,) = (await service.join(key("server"), GROUP)).notes
+    assert note.startswith("server may block more former devices")
 
 
 @pytest.mark.parametrize(
