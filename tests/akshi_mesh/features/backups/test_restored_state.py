@@ -85,3 +85,6 @@ def test_restored_token_works_only_once_it_is_confirmed(directory, run, keeps_to
         old.must("client", "confirm", "app")
         assert works(tokens["app"])
         assert works(tokens["removed"]) == keeps_tokens
+    stored = old.must("client", "list", "--json").objects
+    suspended = [client["name"] for client in stored if client["is_suspended"]]
+    assert suspended == ([] if keeps_tokens else ["removed"])

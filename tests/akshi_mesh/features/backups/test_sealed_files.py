@@ -122,6 +122,13 @@ def test_files_outlive_their_copies_while_newer_copies_get_no_list(holder):
     assert holder.read(b"roof") == b"roof"
 
 
+def test_unreadable_list_releases_no_file(holder):
+    holder.offer(b"roof")
+    os.truncate(stored(holder.root)[0].path / "file-list", len(file_list.MAGIC) + 1)
+    holder.files.delete_unlisted()
+    assert holder.read(b"roof") == b"roof"
+
+
 def test_second_list_for_a_copy_releases_no_file(holder):
     holder.offer(b"roof")
     holder.offer()
