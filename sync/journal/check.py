@@ -8,7 +8,6 @@ them again from peers. If a database page is unreadable, the entries before it a
 `salvage_journals` copies them to a new database, because a corrupt file is never written to.
 """
 
-from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -30,7 +29,7 @@ from sync.journal.entry import (
     times_of,
 )
 from sync.journal.members import open_any_time
-from sync.journal.merge import merge_batch, without_erased
+from sync.journal.merge import Erasers, MayErase, merge_batch, without_erased
 from sync.journal.store import JournalStore
 from sync.journal.tables.entries import complete_subtrees
 from sync.journal.tables.holes import COUNT_HOLES
@@ -150,11 +149,11 @@ def salvage_journals(
     *,
     network: str,
     skipped: Collection[str] = (),
-    obeys_erasures: bool = False,
+    may_erase: MayErase | None = None,
 ) -> JournalCheck:
     """Copy missing, verifiable entries from a corrupt database to `fresh`, in a transaction.
 
-    This leaves out the journals `skipped` and, with `obeys_erasures`, whatever `fresh` knows to be
+    This leaves out the journals `skipped` and, with `may_erase`, whatever `fresh` knows to be
     erased. An erasure that waited for the owner still does, as do new ones over the daily limit.
 
     Raises:
@@ -169,7 +168,7 @@ def salvage_journals(
             if (log := source.log(key)) and log.name.id == key:
                 logs.append(log)
     checks = []
-    obeyed = Counter[bytes]() if obeys_erasures else None
+    erasers = Erasers(may_erase) if may_erase else None
     for log in sorted(logs, key=lambda log: not is_erasures(log.name.journal)):
         if base_journal(log.name.journal) in skipped:
             continue
@@ -177,7 +176,7 @@ def salvage_journals(
         _copy_author(source, target, check)
         try:
             with fresh.transaction():
-                _copy_log(source, target, log, edge.size, network, obeyed=obeyed)
+                _copy_log(source, target, log, edge.size, network, erasers=erasers)
         except UNREADABLE as failure:
             check = replace(check, proven=0, why=str(failure))
         checks.append(check)
@@ -206,11 +205,11 @@ def _copy_log(
     size: int,
     network: str,
     *,
-    obeyed: Counter[bytes] | None,
+    erasers: Erasers | None,
 ) -> None:
     """Copy the first `size` entries of `log` to `target`, where they are missing.
 
-    `obeyed` is for `without_erased`, or None to ignore erasures.
+    `erasers` is for `without_erased`, or None to ignore erasures.
     """
     damaged = source.database
     copy = target.log(log.id) or target.create(log.name, log.previous, None)
@@ -223,7 +222,7 @@ def _copy_log(
             copy = target.skip(copy, holes[0].after, is_removed=True)
         if copy.size < base.size:
             copy = target.skip(copy, base)
-        wanted = batch if obeyed is None else without_erased(target, copy, batch, source, obeyed)
+        wanted = without_erased(target, copy, batch, source, erasers) if erasers else batch
         copy = merge_batch(target, copy, base, wanted, checkpoint)
         if is_erasures(log.name.journal):
             target.tombstones.index(copy, batch.start, batch.entries)

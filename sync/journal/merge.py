@@ -1,7 +1,10 @@
 """Add verified entries from another database to a log that may already have some of them."""
 
 from collections import Counter
+from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TypeAlias
 
 from sync.errors import DatabaseDamaged, JournalError
 from sync.journal.entry import Checkpoint, is_tombstone, tombstone_of
@@ -11,14 +14,24 @@ from sync.journal.tables.rows import Batch, Log
 from sync.journal.tables.tombstones import OWNER
 from sync.merkle import Frontier
 
+MayErase: TypeAlias = Callable[[str, bytes], bool]  # takes a journal and a node
+
+
+@dataclass(slots=True)
+class Erasers:
+    """Whose new erasures a recovery obeys, and how many it has obeyed of each node."""
+
+    may_erase: MayErase
+    obeyed: Counter[bytes] = field(default_factory=Counter)
+
 
 def without_erased(
-    store: JournalStore, log: Log, batch: Batch, old: JournalStore, obeyed: Counter[bytes]
+    store: JournalStore, log: Log, batch: Batch, old: JournalStore, erasers: Erasers
 ) -> Batch:
     """Return `batch` with tombstones for what was erased after the database `old` had stored it.
 
-    An author's erasure that found no entry here has not passed the daily limit yet. `obeyed` counts
-    such erasures by node, and those beyond the limit are left to wait for the owner.
+    An author's erasure that found no entry here has not been judged yet. It is ignored if its
+    signer is blocked, and beyond the daily limit, it is left to wait for the owner.
     """
     node = store.authors.node_of(log.name.author)
     valid = {OWNER, node}
@@ -33,8 +46,10 @@ def without_erased(
     erased |= store.tombstones.applied(log.name, batch.start, batch.frontier.size, node)
     new = sorted({seq for seq, _ in erasures} - erased)
     new = [seq for seq in new if not is_tombstone(batch.entries[seq - batch.start])]
-    del new[DAILY_MAX - obeyed[node] :]
-    obeyed[node] += len(new)
+    if new and not erasers.may_erase(log.name.journal, node):
+        new = []
+    del new[DAILY_MAX - erasers.obeyed[node] :]
+    erasers.obeyed[node] += len(new)
     store.tombstones.note_applied(log.name.journal, log.id, new, node)
     return with_tombstones(batch, erased.union(new))
 

@@ -6,6 +6,7 @@ import shlex
 import signal
 import time
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -508,7 +509,7 @@ def fsck(
             else:
                 report = check_store(session.home.database_path, network=network)
             if recover:
-                report["findings"] += _recover(session.home.database_path, recover, report, network)
+                report["findings"] += _recover(session, recover, report)
             if compact and session.home.database_path.exists():
                 report["findings"].append(_compact(session.home.database_path, report))
             report["findings"] += check_entry_files(session.home, config, hashes)[0]
@@ -523,14 +524,17 @@ def fsck(
             )
 
 
-def _recover(path: Path, aside: Path, checked: "CheckReport", network: str) -> "list[Finding]":
+def _recover(session: Session, aside: Path, checked: "CheckReport") -> "list[Finding]":
     from akshi_mesh.features.node.fsck import REPAIR
-    from akshi_mesh.features.node.recover import recover_entries
+    from akshi_mesh.features.node.recover import recover_entries, stored_erasers
 
+    path = session.home.database_path
+    config = session.config()
     # A gap in the audit log is permanent, so other failures do not prevent a recovery.
     if any(finding["remedy"] == REPAIR for finding in checked["findings"]):
         raise Refused(f"cannot add entries, because {path.name} is damaged", hint=REPAIR)
-    return recover_entries(path, aside, network=network)
+    erasers = partial(stored_erasers, session.home, config)
+    return recover_entries(path, aside, network=config.mesh.network, erasers=erasers)
 
 
 def _compact(path: Path, checked: "CheckReport") -> "Finding":

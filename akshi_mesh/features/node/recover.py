@@ -1,11 +1,13 @@
 """Add the journal entries of a database that was set aside to the one that has replaced it."""
 
 from collections import Counter
+from collections.abc import Callable
 from contextlib import closing, suppress
 from pathlib import Path
 
 from akshi_mesh.api.findings import lost, passed, warned
 from akshi_mesh.api.shapes import Finding
+from akshi_mesh.config.model import Config
 from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.node.salvage import (
@@ -14,13 +16,34 @@ from akshi_mesh.features.node.salvage import (
     take_precautions,
     unreadable_logs,
 )
+from akshi_mesh.process.home import Home, did_of
 from akshi_mesh.storage.tables import TABLES
+from identity.files import load_trust
 from sync.journal.check import salvage_journals
+from sync.journal.merge import MayErase
 from sync.journal.tables.tombstones import OWNER
 from sync.storage.database import Database
 
 
-def recover_entries(path: Path, aside: Path, *, network: str) -> list[Finding]:
+def stored_erasers(home: Home, config: Config, database: Database) -> MayErase:
+    """Return a rule that bars revoked nodes, and devices that are no longer trusted.
+
+    A stopped node does not evaluate grants, so a missing trust entry bars no other node.
+    """
+    hooks = home_hooks()
+    policy = hooks.trust.stored_policy(home, config, database)
+    group = hooks.devices.stored_group(home)
+    trust = load_trust(home.path)
+    devices = group.removed.union(group.names) - {did_of(home).public_key}
+    barred = {key for key in devices if trust.get(key) is None}
+    return lambda journal, node: (
+        node not in barred and policy.may_erase(journal, node, is_member=True)
+    )
+
+
+def recover_entries(
+    path: Path, aside: Path, *, network: str, erasers: Callable[[Database], MayErase]
+) -> list[Finding]:
     """Copy missing entries from `aside` to the database at `path`, if valid and not erased.
 
     The caller must hold the home's lock.
@@ -34,12 +57,14 @@ def recover_entries(path: Path, aside: Path, *, network: str) -> list[Finding]:
     with closing(Database.open(str(path), schemas=TABLES)) as database:
         try:
             with closing(Database.unverified(str(aside))) as old, database.transaction(fsync=True):
-                return _add_entries(old, database, network)
+                return _add_entries(old, database, network, erasers(database))
         except GARBLED as damage:
             raise UsageError(f"could not recover any entries: {damage}", hint=hint) from damage
 
 
-def _add_entries(old: Database, database: Database, network: str) -> list[Finding]:
+def _add_entries(
+    old: Database, database: Database, network: str, may_erase: MayErase
+) -> list[Finding]:
     require_journal_columns(old, database)
     with suppress(*GARBLED):  # the tombstones then count as missing entries
         sql = "SELECT log, seq, journal, eraser FROM erasures WHERE eraser = ?"
@@ -53,7 +78,7 @@ def _add_entries(old: Database, database: Database, network: str) -> list[Findin
         for name in removed
     ]
     before = _entry_counts(database)
-    found = salvage_journals(old, database, network=network, skipped=removed, obeys_erasures=True)
+    found = salvage_journals(old, database, network=network, skipped=removed, may_erase=may_erase)
     added = _entry_counts(database) - before
     for log in found.shown:
         why = f"{added[log.log]} entries added"

@@ -20,6 +20,9 @@ def stored_policy(home: Home, config: Config, database: Database) -> Policy:
 
     me = did_of(home).public_key
     trust = TrustManager(home.path, now_ms=wall_ms)
+    if database.has_table("revoked_strangers"):
+        rows = database.rows("SELECT author FROM revoked_strangers")
+        trust.set_revoked_strangers(frozenset(author for (author,) in rows))
     trust.members = MemberBook(
         database,
         trust,

@@ -1,6 +1,7 @@
 """Who may erase, how much, and what a peer's word is worth."""
 
 from dataclasses import replace
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -211,7 +212,8 @@ def test_applied_erasure_outlasts_a_removal_and_its_signers_revocation(mesh, whe
     mesh.assert_has(bob, [], erased=len(places))
 
 
-def test_recovery_applies_the_daily_limit_to_erasures_that_came_after_the_repair(mesh):
+@pytest.mark.parametrize("obeyed", [DAILY_MAX, 0], ids=["trusted", "blocked"])
+def test_recovery_judges_the_erasures_that_came_after_the_repair(mesh, obeyed):
     ann, bob, _ = mesh.nodes
     empty = ErasingMesh(2).nodes[1].database.image()
     places = mesh.append(ann, numbered(DAILY_MAX + 2))
@@ -225,11 +227,14 @@ def test_recovery_applies_the_daily_limit_to_erasures_that_came_after_the_repair
     mesh.send(ann, bob, messages.Names(("notes",)))
     mesh.send(ann, bob, whole_log(ann, erasure_log(ann)))
 
+    if not obeyed:
+        bob.policy.blocked.add(ann.id)
+    may_erase = partial(bob.policy.may_erase, is_member=True)
     with bob.database.transaction():
-        salvage_journals(aside, bob.database, network=NETWORK, obeys_erasures=True)
+        salvage_journals(aside, bob.database, network=NETWORK, may_erase=may_erase)
     bob.start(mesh.now)
-    assert bob.texts(mesh.now) == numbered(DAILY_MAX + 2)[DAILY_MAX:]
-    assert release(bob, ann) == 2
+    assert bob.texts(mesh.now) == numbered(DAILY_MAX + 2)[obeyed:]
+    assert release(bob, ann) == (2 if obeyed else 0)
 
 
 def test_blocked_node_cannot_erase_by_posing_as_an_agent(mesh):

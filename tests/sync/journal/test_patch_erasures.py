@@ -250,7 +250,7 @@ def recover(mesh, node, image):
     old = empty_database(JOURNALS_SCHEMA)
     old.restore(image)
     with node.database.transaction():
-        salvage_journals(old, node.database, network=NETWORK, obeys_erasures=True)
+        salvage_journals(old, node.database, network=NETWORK, may_erase=lambda *_: True)
     mesh.restart(node)
 
 

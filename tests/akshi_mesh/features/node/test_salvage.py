@@ -6,15 +6,22 @@ from contextlib import closing
 
 import pytest
 
+from akshi_mesh.config.model import Config
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.labels.store import LabelStore
+from akshi_mesh.features.devices.state import FILE_NAME, GroupState, KnownDevice
 from akshi_mesh.features.node.fsck import REPAIR, check_store, repair_store
-from akshi_mesh.features.node.recover import recover_entries
+from akshi_mesh.features.node.recover import recover_entries, stored_erasers
+from akshi_mesh.process.home import Home, did_of
+from akshi_mesh.program.main import main
 from akshi_mesh.storage.tables import TABLES
+from identity.device_records import DeviceRole
+from identity.files import load_trust, save_trust
 from sandbox.rules.labels import Label
 from sync.journal.check import salvage_journals
 from sync.journal.feed import JournalFeed
 from sync.storage.database import Database
+from tests.device_groups import key
 from tests.sync.journal.erasing import OTHERS, TEXTS, ErasingMesh, numbered, remove_all
 from tests.sync.journal_mesh import NETWORK
 
@@ -64,7 +71,9 @@ class Store:
 
     def recover(self):
         self.node.database.close()
-        findings = recover_entries(self.path, self.aside, network=NETWORK)
+        findings = recover_entries(
+            self.path, self.aside, network=NETWORK, erasers=lambda _: lambda *_: True
+        )
         self.open()
         return findings
 
@@ -183,6 +192,26 @@ def test_recovery_ignores_an_erasure_by_another_node_than_the_authors(store):
     store.set_aside().execute(sql, (*store.places[1], b"s" * 32))
     store.recover()
     store.mesh.assert_has(store.node, TEXTS)
+
+
+def test_recovery_obeys_no_revoked_node_and_no_blocked_device(tmp_path):
+    home = Home(tmp_path)
+    assert main(["--home", str(tmp_path), "init"]) == 0
+    me = did_of(home).public_key
+    save_trust(tmp_path, load_trust(tmp_path).add(key("server")).revoke(key("revoked")))
+    state = GroupState(home.security / FILE_NAME, me=me)
+    for name in ("server", "blocked"):
+        state.known[key(name)] = KnownDevice(key(name), name, DeviceRole.FULL, 0)
+    state.save()
+    with closing(Database.open(str(home.database_path), schemas=TABLES)) as database:
+        with database.transaction():
+            sql = "INSERT INTO revoked_strangers (author, data) VALUES (?, x'')"
+            database.execute(sql, (key("stranger"),))
+        may_erase = stored_erasers(home, Config(), database)
+        for node in (me, key("server"), key("grantee")):
+            assert may_erase("notes", node)
+        for name in ("revoked", "stranger", "blocked"):
+            assert not may_erase("notes", key(name)), name
 
 
 @pytest.mark.parametrize("knows_the_log", [False, True])
