@@ -127,6 +127,11 @@ class NewTask(NamedTuple):
     is_bulk: bool = False
 
     @property
+    def is_owners(self) -> bool:
+        """Whether the node's owner sends this task, outside a batch."""
+        return not (self.origin or self.chain or self.client or self.is_bulk)
+
+    @property
     def sent_message_id(self) -> str | None:
         """The message ID to send to the peer.
 
@@ -230,8 +235,7 @@ class TaskSender:
             client=order.client,
             pool=pool,
         )
-        is_owners = not (origin or order.chain or order.client or order.is_bulk)
-        self._store.sent.add(task, is_owners=is_owners)
+        self._store.sent.add(task, is_owners=order.is_owners)
         self._store.count(order.peer, sent=1, queued=1, queued_bytes=size)
         self._keep_opening(order, task_id, body, now)
         if pool is not None:

@@ -169,6 +169,11 @@ MODEL = Model(
         ),
         CodeFault("any audience", envelope.open_envelope, "payload.audience != me", "False"),
         CodeFault("revoked, still trusted", TrustStore.revoke, "key not in out", "True"),
-        CodeFault("forgotten too early", TaskReceiver.purge, "settled_ms(now)", "ms(now) + 60_000"),
+        CodeFault(
+            "forgotten too early",
+            TaskReceiver.purge,
+            "clock_ms, self._clock.since_boot(now)",
+            "self._clock.ms(now) + 60_000, ('another boot', 0)",
+        ),
     ],
 )
