@@ -325,6 +325,7 @@ ELSEWHERE = {  # other tests run these as printed
     "memory on X": "tests/akshi_mesh/assistant/chat/test_node_commands.py",
     "secrets rotate X": "tests/akshi_mesh/assistant/channels/test_telegram_chat.py",
     "advisories build-engine": "Makefile",
+    "advisories check": "tests/akshi_mesh/features/advisories/test_commands.py",
     "advisories list": "tests/akshi_mesh/features/advisories/test_commands.py",
     "advisories refresh": "tests/akshi_mesh/features/advisories/test_commands.py",
     "advisories refresh FILE": "tests/akshi_mesh/features/advisories/test_commands.py",
