@@ -364,7 +364,6 @@ class OrderInstaller:
             ],
             callers=await self._callers(agent),
             has_mounts=self._has_mounts(agent),
-            buckets=node.agents[agent].bucket_caps if agent in node.agents else (),
             databases=self._databases(agent),
             is_held=any(
                 (info["name"], info["why"]) == (agent, agents.HELD)
@@ -403,6 +402,7 @@ class OrderInstaller:
         try:
             if seen.source:
                 terms["mounts"] = seen.mounts
+                terms["buckets"] = seen.buckets
                 terms["databases"] = databases_of(seen)
                 done = await self.node.call(
                     agents.update, upload, deny=found.taken, replaces=seen.source, **terms

@@ -46,7 +46,6 @@ class ReviewContext:
         is_held: True if the owner has stopped the agent.
         has_mounts: True if the running agent has a mounted folder.
         databases: the running agent's databases, as `postgres:NAME`.
-        buckets: the running agent's S3 prefixes, as `http_fetch:ENDPOINT`.
     """
 
     sender: str
@@ -57,7 +56,6 @@ class ReviewContext:
     is_held: bool = False
     has_mounts: bool = False
     databases: Sequence[str] = ()
-    buckets: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,7 +104,7 @@ def review(seen: PackagePreview, around: ReviewContext) -> Review:
     old = seen.old_wishes if is_update else AgentWishes()
     given = sorted({*wants.rights} - {*old.rights} - {*has.rights, *denied.rights} - _OF_THE_HOST)
     # A bucket stays, even if only the old package requested its URL.
-    kept = {*wants.rights, *around.buckets, *_OF_THE_HOST}
+    kept = {*wants.rights, *seen.buckets, *_OF_THE_HOST}
     taken = sorted({*old.rights}.intersection(has.rights) - kept)
     budget = None if wants.daily == old.daily or denied.daily else wants.daily
     after = AgentWishes(

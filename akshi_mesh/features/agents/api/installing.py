@@ -26,7 +26,7 @@ class DoesNotStart(BadRequest):
 
 
 class MountAdded(BadRequest):
-    """A deployment was not applied, because the agent got a mount or database after its review."""
+    """A deployment was not applied, because the agent has a new mount, database or bucket."""
 
 
 class LibrariesNotInstalled(BadRequest):
@@ -113,6 +113,7 @@ class PackagePreview:
         old_tier: the agent's current tier, or 0 if there is no such agent.
         mounts: the agent's mounted folders, which the new code could read.
         is_component: whether the package has its own WebAssembly, instead of Python.
+        buckets: the agent's S3 prefixes as `http_fetch:ENDPOINT`, which the new code gets.
     """
 
     name: str
@@ -140,6 +141,7 @@ class PackagePreview:
     tier: int = 1
     old_tier: int = 0
     mounts: tuple[str, ...] = ()
+    buckets: tuple[str, ...] = ()
     why_published: str = ""
     is_component: bool = False
 
@@ -366,14 +368,16 @@ async def update(
     tier: int | None = None,
     mounts: Sequence[str] = (),
     databases: Sequence[str] = (),
+    buckets: Sequence[str] = (),
     default_limits: dict[str, int] | None = None,
 ) -> InstalledAgent:
     """Update an agent from a package, keeping its data and all permissions except `deny`.
 
     If the signer has changed, it must be passed as `signer`. An empty `budget` removes the budget.
     Pass a preview's `source` as `replaces` to refuse the update if the agent's code has changed
-    since. With `deployer`, `mounts` must list the agent's mounted folders, and `databases` its
-    ``postgres:NAME`` permissions, which the new code gets. See `add` for the other arguments.
+    since. With `deployer`, `mounts` and `buckets` must be those of the preview, and `databases`
+    must list the agent's ``postgres:NAME`` permissions, because the new code gets them all. See
+    `add` for the other arguments.
     """
     from akshi_mesh.features.agents.changes import install
 
@@ -383,6 +387,7 @@ async def update(
         deny=deny,
         mounts=mounts,
         databases=databases,
+        buckets=buckets,
         default_limits=default_limits or {},
         budget=budget,
         settings=settings,

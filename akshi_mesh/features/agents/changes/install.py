@@ -78,6 +78,7 @@ class Terms:
     tier: int | None = None
     mounts: Sequence[str] = ()
     databases: Sequence[str] = ()
+    buckets: Sequence[str] = ()
     url_env: Sequence[str] = ()
     default_limits: Mapping[str, int] = field(default_factory=dict)
 
@@ -165,6 +166,8 @@ def update(
         raise MountAdded(f"{spec.name} has a new mounted folder; review the package again")
     if terms.deployer and not {*spec.postgres_caps} <= {*terms.databases}:
         raise MountAdded(f"{spec.name} has a new database; review the package again")
+    if terms.deployer and not {*spec.bucket_caps} <= {*terms.buckets}:
+        raise MountAdded(f"{spec.name} has a new bucket; review the package again")
     if terms.signer is None and (before is None or before.signer != package.manifest.signer):
         raise Refused(
             f"the installed agent {spec.name} did not come from this signer, whose code would "

@@ -70,6 +70,7 @@ def preview(node: EditedNode, upload: str, agent: str | None, signer: str | None
         tier=new.tier,
         old_tier=spec.tier if spec else 0,
         mounts=spec.filesystem_mounted if spec else (),
+        buckets=spec.bucket_caps if spec else (),
         why_published="" if spec else why_published(node, name),
         is_component=new.main.endswith(".wasm"),
     )

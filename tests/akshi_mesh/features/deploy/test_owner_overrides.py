@@ -2,15 +2,17 @@
 
 import shutil
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
 from akshi_mesh.config.limits import PYTHON_FUEL
 from akshi_mesh.config.load import load_config
 from akshi_mesh.errors import Refused
+from akshi_mesh.features.agents import operations
 from sync.storage.database import Database
 from sync.storage.migrations import mark_old_home
-from tests.akshi_mesh.features.deploy.packing import AUTHOR
+from tests.akshi_mesh.features.deploy.packing import AUTHOR, package
 from tests.akshi_mesh.features.deploy.receiving_node import Bob
 
 pytestmark = pytest.mark.slow("long")
@@ -131,3 +133,19 @@ def test_repair_that_loses_records_revokes_deploy_rights_and_halts_spend(bob):
     assert "deployments need approval" in bob.node.must("fsck", "--repair").out
     assert bob.node.must("deploy", "rights", "--json").objects == []
     assert bob.node.must("spend", "show").out.startswith("halted")
+
+
+def test_update_is_reviewed_again_if_the_agent_got_a_bucket_since(bob):
+    bob.deploy("journal")
+    data = Path(package(bob.folder, "clerk", "2", "journal")).read_bytes()
+    upload = bob.call(operations.upload, data)
+    with (bob.node.home / "runtime.toml").open("a") as config:
+        config.write(
+            '[[agents.s3]]\npath = "s3://prices/"\nurl = "https://s3.example"\n'
+            'region = "eu"\nsecret = "key"\n'
+        )
+    with pytest.raises(operations.MountAdded, match="new bucket"):
+        bob.call(operations.update, upload, deployer="ann", trial=False)
+    upload = bob.call(operations.upload, data)
+    buckets = bob.call(operations.preview, upload).buckets
+    assert bob.call(operations.update, upload, deployer="ann", trial=False, buckets=buckets).source

@@ -202,7 +202,7 @@ def installer_of(bob, answer):
     """Return an installer for a node that runs `clerk`. Its operations return `answer`."""
     node = Mock(trust=bob.trust, home=Home(bob.home), cleaned=str, cleaned_for_others=str)
     node.call = AsyncMock(return_value=answer)
-    node.agents = {"clerk": Mock(path="/x", postgres_caps=(), bucket_caps=())}
+    node.agents = {"clerk": Mock(path="/x", postgres_caps=())}
     node.config.journals, node.agent_host.infos = [], list
     node.config.agents = ()
     approvals = Mock(ask=AsyncMock(return_value=ApprovalDenied()))

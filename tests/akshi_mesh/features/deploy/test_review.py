@@ -20,7 +20,7 @@ NOTHING = AgentWishes()
 
 def seen(wishes=NOTHING, **facts):
     new = {"name": "clerk", "source": "", "deployer": "", "left": [], "denied": NOTHING}
-    new |= {"tier": 1, "mounts": (), "why_published": ""}
+    new |= {"tier": 1, "mounts": (), "buckets": (), "why_published": ""}
     return SimpleNamespace(
         **new | {"has": NOTHING, "old_wishes": NOTHING, "wishes": wishes} | facts
     )
@@ -182,7 +182,9 @@ def test_removal_of_an_agent_with_a_database_needs_approval_under_any_rule():
 
 def test_package_that_stops_requesting_the_url_of_a_bucket_still_needs_a_rule_for_it():
     bucket = AgentWishes(("http_fetch:GET,HEAD s3.example/prices/2027",))
-    found = review(update(bucket, NOTHING), replace(AROUND, buckets=bucket.rights))
+    with_bucket = update(bucket, NOTHING)
+    with_bucket.buckets = bucket.rights
+    found = review(with_bucket, AROUND)
 
     assert found.beyond == [f"{bucket.rights[0]} is beyond the ceiling"]
     assert (found.taken, found.told) == ([], [])
