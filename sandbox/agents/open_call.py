@@ -16,6 +16,7 @@ from sandbox.agents.answers import WaitMark
 from sandbox.agents.machine_zone import machine_zone
 from sandbox.agents.mounts import Mount
 from sandbox.capabilities.base import (
+    CLIENT_LEFT,
     LONG_WAIT_MS,
     Deny,
     Effect,
@@ -414,6 +415,8 @@ class OpenHostCall:
         return found.reason if isinstance(found, Deny) else None
 
     def still_wanted(self) -> str | None:
+        if self._shared.has_client_left:
+            return self.stop_reason() or CLIENT_LEFT
         return self._shared.why_abandoned if self._shared.is_abandoned else self.stop_reason()
 
     def still_paying(self) -> str | None:

@@ -63,6 +63,7 @@ class TaskContext:
         ended: Finished asynchronous calls whose results the guest has not collected.
         given_up: By number, set once a WebAssembly guest no longer waits for that started call.
         is_abandoned: The results of the task's calls are no longer needed.
+        has_client_left: The calls were abandoned only because their client disconnected.
         has_turn: The task has exclusive use of the agent's database and journal.
     """
 
@@ -84,6 +85,7 @@ class TaskContext:
         self.given_up = defaultdict[int, trio.Event](trio.Event)
         self.worker_lease: WorkerLease | None = None
         self.is_abandoned = self.has_turn = False
+        self.has_client_left = False
         self._node = agent_context.host_context
         self._scopes: set[trio.CancelScope] = set()  # one per waiting call
         self._pauses = 0  # nesting depth of `clock_paused`
@@ -445,10 +447,16 @@ class TaskContext:
         if self.has_turn and self.ports.parking is not None:
             self.ports.parking.note_turn(self.task.agent, self.task.id)
 
-    def abandon(self) -> None:
-        """Cancel the task's pending host calls, because their results are no longer needed."""
+    def abandon(self, *, has_client_left: bool = False) -> None:
+        """Cancel the task's pending host calls, because their results are no longer needed.
+
+        With `has_client_left`, a paid prompt that was sent is read to its end for its real cost.
+        """
+        if has_client_left and self.is_abandoned:
+            return
         self.is_abandoned = True
-        self.answers.is_closed = not self.is_cancelled
+        self.has_client_left = has_client_left
+        self.answers.is_closed = not (self.is_cancelled or has_client_left)
         if self.calls:
             alarm.ring()
         for scope in self._scopes:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol, Self, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, Self, TypeVar
 
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
@@ -28,6 +28,10 @@ if TYPE_CHECKING:
 
 
 Resolve = Callable[[str], str | None]  # returns the DID of a petname, or None if it is unknown
+
+# The only stop reason that spares a paid prompt which was already sent. An aborted response has no
+# token counts, so it would be charged its whole reservation.
+CLIENT_LEFT: Final = "the client is no longer waiting"
 
 
 class Parameter(StrEnum):

@@ -11,7 +11,7 @@ import json
 import math
 import secrets
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from typing import Any, Final, NoReturn
@@ -28,6 +28,7 @@ from identity.trust import Capability, Scope
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.agent_context import AgentContext, HostContext
 from sandbox.agents.attempt import Attempt
+from sandbox.capabilities.base import CLIENT_LEFT
 from sandbox.capabilities.inference.ask_model import AskModel, on_text
 from sandbox.errors import AuditUnavailable, Fault, FaultCode, MalformedInput, PortRefused
 from sandbox.gate import Answer
@@ -142,6 +143,7 @@ class ModelClients:
             which time every feature has registered its own.
         me: this node's DID.
         route_names: returns the names of all routes.
+        serving: wraps an API client's request, and cancels its scope if the token ends.
         risks: the risk levels that determine which calls need approval.
     """
 
@@ -150,6 +152,7 @@ class ModelClients:
     _: KW_ONLY
     me: str
     route_names: Callable[[], list[str]]
+    serving: Callable[[str, trio.CancelScope], AbstractContextManager[None]]
     risks: RiskTable
 
     def __post_init__(self) -> None:
@@ -175,7 +178,7 @@ class ModelClients:
         """Call the model specified in `request`, and return its response or the error.
 
         A forbidden model gets the same reply as a nonexistent one. Cancellation aborts the provider
-        request immediately, and its possible cost is still charged.
+        request, unless it is a paid one that was already sent.
 
         Raises:
             Denied: `caller` is not an API client.
@@ -193,7 +196,8 @@ class ModelClients:
         spend = caller.work.spend if caller.work else None
         task = self._task(caller.name, self.me, Scope.of(caller.models, spend))
         policy = SpendPolicy(Money(spend.micro, spend.currency)) if spend else None
-        answer = await self._answer(self._context(task.agent, self._rate, policy), task, call)
+        attempt = Attempt(self._context(task.agent, self._rate, policy), task)
+        answer = await self._answer_client(caller.name, attempt, call)
         if not isinstance(answer, Fault):
             return ModelReply(json.loads(answer))
         if model not in self.models(caller):
@@ -215,7 +219,7 @@ class ModelClients:
             context = self._context(
                 task.agent, peer.rate or self._rate, self.budget_of_peer(task.agent)
             )
-            return await self._answer(context, task, call)
+            return await self._answer(Attempt(context, task), call)
         finally:
             del self._permissions.peers[task.id]
 
@@ -243,8 +247,12 @@ class ModelClients:
         send, receive = trio.open_memory_channel[ModelPart | Exception](math.inf)
         scope = trio.CancelScope()
 
+        def send_text(text: str) -> None:
+            with suppress(trio.ClosedResourceError):  # a paid response outlasts its reader
+                send.send_nowait(ModelPart(text))
+
         async def ask() -> None:
-            on_text.set(lambda text: send.send_nowait(ModelPart(text)))
+            on_text.set(send_text)
             with scope, send:
                 try:
                     send.send_nowait(ModelPart(reply=await self.prompt(caller, request)))
@@ -263,7 +271,7 @@ class ModelClients:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Host streaming requests and flush coalesced audit records, until cancelled."""
+        """Host clients' requests and flush coalesced audit records, until cancelled."""
         async with trio.open_nursery() as self._streams:
             task_status.started()
             await self._keep_records()
@@ -281,12 +289,41 @@ class ModelClients:
             for context in self._contexts.values():
                 self._write(context.audit_writer.close)
 
-    async def _answer(self, context: AgentContext, task: TaskRun, call: Call) -> Answer:
+    async def _answer_client(self, client: str, attempt: Attempt, call: Call) -> Answer:
+        """Run an API client's model call in a task of this service, and wait for its result.
+
+        That task outlives a disconnect, so that a paid response is charged its real usage. The end
+        of the client's token, the kill switch and the node's shutdown still abort it.
+        """
+        assert self._streams is not None, "the node runs"
+        result: Answer | Exception = Fault(FaultCode.CANCELLED, "the request was aborted")
+        ended = trio.Event()
+
+        async def ask() -> None:
+            nonlocal result
+            try:
+                with trio.CancelScope() as valid, self.serving(client, valid):
+                    result = await self._answer(attempt, call)
+            except Exception as failure:  # re-raised in the waiter, so that the node survives
+                result = failure
+            finally:
+                ended.set()
+
+        self._streams.start_soon(ask)
+        try:
+            await ended.wait()
+        finally:
+            if not ended.is_set():
+                attempt.context.abandon(has_client_left=True)
+        if isinstance(result, Exception):
+            raise result
+        return result
+
+    async def _answer(self, attempt: Attempt, call: Call) -> Answer:
         """Run a model call for an API client or peer, with the same checks as a call from an agent.
 
         If this is cancelled, the call is aborted, but its cost is still accounted for.
         """
-        attempt = Attempt(context, task)
         answer: Answer | None = None
 
         async def stop_if_cancelled() -> None:
@@ -306,8 +343,7 @@ class ModelClients:
             self._asked.notify()
             approvals = self.ports.approvals
             if attempt.has_asked and approvals is not None:
-                why = "the client is no longer waiting"
-                self._write(partial(approvals.withdraw, task.id, why))
+                self._write(partial(approvals.withdraw, attempt.task.id, CLIENT_LEFT))
         assert answer is not None, "only a cancellation skips it"
         return answer
 

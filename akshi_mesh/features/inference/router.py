@@ -33,6 +33,7 @@ from akshi_mesh.features.inference.side_process import SideProcess
 from akshi_mesh.features.inference.text_stream import TextStream, utf8_chunks
 from akshi_mesh.http.client import RequestContext
 from akshi_mesh.http.fetcher import without_secrets
+from sandbox.capabilities.base import CLIENT_LEFT
 from sandbox.capabilities.confirmations import ModelTakeover
 from sandbox.capabilities.inference.answer import ModelAnswer
 from sandbox.capabilities.inference.ask_model import on_text
@@ -324,8 +325,14 @@ class Router:
             takes_idle_time=lambda: state.turns.borrowed_tokens > IDLE_TIME_PROMPTS_MIN,
         )
         redact = partial(self._without_secrets, agent, state.spec)
-        sent = RequestContext(allowed)
-        halt = _Halt(allowed)
+        is_paid = route.ceiling is not None
+
+        def stop_reason() -> str | None:
+            why = allowed()
+            return None if why == CLIENT_LEFT and is_paid and sent.has_left else why
+
+        sent = RequestContext(stop_reason)
+        halt = _Halt(stop_reason)
         received = None
         borrowed = None
         record_limit(prompt.original, route)

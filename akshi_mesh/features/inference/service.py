@@ -219,6 +219,7 @@ def build(node: "NodeContext") -> InferenceService:
         node.database,
         me=str(node.did),
         route_names=lambda: router.names,
+        serving=lambda client, scope: node.clients.serving(client, scope),
         risks=node.config.risks,
     )
 

@@ -12,6 +12,7 @@ from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.builtin import ASSISTANT, RESEARCH
 from sandbox.capabilities.base import (
+    CLIENT_LEFT,
     Allow,
     CallContext,
     CallPreview,
@@ -288,9 +289,10 @@ class AskModel(CallWithoutTarget):
         def stop_reason() -> str | None:
             """Return the reason to abort the request, or None."""
             why = context.still_wanted()
-            if why or route.ceiling is None:  # the spending kill switch spares free models
+            # The spending kill switch spares free models.
+            if route.ceiling is None or why not in (None, CLIENT_LEFT):
                 return why
-            return context.still_paying()
+            return context.still_paying() or why
 
         return await models.prompt(context.task.agent, route, self.prompt, stop_reason=stop_reason)
 

@@ -269,18 +269,46 @@ def test_each_client_spends_its_own_budget(served: Served) -> None:
     assert (served.paid("rich"), served.paid("poor")) == (["0.15USD"] * 2, ["0.15USD"])
 
 
-def test_client_disconnect_aborts_request_with_unknown_outcome(served: Served) -> None:
-    client = served.client("hasty", "inference:big", spend="10USD/day")
+def leave_during(served: Served, name: str, model: str, text: str, *, stream: bool = False) -> None:
+    """Send a prompt as a new client, and disconnect once the provider has it."""
+    client = served.client(name, f"inference:{model}", spend="10USD/day")
     served.provider.gone.clear()
+    served.provider.goes_on.clear()
     count = len(served.provider.asked)
-    body = json.dumps({"model": "big", "messages": [{"role": "user", "content": "wait"}]})
+    body = {"model": model, "messages": [{"role": "user", "content": text}], "stream": stream}
     headers = {"authorization": f"Bearer {client.api_key}", "content-type": "application/json"}
     with closing(HTTPConnection(client.base_url.host, client.base_url.port)) as connection:
-        connection.request("POST", "/v1/chat/completions", body, headers)
+        connection.request("POST", "/v1/chat/completions", json.dumps(body), headers)
         wait_until(lambda: len(served.provider.asked) > count, "prompt")
+
+
+def test_client_disconnect_aborts_free_request(served: Served) -> None:
+    leave_during(served, "hasty", "small", "wait")
     assert served.provider.gone.wait(world.WAIT_S)
     wait_until(lambda: ("unknown", "unknown") in served.audit("hasty"), "end of the request")
     assert served.node.events("api.bug") == []
+
+
+@pytest.mark.parametrize("stream", [False, True])
+def test_paid_response_is_charged_its_usage_after_disconnect(served: Served, stream: bool) -> None:
+    name = f"left-{stream}".lower()
+    leave_during(served, name, "big", "slowly", stream=stream)
+    assert served.audit(name) == [("allowed", "")]  # gives the node time to notice
+    served.provider.goes_on.set()
+    wait_until(lambda: len(served.audit(name)) > 1, "end of the request")
+    assert (served.audit(name)[1], served.paid(name)) == (("done", ""), ["0.15USD"])
+
+
+@pytest.mark.parametrize("cause", ["token", "switch"])
+def test_paid_request_can_still_be_aborted_after_disconnect(served: Served, cause: str) -> None:
+    leave_during(served, cause, "big", "wait")
+    assert served.audit(cause) == [("allowed", "")]
+    served.node.must(*(("client", "remove", cause) if cause == "token" else ("spend", "kill")))
+    try:
+        assert served.provider.gone.wait(world.WAIT_S)
+    finally:
+        if cause == "switch":
+            served.node.must("spend", "resume")
 
 
 def test_removing_token_aborts_running_request_with_401(served: Served) -> None:
@@ -334,3 +362,16 @@ def test_unsupported_feature_is_refused(served: Served, body: Any, why: str) -> 
     with pytest.raises(openai.BadRequestError, match=why):
         ask(client, "small", "why", extra_body=body)
     assert len(served.provider.asked) == count
+
+
+def test_stop_aborts_paid_request_after_disconnect() -> None:
+    provider = Provider()
+    with serving(provider), world.directory() as parent, patch.dict("os.environ", MODEL_KEY=KEY):
+        config = route("big", provider.url, 'price_in = "1.00USD"\nprice_out = "1.00USD"')
+        node = world.node(parent, "ada", "[clients]\nport = 0\n" + config)
+        with world.running(node), ExitStack() as ending:
+            served = Served(node, provider, ending)
+            leave_during(served, "hasty", "big", "wait")
+            assert served.audit("hasty") == [("allowed", "")]
+            node.must("stop")
+            assert provider.gone.wait(world.WAIT_S)

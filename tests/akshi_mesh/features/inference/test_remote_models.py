@@ -147,9 +147,11 @@ def test_withdrawing_the_permission_ends_a_running_answer(mesh):
     assert payments(mesh.server)[-1] == ("0.02USD", "aborted_unknown")
 
 
-def test_disconnecting_client_aborts_the_providers_request(mesh):
+def test_disconnecting_client_is_charged_the_real_cost_on_both_nodes(mesh):
     start_answer(mesh).close()
-    assert payments(mesh.server)[-1] == payments(mesh.laptop)[-1] == ("0.02USD", "aborted_unknown")
+    mesh.laptop.must("status")  # gives the node time to notice
+    mesh.provider.may_finish.set()
+    assert payments(mesh.server)[-1] == payments(mesh.laptop)[-1] == (COST, "committed")
 
 
 def test_lost_link_books_real_cost_once(mesh):
