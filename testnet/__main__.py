@@ -26,8 +26,7 @@ def main() -> int:
     return 0
 
 
-def simulate(arguments: Sequence[str]) -> int:
-    """Run simulations and print the results. Return 5 if an invariant was violated, else 0."""
+def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m testnet sim")
     parser.add_argument(
         "--seed", type=int, default=0, help="random seed that determines the whole run"
@@ -67,6 +66,12 @@ def simulate(arguments: Sequence[str]) -> int:
     if (options.splits or options.keep) and (options.shared or options.nodes < 2):
         mode = "--splits" if options.splits else "--keep"
         parser.error(f"{mode} needs at least 2 nodes, and has no tasks for --shared to batch")
+    return options
+
+
+def simulate(arguments: Sequence[str]) -> int:
+    """Run simulations and print the results. Return 5 if an invariant was violated, else 0."""
+    options = _parse(arguments)
     for seed in range(options.seed, options.seed + options.seeds):
         world = _world(seed, options)
         began_s = time.perf_counter()

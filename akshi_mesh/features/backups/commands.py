@@ -2,13 +2,16 @@
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import click
 
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.backups.choosing import ChosenCopy
 
 _FILES = Option("--files/--no-files", help="With FILE: include the files of journals.")
 _SHARE_PARTS = Option(
@@ -144,23 +147,16 @@ def restore(
 
     Example: akshi-node restore --from server
     """
-    from akshi_mesh.features.backups import choosing, inspecting, manual, restoring
+    from akshi_mesh.features.backups import inspecting, manual, restoring
 
-    sources = {"FILE": file is not None, "--from": from_ is not None}
-    _require_one(sources, hint="akshi-node backup --list")
-    modes = {"--check": check, "--data-only": data_only, "--files-to": files_to is not None}
-    _refuse_combination(modes)
-    options = {"--in-place": in_place, "--keep-chats": keep_chats, "--keep-tokens": keep_tokens}
-    for option, is_given in options.items():
-        _refuse_combination(modes | {option: is_given})
+    _check_restore_options(
+        sources={"FILE": file is not None, "--from": from_ is not None},
+        modes={"--check": check, "--data-only": data_only, "--files-to": files_to is not None},
+        options={"--in-place": in_place, "--keep-chats": keep_chats, "--keep-tokens": keep_tokens},
+    )
     if data_only:
         session.require_home()
-    source: choosing.ChosenCopy | Path
-    if from_ is not None:
-        source = choosing.copy_of_device(session, from_, ask_owner=data_only)
-    else:
-        assert file is not None, "exactly one source was given"
-        source = choosing.copy_at(session, file, ask_owner=data_only) if file.is_dir() else file
+    source = _source(session, file, from_, ask_owner=data_only)
     if check:
         inspecting.check(session, source)
     elif files_to is not None:
@@ -184,3 +180,24 @@ def restore(
             keeps_chats=keep_chats,
             keeps_tokens=keep_tokens,
         )
+
+
+def _check_restore_options(
+    *, sources: dict[str, bool], modes: dict[str, bool], options: dict[str, bool]
+) -> None:
+    """Require one source and at most one mode. The `options` apply only to a full restore."""
+    _require_one(sources, hint="akshi-node backup --list")
+    _refuse_combination(modes)
+    for option, is_given in options.items():
+        _refuse_combination(modes | {option: is_given})
+
+
+def _source(
+    session: Session, file: Path | None, device: str | None, *, ask_owner: bool
+) -> "ChosenCopy | Path":
+    from akshi_mesh.features.backups import choosing
+
+    if device is not None:
+        return choosing.copy_of_device(session, device, ask_owner=ask_owner)
+    assert file is not None, "exactly one source was given"
+    return choosing.copy_at(session, file, ask_owner=ask_owner) if file.is_dir() else file
