@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from akshi_mesh.cli.output import duration, when
-from akshi_mesh.features.backups.inventory import ACCEPT
+from akshi_mesh.features.backups.inventory import ACCEPT, DAMAGED
 from akshi_mesh.features.backups.progress import FOLDER_KEY, CopyProgress
 from akshi_mesh.features.backups.retention import DAY_MS
 from akshi_mesh.process.home import Home
@@ -104,6 +104,11 @@ class CopyHealth(NamedTuple):
 
     def _incomplete(self) -> BackupProblem:
         """Say where the missing data still is, and how to end the warning."""
+        if any(warning.endswith(DAMAGED) for warning in self.progress.left_out):
+            return BackupProblem(
+                "the last complete copy is kept; to get the database back, restore that copy "
+                "into another home, do not start it, and take the file from its folder `agents`"
+            )
         settings = self.progress.settings
         source = (
             shlex.quote(settings.folder) if settings.folder else f"--from {settings.permit.name}"

@@ -22,6 +22,7 @@ from identity.files import make_private_directory, replace_file
 VERSION: Final = 2  # only an inventory with `damaged` needs it
 FILE_NAME: Final = "inventory.cbor"  # in the home, and in a backup
 ACCEPT: Final = "akshi-node backup --accept-missing"
+DAMAGED: Final = "is damaged; for the remedy, run `akshi-node fsck`"
 FOLDER_PREFIX: Final = "the content of "  # a folder's item is named with this and its path
 _SAMPLE_SIZE: Final = 32
 # An agent may write into an empty mount point, so a folder need not be empty to be missing. These
@@ -99,8 +100,7 @@ class Inventory(Record):
             for item in self.items
             if item.is_missing
         ]
-        remedy = "for the remedy, run `akshi-node fsck`"
-        return [*gone, *(f"the database of {agent} is damaged; {remedy}" for agent in self.damaged)]
+        return [*gone, *(f"the database of {agent} {DAMAGED}" for agent in self.damaged)]
 
     @property
     def missing_folders(self) -> list[str]:

@@ -74,6 +74,10 @@ def test_copy_of_a_damaged_database_is_incomplete_until_it_is_replaced(directory
         zero_two_pages(path)
         assert not is_complete()
         assert not is_complete()
+        advice = node.type("status").err
+        assert "another home" in advice
+        assert "--accept-missing" not in advice  # it does not apply to damage
+        assert "--files-to" not in advice  # it takes no database
         path.write_bytes(good)
         assert is_complete()
 
