@@ -87,7 +87,7 @@ class Receiver:
             "held": held or ("none",) * size,
             "records": {signer: self._size(signer) for signer in self._signers},
             "owned": {seq + 1 for (seq,) in owned},
-            "spent": store.database.value("SELECT count(applied_ms) FROM erasures"),
+            "spent": store.database.value("SELECT count(*) FROM erasures WHERE applied_ms > 0"),
             "blocked": bool(self._node.policy.blocked),
             "wanted": {seq + 1 for seq, _ in withheld},
             "confirmed": messages.parse(answers[0].body).applied if answers else 0,

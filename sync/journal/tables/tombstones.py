@@ -67,7 +67,7 @@ ERASURES_SCHEMA: Final = (
         log BLOB NOT NULL, journal TEXT NOT NULL, seq INTEGER NOT NULL, eraser BLOB NOT NULL,
         source BLOB NOT NULL DEFAULT x'', source_seq INTEGER,  -- its place in an erasure log
         unapplied TEXT,     -- if the entry is stored: 'valid' if the eraser may erase, else 'void'
-        applied_ms INTEGER, -- set if it counts toward the daily limit
+        applied_ms INTEGER, -- set once obeyed; 0 if it does not count toward the daily limit
         record TEXT,        -- the ID of the record, if it erases a patch
         is_granted INTEGER, -- null until the eraser has `eraser:NAME`; false for the wrong entry
         PRIMARY KEY (log, journal, seq, eraser, source)
