@@ -6,6 +6,7 @@ from functools import cache
 
 from identity.envelope import Author, Kind, seal
 from identity.keys import SigningKey
+from sync.clock import Boot
 from sync.engine import SyncEngine
 from sync.journal.engine import JournalEngine
 from sync.journal.store import JournalStore
@@ -56,7 +57,7 @@ def empty_disk(name: str, *more: str) -> Database:
 
 
 class Node(Heard):
-    """The engine and its output. `boot` begins another process over the same database."""
+    """The engine and its output. `boot` starts the machine again, with the same database."""
 
     def __init__(self, name, policy, clock, *, limits=DEFAULT_LIMITS, tables=()):
         super().__init__()
@@ -87,10 +88,14 @@ class Node(Heard):
             **names,
             **common,
         )
+        boot = Boot(self.epoch.hex(), self._clock)
+        tasks = TaskEngine(
+            store=self.store, author=self._author, limits=self._limits, boot=boot, **common
+        )
         self.engine = SyncEngine(
             epoch=self.epoch,
             database=self.database,
-            tasks=TaskEngine(store=self.store, author=self._author, limits=self._limits, **common),
+            tasks=tasks,
             journals=journals,
             output=self,
             clock=self._clock,

@@ -104,6 +104,7 @@ Tick == LET late == ~mail.used /\ Late(time')
 Look == mail.used /\ Late(time) /\ UNCHANGED <<time, done>> /\ Commit(GivenUp, bob, offered \ Anns)
 
 (* After a crash of either node, Ann offers an acknowledged task over the next link. Bob starts it anew. *)
+(* The machine reboots, which is the worst case: its boot clock no longer keeps a finished task.       *)
 Crash(node) ==
   LET again == offered \cup If(~mail.used /\ ann.phase = "acknowledged", {"task"})
       how == IF bob.stop THEN "canceled" ELSE "expired"
