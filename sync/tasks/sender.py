@@ -235,14 +235,17 @@ class TaskSender:
             client=order.client,
             pool=pool,
         )
-        self._store.sent.add(task, is_owners=order.is_owners)
-        self._store.count(order.peer, sent=1, queued=1, queued_bytes=size)
-        self._keep_opening(order, task_id, body, now)
+        self._add(order, task, body, now)
         if pool is not None:
             self.placing.add(task, body, until_ms=until_ms, prefetch=prefetch)
         if order.at_least_once:
             self.placing.movable.add(task_id, body, until_ms=until_ms)
         return task_id, effects
+
+    def _add(self, order: NewTask, task: SentTask, body: bytes, now: Moment) -> None:
+        self._store.sent.add(task, is_owners=order.is_owners)
+        self._store.count(order.peer, sent=1, queued=1, queued_bytes=task.size_bytes)
+        self._keep_opening(order, task.id, body, now)
 
     def _same(self, order: NewTask, message_id: str, body_hash: bytes) -> bytes | None:
         """If `order` is a retry of an earlier task, return that task's ID.

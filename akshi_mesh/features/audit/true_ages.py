@@ -45,4 +45,5 @@ class TrueAges:
         """Lower `before_ms`, so that whatever has an earlier date really is older than that."""
         steps = self._db.rows("SELECT last, from_ms FROM audit_clock_steps")
         limits = (max(from_ms, before_ms - self.behind_ms(last)) for last, from_ms in steps)
-        return min([before_ms, *limits])
+        earliest_ms: int = min([before_ms, *limits])
+        return earliest_ms
