@@ -11,7 +11,6 @@ from akshi_mesh.process.uploads import Uploads
 from tests.postgres import needs_postgres, running_postgres
 from tests.promises import world
 from tests.promises.database_owner import LOGGED_IN, add, allow, ask
-from tests.releases import record
 
 pytestmark = [pytest.mark.slow("processes"), needs_postgres]
 
@@ -147,18 +146,3 @@ def test_deployer_needs_approval_to_replace_or_remove_the_agent(shop, peer, serv
     peer.type("agents", "remove", "guest", "--to", "shop", "--wait", "0", "--yes")
     approve("the agent has your database postgres:stock")
     world.wait_until(lambda: not versions(), "the removal")
-
-
-def test_release_0_10_is_never_sent_the_permission(shop, tmp_path):
-    old = record.new_node(tmp_path / "old", "57baee13")
-    old.command("trust", "add", shop.did, "--name", "shop", "--allow", "a2a:*")
-    shop.must("trust", "add", old.did, "--name", "old", "--allow", "a2a:*", "--cap=postgres:stock")
-    scope = ("--scope", "postgres:stock")
-    early = shop.must("task", "send", "old/absent", "x", *scope, "--no-wait", "--json").objects[0]
-    # It can only say that the agent is missing if it has parsed the task.
-    with old.running("--peer", f"{shop.did}@{shop.address}"):
-        assert LOGGED_IN in json.dumps(old.ask("shop/quoter", "login()"))
-        assert "no agent" in ask(shop, "old/absent", "x", *scope)
-        world.wait_until(
-            lambda: "no agent" in shop.type("task", "get", early["id"], "--json").out, "the answer"
-        )

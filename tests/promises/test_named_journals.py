@@ -1,14 +1,11 @@
 """Nobody gets anything of a named journal without the grant, and its label stays with it."""
 
-import json
-
 import pytest
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.client import NotCompleted, connect
 from akshi_mesh.features.journal import operations as journals
 from tests.promises import world
-from tests.releases import record
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -57,7 +54,7 @@ def base():
         with world.running(node):
             node.must("journal", "append", "readings", READING, "--tag", "north")
             assert "use journal:readings" in add(node, "monitor", "--cap", "journal:readings").err
-            add(node, "front", "--cap", "journal", "--cap", "a2a:self/*", "--cap", "a2a:old/*")
+            add(node, "front", "--cap", "journal", "--cap", "a2a:self/*")
             yield node
 
 
@@ -254,18 +251,3 @@ def test_native_agent_uses_only_its_journals_and_stores_no_secret(base):
     assert stored.code == 0, stored.err
     leak = f"journal.open('out').append('', {secret[::-1]!r}[::-1])"
     assert "contains the secret" in ask(base, "self/native", leak)
-
-
-def test_release_0_8_is_never_sent_a_named_journal(base, tmp_path):
-    old = record.new_node(tmp_path / "old", "68c61b45")
-    old.command("trust", "add", base.did, "--name", "base", "--allow", "a2a:*")
-    caps = ("--cap", "a2a", "--cap", "journal:readings")
-    base.must("trust", "add", old.did, "--name", "old", "--allow", "a2a:*", *caps)
-    scope = ("--scope", "journal:readings")
-    early = base.must("task", "send", "old/absent", "x", *scope, "--no-wait", "--json").objects[0]
-    # It can only say that the agent is missing if it has parsed the task.
-    with old.running("--peer", f"{base.did}@{base.address}"):
-        assert READING in json.dumps(old.ask("base/monitor", READ))
-        assert "no agent" in json.dumps(old.ask("base/front", "ask('old/absent', 'x')"))
-        assert "no agent" in ask(base, "old/absent", "x", *scope)
-        assert "no agent" in base.type("task", "get", early["id"], "--json").out

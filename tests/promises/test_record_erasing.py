@@ -15,7 +15,7 @@ from tests.promises.journal_erasing import files_with, new_secret
 from tests.promises.world import ROOT
 from tests.releases import record
 from tests.releases.copies_home import LISTEN
-from tests.releases.nodes import wait_for
+from tests.releases.nodes import PREVIOUS, wait_for
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -122,9 +122,9 @@ def test_field_erasure_frees_every_file_of_that_field_and_nothing_else(tmp_path)
 
 @pytest.mark.job("night")
 @pytest.mark.filterwarnings("ignore:journal 'orders'")
-def test_older_hub_relays_the_erasure_and_confirms_only_once_upgraded_and_permitted(tmp_path):
+def test_hub_relays_the_erasure_and_confirms_only_once_it_is_permitted(tmp_path):
     office, laptop = (record.new_node(tmp_path / name) for name in ("office", "laptop"))
-    hub = record.new_node(tmp_path / "hub", "0007e003")
+    hub = record.new_node(tmp_path / "hub", PREVIOUS)
     with ExitStack() as stack:
         orders = start(stack, office)
         remote = start(stack, laptop)
@@ -134,11 +134,11 @@ def test_older_hub_relays_the_erasure_and_confirms_only_once_upgraded_and_permit
             join(laptop, hub)
             remote.update("17", {"customer": "Ada"})
             wait_for(lambda: has(office, "Ada"))
-            assert keeping(orders) == {"hub": "unsupported"}
+            wait_for(lambda: keeping(orders) == {"hub": "deferred"})
             laptop.command("trust", "add", office.did, "--allow", "eraser:orders")
             wait_for(lambda: not has(laptop, "Ada"))
             assert has(hub, "Ada")
-            assert keeping(orders) == {"hub": "unsupported"}
+            assert keeping(orders) == {"hub": "deferred"}
         hub = type(hub)(hub.home)
         start(stack, hub)
         wait_for(lambda: keeping(orders) == {"hub": "deferred"})

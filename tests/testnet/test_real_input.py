@@ -13,7 +13,7 @@ from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.trust import operations as trust
 from testnet.mesh import running_mesh
 from testnet.processes import COMMAND, NodeProcess, running_nodes
-from tests.releases.nodes import ROOT, python_of
+from tests.releases.nodes import PREVIOUS, ROOT, python_of
 
 pytestmark = [pytest.mark.slow("night"), pytest.mark.timeout(1_800)]
 
@@ -100,7 +100,7 @@ def test_repository_syncs_through_cuts_and_a_kill_while_tasks_carry_images(tmp_p
         assert runs == Counter(map(str, range(len(sent))))
 
         old = NodeProcess.create("old", tmp_path / "old", JOURNAL)
-        old.command = (str(python_of("68c61b45")), "-I", "-m", "akshi_mesh")
+        old.command = (str(python_of(PREVIOUS)), "-I", "-m", "akshi_mesh")
         with running_nodes([old], listen="off"):
             writer.client.call(trust.add, old.did, allow=["journal:text"])
             old.client.call(trust.add, writer.did, address=writer.address, allow=["journal:text"])
