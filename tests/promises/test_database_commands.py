@@ -226,7 +226,7 @@ def test_program_and_package_can_read_a_reserved_variable_as_they_start(node, se
     native = ("--tier", "2", "--command", "python3 main.py", "--copy-env", ".env")
     assert "reserves it" in node.must("agents", "add", str(folder), *native, *URL_ENV).err
 
-    add(node, "packed", *NATIVE, source=EAGER)
+    assert add(node, "packed", *NATIVE, source=EAGER).code == 0
     package = str(node.home.parent / "packed.akshi")
     node.must("agents", "pack", "packed", "--version", "1", "--out", package)
     node.must("agents", "add", package, "--name", "installed", "--tier", "2", *URL_ENV)

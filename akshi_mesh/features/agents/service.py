@@ -410,13 +410,13 @@ class AgentService(StoppedAgents):
         await runner.restart_in_order(lambda: self.on_stop(name))
         return self._info(runner.status)
 
-    async def reload(self, name: str, *, cid: str | None) -> AgentInfo:
+    async def reload(self, name: str, *, cid: str | None, trial: bool) -> AgentInfo:
         """Load an agent's current code if it is approved. Passing `cid` approves that version."""
         import trio
 
         self.kept_log.warn_again(name)
         spec = await trio.to_thread.run_sync(self.configured, name)
-        if spec is not None and spec.is_own_python:
+        if trial and spec is not None and spec.is_own_python:
             await self._refuse_broken_import(spec, cid)
         if spec is not None and spec != self.specs.get(name):
             return await self._restart_agent(spec, cid)

@@ -154,13 +154,16 @@ async def restart(agents: "AgentService", agent: str) -> AgentInfo:
 
 
 @operations.changes(timeout_s=RELOAD_S)
-async def reload(agents: "AgentService", agent: str, *, cid: str | None = None) -> AgentInfo:
+async def reload(
+    agents: "AgentService", agent: str, *, cid: str | None = None, trial: bool = True
+) -> AgentInfo:
     """Load an agent's changed code. Running tasks finish on the old code.
 
     The code must be approved; `cid` approves exactly that version. If the agent's settings in
-    runtime.toml are new or have changed, it is restarted with them.
+    runtime.toml are new or have changed, it is restarted with them. Python code that cannot be
+    imported without permissions is refused, unless `trial` is false.
     """
-    return await agents.reload(agent, cid=cid)
+    return await agents.reload(agent, cid=cid, trial=trial)
 
 
 @operations.changes(timeout_s=RELOAD_S)

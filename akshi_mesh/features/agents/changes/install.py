@@ -513,7 +513,8 @@ def _run(node: EditedNode, name: str, cid: str) -> None:
     """Approve an agent's code, and reload its configuration if the node is running."""
     if node.is_running:
         with suppress(Denied):  # a new budget or schedule requires a full reload
-            node.call(operations.reload, name, cid=cid)
+            # The caller has tried the code already, or was told not to.
+            node.call(operations.reload, name, cid=cid, trial=False)
             return
     trio.from_thread.run(node.approve, node.spec(name), cid)
     if node.is_running:

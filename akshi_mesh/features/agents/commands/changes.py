@@ -134,6 +134,7 @@ def reload(
     ] = None,
     approve: Annotated[bool, Option("--approve", help="Approve the current file.")] = False,
     tier: PythonTierOption = None,
+    trial: TrialOption = True,
 ) -> None:
     """Load an agent's changed code. Running tasks finish on the old code.
 
@@ -146,7 +147,7 @@ def reload(
     if approve:
         from akshi_mesh.features.agents.commands.reloading import prepare_reload
 
-        cid = prepare_reload(session, agent, tier)
+        cid = prepare_reload(session, agent, tier, has_trial=trial)
     elif cid:
         from identity.cid import respelled
 
@@ -156,14 +157,14 @@ def reload(
             from akshi_mesh.features.agents.commands.add import warn_of_outside_files
 
             warn_of_outside_files(Path(spec.source), spec.command)
-        elif spec.name == agent and spec.is_own_python and cid and not approve:
+        elif spec.name == agent and spec.is_own_python and cid and trial and not approve:
             from akshi_mesh.features.agents.commands.reloading import refuse_broken_import
 
             refuse_broken_import(session, spec, cid)
-    _load(session, agent, cid)
+    _load(session, agent, cid, has_trial=trial)
 
 
-def _load(session: Session, agent: str, cid: str | None) -> None:
+def _load(session: Session, agent: str, cid: str | None, *, has_trial: bool) -> None:
     """Reload an agent's code, first approving the version with content ID `cid` if it is given.
 
     If the node is stopped, `cid` is required, and that version runs when the node next starts.
@@ -173,7 +174,7 @@ def _load(session: Session, agent: str, cid: str | None) -> None:
 
     try:
         with noting_compilation():
-            info = session.call(operations.reload, agent, cid=cid)
+            info = session.call(operations.reload, agent, cid=cid, trial=has_trial)
     except NoNode:
         if session.home.is_held():  # the node is running but not responding yet
             raise

@@ -19,7 +19,7 @@ from akshi_mesh.features.agents.commands.library_advice import COST, LibraryAdvi
 from sandbox.agent_spec import AgentSpec
 
 
-def prepare_reload(session: Session, agent: str, tier: int | None) -> str:
+def prepare_reload(session: Session, agent: str, tier: int | None, *, has_trial: bool) -> str:
     """Install the libraries of an agent, move it to `tier` if given, and return its code's CID."""
     spec = before = session.last_config().agent(agent)
     if spec.is_own_python and (tier or spec.tier) == 2:
@@ -30,13 +30,16 @@ def prepare_reload(session: Session, agent: str, tier: int | None) -> str:
     advice = LibraryAdvice(session, source, spec.tier, agent)
     with advice.on_errors():
         if spec.uses_runner:
-            try_import(spec, install_code(session.home, spec))
+            code = install_code(session.home, spec)
+            if has_trial:
+                try_import(spec, code)
         elif spec.is_python:
             install_libraries(source)
         # A running node tries the code itself, but cannot give advice about libraries.
         is_node_enough = session.home.is_held() and spec.tier == before.tier
         if (
-            spec.is_python
+            has_trial
+            and spec.is_python
             and spec.is_own_python
             and (imported_modules(source) or not is_node_enough)
         ):
@@ -50,7 +53,9 @@ def prepare_reload(session: Session, agent: str, tier: int | None) -> str:
 
 def _try_tier_1(session: Session, spec: AgentSpec) -> None:
     minimum = trial_minimum(session)
-    try_agent(Path(spec.source), minimum, memory_mb=spec.memory_mb, hint="fix it, and reload again")
+    try_agent(
+        Path(spec.source), minimum, memory_mb=spec.memory_mb, hint="fix it, or use --no-trial"
+    )
 
 
 def refuse_broken_import(session: Session, spec: AgentSpec, cid: str) -> None:

@@ -335,6 +335,21 @@ def test_reload_refuses_code_that_cannot_be_imported(node: Node, start: str) -> 
     node.must("agents", "reload", "changing")  # the old code is still the approved one
 
 
+def test_no_trial_adds_and_reloads_code_that_fails_its_test_run(node: Node) -> None:
+    source = node.home.parent / "untried.py"
+    source.write_text("1 / 0\n")
+    assert node.type("agents", "add", str(source)).code == 2
+    node.must("agents", "add", str(source), "--no-trial")
+    try:
+        source.write_text("2 / 0\n")
+        assert node.type("agents", "reload", "untried", "--approve").code == 2
+        node.must("agents", "reload", "untried", "--approve", "--no-trial")
+        cid = file_cid(load_config(None, home=node.home).agent("untried"))
+        assert node.process.client.call(operations.approved, "untried") == cid
+    finally:
+        node.must("agents", "remove", "untried", "--yes")
+
+
 @pytest.mark.parametrize("thing", THINGS)
 def test_common_python_operation_works_or_fails_with_reason(thing: str, node: Node) -> None:
     answer = node.ask("self/ordinary", thing)
