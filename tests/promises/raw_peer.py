@@ -13,15 +13,19 @@ from akshi_mesh.transport.wire import (
     CREDIT,
     ENVELOPE,
     HEADER_BYTES,
+    HELLO,
     LANES,
     READY,
     RecordReader,
     RecordWriter,
+    lane_of,
     pack,
     unpack_credit,
 )
 from identity.envelope import Kind, seal
 from identity.keys import Did, SigningKey
+from sync.messages import pack_hello
+from sync.support import FEATURE_NAMES, RELEASE
 from tests.forging import one_bit_off
 from tests.promises.world import WAIT_S, Node
 
@@ -115,6 +119,9 @@ class RawPeer:
             keys = began.settle(message(stream), now_us() // 1_000)
             raw_peer = cls(key, stream, RecordWriter(keys.send, 0), RecordReader(keys.receive))
             raw_peer.send(READY, b"")
+            hello = pack_hello(bytes(16), RELEASE, FEATURE_NAMES)  # without one, it gets no link
+            raw_peer.spend(lane_of(HELLO), len(hello))
+            raw_peer.send(HELLO, hello)
             yield raw_peer
 
     def send(self, message_type: int, body: bytes) -> None:

@@ -8,8 +8,6 @@ import pytest
 
 from identity.attestation import seal_revocation
 from identity.keys import SigningKey
-from sync.messages import HELLO, pack_hello
-from sync.support import FEATURE_NAMES, RELEASE
 from tests import forks
 from tests.forging import one_bit_off
 from tests.forks import Fork
@@ -204,7 +202,6 @@ def test_revocations_of_unknown_keys_do_not_fill_the_trust_file(
     key = fresh_key()
     bob.must("trust", "add", str(key.did))
     with RawPeer.at(bob, key) as raw_peer:
-        raw_peer.send(HELLO, pack_hello(bytes(16), RELEASE, FEATURE_NAMES))
         before = len(bob.must("trust", "list", "--json").objects)
         for _ in range(MADE_UP):
             raw_peer.say(revocation(fresh_key()))
