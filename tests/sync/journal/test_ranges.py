@@ -35,6 +35,8 @@ def remove_all(mesh: Mesh, node: Node) -> None:
 @pytest.mark.job("long")
 def test_one_entry_after_a_restart_costs_few_bytes(reverse: bool) -> None:
     mesh, station, base = synced(300, reverse=reverse)
+    mesh.settle(120)  # each digest confirms the delivery of only some logs
+    assert not station.engine.delivered.lacking(base.id, "notes")
     mesh.cut_all()
     remove_all(mesh, base)
     station.start(mesh.now)
