@@ -14,7 +14,7 @@ from testnet.world.world import World
 
 pytestmark = pytest.mark.slow
 
-SEED = 1
+SEED = 2  # one in which a consumer's progress is committed after a crash
 
 
 def run() -> World:
