@@ -41,6 +41,8 @@ MEMORY_REMEDY: Final = "close other programs, or add memory or swap"
 LACK_OF_MEMORY: Final = f"the machine is out of memory; {MEMORY_REMEDY}"
 INVALID_INPUT: Final = "invalid-input"  # the code of a task that failed by its sender's mistake
 BAD_INPUT_PREFIX: Final = f"akshi:{INVALID_INPUT}: "  # starts a guest's error for such a task
+REJECTED_CODE: Final = "rejected"  # the code of a task to which the agent or a person said no
+REJECTED_PREFIX: Final = f"akshi:{REJECTED_CODE}: "
 
 
 class SandboxError(AkshiError):
@@ -470,3 +472,11 @@ def place_of(failure: Exception) -> str:
     for frame, line in walk_tb(first_of(failure).__traceback__):
         place = f"{frame.f_code.co_filename}:{line}"
     return place
+
+
+def read_guest_error(text: str) -> tuple[str, str]:
+    """Return the task's failure code, and the message, for an error that an agent returned."""
+    for code, prefix in ((INVALID_INPUT, BAD_INPUT_PREFIX), (REJECTED_CODE, REJECTED_PREFIX)):
+        if text.startswith(prefix):
+            return code, text.removeprefix(prefix)
+    return "guest-error", text

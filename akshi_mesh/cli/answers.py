@@ -91,12 +91,16 @@ def shown_id(task: Mapping[str, Any]) -> str:
 
 def failure_of(task: Mapping[str, Any]) -> OperatorError:
     """Return the error to report for a task that ended without completing."""
-    if task["state"] == TaskState.CANCELED:
+    from akshi_mesh.client.parts import describe_outcome
+
+    if task["state"] == TaskState.CANCELED and task.get("outcome") != "unknown":
         why = f": {task['why']}" if task["why"] else ""
         return CommandFailed(f"task {shown_id(task)} was cancelled{why}")
     why = task["why"] or task["text"] or "no reason given"
     if task["delivery"] == "refused" or task["state"] == TaskState.REJECTED:
         return Refused(f"task {shown_id(task)} refused: {why}", hint=task["hint"])
+    if described := describe_outcome(task, why):
+        return CommandFailed(f"task {shown_id(task)} {described}", hint=task["hint"])
     how = "expired" if task["delivery"] == "expired" else TaskState(task["state"]).word
     return CommandFailed(f"task {shown_id(task)} {how}: {why}", hint=task["hint"])
 

@@ -56,7 +56,9 @@ from akshi_mesh.client.errors import (
     InvalidResult,
     NodeBug,
     NotCompleted,
+    OutcomeUnknown,
     PartlyWritten,
+    Rejected,
     TaskTimeout,
 )
 from akshi_mesh.client.files import Files, OnProgress, ResultFile, TransferProgress
@@ -175,6 +177,7 @@ __all__ = (
     "OnRemoved",
     "Operation",
     "OperatorError",
+    "OutcomeUnknown",
     "PartlyWritten",
     "PeerSilent",
     "Place",
@@ -188,6 +191,7 @@ __all__ = (
     "RecordWrite",
     "Records",
     "Refused",
+    "Rejected",
     "RequestOptions",
     "ResultFile",
     "ResultPage",

@@ -112,7 +112,9 @@ class AsyncClient(AsyncJournalMixin):
 
         Raises:
             InputRequired: The agent asked a question, and `on_question` was not given.
-            NotCompleted: The task failed, or was rejected or cancelled.
+            Rejected: The agent, or a person whom it asked, said no.
+            OutcomeUnknown: An action of the task may or may not have happened.
+            NotCompleted: The task failed in another way, or was refused or cancelled.
             TaskTimeout: The task did not finish within `wait_s`.
             UsageError: A file cannot be read, or is too large. Nothing was sent.
             NoNode: The node could not be reached.

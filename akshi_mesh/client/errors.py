@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 from akshi_mesh.api.connection import NoNode
 from akshi_mesh.api.errors import ControlError
+from akshi_mesh.client.parts import describe_outcome
 from akshi_mesh.errors import CommandFailed, Error, UsageError
 
 if TYPE_CHECKING:
@@ -34,7 +35,8 @@ class NotCompleted(CommandFailed):
     def __init__(self, task: Mapping[str, Any]) -> None:
         state = task["state"].removeprefix("TASK_STATE_").lower().replace("_", " ")
         why = task["why"] or task["text"] or "no reason given"
-        super().__init__(f"task {task['id']} {state}: {why}", hint=task["hint"])
+        message = describe_outcome(task, why) or f"{state}: {why}"
+        super().__init__(f"task {task['id']} {message}", hint=task["hint"])
         self.task = task
         self.may_have_run = not task.get("never_ran")
         if self.hint:
@@ -53,6 +55,14 @@ class InputRequired(NotCompleted):
 
 class InvalidInput(NotCompleted):
     """The agent refused the task's input. The message names each field and its expected type."""
+
+
+class Rejected(NotCompleted):
+    """The agent, or a person whom it asked, said no. A node's own refusal is not a rejection."""
+
+
+class OutcomeUnknown(NotCompleted):
+    """An action of the task may or may not have happened. Find out before you send it again."""
 
 
 class InvalidResult(CommandFailed):

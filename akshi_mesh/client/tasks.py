@@ -12,7 +12,14 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypedDict, cast
 from akshi_mesh.api.connection import NoNode
 from akshi_mesh.api.errors import BadRequest, BadToken, Denied, NotFound
 from akshi_mesh.api.operation import BRIEF_WAIT_S, Operation
-from akshi_mesh.client.errors import InputRequired, InvalidInput, NotCompleted, TaskTimeout
+from akshi_mesh.client.errors import (
+    InputRequired,
+    InvalidInput,
+    NotCompleted,
+    OutcomeUnknown,
+    Rejected,
+    TaskTimeout,
+)
 from akshi_mesh.client.files import Files, upload_files
 from akshi_mesh.client.parts import is_invalid_input, parts_of
 from akshi_mesh.client.requests import RequestSender, ResultT, expecting_a_node
@@ -210,6 +217,10 @@ class TaskSession:
             is_final = task["final"]
         with expecting_a_node():
             if task["state"] != TaskState.COMPLETED:
+                if task.get("outcome") == "unknown":
+                    raise OutcomeUnknown(task)
+                if task.get("outcome") == "rejected":
+                    raise Rejected(task)
                 raise (InvalidInput if is_invalid_input(task) else NotCompleted)(task)
         return task
 

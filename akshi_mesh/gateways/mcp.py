@@ -253,6 +253,8 @@ class McpServer:
         summary = {"task": task["id"], "state": task["state"], "why": task["why"]}
         if is_invalid_input(task):
             summary["code"] = INVALID_INPUT
+        if task.get("outcome") in ("rejected", "unknown"):
+            summary["outcome"] = task["outcome"]
         if task["final"]:
             return _WholeResult(tool_result(encode(summary), is_error=True))
         if (question := task["question"]) is None:

@@ -37,6 +37,7 @@ from sandbox.agents.workspace import ConversationTurns, outcome_in_workspace
 from sandbox.errors import (
     INVALID_INPUT,
     MEMORY_REMEDY,
+    REJECTED_CODE,
     AgentBusy,
     AgentUnavailable,
     FaultCode,
@@ -162,7 +163,8 @@ class AgentTasks:
             self._usage.failed += 1
             is_current = began_s >= self._usage.changed_s
             is_refused = outcome.code == FaultCode.NOT_ALLOWED and self.spec.uses_runner
-            if is_current and not (is_refused or outcome.code in ("agent-stopped", INVALID_INPUT)):
+            is_blameless = outcome.code in ("agent-stopped", INVALID_INPUT, REJECTED_CODE)
+            if is_current and not (is_refused or is_blameless):
                 self._usage.failed_in_row += 1
                 self._usage.failed_s = trio.current_time()
         elif not isinstance(outcome, AttemptParked):

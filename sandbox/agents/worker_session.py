@@ -24,12 +24,11 @@ from sandbox.capabilities.base import Effect
 from sandbox.capabilities.http_fetch import body_sink
 from sandbox.capabilities.inference.ask_model import on_text
 from sandbox.errors import (
-    BAD_INPUT_PREFIX,
-    INVALID_INPUT,
     MalformedInput,
     Nondeterministic,
     ProtocolBroken,
     WorkerLost,
+    read_guest_error,
 )
 from sandbox.formats import guest_json
 from sandbox.gate import Answer, function_of
@@ -255,8 +254,8 @@ class WorkerSession(Generic[AnswererT]):
                     return _completed(text)
                 if self.attempt.is_cancelled:
                     return AttemptCancelled()
-                code = INVALID_INPUT if text.startswith(BAD_INPUT_PREFIX) else "guest-error"
-                return AttemptFailed(code, text.removeprefix(BAD_INPUT_PREFIX)[:WHY_CHARS_MAX])
+                code, why = read_guest_error(text)
+                return AttemptFailed(code, why[:WHY_CHARS_MAX])
             case Faulted(FaultKind.WORKER | FaultKind.REFUSED, why):
                 self.worker.kill()
                 return WorkerBroken(why)

@@ -31,8 +31,8 @@ _RESERVED: Final = frozenset(
 )
 _READS: Final = ("filesystem.read-file", "filesystem.list-files")
 _CANNOT_ASK: Final = "reads need approval, which a mount cannot ask for"
-# The node writes the messages of the first two. An agent writes the third for its sender.
-_PUBLIC_CODES: Final = frozenset({"timeout", "agent-stopped", "invalid-input"})
+# The node writes the messages of the first two. An agent writes the others for its sender.
+_PUBLIC_CODES: Final = frozenset({"timeout", "agent-stopped", "invalid-input", "rejected"})
 _PUBLIC_PREFIXES: Final = (
     "the agent's result does not match its return type",
     "the agent's process ended",

@@ -41,6 +41,11 @@ _SENT_WANTED: Final = _WANTED.format(state=f"iif(ended_ms IS NULL, '{OPEN}', {SE
 _RECEIVED_WANTED: Final = _WANTED.format(
     state=f"iif(finished_ms IS NULL, '{OPEN}', {FINISHED_STATE})"
 )
+# The state that the A2A gateway shows, where an agent's rejection is not a failure.
+_A2A_STATE: Final = (
+    "iif(result ->> '$.metadata.code' = 'rejected' AND result ->> '$.metadata.inDoubt' IS NOT 1,"
+    f" 'TASK_STATE_REJECTED', {SENT_STATE})"
+)
 # Must match the indexed expression.
 _UPDATED: Final = "coalesce(ended_ms, max(created_ms, progress_ms))"
 _OPEN_SENT: Final = "tasks_sent INDEXED BY tasks_sent_open WHERE ended_ms IS NULL"
@@ -204,7 +209,7 @@ class TaskLists:
         rows = self._database.rows(
             f"SELECT id, {_UPDATED}, number, coalesce(pool, peer) = ?2 AND agent = ?3"
             " AND (?4 IS NULL OR coalesce(context_id, lower(hex(id))) = ?4)"
-            f" AND (?5 = '' OR {SENT_STATE} = ?5)"
+            f" AND (?5 = '' OR {_A2A_STATE} = ?5)"
             f" FROM tasks_sent WHERE client = ?1 AND {_UPDATED} >= ?6"
             f" AND ({_UPDATED}, number) < (?7, ?8) ORDER BY {_UPDATED} DESC, number DESC LIMIT ?9",
             (

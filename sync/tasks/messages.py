@@ -108,7 +108,7 @@ class Failed:
 
 
 @dataclass(frozen=True, slots=True)
-class Rejected:
+class NotStarted:
     """The task never started, and never will."""
 
     code: str
@@ -122,7 +122,7 @@ class Cancelled:
     why: str = "cancelled"
 
 
-Outcome = Completed | Failed | Rejected | Cancelled
+Outcome = Completed | Failed | NotStarted | Cancelled
 
 
 # --- bodies ---------------------------------------------------------------------------------------
@@ -569,7 +569,7 @@ def result_task(
             code = "cancelled"
         case Failed(code, why):
             state = TaskState.FAILED
-        case Rejected(code, why):
+        case NotStarted(code, why):
             state = TaskState.REJECTED
     message = _agent_message(why, task_id, context)
     doubt = ""

@@ -38,8 +38,8 @@ from sync.tasks.messages import (
     Disposition,
     Failed,
     JsonBody,
+    NotStarted,
     Outcome,
-    Rejected,
     TaskBody,
     load_task,
 )
@@ -212,7 +212,7 @@ class TaskReceiver:
         if is_forgotten or self._why_over_quota(peer, share=SHARE_OF_AGENTS):
             return []
         self._add(row, envelope, now)
-        return self._finish(row, Rejected("expired", "expired before it arrived"), now)
+        return self._finish(row, NotStarted("expired", "expired before it arrived"), now)
 
     def mail_read(self, now: Moment) -> list[Effect]:
         """Start the tasks that arrived through the broker, now that the whole mailbox is read."""
@@ -759,7 +759,7 @@ class TaskReceiver:
             why = f"the task expired while it waited for {parked[0]}"
             return self._finish_idle(task, Failed("timeout", why), now)
         why = "expired before it was started"
-        return self._finish_idle(task, Rejected("expired", why), now)
+        return self._finish_idle(task, NotStarted("expired", why), now)
 
     def _finish_idle(self, task: ReceivedTask, outcome: Outcome, now: Moment) -> list[Effect]:
         """End a task that is not running, discarding earlier attempts' uncommitted changes."""
@@ -774,8 +774,9 @@ class TaskReceiver:
         self._held_tasks.discard(task.id)
         outcome = sendable(outcome)
         reason = "" if isinstance(outcome, Completed) else outcome.why
+        has_diverged = isinstance(outcome, Failed) and outcome.code == "nondeterministic"
         is_in_doubt = not isinstance(outcome, Completed) and self._store.running.is_in_doubt(
-            task.id
+            task.id, has_diverged=has_diverged
         )
         result = messages.result_task(
             task.id.hex(), task.context_id, outcome, now.wall_ms, is_in_doubt=is_in_doubt
@@ -785,7 +786,7 @@ class TaskReceiver:
         self.asking.ended(task, result, now)
         effects = self.previews.end(task.id, now) + self._store_result(task, result, reason, now)
         self._store.running.forget(task.id)
-        if isinstance(outcome, Cancelled | Rejected):
+        if isinstance(outcome, Cancelled | NotStarted):
             effects += self._cancel_made_by(task.id, now)
         return [Changed(task.id), *effects]
 

@@ -78,6 +78,7 @@ TASK_BYTES_MAX: Final = 64 << 20  # total results per task; then TooManyCalls
 DELETED_AT_ONCE: Final = 4_096  # results deleted per event loop step; takes 3 ms
 # SQLite overwrites deleted data, so a batch also ends at this size.
 BYTES_DELETED_AT_ONCE: Final = 512 << 10
+_HAS_ACTED = -9  # in `task_calls_in_doubt`: the task has begun an irreversible call
 # The number of an empty `task_calls` row that marks a task started before release 0.5. The task may
 # have caught the refusal of an upload over 512 KiB, so replay needs the same limit.
 OLD_UPLOADS_MARK: Final = -1
@@ -434,17 +435,22 @@ class RunningTasks:
         sql = "DELETE FROM task_calls_in_doubt WHERE task_id = ? AND number = ?"
         if is_in_doubt:
             sql = "INSERT OR IGNORE INTO task_calls_in_doubt VALUES (?, ?)"
+            if number >= 0:
+                self._db.execute(sql, (task_id, _HAS_ACTED))
         self._db.execute(sql, (task_id, number))
 
-    def is_in_doubt(self, task_id: bytes) -> bool:
-        """Return whether an irreversible call or an ended subtask has no known outcome."""
+    def is_in_doubt(self, task_id: bytes, *, has_diverged: bool = False) -> bool:
+        """Return whether an irreversible call or an ended subtask has no known outcome.
+
+        After a replay `has_diverged`, the agent cannot report what it did, so any of them counts.
+        """
         sql = (
-            "SELECT 1 FROM task_calls_in_doubt WHERE task_id = ?1"
+            "SELECT 1 FROM task_calls_in_doubt WHERE task_id = ?1 AND (?2 OR number <> ?3)"
             " UNION ALL SELECT 1 FROM tasks_sent WHERE origin_task = ?1 AND"
-            " (result ->> '$.metadata.inDoubt'"
+            " (?2 OR result ->> '$.metadata.inDoubt'"
             " OR result ->> '$.metadata.code' IN ('unknown', 'interrupted')) LIMIT 1"
         )
-        return bool(self._db.value(sql, (task_id,)))
+        return bool(self._db.value(sql, (task_id, has_diverged, _HAS_ACTED)))
 
     def _stored_bytes(self, task_id: bytes) -> int:
         total: int | None = self._db.value(

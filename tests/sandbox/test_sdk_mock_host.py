@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import json
 import random
 import re
 import sys
@@ -285,3 +286,35 @@ def test_consumer_gets_erasures_in_place_of_entries(testing, akshi):
     testing.host(journal=True).append("log", "new", "text")
     agent = akshi.agent(lambda task: str([task.entries, task.erasures]))
     assert testing.ask(agent, entries_of="log", erasures=["ab:1"]) == "[[], ['ab:1']]"
+
+
+@pytest.mark.usefixtures("guest")
+def test_rejection_has_its_own_code_in_the_mock_host():
+    import akshi
+    import akshi_testing
+
+    def supplier(_order):
+        raise akshi.Rejected("sold out")
+
+    def answer(_task):
+        with pytest.raises(akshi.Fault) as refused:
+            akshi.a2a.request("supplier/orders", {})
+        raise akshi.Rejected(refused.value.code)
+
+    akshi_testing.host(agents={"supplier/orders": supplier})
+    with pytest.raises(akshi_testing.Failed) as failed:
+        akshi_testing.ask(akshi.agent(answer))
+    assert (failed.value.code, str(failed.value)) == ("rejected", "rejected")
+
+
+@pytest.mark.usefixtures("guest")
+def test_doubt_wins_over_the_rejection_of_a_request():
+    import akshi
+    import akshi_testing
+
+    status = {"state": "TASK_STATE_FAILED"}
+    task = {"id": "1", "status": status, "metadata": {"code": "rejected", "inDoubt": True}}
+    akshi_testing.host({"a2a.send": lambda *_: "1", "a2a.wait": lambda *_: json.dumps(task)})
+    with pytest.raises(akshi.Fault) as refused:
+        akshi.a2a.request("supplier/orders", {})
+    assert refused.value.code == "unknown"

@@ -11,9 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.client import InvalidInput, NotCompleted
+from akshi_mesh.cli.answers import failure_of as cli_failure_of
+from akshi_mesh.client import InvalidInput, NotCompleted, OutcomeUnknown, Rejected
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.task import operations as tasks
+from akshi_mesh.gateways.a2a.events import task_of
 from sandbox.errors import FaultCode
 from tests.promises import world
 from tests.promises.world import wait_until
@@ -42,6 +44,42 @@ def failure_of(task):
     with pytest.raises(NotCompleted) as failed:
         out_of(task)
     return failed.value.task
+
+
+LOST_POST = "fault(http.fetch, SITE + '/a/drop', method='POST'); "
+
+
+@pytest.mark.parametrize(
+    ("code", "error", "words", "a2a_state"),
+    [
+        ("raise akshi.Rejected('sold out')", Rejected, "rejected: ", "REJECTED"),
+        ("raise akshi.GiveUp('sold out')", NotCompleted, "failed: ", "FAILED"),
+        (LOST_POST + "raise akshi.Rejected('sold out')", OutcomeUnknown, "unknown: ", "FAILED"),
+    ],
+)
+def test_caller_tells_rejection_failure_and_doubt_apart(tier, code, error, words, a2a_state):
+    with pytest.raises(NotCompleted) as ended:
+        tier.run(code)
+    task = ended.value.task
+    assert type(ended.value) is error
+    assert task["state"] == "TASK_STATE_FAILED"
+    for message in (str(ended.value), str(cli_failure_of(task))):
+        assert words in message
+        assert "sold out" in message
+        assert ("find out before" in message) == (error is OutcomeUnknown)
+    assert cli_failure_of(task).exit_code == 5
+    shown = task_of(task)
+    assert shown["status"]["state"] == f"TASK_STATE_{a2a_state}"
+    assert shown["metadata"].get("inDoubt", False) == (error is OutcomeUnknown)
+    assert ("find out before" in str(shown["status"])) == (error is OutcomeUnknown)
+
+
+def test_agent_sees_the_rejection_of_its_subtask(tier):
+    code = """
+    ended = a2a.wait([a2a.send("self/bareTIER", "raise akshi.Rejected('no')")], 60_000)
+    out = ended.code, ended.why
+    """
+    assert tier.run(code) == ["rejected", "no"]
 
 
 CALLS = {

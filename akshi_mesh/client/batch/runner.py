@@ -226,7 +226,12 @@ class BatchRunner:
             unread = [attempt for attempt in page if attempt.task_id and attempt.status in reread]
             while unread and len(rest := await self._collect(unread, 0.0)) < len(unread):
                 unread = rest
-            repeated = [attempt for attempt in page if attempt.status in self._repeated]
+            repeated = [
+                attempt
+                for attempt in page
+                if attempt.status in self._repeated
+                and not _is_rejection(self._state.result(attempt.index, is_final=True))
+            ]
             if self.retry_failed and self._reader:
                 for attempt in self._state.attempts(start, PAGE, completed=True):
                     result = self._state.result(attempt.index, is_final=True)
@@ -469,7 +474,8 @@ class BatchRunner:
     ) -> None:
         """Record an attempt's result, and decide whether to retry it or to stop the batch."""
         self._open.pop(attempt.index, None)
-        if status == "completed":
+        is_answer = status == "completed" or _is_rejection(result)
+        if is_answer:
             self._failures = 0
         elif not (attempt.has_result or attempt.is_inherited or self.keep_going):
             self._failures += 1
@@ -478,8 +484,8 @@ class BatchRunner:
         # An unknown outcome keeps the code of the failure that the agent's node reported, if any.
         is_reported = status == "unknown" and code not in {"", "unknown", "expired"}
         is_safe = status == "failed" or (is_reported and self.at_least_once)
-        may_retry = is_safe and code not in {"invalid-input", "cancelled"}
-        if attempt.is_inherited and status in self._repeated:
+        may_retry = is_safe and code not in {"invalid-input", "cancelled", "rejected"}
+        if attempt.is_inherited and status in self._repeated and not is_answer:
             attempt.retries = 0
             status = "pending"
         elif may_retry and attempt.retries < self.retries:
@@ -495,3 +501,7 @@ class BatchRunner:
     async def _checkpoint(self, index: int) -> None:
         if index % PAGE == 0:
             await self._waits.sleep(0)
+
+
+def _is_rejection(result: MapResult | None) -> bool:
+    return result is not None and result.get("code") == "rejected"

@@ -32,7 +32,15 @@ from sync.tasks.views import TaskView
 # After this many tries, the batch itself may be what a server cannot take.
 WHOLE_TRIES_MAX: Final = 4
 _AGENT_ERRORS: Final = frozenset(
-    ("guest-error", "invalid-input", "trapped", "out-of-fuel", "timeout", "invalid-result")
+    (
+        "guest-error",
+        "invalid-input",
+        "rejected",
+        "trapped",
+        "out-of-fuel",
+        "timeout",
+        "invalid-result",
+    )
 )
 
 

@@ -24,13 +24,11 @@ from akshi_mesh.features.task.operations import (
 )
 from akshi_mesh.process.machine_clock import now
 from akshi_mesh.router import TURN_S
-from akshi_mesh.storage.reason_texts import is_interrupted_call
 from sandbox.pacing.signal import Signal
 from sync.clock import Moment
 from sync.errors import OutboxFull, UnknownTask
 from sync.tasks.dialogue import compact
 from sync.tasks.lists import SentStage, stages_of
-from sync.tasks.mail import ACCEPTED_EARLIER
 from sync.tasks.marks import current_mark, has_all_since
 from sync.tasks.pools import node_of
 from sync.tasks.sender import NewTask, require_movable
@@ -203,16 +201,11 @@ class BulkTasks:
             return CollectedTask(task=info, outcome="completed", code="")
         metadata = (info["result"] or {}).get("metadata") or {}
         code = metadata["code"] if isinstance(metadata.get("code"), str) else ""
-        if not view.is_by_peer:
-            return CollectedTask(
-                task=info, outcome="unsent" if view.never_ran else "unknown", code=code
-            )
-        is_unknown = (
-            code in {"unknown", "interrupted"}
-            or metadata.get("inDoubt", is_interrupted_call(view.reason))
-            or view.reason.endswith(ACCEPTED_EARLIER)
+        if info["outcome"] == "unknown":
+            return CollectedTask(task=info, outcome="unknown", code=code)
+        return CollectedTask(
+            task=info, outcome="failed" if view.is_by_peer else "unsent", code=code
         )
-        return CollectedTask(task=info, outcome="unknown" if is_unknown else "failed", code=code)
 
 
 def _require_bounded(tasks: Sequence[object]) -> None:

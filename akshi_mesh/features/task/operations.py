@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 PATIENT_S = 3_600.0  # the timeout for long operations such as a replay
 BULK_MAX = 2_000  # tasks per bulk call; looking them all up takes a few milliseconds
 _VERBS = {"execute": "run", "other": "use"}  # the other step kinds are already verbs
+TaskOutcome = Literal["completed", "rejected", "failed", "unknown"]
 
 
 class TaskQuestion(TypedDict):
@@ -52,6 +53,8 @@ class TaskInfo(TypedDict):
             the sender as `trust add` does: a DID, or ``FLEET --tag TAG``.
         step_count: the number of the last step, if the task has `steps`.
         never_ran: set if a sent task has ended, and is known not to have reached its agent.
+        outcome: set once the task has ended. With ``rejected``, the agent or a person whom it
+            asked said no. With ``unknown``, an action may or may not have happened.
     """
 
     id: str
@@ -80,6 +83,7 @@ class TaskInfo(TypedDict):
     refused_sender: NotRequired[str]
     step_count: NotRequired[int]
     never_ran: NotRequired[bool]
+    outcome: NotRequired[TaskOutcome]
     cursor: NotRequired[str]  # only from `list_`
     piece: NotRequired[str]  # only from `wait` with `shown`
 
@@ -787,7 +791,7 @@ async def own(
     """List the tasks that this API client sent to an agent, most recently updated first.
 
     For the next page, pass the returned cursor as `after`. A page with large results may have fewer
-    than `limit` tasks.
+    than `limit` tasks. As in A2A, a task that its agent rejected matches ``TASK_STATE_REJECTED``.
     """
     return await tasks.own(
         caller,

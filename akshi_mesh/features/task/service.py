@@ -49,6 +49,7 @@ from akshi_mesh.features.task.operations import (
     Turn,
     Why,
 )
+from akshi_mesh.features.task.outcome import outcome_of
 from akshi_mesh.features.task.posts.exchange import attach as attach_posts
 from akshi_mesh.features.task.posts.store import SCHEMA as POSTS_SCHEMA
 from akshi_mesh.features.task.removal import TaskRemover
@@ -678,6 +679,8 @@ class TaskService:
             info["step_count"] = count
         if view.never_ran:
             info["never_ran"] = True
+        if view.is_ended:
+            info["outcome"] = outcome_of(view, result)
         return info
 
     def _question(self, view: TaskView) -> TaskQuestion | None:

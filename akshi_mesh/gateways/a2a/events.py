@@ -9,7 +9,14 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Final
 
-from akshi_mesh.features.task.operations import TaskEvent, TaskInfo, TaskQuestion, TaskStep
+from akshi_mesh.client.parts import describe_outcome
+from akshi_mesh.features.task.operations import (
+    TaskEvent,
+    TaskInfo,
+    TaskQuestion,
+    TaskState,
+    TaskStep,
+)
 from identity.blobs import blob_at
 from sandbox.formats.a2a.protocol import Json
 
@@ -25,10 +32,25 @@ def task_of(info: TaskInfo) -> Json:
     result = info["result"]
     # Use this node's timestamp, because lists are sorted and filtered by it.
     if result is not None:
-        return result | {"status": result["status"] | {"timestamp": _time(info["updated_ms"])}}
+        task = result | {"status": result["status"] | {"timestamp": _time(info["updated_ms"])}}
+        return _with_outcome(task, info)
     about = {"taskId": info["id"], "contextId": info["context_id"]}
     status = _status(info["state"], info["updated_ms"], about, info["why"], info["question"])
     return {"id": info["id"], "contextId": info["context_id"], "status": status}
+
+
+def _with_outcome(task: Json, info: TaskInfo) -> Json:
+    """Show a rejection or an unknown outcome in A2A's terms. Between nodes, both are FAILED."""
+    if info.get("outcome") == "rejected":
+        return task | {"status": task["status"] | {"state": TaskState.REJECTED.value}}
+    if info.get("outcome") != "unknown":
+        return task
+    # A client that has cancelled its task expects that state.
+    state = TaskState.CANCELED if info["state"] == TaskState.CANCELED else TaskState.FAILED
+    about = {"taskId": info["id"], "contextId": info["context_id"]}
+    text = describe_outcome(info, info["why"])
+    status = _status(state.value, info["updated_ms"], about, text, None)
+    return task | {"status": status, "metadata": (task.get("metadata") or {}) | {"inDoubt": True}}
 
 
 def message_of(info: TaskInfo) -> Json | None:

@@ -77,7 +77,7 @@ _NATIVE_LIBRARIES = {
     *("pandas", "polars", "pyarrow", "scipy", "sklearn", "tokenizers", "torch"),
 }
 # Not imported from `akshi_values`, because a project may have an older copy of that module.
-_BAD_INPUT_PREFIX = "akshi:invalid-input: "
+_FAILURE_CODES = {"BadInput": "invalid-input", "Rejected": "rejected"}
 
 
 class Err(Exception):
@@ -101,7 +101,8 @@ class Failed(Exception):
     """The agent failed; the message is what the task's sender would get.
 
     Attributes:
-        code: "invalid-input" if the agent refused its input, and otherwise "guest-error".
+        code: "invalid-input" if the agent refused its input, "rejected" if it raised `Rejected`,
+            and otherwise "guest-error".
     """
 
     code = "guest-error"
@@ -249,7 +250,7 @@ def host(
     `akshi.journal` in the test.
 
     `agents` answers `akshi.a2a.request`. It maps each target to a function that takes and returns
-    JSON values, or raises `akshi.BadInput` or `akshi.GiveUp`.
+    JSON values, or raises `akshi.BadInput`, `akshi.Rejected` or `akshi.GiveUp`.
     """
     _enter_test()
     wanted = {"database": database, "journal": journal}
@@ -278,7 +279,8 @@ def _a2a_handlers(agents: Mapping[str, Callable[[Any], object]]) -> dict[str, Ca
             result = agents[target](data_in(akshi._loaded(json.loads(parts))))
             task["artifacts"] = [{"parts": [{"data": to_json(result)}]}]
         except akshi.GiveUp as failure:
-            code = "invalid-input" if isinstance(failure, akshi.BadInput) else Failed.code
+            kinds = (kind.__name__ for kind in type(failure).__mro__)
+            code = next(filter(None, map(_FAILURE_CODES.get, kinds)), Failed.code)
             task["status"] = {"state": "TASK_STATE_FAILED", "message": _message(str(failure))}
             task["metadata"] = {"code": code}
         return task_id
@@ -525,11 +527,12 @@ def _run_task(
 
 
 def _failed(why: object) -> Failed:
-    if not isinstance(why, str) or not why.startswith(_BAD_INPUT_PREFIX):
-        return Failed(why)
-    failed = Failed(why.removeprefix(_BAD_INPUT_PREFIX))
-    failed.code = "invalid-input"
-    return failed
+    for code in _FAILURE_CODES.values():
+        if isinstance(why, str) and why.startswith(prefix := f"akshi:{code}: "):
+            failed = Failed(why.removeprefix(prefix))
+            failed.code = code
+            return failed
+    return Failed(why)
 
 
 def install() -> None:

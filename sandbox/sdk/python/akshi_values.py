@@ -11,6 +11,7 @@ Parts = list[Json]  # A2A 1.0 parts, such as [{"text": "hello"}]
 Value = None | bool | int | float | str | bytes  # a value in a database
 IMAGE_TYPES = ("image/png", "image/jpeg", "image/gif", "image/webp")  # accepted in prompts
 BAD_INPUT_PREFIX = "akshi:invalid-input: "  # starts an error that is the sender's mistake
+REJECTED_PREFIX = "akshi:rejected: "  # starts an error that is the agent's answer
 
 
 class Fault(Exception):
@@ -36,6 +37,13 @@ class GiveUp(Exception):
 
 class BadInput(GiveUp):
     """Raise this to fail the task as `invalid-input`, which is not the agent's failure."""
+
+
+class Rejected(GiveUp):
+    """Raise this to say no, as to an order that is out of stock. The sender receives the message.
+
+    The task fails with the code `rejected`. It is an answer, so no batch sends the task again.
+    """
 
 
 def _data_in(parts: Parts) -> Any:
@@ -438,7 +446,8 @@ class Ended:
         state: The A2A state, such as "TASK_STATE_COMPLETED".
         parts: The result or the question, as A2A parts.
         why: The text of the status message, such as the reason for a failure.
-        code: The code of a failure, such as "invalid-input", or an empty string.
+        code: The code of a failure, such as "invalid-input" or "rejected", or an empty string. It
+            is "unknown" if an action of the task may or may not have happened.
     """
 
     id: str

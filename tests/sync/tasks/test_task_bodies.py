@@ -19,9 +19,9 @@ from sync.tasks.messages import (
     Disposition,
     Failed,
     JsonBody,
+    NotStarted,
     Receipt,
     ReceiptBody,
-    Rejected,
     TaskBody,
     text_parts,
     user_message,
@@ -188,7 +188,7 @@ def test_generated_messages_results_and_updates_pass_validation(
     for outcome in (
         Completed(text_parts(text)),
         Failed("trapped", text),
-        Rejected("expired", text),
+        NotStarted("expired", text),
         Cancelled(text),
     ):
         result = messages.result_task(TASK_ID, context, outcome, 1_700_000_000_123)

@@ -522,6 +522,20 @@ def test_client_task_list_is_paginated(ann: Node) -> None:
     assert (none.tasks, none.below) == ([], first.below), "it stops although it has found nothing"
 
 
+def test_client_finds_a_rejection_under_its_a2a_state(ann: Node, bob: Node) -> None:
+    linked(ann, bob)
+    ids = {}
+    for code in ("rejected", "guest-error"):
+        ids[code] = ann.submit(bob, client="editor")
+        deliver(ann, bob)
+        bob.handle(AttemptEnded(ids[code], Failed(code, "no")))
+        deliver(ann, bob)
+    for state, code in ((TaskState.REJECTED, "rejected"), (TaskState.FAILED, "guest-error")):
+        wanted = replace(OfClient("editor", bob.me, "echo"), state=state)
+        found = TaskLists(ann.db).of_client(wanted, (MS_MAX, MS_MAX))
+        assert [task for task, _ in found.tasks] == [ids[code]]
+
+
 def test_right_removed_while_stopped_prevents_the_start(ann: Node, bob: Node) -> None:
     """Trust can be removed or expire between acceptance and start, so it is checked again."""
     linked(ann, bob)

@@ -200,3 +200,20 @@ def test_unknown_outcome_of_a_subtask_puts_its_ancestors_in_doubt(code):
         bob.handle(AttemptEnded(task_id, outcome))
         deliver(ann, bob)
     assert result_metadata(ann, chain[0]).get("inDoubt", False) == (code != "guest-error")
+
+
+@pytest.mark.parametrize("has_acted", [False, True])
+@pytest.mark.parametrize("code", ["guest-error", "rejected", "nondeterministic"])
+def test_only_a_diverged_replay_puts_a_finished_action_in_doubt(code, has_acted):
+    ann, bob = pair()
+    linked(ann, bob)
+    task_id = ann.submit(bob)
+    deliver(ann, bob)
+    if has_acted:
+        with bob.db.transaction():
+            bob.tasks._store.running.set_in_doubt(task_id, 0, is_in_doubt=True)
+            bob.tasks._store.running.set_in_doubt(task_id, 0, is_in_doubt=False)
+    bob.handle(AttemptEnded(task_id, Failed(code, "no")))
+    deliver(ann, bob)
+    is_in_doubt = has_acted and code == "nondeterministic"
+    assert result_metadata(ann, task_id).get("inDoubt", False) == is_in_doubt

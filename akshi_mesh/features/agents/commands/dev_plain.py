@@ -25,7 +25,7 @@ from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.task import operations as task_operations
-from sandbox.errors import BAD_INPUT_PREFIX
+from sandbox.errors import REJECTED_CODE, read_guest_error
 from sandbox.runtimes.python.source import SDK
 
 _CALLER: Final = """\
@@ -132,8 +132,9 @@ def _print_answer(parts: Sequence[dict[str, Any]], began_s: float) -> None:
 
 
 def _print_failure(why: str) -> None:
-    output.print_lines("failed:")
-    output.print_quoted(why.removeprefix(BAD_INPUT_PREFIX))
+    code, message = read_guest_error(why)
+    output.print_lines("rejected:" if code == REJECTED_CODE else "failed:")
+    output.print_quoted(message)
 
 
 class NodeCalls:

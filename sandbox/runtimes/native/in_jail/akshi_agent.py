@@ -63,6 +63,10 @@ class BadInput(Exception):
     """Raise this to fail the task as `invalid-input`, which is not the agent's failure."""
 
 
+class Rejected(Exception):
+    """Raise this to say no. The task fails as `rejected`, and no batch sends it again."""
+
+
 @dataclass
 class TaskMessage:
     """A message in a task's conversation: a reply to the agent's question, or an earlier turn.
@@ -370,11 +374,13 @@ class _Failure:
 
     def __init__(self, failure: BaseException) -> None:
         kind = "akshi:invalid-input" if isinstance(failure, BadInput) else type(failure).__name__
+        if isinstance(failure, Rejected):
+            kind = "akshi:rejected"
         self.why = f"{kind}: {failure}"[:2_000].encode(errors="replace").decode()
 
 
 def _logged(failure: BaseException) -> _Failure:
-    if not isinstance(failure, BadInput):
+    if not isinstance(failure, (BadInput, Rejected)):
         traceback.print_exc()
     return _Failure(failure)
 

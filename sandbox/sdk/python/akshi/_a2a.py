@@ -40,8 +40,9 @@ class a2a:
         converted to that type, and unknown keys are ignored.
 
         Raises:
-            Fault: The task did not complete. The code is the task's, such as "invalid-input", or
-                "input-required" if it asked a question, or "invalid-result" if its result does not
+            Fault: The task did not complete. The code is the task's, such as "invalid-input" or
+                "rejected". It is "unknown" if an action of the task may or may not have happened,
+                "input-required" if it asked a question, and "invalid-result" if its result does not
                 match `returns`.
             TimeoutError: There was no result within `timeout` seconds. The task is cancelled.
         """
@@ -97,7 +98,10 @@ class a2a:
         ]
         status_parts = (status.get("message") or {}).get("parts", [])
         parts = status_parts if status["state"] == "TASK_STATE_INPUT_REQUIRED" else parts
-        code = str((task.get("metadata") or {}).get("code", ""))
+        metadata = task.get("metadata") or {}
+        code = str(metadata.get("code", ""))
+        if metadata.get("inDoubt") or code == "interrupted":
+            code = "unknown"
         return Ended(task["id"], status["state"], _loaded(parts), joined(status_parts), code)
 
     @staticmethod

@@ -4,7 +4,18 @@ from collections.abc import Callable
 from dataclasses import is_dataclass
 from types import CoroutineType
 
-from akshi_values import BAD_INPUT_PREFIX, BadInput, Fault, GiveUp, Message, Parts, Reply, Task
+from akshi_values import (
+    BAD_INPUT_PREFIX,
+    REJECTED_PREFIX,
+    BadInput,
+    Fault,
+    GiveUp,
+    Message,
+    Parts,
+    Rejected,
+    Reply,
+    Task,
+)
 from componentize_py_types import Err
 
 from akshi._files import _compact, _loaded, _written, files
@@ -74,6 +85,8 @@ def agent(answer: Callable[..., object]) -> type:
 def _why(failure: BaseException) -> str:
     if isinstance(failure, BadInput):
         return f"{BAD_INPUT_PREFIX}{failure}"
+    if isinstance(failure, Rejected):
+        return f"{REJECTED_PREFIX}{failure}"
     return str(_fault(failure) if isinstance(failure, Err) else failure)
 
 

@@ -25,6 +25,7 @@ OUTCOMES = {
     "ok": OK,
     "broken": BROKEN,
     "invalid": ("failed", "invalid-input", 1),
+    "rejected": ("failed", "rejected", 1),
     "cancelled": ("failed", "cancelled", 1),
     "unsent": ("unsent", "expired", 1),
     "unknown": ("unknown", "expired", 1),
@@ -524,3 +525,12 @@ def test_long_batch_without_prefetch_logs_the_suggestion_once(
     node.map(["ok"] * size, jobs=2, prefetch=prefetch)
     assert [record.getMessage() for record in logged] == ["try it"] * notes
     assert node.passed_prefetch is prefetch
+
+
+def test_rejection_is_never_sent_again_and_does_not_stop_the_batch(node):
+    inputs = ["rejected"] * (runner.FAILURES_MAX + 5) + ["ok"]
+    assert shown(node.map(inputs, jobs=1, retries=2)) == inputs
+    assert shown(node.map(inputs, retry_failed=True)) == inputs
+    node.forget()
+    assert shown(node.map(inputs, retry_failed=True, at_least_once=True)) == inputs
+    assert node.runs == Counter(inputs)
