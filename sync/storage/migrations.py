@@ -498,6 +498,9 @@ def mark_old_home(database: "Database") -> None:
         database.execute(
             "UPDATE tasks_sent SET is_owners = 1 WHERE origin_task IS NULL AND client IS NULL"
         )
+    if "tried_ms" in _columns(database, "blob_fetches"):
+        database.execute("ALTER TABLE blob_fetches RENAME COLUMN tried_ms TO age_ms")
+        database.execute("UPDATE blob_fetches SET age_ms = 0")
     _add_columns(database, "blob_fetches", "boot TEXT NOT NULL DEFAULT ''")
     _add_columns(database, "blob_fetches", "boot_ms INTEGER NOT NULL DEFAULT 0")
     _add_columns(database, "tasks_received", "boot TEXT NOT NULL DEFAULT ''")

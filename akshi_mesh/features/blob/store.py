@@ -14,7 +14,7 @@ from typing import Final
 import trio
 
 from akshi_mesh.features.blob.config import QUOTA_MB_DEFAULT
-from akshi_mesh.process.machine_clock import boot_id, now_with_sleep, settled
+from akshi_mesh.process.machine_clock import boot_id, now_with_sleep
 from identity.blobs import BLOB_BYTES_MAX, COUNTED_BYTES_MIN, PIECE_BYTES, BlobRef
 from identity.cid import wasm_cid
 from sandbox.errors import FaultCode, PortRefused
@@ -46,13 +46,14 @@ SCHEMA: Final = (
     ) STRICT, WITHOUT ROWID
     """,
     "CREATE INDEX IF NOT EXISTS blob_holders_blob ON blob_holders (blob)",
-    # The whole and partial blobs of envelopes that still wait for a download.
+    # The whole and partial blobs of envelopes that still wait for a download. The last attempt was
+    # `age_ms` ago when the clock of the machine's `boot` showed `boot_ms`.
     """
     CREATE TABLE IF NOT EXISTS blob_fetches (
         blob INTEGER PRIMARY KEY,
         task BLOB NOT NULL,
         cid TEXT NOT NULL,
-        tried_ms INTEGER NOT NULL,
+        age_ms INTEGER NOT NULL,
         boot TEXT NOT NULL DEFAULT '',
         boot_ms INTEGER NOT NULL DEFAULT 0
     ) STRICT
@@ -66,6 +67,8 @@ NODE_BYTES_MAX: Final = 4 << 30
 HOLDERS_MAX: Final = 1_024  # per blob; all are scanned without yielding
 FRESH_S: Final = 600.0  # how long an unreferenced blob is retained after its last chunk
 FETCH_KEPT_MS: Final = 24 * 3_600_000  # after the last attempt; the default lifetime of a task
+# A download ages only by the boot clock, because the date may be wrong after a reboot.
+_FETCH_AGE: Final = "age_ms + iif(boot = ?1, ?2 - boot_ms, 0)"
 OVERLAP_BYTES: Final = 32 << 10  # more than the longest encoding of a secret
 REMOVED_AT_ONCE: Final = 16  # chunks deleted per event loop step
 # NULL if no task references the blob. True if such a task, or its peer, still needs it.
@@ -154,9 +157,8 @@ class BlobStore:
         with self._db.transaction():
             row = upload.number, upload.holder, upload.cid
             self._db.execute("REPLACE INTO blob_fetches VALUES (?, ?, ?, 0, '', 0)", row)
-            sql = "UPDATE blob_fetches SET tried_ms = ?, boot = ?, boot_ms = ? WHERE task = ?"
-            now = now_with_sleep()
-            self._db.execute(sql, (now.wall_ms, self._boot, int(now.mono_s * 1_000), upload.holder))
+            sql = "UPDATE blob_fetches SET age_ms = 0, boot = ?, boot_ms = ? WHERE task = ?"
+            self._db.execute(sql, (*self._boot_time(), upload.holder))
         while data := self.read(upload.number, offset=upload.offset):
             upload.digest.update(data)
             upload.offset += len(data)
@@ -172,14 +174,11 @@ class BlobStore:
         """Return whether a blob is pinned, or belongs to a download that may still resume."""
         if self.is_fresh(number):
             return True
-        # The date may be wrong, so it counts only for an attempt in an earlier boot.
-        sql = (
-            "SELECT 1 FROM blob_fetches WHERE blob = ?"
-            " AND abs(iif(boot = ?, boot_ms - ?, tried_ms - ?)) < ?"
-        )
-        now = now_with_sleep()
-        clocks = self._boot, int(now.mono_s * 1_000), settled(now.wall_ms)
-        return bool(self._db.value(sql, (number, *clocks, FETCH_KEPT_MS)))
+        sql = f"SELECT 1 FROM blob_fetches WHERE blob = ?3 AND {_FETCH_AGE} < ?4"  # noqa: S608 - a constant
+        return bool(self._db.value(sql, (*self._boot_time(), number, FETCH_KEPT_MS)))
+
+    def _boot_time(self) -> tuple[str, int]:
+        return self._boot, int(now_with_sleep().mono_s * 1_000)
 
     async def resize(self, upload: Upload, size: int) -> None:
         """Change the declared size of an unfinished upload. Raises PortRefused if it cannot fit."""
@@ -330,6 +329,10 @@ class BlobStore:
             is_needed = self._db.value(_NEEDS, (number,))
             if is_needed is None or (account.startswith(TEMPORARY) and not is_needed):
                 await self._remove(number)
+        if self._db.value("SELECT 1 FROM blob_fetches"):
+            with self._db.transaction():  # so that the age outlasts a reboot
+                sql = f"UPDATE blob_fetches SET age_ms = {_FETCH_AGE}, boot = ?1, boot_ms = ?2"  # noqa: S608 - a constant
+                self._db.execute(sql, self._boot_time())
 
     async def _make_room(self, account: str, size: int) -> None:
         """Evict unneeded blobs until `size` more bytes fit in the account's and the node's quota.

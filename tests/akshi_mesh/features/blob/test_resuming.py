@@ -51,22 +51,28 @@ async def test_other_peer_or_task_cannot_claim_the_chunks(other):
     assert (await resumed(await restarted_after(), **other)).offset == 0
 
 
-@pytest.mark.parametrize(
-    ("is_rebooted", "is_settled", "is_kept"),
-    [(False, True, True), (True, False, True), (True, True, False)],
-)
-async def test_later_date_discards_chunks_only_once_settled_after_a_reboot(
-    is_rebooted, is_settled, is_kept, monkeypatch
-):
+@pytest.mark.parametrize("is_rebooted", [False, True])
+async def test_later_date_discards_no_chunks(is_rebooted, monkeypatch):
     blobs = await restarted_after()
     if is_rebooted:
         monkeypatch.setattr(blobs, "_boot", "another")
-    now_ms = machine_clock.wall_ms()
-    later_ms = now_ms + 900 * store.FETCH_KEPT_MS
+    later_ms = machine_clock.wall_ms() + 900 * store.FETCH_KEPT_MS
     monkeypatch.setattr(machine_clock.CLOCK, "ms", lambda: later_ms)
     monkeypatch.setattr(machine_clock, "wall_ms", lambda: later_ms)
-    monkeypatch.setattr(machine_clock, "settled_ms", lambda: later_ms if is_settled else now_ms)
-    assert (await resumed(blobs)).offset == (PIECE_BYTES if is_kept else 0)
+    monkeypatch.setattr(machine_clock, "settled_ms", lambda: later_ms)
+    assert (await resumed(blobs)).offset == PIECE_BYTES
+
+
+@pytest.mark.parametrize(("boots", "offset"), [(2, PIECE_BYTES), (3, 0)])
+async def test_age_of_chunks_adds_up_over_reboots(boots, offset, monkeypatch):
+    blobs = await restarted_after()
+    for boot in range(boots):
+        monkeypatch.setattr(blobs, "_boot", f"boot {boot}")
+        for uptime_s in (0, 0.4 * store.FETCH_KEPT_MS / 1_000):
+            now = replace(machine_clock.now_with_sleep(), mono_s=uptime_s)
+            monkeypatch.setattr(store, "now_with_sleep", lambda now=now: now)
+            await blobs.sweep()
+    assert (await resumed(blobs)).offset == offset
 
 
 @pytest.mark.parametrize("cause", ["quota", "age", "end", "erasure"])
