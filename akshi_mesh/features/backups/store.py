@@ -25,7 +25,7 @@ from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups import sealed
 from akshi_mesh.features.backups.label import NO_LABEL, CopyLabel
 from akshi_mesh.features.backups.layout import Layout, has_hard_links
-from akshi_mesh.features.backups.retention import DAY_MS, PERIODS_MS, plan_retention
+from akshi_mesh.features.backups.retention import DAY_MS, PERIODS_MS, KeptCopies, plan_retention
 from akshi_mesh.features.backups.sealed_files.store import FileStore, inherit_list
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import settled
@@ -58,6 +58,13 @@ class StoredCopy:
 
     def files(self) -> list[Path]:
         return sealed.files_of(self.path)
+
+    def made_ms(self) -> int | None:
+        """Return when the copy claims to have been made, or None if it is unreadable."""
+        try:
+            return sealed.read_header(self.files()[-1])[0]
+        except (OSError, IndexError):
+            return None
 
     def needs(self) -> Path | None:
         """Return the folder of the other copy whose full part this one uses, if any."""
@@ -107,7 +114,7 @@ def prune(folder: Path, now_ms: int) -> None:
     """Delete the copies in a device's folder that have expired."""
     now_ms = settled(now_ms)
     copy_set = _CopySet(folder)
-    protected, recent = plan_retention(copy_set.labels, now_ms)
+    protected, recent = copy_set.plan(copy_set.labels, now_ms)
     copy_set.delete_except({*protected, *recent})
 
 
@@ -117,18 +124,29 @@ def _correct_future_dates(folder: Path, now_ms: int) -> None:
     Every later copy is dated just after them, so no new day or week would begin until that date.
     But the clock may instead be wrong now. The sender's signed time decides: a copy only moves if
     it claims to have been made between the arrival of the copy before it and now.
+
+    In the owner's folder, the sender has the same clock, so its time is in the future too. Such a
+    copy moves once its successors show that the present date has lasted for the longest period.
+    It has then expired whichever date is right.
     """
-    previous_ms = now_ms - PERIODS_MS[-1]
-    for copy in reversed(copies_in(folder)):
+    copies = copies_in(folder)[::-1]
+    made = {copy: copy.made_ms() for copy in copies if copy.received_ms > now_ms + DAY_MS}
+    expired_ms = now_ms - PERIODS_MS[-1]
+    since_ms = next((at_ms for at_ms in made.values() if at_ms and at_ms <= now_ms), now_ms)
+    is_date_lasting = since_ms <= expired_ms and any(ms and ms > now_ms for ms in made.values())
+    previous_ms = since_ms - DAY_MS if is_date_lasting else expired_ms
+    for copy in copies:
         at_ms = copy.received_ms
-        if at_ms > now_ms + DAY_MS:
+        if copy in made:
+            made_ms = made[copy]
+            if is_date_lasting and made_ms is not None and made_ms > now_ms:
+                made_ms = previous_ms
+            if made_ms is None or not previous_ms - DAY_MS < made_ms <= now_ms:
+                return  # the later ones stay too, which keeps the order
+            at_ms = max(made_ms, previous_ms + 1)
             try:
-                made_ms, _ = sealed.read_header(copy.files()[-1])
-                if not previous_ms - DAY_MS < made_ms <= now_ms:
-                    return  # the later ones stay too, which keeps the order
-                at_ms = max(made_ms, previous_ms + 1)
                 copy.path.rename(folder / _name_at(at_ms))
-            except (OSError, IndexError):  # a damaged copy must not stop a new one
+            except OSError:  # this must not stop a new copy
                 return
         previous_ms = at_ms
 
@@ -177,6 +195,27 @@ class _CopySet:
         self.labels = {copy.received_ms: copy.label for copy in self._copies}
         self._files = {copy.path: copy.files() for copy in self._copies}
         self._status = {path: path.stat() for files in self._files.values() for path in files}
+
+    def plan(self, labels: dict[int, CopyLabel], now_ms: int) -> KeptCopies:
+        """Decide which of the copies in `labels` stay.
+
+        Copies that follow one with a future date are dated a millisecond apart, whichever of the
+        two dates is wrong. Their own times therefore form a second series. It only adds copies of
+        the lowest value, so a sender cannot displace any with a false time.
+        """
+        protected, recent = plan_retention(labels, now_ms)
+        received_by_made = {
+            made_ms: copy.received_ms
+            for copy in self._copies
+            if copy.received_ms > now_ms + DAY_MS and (made_ms := copy.made_ms()) is not None
+            if made_ms <= now_ms + DAY_MS
+        }
+        second = plan_retention(
+            {made_ms: labels[at_ms] for made_ms, at_ms in received_by_made.items()}, now_ms
+        )
+        more = (received_by_made[at_ms] for at_ms in (*sorted(second.protected), *second.recent))
+        recent += [at_ms for at_ms in more if at_ms not in protected and at_ms not in recent]
+        return KeptCopies(protected, recent)
 
     def size_bytes(self, times: Collection[int], also: Sequence[Path] = ()) -> int:
         """Return the space that these copies, and the parts `also`, take together."""
@@ -314,7 +353,7 @@ class IncomingCopy:
         with suppress(OSError, Refused):  # the new copy counts, even if older ones stay damaged
             self._repair_from(stored)
         copy_set = _CopySet(self._folder)
-        protected, recent = plan_retention(copy_set.labels, settled_ms)
+        protected, recent = copy_set.plan(copy_set.labels, settled_ms)
         copy_set.delete_except(protected | (set(recent) - self._over_quota))
 
     def _examine(self, newest: StoredCopy) -> None:
@@ -376,9 +415,11 @@ class IncomingCopy:
         path = self._path_of(offer)
         return path.stat().st_size if path.exists() else 0
 
-    def _plan(self, labels: dict[int, CopyLabel], now_ms: int) -> tuple[set[int], list[int]]:
+    def _plan(
+        self, copy_set: _CopySet, labels: dict[int, CopyLabel], now_ms: int
+    ) -> tuple[set[int], list[int]]:
         """Return the copies that must stay, and those that may give way to this one, best first."""
-        protected, recent = plan_retention(labels, now_ms)
+        protected, recent = copy_set.plan(labels, now_ms)
         if not self._label.is_complete:
             protected.update(at_ms for at_ms in recent if labels[at_ms].is_good)
         return protected, [at_ms for at_ms in recent if at_ms not in protected]
@@ -386,7 +427,7 @@ class IncomingCopy:
     def _fit_quota(self, copy_set: _CopySet, now_ms: int, quota_bytes: int) -> None:
         """Choose the copies that give way to this one, or refuse it if that is not enough."""
         labels = {**copy_set.labels, self._time_after_newest(now_ms): self._label}
-        protected, recent = self._plan(labels, now_ms)
+        protected, recent = self._plan(copy_set, labels, now_ms)
         reused = [self._held[offer].path for offer in self._offers if offer in self._held]
         new_bytes = sum(offer.size_bytes for offer in self._offers if offer not in self._held)
         while copy_set.size_bytes({*protected, *recent}, reused) + new_bytes > quota_bytes:
@@ -400,7 +441,7 @@ class IncomingCopy:
 
     def _fit_disk(self, copy_set: _CopySet, now_ms: int, needed_bytes: int) -> None:
         """Delete recent copies to make room, or refuse this one if that would not be enough."""
-        protected, recent = self._plan(copy_set.labels, now_ms)
+        protected, recent = self._plan(copy_set, copy_set.labels, now_ms)
         protected_bytes = copy_set.size_bytes(protected)
         recent_bytes = copy_set.size_bytes(copy_set.labels) - protected_bytes
         overhead_bytes = _OVERHEAD_BLOCKS * os.statvfs(self._folder).f_frsize
