@@ -68,8 +68,20 @@ CREATE TABLE IF NOT EXISTS audit_dropped (
     through INTEGER NOT NULL
 ) STRICT
 """,
-    # The clock jumped by `by_ms` after a run of the node had written the records `first` to `last`.
-    # `from_ms` is the earliest time that it showed in that run.
+    # At most one row; see `features/audit/true_ages.py`.
+    """
+CREATE TABLE IF NOT EXISTS audit_clock (
+    boot TEXT NOT NULL,
+    boot_ms INTEGER NOT NULL,
+    wall_ms INTEGER NOT NULL,
+    first INTEGER NOT NULL,
+    from_ms INTEGER NOT NULL,
+    high_ms INTEGER NOT NULL,
+    behind_first INTEGER NOT NULL
+) STRICT
+""",
+    # The clock jumped by `by_ms` after it had dated the records `first` to `last`. `from_ms` is the
+    # earliest time that it showed for them.
     """
 CREATE TABLE IF NOT EXISTS audit_clock_steps (
     first INTEGER NOT NULL,

@@ -38,7 +38,7 @@ from akshi_mesh.features.audit.reconcile import Reconciler
 from akshi_mesh.features.audit.size_limit import SizeLimit, note_pruned
 from akshi_mesh.features.audit.true_ages import TrueAges
 from akshi_mesh.process.disk_reserve import DiskReserve
-from akshi_mesh.process.machine_clock import now_with_sleep, settled_ms, wall_ms
+from akshi_mesh.process.machine_clock import boot_id, now_with_sleep, settled_ms, wall_ms
 from akshi_mesh.storage import audit_log
 from akshi_mesh.storage.audit_log import AuditLog, as_store_error
 from akshi_mesh.transport.errors import DialFailed
@@ -48,7 +48,7 @@ from identity.keys import Did, SigningKey
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.errors import AuditUnavailable
 from sandbox.pacing.ticks import wait_tick
-from sync.clock import DAY_MS, is_correction
+from sync.clock import DAY_MS, Boot, is_correction
 from sync.errors import StoreError
 from sync.journal.messages import ForkFound
 from sync.storage.database import Database
@@ -486,7 +486,7 @@ def build(node: NodeContext) -> tuple[AuditService, ReceiptStore]:
         wall_ms=wall_ms,
     )
     days = node.config.identity.audit_retention_days
-    ages = TrueAges(database, now_with_sleep)
+    ages = TrueAges(database, Boot(boot_id(), now_with_sleep))
     retention = Retention(database, service, days=days, settled_ms=settled_ms, ages=ages)
     keep = node.config.section(AuditConfig).keep
     size_limit = SizeLimit(service, store, exported_path=node.home.exported_path, keep=keep)

@@ -33,7 +33,7 @@ WITHOUT_TEXT = """
     journal_record_indexes
     address_records agent_cards agent_codes agent_features agent_modules agent_paths
     agent_records approvals_queue audit_checkpoints audit_dropped audit_pruned audit_tiles
-    audit_clock_steps
+    audit_clock audit_clock_steps spend_clock spend_offsets
     blob_fetches recall_purges journal_arrivals journal_feed_runs journal_withdrawals
     file_trash file_uploads journal_file_backlog journal_file_usage journal_files
     journal_file_holders journal_file_peers journal_file_removals acknowledged_files

@@ -12,7 +12,7 @@ from akshi_mesh.features.audit.true_ages import TrueAges
 from akshi_mesh.storage.audit_log import SCHEMA, AuditLog
 from identity.keys import SigningKey
 from sandbox.audit import AuditEvent, AuditRecord
-from sync.clock import Moment
+from sync.clock import Boot, Moment
 from sync.storage.database import Database
 
 KEY = SigningKey.from_seed(bytes(range(32)))
@@ -44,16 +44,28 @@ class SmallLog:
         self.log = AuditLog(self.database, draw=lambda _: next(salts), wall_ms=lambda: self.now_ms)
         self.checkpoint_signer = CheckpointSigner(self.database, KEY, wall_ms=lambda: self.now_ms)
         self.jumped_ms = 0  # the part of `now_ms` that did not pass
-        self.ages = TrueAges(
-            self.database, lambda: Moment((self.now_ms - self.jumped_ms) / 1_000, self.now_ms)
-        )
-        self.retention = Retention(
-            self.database, self.log, days=days, settled_ms=lambda: self.now_ms, ages=self.ages
-        )
+        self.days = days
+        self.start("first")
         self.book = AuditReader(self.database)
         self.receipts = ReceiptStore(
             self.database, self.log, me=KEY.public_key, wall_ms=lambda: self.now_ms
         )
+
+    def start(self, boot: str) -> None:
+        """Begin a run of the node in the machine's boot with this ID."""
+
+        def clock() -> Moment:
+            return Moment((self.now_ms - self.jumped_ms) / 1_000, self.now_ms)
+
+        self.ages = TrueAges(self.database, Boot(boot, clock))
+        self.ages.watch()
+        self.retention = Retention(
+            self.database, self.log, days=self.days, settled_ms=lambda: self.now_ms, ages=self.ages
+        )
+
+    def jump(self, by_ms: int) -> None:
+        self.now_ms += by_ms
+        self.jumped_ms += by_ms
 
     def add(self, count: int) -> None:
         with self.database.transaction():

@@ -230,14 +230,45 @@ def test_records_and_receipts_keep_their_age_when_the_clock_jumps(jumps_days: li
     written_ms = log.now_ms
     log.note(3)
     for days in jumps_days:
-        log.now_ms += days * DAY_MS
-        log.jumped_ms += days * DAY_MS
+        log.jump(days * DAY_MS)
         log.ages.watch()
     for days, is_pruned in ((9, False), (2, True)):
         log.now_ms += days * DAY_MS
         log.retention.turn()
         assert log.book.pruned_through == (3 if is_pruned else 0)
         assert (written_ms < log.ages.surely_before_ms(log.retention.before_ms)) == is_pruned
+
+
+@pytest.mark.parametrize(
+    "boots",
+    [["first", "first"], ["second", "second"], ["second", "third"], ["2", "3", "4"]],
+    ids=str,
+)
+def test_records_keep_their_age_if_the_clock_is_corrected_while_stopped(boots: list[str]) -> None:
+    log = SmallLog(days=10)
+    log.note(2)
+    log.now_ms += 8 * DAY_MS
+    log.jump(-100 * DAY_MS)
+    written_ms = log.now_ms
+    for boot in boots[:-1]:
+        log.start(boot)
+        log.note(1)
+    log.jump(100 * DAY_MS)
+    log.start(boots[-1])
+    for days, pruned in ((9, 2), (2, 1 + len(boots))):
+        log.now_ms += days * DAY_MS
+        log.retention.turn()
+        assert log.book.pruned_through == pruned
+        assert (written_ms < log.ages.surely_before_ms(log.retention.before_ms)) == (pruned > 2)
+
+
+def test_records_age_while_the_machine_is_off() -> None:
+    log = SmallLog(days=10)
+    log.note(2)
+    log.jump(11 * DAY_MS)
+    log.start("second")
+    log.retention.turn()
+    assert log.book.pruned_through == 2
 
 
 def test_retention_prunes_nothing_if_it_cannot_be_recorded(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,6 +13,7 @@ from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.capabilities.spend import Charge
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.rules.budget import DAY_MS, LEDGER, Cost, Money, SpendPolicy
+from sync.clock import Boot, Moment
 from sync.storage.database import MEMORY, Database
 
 SCHEMAS = (*AUDIT_SCHEMA, *SPEND_SCHEMA)
@@ -64,6 +65,8 @@ class SpendNode:
     forced: bool = False
     path: str = MEMORY
     now_ms: int = DAY * DAY_MS
+    boot: str = ""  # if set, the node has a boot clock, which ignores `jump`
+    jumped_ms: int = 0
 
     def __post_init__(self) -> None:
         self.database = Database.open(self.path, schemas=SCHEMAS)
@@ -78,11 +81,19 @@ class SpendNode:
             budgets=self.policies,
             wall_ms=lambda: self.now_ms,
             settled_ms=lambda: self.now_ms,
+            boot=Boot(self.boot, self._clocks) if self.boot else None,
             rails=self.rails,
             node_cap=self.node_cap,
             forced=self.forced,
         )
         self.service.start()
+
+    def _clocks(self) -> Moment:
+        return Moment((self.now_ms - self.jumped_ms) / 1_000, self.now_ms)
+
+    def jump(self, days: int) -> None:
+        self.now_ms += days * DAY_MS
+        self.jumped_ms += days * DAY_MS
 
     def reserve(self, number: int, cost: Cost = COST, *, whose: tuple[str, ...] = ()) -> None:
         with self.database.transaction(fsync=True):
