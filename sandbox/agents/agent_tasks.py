@@ -28,6 +28,7 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.agents.agent_audit import AgentAudit
 from sandbox.agents.agent_context import AgentContext
 from sandbox.agents.attempt import Attempt
+from sandbox.agents.draft import DRAFT_GONE, Draft
 from sandbox.agents.pauses import Pauses
 from sandbox.agents.pool import Lease, WorkerPool
 from sandbox.agents.short_tasks import BATCH_TASKS_MIN, ResultBatches, RunTimes
@@ -99,6 +100,7 @@ class AgentTasks:
         self.sessions: dict[bytes, WorkerSession[Attempt]] = {}
         self.run_times = RunTimes()
         self.batches = ResultBatches()
+        self.draft = Draft(agent_context.host_context.me)
         self._agent_context = agent_context
         self._ports = agent_context.host_context.ports
         self._usage = agent_context.usage
@@ -121,6 +123,7 @@ class AgentTasks:
     def change(self, spec: AgentSpec) -> None:
         self.spec = spec
         self._slots.resize(slots_of(spec))
+        self.draft.replace(None)  # it was prepared with the old permissions
 
     async def run(self, task: TaskRun, *, is_begun: bool = False) -> Outcome:
         """Run a task when a worker is free, and return its outcome.
@@ -301,6 +304,8 @@ class AgentTasks:
         while left:
             if not (await self._take_slot(task.id) and await self._may_run(task)):
                 return AttemptCancelled()
+            if self.draft.is_requested_by(task) and self.draft.image_for(task) is None:
+                return AttemptFailed("agent-stopped", DRAFT_GONE)
             if failure := self._data_refusal(task):
                 return failure
             try:
@@ -359,8 +364,8 @@ class AgentTasks:
             return None
         from sandbox.agents.data_guard import DataGuard
 
-        is_pinned = self._is_pinned(task)
-        return DataGuard(self._agent_context, task, mounts, is_pinned, databases).refusal()
+        is_earlier = self._is_pinned(task) and not self.draft.is_requested_by(task)
+        return DataGuard(self._agent_context, task, mounts, is_earlier, databases).refusal()
 
     async def _outcome(
         self, session: WorkerSession[Attempt], lease: Lease, directory: str
@@ -434,6 +439,8 @@ class AgentTasks:
         """Return a new worker for a suspended task, or None if none can be started."""
         with contextlib.suppress(AgentUnavailable, StartFailed, InvalidAgent, JailMissing):
             while await self._may_run(task):
+                if self.draft.is_requested_by(task) and self.draft.image_for(task) is None:
+                    break
                 if lease := await self._lease(task, _worker_owner(task)):
                     return lease
         return None
@@ -445,7 +452,10 @@ class AgentTasks:
         worker. Return None if the task was cancelled, the agent stopped, or the task's code version
         changed in the meantime. The caller must then call `_may_run` again.
         """
-        if self._codes is not None and self._codes.is_pinned(task.id):
+        if draft := self.draft.image_for(task):
+            lease = await self._pool.lease_of(draft, whose)
+            was_pinned = True
+        elif self._codes is not None and self._codes.is_pinned(task.id):
             image = await self._codes.image(self.spec, task.id)
             if image is None:
                 return None
@@ -488,6 +498,9 @@ class AgentTasks:
         return is_reserved
 
     def _is_pinned(self, task: TaskRun) -> bool:
+        """Return whether `task` runs a draft or earlier code, instead of the current code."""
+        if self.draft.is_requested_by(task):
+            return True
         return self._codes is not None and self._codes.is_pinned(task.id)
 
     async def _may_run(self, task: TaskRun) -> bool:

@@ -122,6 +122,7 @@ class Supervisor:
         if runner is None:
             return
         runner.stop(why)
+        runner.tasks.draft.replace(None)
         if scope := self._scopes.pop(name, None):
             scope.cancel()
         gone = [context for context in self._contexts if context.spec.name == name]

@@ -235,6 +235,7 @@ def test_commands_warn_of_an_unreachable_class_until_it_has_a_tag():
             source.write_text(BANK.replace("# ", ""))
             tagged = node.must(*dev, '{"amount": 1.123456789012345678, "kind": "out"}')
             assert "Withdrawal(amount=Decimal('1.123456789012345678')" in tagged.out
+            node.must("agents", "reload", "bank", "--approve")
             assert "ambiguous" not in tagged.err + node.type("doctor").out
 
 

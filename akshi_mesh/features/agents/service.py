@@ -61,6 +61,7 @@ if TYPE_CHECKING:  # commands that only read files need no supervisor
     from akshi_mesh.features.agents.running.agent_log import AgentLog
     from sandbox.agents.agent import AgentStatus
     from sandbox.agents.supervisor import Supervisor
+    from sandbox.runtimes.base import Image
 
 _OWN_TABLES: Final = (
     """
@@ -346,6 +347,7 @@ class AgentService(StoppedAgents):
     schedules: Callable[[], Mapping[str, object]]  # returns the schedules by agent name
     configured: Callable[[str], AgentSpec | None]  # reads an agent from runtime.toml on disk
     run_agent: Callable[[AgentSpec], Awaitable[None]]  # starts a new or reconfigured agent
+    prepare_draft: Callable[[AgentSpec], Awaitable["Image"]]  # compiles the code on disk
     cleaned: Callable[[str], str]  # redacts secrets from a string
     lacks: Callable[[AgentSpec], list[Lack]] = lambda _: []  # returns missing prerequisites
     early_call: Callable[[str], str] = lambda _: ""  # see `WasmRuntime.early_call`
@@ -491,6 +493,41 @@ class AgentService(StoppedAgents):
         self._note(name, "developed", detail=" ".join(allow))
         return self.info(name)
 
+    async def load_draft(self, name: str, cid: str) -> str:
+        """Load a configured agent's code on disk as its draft, and return a message ID for it.
+
+        Changed settings in runtime.toml are applied, as by `reload`. The code is not approved.
+
+        Raises:
+            ModuleRefused: the code on disk is not `cid`, or the configuration requires other code.
+            InvalidAgent, StartFailed, OSError: the files are not a valid agent.
+        """
+        import trio
+
+        from sandbox.agents.draft import draft_message_id
+
+        self.kept_log.warn_again(name)
+        spec = await trio.to_thread.run_sync(self.configured, name) or self._spec(name)
+        if (problem := module_problem(spec, cid, approved=None)) is not None:
+            raise ModuleRefused(name, why=problem.why, hint=problem.hint)
+        if spec != self.specs.get(name):
+            await self.run_agent(spec)
+            self._developed.discard(name)
+            self._note(name, "reloaded")
+        runner = self.supervisor.agent(name)
+        if runner.module_problem is None:
+            runner.try_again()  # in case earlier code stopped it
+        image = await self.prepare_draft(spec)
+        try:
+            if image.cid != cid or self.specs.get(name) != spec:
+                raise ModuleRefused(name, why="it changed while it was being loaded; try again")
+            self._note(name, "developed", detail=cid)
+        except BaseException:
+            image.close()
+            raise
+        self.supervisor.agent(name).tasks.draft.replace(image)
+        return draft_message_id(cid, os.urandom(8).hex())
+
     def of_file(self) -> tuple[AgentSpec, ...]:
         """Return the active settings of all agents, except temporary ones from `agents dev`."""
         return tuple(spec for name, spec in self.specs.items() if name not in self._developed)
@@ -523,8 +560,10 @@ class AgentService(StoppedAgents):
         self.on_removed(name, why)
 
     def forget(self, name: str) -> Done:
-        """Stop and remove a temporary agent from `agents dev`. Does nothing for any other agent."""
+        """Remove a temporary agent from `agents dev`, or the draft of a configured agent."""
         if name not in self._developed:
+            with suppress(UnknownAgent):
+                self.supervisor.agent(name).tasks.draft.replace(None)
             return {"note": f"{name} keeps running"}
         self._developed.discard(name)
         self._end(name, "`agents dev` has exited")

@@ -63,6 +63,7 @@ from akshi_mesh.router import SharedCommit
 from identity.blobs import SCHEME, uploader
 from identity.keys import Did
 from identity.trust import Scope
+from sandbox.agents.draft import DRAFT_PREFIX
 from sandbox.agents.supervisor import Supervisor
 from sandbox.agents.trace import Trace
 from sandbox.capabilities.a2a import AgentAddress
@@ -174,7 +175,10 @@ class TaskService:
     ) -> TaskInfo:
         if is_attended and caller.client is not None:
             raise Denied("only the owner's own chats may set `is_attended`")
-        template = await self.addressed(caller, target, scope=scope, expires_s=expires_s)
+        is_draft = caller.client is None and (message_id or "").startswith(DRAFT_PREFIX)
+        template = await self.addressed(
+            caller, target, scope=scope, expires_s=expires_s, is_draft=is_draft
+        )
         peer = template.peer
         agent = template.agent
         if context_id is not None and caller.client is None:
@@ -206,13 +210,20 @@ class TaskService:
         return await self._wait_ended(self.mesh.tasks.views.get(task_id, "sent"), wait_s)
 
     async def addressed(
-        self, caller: Caller, target: str, *, scope: Sequence[str] | None, expires_s: float | None
+        self,
+        caller: Caller,
+        target: str,
+        *,
+        scope: Sequence[str] | None,
+        expires_s: float | None,
+        is_draft: bool = False,
     ) -> NewTask:
         """Check that `caller` may send to `target`, and return a task without a message."""
         bounds = self._bounds(caller, scope)
         await self._look_up(target)
         peer, agent = self._target(caller, target)
-        self._require_available(peer, agent)
+        if not (is_draft and peer == self._me):  # a draft needs no approved code
+            self._require_available(peer, agent)
         return NewTask(
             peer=peer,
             agent=agent,

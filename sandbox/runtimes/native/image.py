@@ -86,6 +86,7 @@ class NativeImage:
     readable: tuple[str, ...] = ()
     disk_bytes: int = 0
     hide_thoughts: bool = False  # if true, an A2A server's reasoning is left out of its results
+    is_draft: bool = False  # if true, an A2A server's card is not published
     code: "RunnerCode | None" = None  # set if the runner loads the agent
     processes: WarmProcesses | None = None  # likewise
     data: "tuple[DataFolder, ...]" = ()  # only set in the copy for one of the runner's processes

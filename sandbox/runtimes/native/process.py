@@ -382,7 +382,9 @@ class ProgramProcess:
         """Forward each task to the program's A2A server."""
         image = self.image
         new_socket = partial(self._network.new_socket, sockets)
-        link = A2ALink(new_socket, image.a2a_port, partial(self.jailer.on_card, image.agent))
+        link = A2ALink(new_socket, image.a2a_port)
+        if not image.is_draft:
+            link.on_card = partial(self.jailer.on_card, image.agent)
         timeout_s = TIMEOUT_S if image.capabilities else 0.0
         client = A2AClient(link, self._share, timeout_s, hide_thoughts=image.hide_thoughts)
 

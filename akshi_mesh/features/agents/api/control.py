@@ -196,9 +196,18 @@ async def develop(
     )
 
 
+@operations.changes(timeout_s=RELOAD_S)
+async def load_draft(agents: "AgentService", agent: str, cid: str) -> str:
+    """Load a configured agent's code on disk as a draft, without approving it.
+
+    Returns a `message_id` for `task.send`. Only the owner's task with that ID runs the draft.
+    """
+    return await agents.load_draft(agent, cid)
+
+
 @operations.changes(urgent=True)
 async def forget(agents: "AgentService", agent: str) -> Done:
-    """Stop an agent that `develop` started. Agents in runtime.toml are not affected."""
+    """Stop an agent that `develop` started, or unload a configured agent's draft."""
     return agents.forget(agent)
 
 

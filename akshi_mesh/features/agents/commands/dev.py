@@ -126,8 +126,9 @@ def dev(
 ) -> None:
     """Run an agent each time its file is saved, and show what it does. Stop with Ctrl-C.
 
-    An agent listed in runtime.toml keeps its configured permissions and continues to serve other
-    tasks. Any other agent exists only until the command exits, with the permissions from --cap.
+    An agent listed in runtime.toml keeps its configured permissions and data. Only this command's
+    tasks run what you save, until you approve it with `agents reload NAME --approve`. Any other
+    agent exists only until the command exits, with the permissions from --cap.
 
     Example: akshi-node agents dev clerk.py "good morning" --cap journal
     """
@@ -275,6 +276,8 @@ class DevLoop:
         if agent.tier == 2:
             listed = [*requirement_files(source), wheels_path(source), models_path(source)]
         self._watch = FileWatch([source, settings, *listed], every_file=agent.project is not None)
+        self._draft_cid = ""  # of a configured agent's latest draft
+        self._message_id: str | None = None  # makes the next task run that draft
         self._line = 0  # number of the last log line printed
         if self._is_configured and allow:
             raise UsageError(
@@ -364,12 +367,19 @@ class DevLoop:
         else:
             cid = self._install() if self._tier == 2 else file_cid(spec)
         with noting_compilation():
-            self._node.call(operations.reload, self._name, cid=cid)
+            if self._is_configured:
+                self._message_id = self._node.call(operations.load_draft, self._name, cid)
+                self._draft_cid = cid
+            else:
+                self._node.call(operations.reload, self._name, cid=cid)
 
     def end(self) -> None:
-        """Remove the agent from the node, unless it is in runtime.toml."""
+        """Remove the agent from the node, or only its draft if it is in runtime.toml."""
         try:
             self._node.call(operations.forget, self._name)
+            if self._draft_cid and self._node.call(operations.build, self._name).why:
+                output.note(f"other callers of {self._name} get your changes once you approve them")
+                output.hint(f"akshi-node agents reload {self._name} --approve")
         except ControlError as gone:  # the node has stopped, or does not have the agent
             if not isinstance(gone, NotFound):
                 output.note(str(gone))
@@ -379,7 +389,9 @@ class DevLoop:
         parts = [
             self._node.data_part(part["data"]) if "data" in part else part for part in self._parts
         ]
-        task = self._node.call(task_operations.send, f"self/{self._name}", parts=parts)
+        task = self._node.call(
+            task_operations.send, f"self/{self._name}", parts=parts, message_id=self._message_id
+        )
         last_reason = ""
         while not task["final"]:
             task = self._node.call(task_operations.wait, task["id"], wait_s=TASK_POLL_S)
@@ -419,6 +431,8 @@ class DevLoop:
 
     def _note_union(self) -> None:
         agent = self._node.call(operations.show, self._name)
+        if self._draft_cid not in ("", agent["wasm_cid"]):
+            return  # these are the schemas of the approved code
         if warning := union_warning(agent.get("input_schema", {})):
             output.note(f"{warning}; {ADD_TAG}")
 

@@ -7,7 +7,7 @@ import hashlib
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from pathlib import Path
 from secrets import token_bytes
@@ -326,7 +326,7 @@ class AgentHost:
             announce=lambda agent, problem: node.notify.announce_problem(agent, problem),
         )
         node.warnings.append(self._runner_codes.warnings)
-        native = NativeRuntime(
+        native = self._native = NativeRuntime(
             code=self._runner_codes,
             requires_microvm=node.config.sandbox.minimum == "microvm",
             warm_memory_mb=node.config.sandbox.warm_memory_mb,
@@ -357,6 +357,14 @@ class AgentHost:
         node.warnings.append(lambda: self._failed_imports() if native.runners else ())
         return TieredRuntime(wasm, native), codes
 
+    async def _prepare_draft(self, spec: AgentSpec) -> Image:
+        """Prepare the code on disk, without publishing its schemas or its card."""
+        if self.refusal is not None:
+            raise JailMissing(why=self.refusal)
+        if spec.is_native:
+            return replace(await self._native.prepare(spec), is_draft=True)
+        return await self._trials.prepare(spec)
+
     def _stop_unsafe(self, agent: str, why: str, hint: str) -> None:
         self.service.stop(agent, why=why, hint=f"{hint}; then: akshi-node agents start {agent}")
         self.node.notify.announce_problem(agent, f"{agent} was stopped: {why}.")
@@ -385,12 +393,15 @@ class AgentHost:
         self.node.hooks.on_journal_removed.append(forget_journal)
 
     def _approved_cids(self) -> set[str]:
-        """Return the approved CIDs of all agents, even stopped ones, and of their rollbacks."""
+        """Return the CIDs of all agents, even stopped ones, and of their rollbacks and drafts."""
         cids: set[str | None] = set()
         for name, spec in self.node.agents.items():
             cids |= {spec.wasm_cid, self._components.approved(name)}
             if previous := self._records.previous(name):
                 cids.add(previous.cid)
+            with suppress(UnknownAgent):  # it is being added
+                if draft := self.supervisor.agent(name).tasks.draft.image:
+                    cids.add(draft.cid)
         return {cid for cid in cids if cid}
 
     def _service(self) -> AgentService:
@@ -419,6 +430,7 @@ class AgentHost:
             schedules=lambda: node.schedule.rules_by_agent(),
             configured=in_file.find,
             run_agent=self._run_agent,
+            prepare_draft=self._prepare_draft,
             cleaned=node.cleaned,
             lacks=AgentNeeds(node.home, node.hooks.needs).lacks,
             reading=lambda agent: node.documents.progress(agent),

@@ -87,6 +87,58 @@ def test_dev_applies_new_capabilities_without_node_restart(node: Node) -> None:
     config.write_text(before)
 
 
+TYPED = """\
+import akshi
+
+@akshi.typed
+def answer(count: KIND) -> str:
+    return "VERSION"
+"""
+
+
+@pytest.mark.parametrize("tier", ["1", "2"])
+def test_draft_of_configured_agent_serves_only_dev(node: Node, tmp_path: Path, tier: str) -> None:
+    name = f"quoter{tier}"
+    source = tmp_path / f"{name}.py"
+    source.write_text(TYPED.replace("KIND", "float").replace("VERSION", "approved"))
+    node.must("agents", "add", str(source), "--tier", tier)
+    assert "approved" in node.must("task", "send", f"self/{name}", "--data", "1").out
+    (before,) = node.must("agents", "show", name, "--json").objects
+
+    source.write_text(TYPED.replace("KIND", "int").replace("VERSION", "draft"))
+    command = [sys.executable, "-I", "-m", "akshi_mesh", "agents", "dev", str(source)]
+    command += ["--data", "1", "--json", "--home", str(node.home)]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with subprocess.Popen(command, text=True, **pipes) as running:
+        try:
+            assert '"draft"' in running.stdout.readline()
+            assert "approved" in node.must("task", "send", f"self/{name}", "--data", "1").out
+        finally:
+            running.send_signal(signal.SIGINT)
+        assert f"agents reload {name} --approve" in running.communicate()[1]
+
+    assert "approved" in node.must("task", "send", f"self/{name}", "--data", "1").out
+    (after,) = node.must("agents", "show", name, "--json").objects
+    assert (after["wasm_cid"], after["input_schema"]) == (
+        before["wasm_cid"],
+        before["input_schema"],
+    )
+    assert node.type("agents", "reload", name).code != 0, "the draft is not approved"
+    node.must("agents", "remove", name, "--purge", "--yes")
+
+
+def test_dev_runs_draft_on_a_node_that_starts_with_it(tmp_path: Path) -> None:
+    source = tmp_path / "quoter.py"
+    source.write_text("def answer(task): return 'approved'")
+    with world.directory() as directory:
+        node = world.node(directory, "host")
+        node.must("agents", "add", str(source))
+        source.write_text("def answer(task): return 'draft'")
+        with world.running(node):
+            assert dev(node, source)[0]["text"] == "draft"
+            assert "draft" not in node.type("task", "send", "self/quoter", "hi").out
+
+
 def test_dev_plain_runs_outside_jail_with_real_host_calls(node: Node, tmp_path: Path) -> None:
     plain = tmp_path / "plain.py"
     plain.write_text(f"import sys\n{CLERK}".replace("task.text.upper()", "sys.platform"))

@@ -184,6 +184,8 @@ def test_program_runs_in_its_jail_after_each_save(node, project, tmp_path, is_ad
         (project / "greeting.txt").write_text("goodbye")
         assert next(results)["text"] == "goodbye ada False"
     if is_added:
+        assert "goodbye" not in node.type("task", "send", "self/shop", "bob").out
+        node.must("agents", "reload", "shop", "--approve")
         assert node.ask("self/shop", "bob")["text"] == "goodbye bob False"
         node.must("agents", "remove", "shop", "--purge", "--yes")
     assert "shop" not in node.must("agents", "list", "--json").out

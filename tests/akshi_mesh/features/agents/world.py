@@ -78,6 +78,7 @@ class World:
             schedules=dict,
             configured=lambda _: None,
             run_agent=self.run_agent,
+            prepare_draft=self.run_agent,
             cleaned=str,
         )
 

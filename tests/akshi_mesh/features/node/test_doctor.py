@@ -230,7 +230,7 @@ def test_doctor_reports_masked_proc_for_workspace_jail(root: Path) -> None:
 
 
 def test_agent_reload_fails_fast_without_seccomp(tmp_path: Path) -> None:
-    """`agents dev` reloads its agent, and then waits for a task."""
+    """`agents dev` reloads a temporary agent, and then waits for a task."""
     node = NodeProcess.create("n", tmp_path / "n", agent("echo"))
     node.command = command(filtered(failing("seccomp", errno.ENOSYS)))
     node.launch()
