@@ -239,6 +239,47 @@ def test_later_secret_turns_labels_on_while_the_node_runs(bob):
         assert has_labels(bob)
 
 
+def declare_secret(bob, endpoint, agent="clerk"):
+    config = bob.node.process.config
+    table = f'[[secrets]]\nname = "key"\nendpoint = "{endpoint}"\nagent = "{agent}"\n'
+    config.write_text(f'{config.read_text()}\n{table}secret_env_var = "PATH"\n')
+
+
+def runs_with_labels(bob):
+    return bob.node.process.client.call(operations.labels, "clerk").is_on
+
+
+def test_secret_in_runtime_toml_turns_labels_on_at_the_next_start(bob):
+    bob.deploy("inference", "http_fetch:example.org")
+    declare_secret(bob, "example.org")
+    with world.running(bob.node):
+        assert runs_with_labels(bob)
+    assert has_labels(bob)
+
+
+def test_secret_in_runtime_toml_turns_labels_on_with_a_reload(bob):
+    bob.deploy("inference", "http_fetch:example.org")
+    declare_secret(bob, "example.com")
+    with world.running(bob.node):
+        assert not runs_with_labels(bob)
+        declare_secret(bob, "example.org")
+        assert "labels" in bob.node.must("reload").out
+        assert runs_with_labels(bob)
+
+
+@pytest.mark.parametrize("is_deployed", [True, False])
+def test_secret_in_runtime_toml_respects_the_owners_choice(bob, is_deployed):
+    if is_deployed:
+        bob.deploy("inference", "http_fetch:example.org")
+        bob.node.must("agents", "labels", "clerk", "--off")
+    else:
+        add(bob, "--cap", "inference", "--cap", "http_fetch:example.org")
+        forget_choice(bob)
+    declare_secret(bob, "example.org")
+    with world.running(bob.node):
+        assert not runs_with_labels(bob)
+
+
 def test_change_that_sets_a_secret_can_turn_labels_on(bob):
     """Granting a bucket does that, and then one edit runs inside another."""
     bob.deploy("inference", "http_fetch:example.org")
