@@ -10,7 +10,7 @@ import re
 import tomllib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Self
 from urllib.parse import unquote, urlsplit
@@ -25,6 +25,7 @@ from sandbox.runtimes.files import read_file
 from sandbox.runtimes.python.source import SOURCE_BYTES_MAX
 
 KINDS: Final = frozenset({"git", "path", "url", "file", "workspace"})  # the keys of a source table
+_COMMIT: Final = re.compile(r"[0-9a-f]{40}")
 _URL: Final = re.compile(r"([a-zA-Z][\w+.-]{0,30}://)(?:[^/?#]*@)?")
 _LINE: Final = re.compile(r"([^\[;]*)(\[[^\]]*\]\s*|)(;.*|)")
 _INVALID: Final = (InvalidAgent, OSError, ValueError, LookupError, TypeError, AttributeError)
@@ -59,6 +60,16 @@ class ForeignLibrary:
             location = text if keeps_user else url[1] + text[url.end() :]
             return cls(canonicalize_name(name), location)
         return cls(canonicalize_name(name), os.path.normpath(folder.absolute() / text))
+
+    def at_commit(self, commit: str) -> Self:
+        """Return a git dependency at the commit that a lock has, unless it names a commit."""
+        if not (self.location.startswith("git+") and _COMMIT.fullmatch(commit)):
+            return self
+        url = urlsplit(self.location)
+        path, _, revision = url.path.partition("@")
+        if _COMMIT.fullmatch(revision):
+            return self
+        return replace(self, location=url._replace(path=f"{path}@{commit}").geturl())
 
     @classmethod
     def of_table(cls, name: str, terms: Mapping[str, Any], folder: Path) -> Self:

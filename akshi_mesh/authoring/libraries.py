@@ -56,12 +56,14 @@ from akshi_mesh.authoring.sources import (
     LibrarySource,
     named_indexes,
     refuse_unknown_sources,
+    without_index_check,
 )
 from akshi_mesh.cli import output
 from akshi_mesh.config.limits import PYTHON_MEMORY_MB
 from akshi_mesh.errors import UsageError
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.folders import replacing_folder
+from identity.files import replace_file
 from sandbox.errors import InvalidAgent
 from sandbox.runtimes.files import read_file, walk_folder
 from sandbox.runtimes.native.folder import ProgramFolder
@@ -76,6 +78,7 @@ from sandbox.runtimes.python.source import (
 LOCK: Final = "requirements.lock"
 ENVIRONMENT: Final = ".venv"
 _INSTALLED: Final = ".lock"  # a copy of the installed lock file, inside `LIBRARIES`
+_CHECKED: Final = ".requirements.checked"  # identifies an old lock that has no namesakes
 _LOCK_HEADER: Final = "# locks requirements.txt "
 _PYTHON: Final = ("--python-version", RUNTIME)
 _PURE: Final = (*_PYTHON, "--implementation", "py", "--abi", "none", "--platform", "any")
@@ -189,25 +192,45 @@ def install_libraries(source: Path) -> None:
         Path(work, LOCK).replace(lock)
 
 
-def check_tier_1_origins(source: Path) -> None:
-    """Check the agent's lock if it ignored the sources. Raises what `require_origins` does."""
+def unchecked_tier_1_lock(source: Path) -> tuple[Path, Requirements] | None:
+    """Return the agent's lock if it ignored the sources, whichever indexes pip has here."""
     lock = (source if source.is_dir() else source.parent) / LOCK
     try:
-        wanted = requirements_of(source)
+        with without_index_check():
+            wanted = requirements_of(source)
         is_old = read_text(lock).startswith(_lock_header(wanted.text))
+        is_unchecked = wanted.sources and is_old and not _has_passed(lock, wanted)
     except (UsageError, InvalidAgent, OSError):  # `install_libraries` reports these
-        return
-    if wanted.sources and is_old:
-        _check_old_lock(lock, wanted)
+        return None
+    return (lock, wanted) if is_unchecked else None
+
+
+def check_tier_1_origins(source: Path) -> None:
+    """Check the agent's lock if it ignored the sources. Raises what `require_origins` does."""
+    if unchecked := unchecked_tier_1_lock(source):
+        _check_old_lock(*unchecked)
 
 
 def _check_old_lock(lock: Path, wanted: Requirements) -> None:
-    """The result is not recorded in the lock, because the agent's CID covers that file."""
+    """A success is recorded in a dotfile, because the agent's CID covers the lock."""
+    if _has_passed(lock, wanted):
+        return
+    locked = read_text(lock)
     libraries = []
-    for line in read_text(lock).splitlines()[1:]:
+    for line in locked.splitlines()[1:]:
         with suppress(ValueError):  # `unpack` refuses a corrupt line, and skips our own packages
             libraries.append(LockedLibrary.parse(line))
     require_origins(lock, libraries, wanted.on_python(RUNTIME).sources, _download)
+    with suppress(OSError):  # the folder may be read-only
+        passed = _lock_header(locked + wanted.sources_text)
+        replace_file(lock.with_name(_CHECKED), passed.encode(), mode=0o644)
+
+
+def _has_passed(lock: Path, wanted: Requirements) -> bool:
+    passed = _lock_header(read_text(lock) + wanted.sources_text)
+    with suppress(InvalidAgent, OSError):
+        return read_text(lock.with_name(_CHECKED)) == passed
+    return False
 
 
 def _tier_1_requirements(source: Path) -> Requirements:

@@ -30,6 +30,7 @@ class Pin:
         digests: the SHA-256 of each of its files; empty if the lock file lists none.
         wheels: the file names of its wheels. Only a pylock.toml tells them.
         location, built_version: where a library without `version` is, and what it builds, if known.
+        commit: the git commit of a library without `version`, if known.
     """
 
     name: str
@@ -39,6 +40,7 @@ class Pin:
     wheels: tuple[str, ...] = ()
     location: str = ""
     built_version: str | None = None
+    commit: str = ""
 
     def requirement(self) -> Requirement:
         found = Requirement(f"{self.name}=={self.version}" if self.version else self.name)
@@ -67,12 +69,15 @@ class LockFile:
         return replace(self, pins=tuple(pin for pin in self.pins if not is_left_out(pin)))
 
 
-def _pin(name: str, version: str | None, hashes: Iterable[str], marker: str | None) -> Pin:
+def _pin(
+    name: str, version: str | None, hashes: Iterable[str], marker: str | None, commit: str = ""
+) -> Pin:
     return Pin(
         canonicalize_name(name, validate=True),
         Version(version) if version else None,
         frozenset(item.removeprefix("sha256:") for item in hashes if item.startswith("sha256:")),
         Marker(marker) if marker else None,
+        commit=str(commit),
     )
 
 
@@ -100,9 +105,9 @@ def _read_poetry(lock: Table) -> LockFile:
         hashes = (file["hash"] for file in package.get("files", files.get(package["name"], [])))
         marker = package.get("markers")
         marker = marker.get("main") if isinstance(marker, dict) else marker
-        pins.append(
-            _pin(package["name"], package["version"] if is_of_index else None, hashes, marker)
-        )
+        version = package["version"] if is_of_index else None
+        commit = package.get("source", {}).get("resolved_reference", "")
+        pins.append(_pin(package["name"], version, hashes, marker, commit))
     return LockFile("poetry.lock", tuple(pins))
 
 
@@ -125,6 +130,7 @@ def _read_pylock(lock: Table) -> LockFile:
                 digests,
                 package.marker,
                 tuple(map(_file_name, package.wheels or ())),
+                commit=package.vcs.commit_id if package.vcs else "",
             )
         )
     return LockFile(PYLOCK, tuple(pins), frozenset(read.default_groups or ()))
@@ -137,6 +143,7 @@ def _read_pipenv(lock: Table) -> LockFile:
             entry.get("version", "").lstrip("="),
             entry.get("hashes", []),
             entry.get("markers"),
+            entry.get("ref", ""),
         )
         for name, entry in lock.get("default", {}).items()
     )

@@ -6,7 +6,9 @@ library by publishing a namesake (dependency confusion). uv, Poetry and Pipenv p
 to pip's URL with pip's credentials, and never to a URL that only the project has.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass
 from importlib import import_module
 from typing import Final
@@ -29,6 +31,7 @@ AS_EXTRA: Final = (
     "add it to PIP_EXTRA_INDEX_URL, and tie each private library to it under [tool.uv.sources] in "
     "a script header or pyproject.toml, because otherwise a namesake on another index can win"
 )
+_CHECKS_INDEXES: Final = ContextVar("checks_indexes", default=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,9 +80,19 @@ def is_trusted(url: str) -> bool:
     return _is_pypi(url) or any(index.is_at(url) for index in _configured())
 
 
+@contextmanager
+def without_index_check() -> Iterator[None]:
+    """Let the block read a project whose indexes pip lacks. The block must not download."""
+    token = _CHECKS_INDEXES.set(False)
+    try:
+        yield
+    finally:
+        _CHECKS_INDEXES.reset(token)
+
+
 def refuse_index(url: str, where: str, remedy: str) -> None:
     """Raise UsageError unless the index at `url` is trusted."""
-    if not is_trusted(url):
+    if _CHECKS_INDEXES.get() and not is_trusted(url):
         raise UsageError(
             f"{where}: a project cannot choose its own package index; if you trust "
             f"{bare_url(url)[:200]!r}, {remedy}"

@@ -49,7 +49,7 @@ class Supervisor:
         self._nursery: trio.Nursery | None = None
         self._scopes: dict[str, trio.CancelScope] = {}  # one per running agent
         self._stopped_why: str | None = None
-        self._held_why = ""
+        self._held_why: dict[str, str] = {}  # by agent
         # Called when an agent's `task_slots` grows.
         self.on_room: Callable[[str], None] = lambda _agent: None
         self._ran = Signal()  # a task has run since the last write of audit records
@@ -64,7 +64,12 @@ class Supervisor:
 
         `why` is the reason that each agent's status shows.
         """
-        self._held_why = why
+        for spec in self._specs:
+            self.hold_at_start(spec.name, why)
+
+    def hold_at_start(self, agent: str, why: str) -> None:
+        """Like `hold_all`, for one agent. If it is held twice, the first reason stays."""
+        self._held_why.setdefault(agent, why)
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -72,9 +77,9 @@ class Supervisor:
         """Run the agents until cancelled; then stop all of them."""
         for spec in self._specs:
             self._construct(spec)
-            if self._held_why:
+            if why := self._held_why.get(spec.name):
                 hint = f"akshi-node agents start {spec.name}"
-                self._runners[spec.name].hold(self._held_why, hint=hint)
+                self._runners[spec.name].hold(why, hint=hint)
         try:
             with self._host_context.deadlines.running():
                 async with trio.open_nursery() as nursery:

@@ -48,6 +48,7 @@ from akshi_mesh.authoring.sources import (
     is_trusted,
     named_indexes,
     refuse_unknown_sources,
+    without_index_check,
 )
 from akshi_mesh.errors import UsageError
 from identity.files import replace_file
@@ -146,15 +147,22 @@ def _keep(source: Path, lock: Lock, inputs: LockInputs, on_note: OnNote) -> Lock
     return lock
 
 
-def check_tier_2_origins(source: Path) -> None:
-    """Check the agent's lock if it ignored the sources. Raises what `require_origins` does."""
+def unchecked_tier_2_lock(source: Path) -> tuple[Lock, LockInputs] | None:
+    """Return the agent's lock if it ignored the sources, whichever indexes pip has here."""
     try:
         lock = read_lock(source)
-        inputs = LockInputs.read(source)
+        with without_index_check():
+            inputs = LockInputs.read(source)
     except (UsageError, InvalidAgent, OSError, ValueError):  # `update_lock` reports these
-        return
-    if inputs.match(lock):
-        _with_checked_origins(source, lock, inputs)
+        return None
+    is_unchecked = inputs.match(lock) and inputs.needs.sources and not inputs.has_used_sources(lock)
+    return (lock, inputs) if is_unchecked else None
+
+
+def check_tier_2_origins(source: Path) -> None:
+    """Check the agent's lock if it ignored the sources. Raises what `require_origins` does."""
+    if unchecked := unchecked_tier_2_lock(source):
+        _with_checked_origins(source, *unchecked)
 
 
 def _with_checked_origins(source: Path, lock: Lock, inputs: LockInputs) -> Lock:
@@ -178,8 +186,9 @@ def _download(pin: str, into: Path, settings: Mapping[str, str]) -> None:
 
 
 def _foreign(needs: Requirements, exported: UvExport | None) -> list[ForeignLibrary]:
-    """Return the libraries that must never be fetched by name, with uv's locked locations."""
-    found = {library.name: library for library in needs.foreign}
+    """Return the libraries that must never be fetched by name, with their locked locations."""
+    commits = {pin.name: pin.commit for pin in needs.lock.pins}
+    found = {lib.name: lib.at_commit(commits.get(lib.name, "")) for lib in needs.foreign}
     declared = {library.name for library in needs.wanted} | found.keys()
     for pin in exported.pins if exported else ():
         is_superseded = exported and exported.staleness and pin.name in declared

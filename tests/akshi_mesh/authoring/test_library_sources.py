@@ -4,6 +4,7 @@ import re
 import shutil
 import subprocess
 import sys
+import time
 from dataclasses import replace
 
 import pytest
@@ -21,12 +22,16 @@ from akshi_mesh.authoring.libraries import (
 )
 from akshi_mesh.authoring.package_index import IndexUnreachable, NoWheel
 from akshi_mesh.authoring.runner import install_code
+from akshi_mesh.authoring.sources import without_index_check
 from akshi_mesh.authoring.specs import spec_of
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.running import lock_origins
+from akshi_mesh.features.node.operations import status
 from akshi_mesh.process.home import Home
+from sandbox.pacing.backoff import Backoff
 from tests.akshi_mesh.features.agents.project_files import write
 from tests.package_indexes import PASSWORD, QUOTED_PASSWORD, serving_index, use_indexes
+from tests.promises import world
 
 pytestmark = pytest.mark.slow
 
@@ -247,26 +252,66 @@ def test_old_lock_with_a_namesake_is_refused(project, public, installer, version
     assert not public.was_asked_for("corp")
 
 
+async def started_origins(agent, tier, events):
+    """Return the check of a starting node whose only agent is `a`."""
+    spec = replace(spec_of("a", "agent.py", {}), source=str(agent), tier=tier)
+    origins = lock_origins.LockOrigins(
+        {"a": spec},
+        hold=lambda name: events.append("held"),
+        release=lambda name: events.append("released"),
+        stop=lambda name, why, hint: events.append(why),
+    )
+    await origins.hold_unchecked()
+    return origins
+
+
 @pytest.mark.parametrize("tier", [1, 2])
 async def test_node_stops_an_agent_with_a_namesake_once_the_index_answers(
     project, public, private, monkeypatch, tier
 ):
     agent = project("uv")
     old_locks(agent, "1.0", public.publish("corp", "1.0"))
-    monkeypatch.setattr(lock_origins, "RETRY_S", 0.1)
-    spec = replace(spec_of("a", "agent.py", {}), source=str(agent), tier=tier)
-    stopped = []
-    origins = lock_origins.LockOrigins({"a": spec}, lambda *call: stopped.append(call))
+    monkeypatch.setattr(lock_origins, "RETRY", Backoff(0.1, 0.1))
+    events = []
+    origins = await started_origins(agent, tier, events)
     private.password = "renewed"
     async with trio.open_nursery() as nursery:
         await nursery.start(origins.run)
         while not (warnings := list(origins.warnings())):
             await trio.sleep(0.05)
         assert "is unknown" in warnings[0]
-        assert not stopped
+        assert events == ["held"]
         private.password = PASSWORD
-    ((name, why, _),) = stopped
-    assert (name, "namesake" in why, list(origins.warnings())) == ("a", True, [])
+    _, why = events
+    assert ("namesake" in why, list(origins.warnings())) == (True, [])
+
+
+@pytest.mark.parametrize("tier", [1, 2])
+async def test_node_holds_an_agent_only_until_its_old_lock_has_passed_once(project, private, tier):
+    agent = project("uv")
+    old_locks(agent, "1.0", private.corp)
+    events = []
+    for _ in range(2):
+        await (await started_origins(agent, tier, events)).run()
+    assert events == ["held", "released"]
+
+
+@pytest.mark.parametrize("tier", [1, 2])
+def test_service_without_the_index_does_not_run_an_agent_with_an_old_lock(project, private, tier):
+    agent = project("uv", url=f"{private.url}/unknown-to-pip")
+    with without_index_check():
+        old_locks(agent, "1.0", private.corp)
+    with world.directory() as directory:
+        node = world.node(directory, "host")
+        with node.process.config.open("a") as config:
+            config.write(f'[[agents]]\nname = "a"\nsource = "{agent}"\ntier = {tier}\n')
+        with world.running(node):
+            (shown,) = node.must("agents", "show", "a", "--json").objects
+            assert (shown["state"], shown["why"]) == ("stopped", lock_origins.UNCHECKED)
+            while "PIP_EXTRA_INDEX_URL" not in "".join(
+                node.process.client.call(status)["warnings"]
+            ):
+                time.sleep(0.05)
 
 
 def test_old_lock_with_the_right_wheel_keeps_its_content_id(project, private):

@@ -222,6 +222,40 @@ def test_wheel_of_another_commit_is_refused(folder):
     assert update_lock(needing("b")).versions == ["shared 1.0"]
 
 
+GIT_URL = "https://example.invalid/shared"
+GIT_LOCKS = {
+    "poetry.lock": f"""[[package]]
+name = "shared"
+version = "1.0"
+source = {{type = "git", url = "{GIT_URL}", reference = "main", resolved_reference = "COMMIT"}}
+""",
+    "Pipfile.lock": f'{{"default": {{"shared": {{"git": "{GIT_URL}", "ref": "COMMIT"}}}}}}',
+    "pylock.toml": f"""lock-version = "1.0"
+created-by = "test"
+[[packages]]
+name = "shared"
+vcs = {{type = "git", url = "{GIT_URL}", commit-id = "COMMIT"}}
+""",
+}
+
+
+@pytest.mark.parametrize("file", GIT_LOCKS)
+def test_wheel_of_another_commit_than_the_projects_lock_is_refused(folder, file):
+    def locking(commit):
+        folder.mkdir(exist_ok=True)
+        agent = folder / "agent.py"
+        agent.write_text("def answer(task): ...\n")
+        (folder / "requirements.txt").write_text(f"shared @ git+{GIT_URL}@main#subdirectory=lib\n")
+        (folder / file).write_text(GIT_LOCKS[file].replace("COMMIT", commit * 40))
+        return agent
+
+    own_wheel(locking("a"), "shared")
+    assert update_lock(locking("a")).versions == ["shared 1.0"]
+    refusal = refusal_of(locking("b"))
+    assert f"commit {'a' * 40}" in str(refusal)
+    assert f"{GIT_URL}@{'b' * 40}#subdirectory=lib" in refusal.hint
+
+
 def test_no_index_is_asked_for_an_own_wheel(folder, tmp_path, monkeypatch):
     with serving_index(tmp_path / "public") as public:
         use_indexes(monkeypatch, public.url)

@@ -31,7 +31,7 @@ from akshi_mesh.features.agents.running.call_log import CallLog, ParkingAdapter
 from akshi_mesh.features.agents.running.deadlocks import DeadlockCheck
 from akshi_mesh.features.agents.running.journal_adapter import EntrySearch, JournalAdapter
 from akshi_mesh.features.agents.running.journal_tags import warn_of_journal_as_tag
-from akshi_mesh.features.agents.running.lock_origins import LockOrigins
+from akshi_mesh.features.agents.running.lock_origins import UNCHECKED, LockOrigins
 from akshi_mesh.features.agents.running.needs import AgentNeeds
 from akshi_mesh.features.agents.running.redaction import SecretRedactor
 from akshi_mesh.features.agents.running.runner_codes import RunnerCodes
@@ -145,8 +145,13 @@ class AgentHost:
             approvals=self.approvals,
         )
         self.service = self._service()
-        node.early_runs += self.supervisor.run, self.attempts.run
-        origins = LockOrigins(node.agents, self._stop_unsafe)
+        origins = LockOrigins(
+            node.agents,
+            hold=lambda agent: self.supervisor.hold_at_start(agent, UNCHECKED),
+            release=self._start_checked,
+            stop=self._stop_unsafe,
+        )
+        node.early_runs += origins.hold_unchecked, self.supervisor.run, self.attempts.run
         node.warnings.append(origins.warnings)
         node.runs.append(origins.run)
         node.agent_host = self
@@ -364,6 +369,11 @@ class AgentHost:
         if spec.is_native:
             return replace(await self._native.prepare(spec), is_draft=True)
         return await self._trials.prepare(spec)
+
+    def _start_checked(self, agent: str) -> None:
+        runner = self.supervisor.agent(agent)
+        if runner.status.why == UNCHECKED:
+            runner.start()
 
     def _stop_unsafe(self, agent: str, why: str, hint: str) -> None:
         self.service.stop(agent, why=why, hint=f"{hint}; then: akshi-node agents start {agent}")
