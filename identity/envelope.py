@@ -322,6 +322,7 @@ class Author:
         self._key = key
         self._network = network
         self.nonce = nonce
+        self.mac = key.mac
 
     @property
     def public_key(self) -> bytes:

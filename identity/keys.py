@@ -41,6 +41,7 @@ _LENGTH_MAX: Final = 64  # a DID has 56 characters; decoding base58 takes quadra
 SEED_BYTES: Final = 32
 SIGNATURE_BYTES: Final = 64
 _AGENT_KEY: Final = b"akshi agent key1"  # the 16 bytes of BLAKE2b's personalisation
+_MAC_KEY: Final = b"akshi own mac v1"
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -174,6 +175,10 @@ class SigningKey:
             cbor.dumps([name, generation]), digest_size=SEED_BYTES, key=self.seed, person=_AGENT_KEY
         )
         return SigningKey(seed.digest())
+
+    def mac(self, message: bytes) -> bytes:
+        """Return a 32-byte tag of `message` that only the holder of this key can compute."""
+        return hashlib.blake2b(message, digest_size=32, key=self.seed, person=_MAC_KEY).digest()
 
     def __repr__(self) -> str:
         return f"SigningKey({self.did})"

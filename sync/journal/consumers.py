@@ -18,6 +18,7 @@ from itertools import islice
 from typing import Any, Final, Literal, NamedTuple
 
 from sync.journal.entry import EntryPlace
+from sync.journal.tables.added import AddedTable
 from sync.journal.tables.file_waits import FileWait, FileWaitTable
 from sync.journal.tables.files import FileTable
 from sync.journal.tables.handled import REPORTS, EntryRange, HandledTable
@@ -103,6 +104,7 @@ class JournalConsumers:
     def __init__(self, database: SqlConnection, files: FileTable | None = None) -> None:
         self._db = database
         self.handled = HandledTable(database)
+        self.added = AddedTable(database)
         self.aside = SetAsideTable(database, files)
         self.file_waits = FileWaitTable(database)
         self.errors: dict[str, str] = {}  # the failure code of each consumer's latest task
@@ -170,6 +172,16 @@ class JournalConsumers:
         self, consumer: Consumer, *, with_agents: bool = True, entries_max: int = ENTRIES_MAX
     ) -> NextBatch:
         """Choose the next entries. Unless `with_agents`, pass over new ones that agents wrote."""
+        batch = self._next_entries(consumer, with_agents=with_agents, entries_max=entries_max)
+        if not self.added.journals(consumer.name, batch.ranges):
+            return batch
+        count = self.added.count_alike(consumer.name, batch.ranges)
+        is_full = batch.is_full or count < count_of(batch.ranges)
+        return batch._replace(ranges=slice_of(batch.ranges, 0, count), is_full=is_full)
+
+    def _next_entries(
+        self, consumer: Consumer, *, with_agents: bool, entries_max: int
+    ) -> NextBatch:
         if consumer.suspects:
             half = (count_of(consumer.suspects) + 1) // 2
             return NextBatch(slice_of(consumer.suspects, 0, min(half, entries_max)))
@@ -369,6 +381,12 @@ class JournalConsumers:
                 consumer, halt=NOT_HALTED, failures=0, paid_failures=0, may_repeat=False
             )
         return self.save(replace(consumer, suspects=suspects))
+
+    def skip_backlog(self, consumer: Consumer) -> None:
+        """Count all stored entries as handled."""
+        sql = "SELECT log FROM consumer_pending WHERE consumer = ?"
+        for (log,) in self._db.rows(sql, (consumer.name,)):
+            self.handled.add(consumer.name, list(self.handled.unhandled(consumer.name, log)))
 
     def release(self, consumer: Consumer, *, skips: bool = False) -> Consumer:
         """Let a consumer continue on the owner's command. If it `skips`, pass over its suspects."""

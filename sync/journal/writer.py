@@ -145,6 +145,12 @@ class JournalWriter:
             ids.append(entry.id)
         return ids
 
+    def mac(self, author: bytes, message: bytes) -> bytes:
+        """Return a tag of `message` under a secret of the local `author`."""
+        signer = self._authors(author)
+        assert signer is not None, "only local authors have a secret"
+        return signer.mac(message)
+
     def last_places(self, journal: str, author: bytes, count: int) -> list[EntryPlace]:
         """Return the places of the last `count` entries that `author` has just sealed."""
         log = self._own_log(journal, author)

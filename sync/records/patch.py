@@ -13,6 +13,9 @@ ERASED: Final = "_erased"  # marks the delete that an erasure writes
 # Two keys of `seen` that name fields instead of logs. Release 0.10 accepts and ignores both.
 APPLY: Final = "_apply"  # the fields that hold an operation
 RESET: Final = "_reset"  # the plain writes whose writer had an operation of that field
+# Keys of `seen` that only describe the write. Releases 0.10 and 0.11 accept and ignore them.
+KEY: Final = "_key"  # identifies the caller's idempotency key
+BATCH: Final = "_batch"  # the entries for which a consumer made its additions
 AHEAD_MS: Final = 5 * 60_000  # a rank this far beyond its entry's time comes from another clock
 RANK_MAX: Final = 2**53 - 1  # the largest integer that every JSON parser keeps exact
 DEPTH_MAX: Final = 30  # of a value; parsers differ in the depth at which they give up
@@ -87,6 +90,10 @@ class Patch(NamedTuple):
     def had_rank(self, name: str) -> int:
         """Return the highest rank that the writer of an operation had for its field."""
         return self.seen[APPLY][name]
+
+    def noting(self, key: str, *names: str) -> Self:
+        """Return the patch with `names` under a key of `seen` that has no effect on merging."""
+        return self._replace(seen={**self.seen, key: dict.fromkeys(names, 0)})
 
     def dated(self, at_ms: int) -> Self:
         """Return the patch as part of an entry with this time."""

@@ -21,6 +21,7 @@ class ChangeRequest(NamedTuple):
     `apply` has the operations, as `checked_operations` returns them. `initial` and `derived`
     are what a typed caller's class adds, and may differ in a retry. `initial` applies only if the
     update creates or replaces the record. `derived` always applies, and overrides `values`.
+    `is_repeat` marks an update that is known to have been written, and so changes nothing.
     """
 
     id: str
@@ -33,6 +34,7 @@ class ChangeRequest(NamedTuple):
     replace: bool = False
     initial: FieldValues = MappingProxyType({})
     derived: FieldValues = MappingProxyType({})
+    is_repeat: bool = False
 
 
 class PlannedWrite(NamedTuple):
@@ -85,6 +87,9 @@ def plan_writes(
                 record = yield from index.merge_oversized(record_id)
             else:
                 record = index.merged(record_id)
+            if request.is_repeat:
+                planned[record_id] = PlannedWrite(record_id, [], record, row)
+                continue
             check(record_id, record)
             shown = None if version is None else record
             if values is not None and version is not None and version != record.version:

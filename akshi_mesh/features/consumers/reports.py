@@ -181,6 +181,10 @@ class ConsumerReports:
             return "entries may be handled again, because of the restore or repair"
         return ""
 
+    def backlog_skipped_note(self, consumer: Consumer) -> str:
+        backlog = self._consumers.handled.backlog(consumer.name)
+        return f"skipped {_entries(backlog)} in journal {consumer.journal}"
+
     def _backlog(self, consumer: Consumer) -> str:
         return f"backlog {self._consumers.backlog(consumer):,}"
 

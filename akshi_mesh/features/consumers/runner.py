@@ -86,6 +86,8 @@ class ConsumerRunner:
     code_of: Callable[[str], str]  # returns the CID of an agent's code, or "" until it is known
     exists: Callable[[str], bool]  # looks up a schedule of any kind
     fetch_file: Callable[[FileRow], Awaitable[None]]
+    # Stores a restored consumer's earlier additions, and returns why some may be unknown.
+    recover_additions: Callable[[Consumer], Awaitable[str]]
     _paces: dict[str, _Pace] = field(default_factory=dict, init=False)
     _pause: trio.CancelScope = field(default_factory=trio.CancelScope, init=False)
     _changed: Signal = field(default_factory=Signal, init=False)
@@ -327,9 +329,49 @@ class ConsumerRunner:
             consumer = self._load(schedule_id)
         return consumer
 
-    async def run_now(self, schedule_id: str, *, skips: bool) -> ScheduleInfo:
+    async def _prepare_restored(self, consumer: Consumer, *, has_chosen: bool) -> bool:
+        """Keep a restored consumer from adding twice. Return whether that is certain to work."""
+        schedule_id = consumer.schedule
+        doubt = await self.recover_additions(consumer)
+        if schedule_id not in self._journals():
+            raise Denied(f"{schedule_id} was just removed", hint="akshi-node schedule list")
+        if doubt and not has_chosen:
+            raise Denied(
+                f"consumer {schedule_id} stays stopped, because it may repeat additions to records "
+                f"that it made after the backup: {doubt}",
+                hint="run this again once the peers have synced; or add --repeat to accept that "
+                "risk, or --skip to pass over all entries that wait",
+            )
+        return not doubt
+
+    def _drop_restored_task(self, consumer: Consumer) -> Consumer:
+        """Cancel the task that was running at the backup, with the patches that it had staged."""
+        assert consumer.task is not None, "it has a batch"
+        with self._mesh.transaction():
+            self._mesh.after_commit(self._mesh.tasks.cancel(consumer.task, self._runs.clock()))
+            return self._consumers.save(replace(consumer, batch=()))
+
+    async def run_now(
+        self, schedule_id: str, *, skips: bool, repeats: bool = False
+    ) -> ScheduleInfo:
         """Let a consumer continue now. Raises Denied if it is busy, or has nothing to skip."""
         consumer = self._load(schedule_id)
+        if repeats and not consumer.is_restored:
+            why = f"--repeat does not apply: {schedule_id} does not wait after a restore or repair"
+            raise Denied(why, hint=f"akshi-node schedule run {schedule_id}")
+        if consumer.is_restored:
+            is_certain = await self._prepare_restored(consumer, has_chosen=skips or repeats)
+            consumer = self._load(schedule_id)
+            skips_backlog = skips and not is_certain
+            has_added = self._consumers.added.journals(consumer.name, consumer.batch)
+            if consumer.batch and (has_added or skips_backlog):
+                consumer = self._drop_restored_task(consumer)
+            if skips_backlog:
+                note = self.reports.backlog_skipped_note(consumer)
+                with self._mesh.transaction(fsync=True):
+                    self._consumers.skip_backlog(consumer)
+                    consumer = self._consumers.release(consumer)
+                return self._resume(consumer, note)
         if skips and (self._cancel_waiting(consumer) or self.outcomes.is_denied(consumer)):
             consumer = await self._wait_halted(consumer, SEARCH_WAIT_S)
         elif consumer.halt:
@@ -355,8 +397,11 @@ class ConsumerRunner:
             consumer = self._consumers.release(consumer, skips=skips)
             for wait in () if skips else self._consumers.file_waits.of(consumer.name):
                 self._consumers.file_waits.drop(wait)  # the agent may no longer need the file
+        return self._resume(consumer, note)
+
+    def _resume(self, consumer: Consumer, note: str) -> ScheduleInfo:
         self._paces.pop(consumer.name, None)
         self._notices.reset(consumer.name)
         self._pause.cancel()
         self._poll(consumer)
-        return replace(self.reports.info(schedule_id), note=note)
+        return replace(self.reports.info(consumer.schedule), note=note)

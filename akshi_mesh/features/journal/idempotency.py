@@ -37,6 +37,18 @@ class Written(NamedTuple):
     result: Any = None
 
 
+class ReturnedEntry(NamedTuple):
+    """An entry of this node that a peer has returned. `entry` is None if it was removed since."""
+
+    place: EntryPlace
+    entry: Entry | None
+
+
+def key_reuse() -> BadRequest:
+    why = "the idempotency key was already used for different content"
+    return BadRequest(why, hint="use a new key for each write")
+
+
 def hash_key(client: str, journal: str, key: str) -> bytes:
     """Return the name under which `key` is stored. `client` is empty for the owner."""
     if not 0 < len(key) <= KEY_CHARS_MAX:
@@ -64,9 +76,14 @@ class IdempotencyKeys:
         places = [EntryPlace(log, start + offset) for offset in range(count)]
         ids = [self._id_at(place) for place in (*places, *map(EntryPlace.parse, anchors))]
         if all(ids) and _hash_request(ids, request) != row[0]:
-            why = "the idempotency key was already used for different content"
-            raise BadRequest(why, hint="use a new key for each write")
+            raise key_reuse()
         return Written(places, ids[:count], is_repeat=True, is_erased=not all(ids), result=result)
+
+    def returned(self, key_mac: str) -> list[ReturnedEntry]:
+        """Return the patches with this mark that have come back after a restore, in order."""
+        sql = "SELECT log, seq FROM idempotency_returns WHERE mac = ? ORDER BY log, seq"
+        places = map(EntryPlace._make, self._db.rows(sql, (key_mac,)))
+        return [ReturnedEntry(place, self._entry_at(place)) for place in places]
 
     def keep(
         self,
@@ -104,7 +121,14 @@ class IdempotencyKeys:
             self._db.execute("REPLACE INTO idempotency_clock VALUES (0, ?)", (running_ms,))
             for (key,) in expired:
                 self.forget(key)
-        if len(expired) < SWEPT_MAX:
+            # Rows are inserted in the order of their age, so this looks only at the oldest.
+            self._db.execute(
+                "DELETE FROM idempotency_returns WHERE running_ms < ? AND rowid IN"
+                " (SELECT rowid FROM idempotency_returns ORDER BY rowid LIMIT ?)",
+                (running_ms - KEPT_MS, SWEPT_MAX),
+            )
+            swept = max(len(expired), self._db.changes())
+        if swept < SWEPT_MAX:
             self._sweep_at_ms = running_ms + SAVED_EVERY_MS
 
     def _charge(self, client: str, size_bytes: int) -> None:
@@ -119,12 +143,16 @@ class IdempotencyKeys:
         return self._earlier_ms + int((self._clock().mono_s - self._started_s) * 1_000)
 
     def _id_at(self, place: EntryPlace) -> str:
+        entry = self._entry_at(place)
+        return entry.id if entry else ""
+
+    def _entry_at(self, place: EntryPlace) -> Entry | None:
         data = self._db.value(
             "SELECT data FROM journal_logs JOIN journal_entries ON log = id"
             " WHERE key = ? AND seq = ?",
             place,
         )
-        return Entry.parse(data).id if data else ""
+        return Entry.parse(data) if data else None
 
 
 def _hash_request(ids: Sequence[str], request: object) -> bytes:

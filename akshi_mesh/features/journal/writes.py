@@ -5,7 +5,12 @@ from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.api.operation import Caller
-from akshi_mesh.features.journal.idempotency import IdempotencyKeys, Written, hash_key
+from akshi_mesh.features.journal.idempotency import (
+    IdempotencyKeys,
+    ReturnedEntry,
+    Written,
+    hash_key,
+)
 from akshi_mesh.features.journal.limits import client_usage
 from identity.keys import Did
 from sandbox.rules.names import CLIENT
@@ -62,6 +67,13 @@ class JournalWrites:
             return None
         self._keys.sweep()
         return self._keys.find(hash_key(caller.client or "", journal, key), request)
+
+    def mac(self, message: bytes) -> bytes:
+        """Return a tag of `message` under a secret that follows from the node's key."""
+        return self._mesh.journals.mac(self._mesh.me, message)
+
+    def returned(self, key_mac: str) -> list[ReturnedEntry]:
+        return self._keys.returned(key_mac)
 
     def commit(
         self,

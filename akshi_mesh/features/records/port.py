@@ -29,6 +29,7 @@ from sync.errors import JournalError, RecordRefused
 from sync.journal.content import FILES_MARK, PATCH_MARK, text_with_files
 from sync.journal.redaction import Redaction
 from sync.journal.writer import NewEntry
+from sync.records.batch_marks import with_batch
 from sync.records.changes import check_id
 from sync.records.index import Steps
 from sync.records.lists import list_query, listed_place
@@ -172,6 +173,8 @@ class RecordAdapter:
         describe = partial(self.files.describe, context, journal)
         requests = [write_request(update, describe) for update in updates]
         call.plan.shown = (json.dumps(dict(map(_shown, requests, updates)), ensure_ascii=False),)
+        if any(request.apply for request in requests) and self._has_added(context, journal):
+            requests = [request._replace(is_repeat=bool(request.apply)) for request in requests]
         uploads = {
             update["id"]: {name: source["upload"] for name, source in update["files"].items()}
             for update in updates
@@ -207,6 +210,19 @@ class RecordAdapter:
                     is_current = False
         call.plan.stage = partial(self._stage_updates, context, index, planned, uploads)
 
+    def _has_added(self, context: CallContext, journal: str) -> bool:
+        """Return whether `journal` has the additions for a task's entries from before a restore."""
+        consumers = self._node.mesh.journals.consumers
+        consumer = consumers.of_task(context.task.id)
+        if consumer is None:
+            return False
+        if consumer.is_restored:  # the owner has resumed a task from the backup
+            raise Unavailable(
+                "the node does not know yet whether this addition was made before its restore",
+                hint=f"akshi-node schedule run {consumer.schedule}",
+            )
+        return journal in consumers.added.journals(consumer.name, consumer.batch)
+
     def _stage_updates(
         self,
         context: CallContext,
@@ -215,12 +231,15 @@ class RecordAdapter:
         uploads: Json,
     ) -> Json:
         parts = count()
+        consumer = self._node.mesh.journals.consumers.of_task(context.task.id)
         for write in planned:
             for patch in write.patches:
+                names_batch = consumer and patch.applied and not index.has_named_batch()
+                text = str(with_batch(patch, consumer.batch) if consumer and names_batch else patch)
                 files = [
                     uploads[write.id][name] for name, value in patch.values.items() if value.is_file
                 ]
-                entry = NewEntry(write.id, str(patch), PATCH_MARK)
+                entry = NewEntry(write.id, text, PATCH_MARK)
                 entry_id = self._stage(context, index.journal, next(parts), entry, files)
                 write.record.add(PlacedPatch(STAGED, int(entry_id, 16), patch))
                 self._records.note_rank(index.journal, write.id, patch.rank)

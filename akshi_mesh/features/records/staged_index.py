@@ -9,6 +9,7 @@ from sandbox.capabilities.base import CallContext
 from sandbox.errors import FaultCode, PortRefused
 from sync.journal.tables.agent_records import IS_PATCH
 from sync.records.merge import PlacedPatch
+from sync.records.patch import BATCH
 from sync.records.staged import TaskIndex, staged_patch
 
 PAGE_MAX: Final = 100  # records; each is decoded on the event loop, to find its places
@@ -33,6 +34,15 @@ class StagedIndex(TaskIndex):
     def staged_ids(self, after: str) -> list[str]:
         sql = f"SELECT DISTINCT tag {_PATCHES} AND task = ? AND tag > ? ORDER BY tag LIMIT ?"
         return [tag for (tag,) in self._db.rows(sql, (*self._key, after, PAGE_MAX))]
+
+    def has_named_batch(self) -> bool:
+        """Return whether one of the task's patches has the ranges of its consumer's batch."""
+        journal, _, task_id = self._key
+        sql = (
+            f"SELECT 1 FROM journal_staged WHERE task = ? AND journal = ? AND {IS_PATCH}"  # noqa: S608
+            f" AND text -> '$.seen.{BATCH}' NOT NULL LIMIT 1"
+        )
+        return bool(self._db.value(sql, (task_id, journal)))
 
     async def wait_sealed(self) -> None:
         """Wait for the patches of the agent's completed tasks, which each flush signs in part."""

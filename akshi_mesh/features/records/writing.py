@@ -7,7 +7,8 @@ patches of all records in the batch in one transaction.
 A call with the same idempotency key can commit during any of those waits. `_write_once` therefore
 looks the key up three times: before planning, after a refusal, which that other call may have
 caused, and just before the commit. The result of a repeat is rebuilt from the journal (`_repeats`),
-because the stored key must not hold field names that an erasure would miss.
+because the stored key must not hold field names that an erasure would miss. A key that a restore
+has lost is found by the marks in its patches (`key_marks.py`).
 """
 
 from collections.abc import Mapping, Sequence
@@ -23,9 +24,11 @@ from akshi_mesh.api.encoding import decode
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.notices import with_notices
 from akshi_mesh.api.operation import OWNER, Caller
+from akshi_mesh.features.journal.idempotency import hash_key
 from akshi_mesh.features.journal.record_use import has_used_records
 from akshi_mesh.features.journal.writes import NewEntry, Written
 from akshi_mesh.features.records.attaching import PatchFiles
+from akshi_mesh.features.records.key_marks import KeyMarks
 from akshi_mesh.features.records.notes import write_notes
 from akshi_mesh.features.records.operations import UPDATES_MAX, RecordUpdate, WriteInfo
 from sync.errors import RecordRefused, StorageUnavailable
@@ -113,7 +116,18 @@ class RecordWrites:
         files: PatchFiles,
     ) -> list[WriteInfo]:
         content = list(map(_identity, requests))
-        repeated = partial(self._writes.repeated, caller, journal, key, content)
+        ids = [request.id for request in requests]
+        marks = None
+        if key is not None:
+            hashed_key = hash_key(caller.client or "", journal, key)
+            marks = KeyMarks(self._writes.mac, hashed_key, dict(zip(ids, content, strict=True)))
+
+        def repeated() -> Written | None:
+            stored = self._writes.repeated(caller, journal, key, content)
+            if stored or marks is None:
+                return stored
+            return marks.earlier_write(self._writes.returned(marks.key_mac))
+
         # A fleet's member has the other members' patches only while it reads the journal.
         notes = []
         with trio.move_on_after(KEEPER_S):
@@ -128,9 +142,8 @@ class RecordWrites:
                 if repeated() is None:  # or else a concurrent call made the same write
                     raise
             written = repeated() or self._commit(
-                caller, journal, planned, key, content, files=files
+                caller, journal, planned, key, content, files=files, marks=marks
             )
-        ids = [request.id for request in requests]
         if written.is_repeat:
             writes = await self.records.drive(journal, self._repeats(journal, ids, written))
         else:
@@ -168,12 +181,13 @@ class RecordWrites:
         content: object,
         *,
         files: PatchFiles,
+        marks: KeyMarks | None,
     ) -> Written:
-        entries = [
-            NewEntry(plan.id, str(patch), PATCH_MARK, files.nonce_of(plan.id, patch))
-            for plan in planned
-            for patch in plan.patches
-        ]
+        patches = [(plan.id, patch) for plan in planned for patch in plan.patches]
+        entries = []
+        for record_id, patch in patches:
+            text = str(marks.marked(record_id, patch, len(patches)) if marks else patch)
+            entries.append(NewEntry(record_id, text, PATCH_MARK, files.nonce_of(record_id, patch)))
         if key is None:
             return self._writes.commit(caller, journal, entries)
         unwritten = (plan.record for plan in planned if not plan.patches)

@@ -185,15 +185,17 @@ async def run(
     agent: ScheduleName,
     *,
     skip: Annotated[bool, "Pass over the entry at which a consumer has stopped or waits."] = False,
+    repeat: Annotated[bool, "After a restore, continue although additions may repeat."] = False,
 ) -> ScheduleInfo:
     """Start an agent's scheduled task now, without changing the schedule.
 
     A one-time task that is held is removed once it has started. A paused watcher resumes, and a
-    consumer that has stopped tries again.
+    consumer that has stopped tries again. If a restored consumer may repeat additions to records,
+    it needs --repeat, or --skip to pass over all entries that wait.
 
     Example: akshi-node schedule run digest
     """
-    return await schedule.run_now(agent, skips=skip)
+    return await schedule.run_now(agent, skips=skip, repeats=repeat)
 
 
 @operations.changes()

@@ -67,7 +67,7 @@ class ConsumerControl(Protocol):
     """What the owner's operations need from a `ConsumerRunner`."""
 
     def reloaded(self) -> None: ...
-    async def run_now(self, schedule_id: str, *, skips: bool) -> ScheduleInfo: ...
+    async def run_now(self, schedule_id: str, *, skips: bool, repeats: bool) -> ScheduleInfo: ...
 
 
 class ConsumerStatus(Protocol):
@@ -425,12 +425,15 @@ class ScheduleService(StoppedSchedules):
             stored = replace(stored, rule=Once(self.stored.clock.now_ms()))
         return self.listing.of_stored(replace(self.stored.move(stored), held=""))
 
-    async def run_now(self, name: str, *, skips: bool) -> ScheduleInfo:
+    async def run_now(self, name: str, *, skips: bool, repeats: bool = False) -> ScheduleInfo:
         """Let a consumer continue, or else start a task as `start_now` does."""
+        if skips and repeats:
+            raise UsageError("give only one of --skip and --repeat")
         if not self._find_stored(name) and self.schedules[self._find(name)].entries:
-            return await self.consumers.run_now(self._find(name), skips=skips)
-        if skips:
-            raise UsageError("--skip only applies to a schedule with --entries")
+            return await self.consumers.run_now(self._find(name), skips=skips, repeats=repeats)
+        if skips or repeats:
+            flag = "--skip" if skips else "--repeat"
+            raise UsageError(f"{flag} only applies to a schedule with --entries")
         return self.start_now(name)
 
     def start_now(self, name: str) -> ScheduleInfo:

@@ -117,7 +117,7 @@ class HandledTable:
         self._db.execute(sql, (consumer, log))
 
     def forget(self, consumer: str) -> None:
-        for table in ("handled", "pending", "denials", "sizing", "aside", "file_waits"):
+        for table in ("handled", "pending", "denials", "sizing", "aside", "file_waits", "added"):
             if self._db.has_table(f"consumer_{table}"):  # only a start creates new tables
                 self._db.execute(f"DELETE FROM consumer_{table} WHERE consumer = ?", (consumer,))
 

@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from sync.journal.tables.added import ADDED_SCHEMA
 from sync.journal.tables.agent_records import AGENT_RECORDS_SCHEMA
 from sync.journal.tables.differences import DIFFERENCES_SCHEMA
 from sync.journal.tables.discards import DISCARDS_SCHEMA
@@ -127,6 +128,7 @@ JOURNALS_SCHEMA: Final = (
     "CREATE TABLE IF NOT EXISTS journal_committed (number INTEGER PRIMARY KEY,"
     " task BLOB NOT NULL UNIQUE) STRICT",
     *CONSUMERS_SCHEMA,
+    *ADDED_SCHEMA,
     *FILES_SCHEMA,
     *SET_ASIDE_SCHEMA,
     *ERASURES_SCHEMA,

@@ -43,7 +43,7 @@ WITHOUT_TEXT = """
     journal_known_gaps journal_late journal_marks
     blob_holders blobs channel_tasks channels client_pushes client_pushes_retired clients
     client_entries client_journals delivered_logs unshared_journals
-    idempotency_clock idempotency_keys idempotency_usage
+    idempotency_clock idempotency_keys idempotency_returns idempotency_usage consumer_added
     clients_without_links clock_setbacks moved_dates
     clients_without_images delegated_conversations deploy_orders deploy_releases deploy_rights
     deploy_tags deploy_targets directory_sightings dropped_turns fleet_accepted fleet_enrolment

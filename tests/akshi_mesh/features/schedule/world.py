@@ -175,6 +175,7 @@ class Node:
             fetch_file=None,
             code_of=lambda _agent: "",
             exists=listing.stored.is_taken,
+            recover_additions=AsyncMock(return_value=""),
         )
         self.service.aside = SetAsideEntries(self.mesh, bytes.hex, self.service.consumers.wake)
         self.configured.forget_others()
