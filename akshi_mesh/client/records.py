@@ -29,6 +29,7 @@ from akshi_mesh.client.requests import P, RequestSender, ResultT, run_blocking
 from akshi_mesh.client.streams import EventStream
 from akshi_mesh.client.uploads import description_of
 from akshi_mesh.errors import Error, UsageError
+from akshi_mesh.features.journal.operations import Note
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.operations import (
     BatchErasure,
@@ -40,6 +41,7 @@ from akshi_mesh.features.records.operations import (
 
 if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     from akshi_schema.plain import Mismatch
+    from akshi_schema.record_defaults import generated_notes
     from akshi_schema.record_limits import Overrun, overrun_of
     from akshi_schema.record_queries import TypedQuery
     from akshi_schema.record_updates import RecordEdit
@@ -55,6 +57,7 @@ if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     )
 else:
     from sandbox.sdk.python.akshi_schema.plain import Mismatch
+    from sandbox.sdk.python.akshi_schema.record_defaults import generated_notes
     from sandbox.sdk.python.akshi_schema.record_limits import Overrun, overrun_of
     from sandbox.sdk.python.akshi_schema.record_queries import TypedQuery
     from sandbox.sdk.python.akshi_schema.record_updates import RecordEdit
@@ -310,7 +313,7 @@ class AsyncRecords(Generic[T]):
         update, edit = self._encoded(
             _id_text(record_id), fields, version, force=force, replace=replace
         )
-        await self._compare(update, edit, idempotency_key)
+        await self._complete(update, edit, idempotency_key)
         idempotency_key = _key_for([update], idempotency_key)
         async with files_uploaded(self._requests, self.journal, [update], on_progress):
             arguments: dict[str, Any] = {**update, "idempotency_key": idempotency_key}
@@ -356,7 +359,7 @@ class AsyncRecords(Generic[T]):
         keys = [batch_key(idempotency_key, number) for number in range(len(batches))]
         each_key = (key for batch, key in zip(batches, keys, strict=True) for _ in batch)
         for (update, edit), key in zip(encoded, each_key, strict=True):
-            await self._compare(update, edit, key)
+            await self._complete(update, edit, key)
         infos: list[WriteInfo] = []
         for batch, given_key in zip(batches, keys, strict=True):
             key = _key_for(batch, given_key)
@@ -418,7 +421,7 @@ class AsyncRecords(Generic[T]):
 
     async def _typed(self, info: RecordInfo) -> Record[T]:
         try:
-            return self._codec.record(info)
+            record = self._codec.record(info)
         except Mismatch as mismatch:
             overrun = overrun_of(self._codec, info, mismatch)
             if overrun and await self._has_operations(overrun):
@@ -426,6 +429,9 @@ class AsyncRecords(Generic[T]):
             why = f"record {info['id']!r} does not fit {self._codec.kind.__name__}: {mismatch}"
             hint = "correct it with update(), or read it without a class"
             raise InvalidRecord(why, hint=hint) from mismatch
+        notes = generated_notes(self._codec, info["value"], record.value)
+        report(self.journal, cast("builtins.list[Note]", notes))
+        return record
 
     async def _has_operations(self, overrun: Overrun) -> bool:
         patches = []
@@ -456,6 +462,11 @@ class AsyncRecords(Generic[T]):
             edit = RecordEdit(self._codec, fields, replace=replace)
         update = {"id": record_id, "fields": edit.fields, "version": version, "force": force}
         return cast("RecordUpdate", update | edit.new_keys()), edit
+
+    async def _complete(self, update: RecordUpdate, edit: RecordEdit, key: str | None) -> None:
+        await self._compare(update, edit, key)
+        if key is not None and self._codec.kind is not None:
+            update.update(cast("RecordUpdate", edit.repeatable(update)))
 
     async def _compare(self, update: RecordUpdate, edit: RecordEdit, key: str | None) -> None:
         """Add to a typed update which of its fields differ only as JSON from what was shown."""

@@ -67,17 +67,21 @@ def write(value: object, *, is_long: bool = False) -> str:
 
 def rounding_problem(text: str) -> str:
     """Describe the first number in the valid JSON `text` that `read` rounds, or return ""."""
-    from decimal import Context
-
     numbers: list[str] = []
     json.loads(text, parse_float=numbers.append)
-    for digits in numbers:
-        may_round = len(digits) > sys.float_info.dig or "e" in digits.lower()
-        if may_round and (sent := repr(float(digits))) != digits:
-            exact = Context(prec=len(digits) + len(sent), traps=[]).create_decimal
-            if exact(digits) != exact(sent):
-                remedy = "put it in quotes to keep every digit, or write that float"
-                return f"{digits[:60]} would be rounded to the float {sent}; {remedy}"
+    return next(filter(None, map(rounding_of, numbers)), "")
+
+
+def rounding_of(digits: str) -> str:
+    """Describe how a float would change a JSON number, or return "" if it would not."""
+    may_round = len(digits) > sys.float_info.dig or "e" in digits.lower()
+    if may_round and (sent := repr(float(digits))) != digits:
+        from decimal import Context
+
+        exact = Context(prec=len(digits) + len(sent), traps=[]).create_decimal
+        if exact(digits) != exact(sent):
+            remedy = "put it in quotes to keep every digit, or write that float"
+            return f"{digits[:60]} would be rounded to the float {sent}; {remedy}"
     return ""
 
 

@@ -120,3 +120,12 @@ def test_generated_value_that_cannot_be_stored_is_refused(akshi):
 
     with pytest.raises(ValueError, match="key"):
         akshi.records("j", Login).update("1", Login(name="a"))
+
+
+def test_generated_value_that_is_not_stored_is_logged_once(akshi, monkeypatch):
+    logged = []
+    monkeypatch.setattr(akshi.task, "log", lambda *line: logged.append(line))
+    akshi.records("j").update_many({"1": {"customer": "Ann"}, "2": {"customer": "Bob"}})
+    assert len(akshi.records("j", Ticket).list()) == 2
+    ((level, text),) = logged
+    assert (level, "'ref'" in text, "'tags'" in text) == ("warning", True, False)

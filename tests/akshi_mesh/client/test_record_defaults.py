@@ -9,6 +9,7 @@ from uuid import UUID, uuid4
 import pydantic
 import pytest
 
+from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.client.records import AsyncRecords
 from tests.promises import world
 
@@ -118,3 +119,80 @@ def test_defaults_do_not_count_toward_the_size_of_a_batch(clients):
     kind = pydantic.create_model("Long", text=(str, ...), terms=(str, "t" * 400))
     records = clients[0].records("long", kind)
     assert len(records.update_many({str(n): kind(text="a" * 300) for n in range(500)})) == 500
+
+
+class Line(pydantic.BaseModel):
+    item: str
+    key: UUID = pydantic.Field(default_factory=uuid4, alias="lineKey")
+
+
+class Basket(pydantic.BaseModel):
+    first: Line
+    lines: list[Line] = pydantic.Field(default_factory=lambda: [Line(item="bag")])
+    tags: list[str] = pydantic.Field(default_factory=list)
+
+
+@dataclasses.dataclass
+class PlainLine:
+    item: str
+    key: UUID = dataclasses.field(default_factory=uuid4)
+
+
+@dataclasses.dataclass
+class PlainBasket:
+    first: PlainLine
+    ref: UUID = dataclasses.field(default_factory=uuid4)
+
+
+BASKETS = {
+    "model": (Basket, lambda item: Basket(first=Line(item=item))),
+    "list": (Basket, lambda item: Basket(first=Line(item="a"), lines=[Line(item=item)])),
+    "mapping": (Basket, lambda item: {"first": Line(item=item)}),
+    "dataclass": (PlainBasket, lambda item: PlainBasket(PlainLine(item))),
+}
+
+
+@pytest.mark.parametrize("replace", [False, True])
+@pytest.mark.parametrize("name", BASKETS)
+def test_retry_with_newly_generated_nested_values_is_a_repeat(clients, name, replace):
+    kind, make = BASKETS[name]
+    baskets = clients[0].records("items", kind)
+    key = uuid4().hex
+    given = make("tea")
+    baskets.update(key, given, replace=replace, idempotency_key=key)
+    stored = baskets.get(key).value
+    assert stored.first == (given["first"] if name == "mapping" else given.first)
+    assert name == "mapping" or stored == given
+    assert baskets.update(key, make("tea"), replace=replace, idempotency_key=key).is_repeat
+    with pytest.raises(BadRequest, match="different content"):
+        baskets.update(key, make("rum"), replace=replace, idempotency_key=key)
+    assert baskets.get(key).value == stored
+
+
+def test_retry_with_another_value_that_was_set_is_refused(clients):
+    baskets = clients[0].records("items", Basket)
+    key = uuid4().hex
+    baskets.update(key, Basket(first=Line(item="a", lineKey=uuid4())), idempotency_key=key)
+    with pytest.raises(BadRequest, match="different content"):
+        baskets.update(key, Basket(first=Line(item="a", lineKey=uuid4())), idempotency_key=key)
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize(
+    ("kind", "stored", "path"),
+    [
+        (Order, {"customer": "Ann"}, "ref"),
+        (Basket, {"first": {"item": "a"}, "lines": []}, "first.key"),
+        (PlainBasket, {"first": {"item": "a", "key": str(uuid4())}, "ref": None}, "ref"),
+    ],
+)
+def test_read_warns_of_a_generated_value_until_it_is_stored(clients, kind, stored, path):
+    journal = f"old-{uuid4().hex}"
+    clients[0].records(journal).update("1", stored)
+    records = clients[0].records(journal, kind)
+    for read in (lambda: [records.get("1")], records.list, records.find):
+        with pytest.warns(RuntimeWarning, match=f"'{path}'.* new value"):
+            (record,) = read()
+    field = path.partition(".")[0]
+    records.update("1", {field: getattr(record.value, field)}, force=True)
+    assert records.get("1").value == record.value

@@ -197,16 +197,25 @@ def type_note(stored: Mapping[str, Sequence[str]], name: str, kind: str) -> str:
 def _structured(kind: str, text: str) -> Any:
     try:
         if kind == "json":  # a spreadsheet saves booleans in capitals
-            value = guest_json.read(text.lower() if text in {"TRUE", "FALSE"} else text)
+            text = text.lower() if text in {"TRUE", "FALSE"} else text
+            value = guest_json.read(text)
             guest_json.write(value)  # refuses a lone surrogate
+            _check_digits(text)
             return value
         value = cell_to_json(text, {"type": kind})
         if isinstance(value, _CLASSES.get(kind, ())):
+            if kind != "boolean":
+                _check_digits(text)
             return value
     except (MalformedInput, Mismatch):
         pass
     noun = "JSON value" if kind == "json" else kind
     raise BadCell(f"{quoted(text)} is not a valid {noun}", hint=EMPTY_HINT)
+
+
+def _check_digits(text: str) -> None:
+    if rounding := guest_json.rounding_problem(text):
+        raise BadCell(rounding)
 
 
 def _looks_like(kind: str, cell: str) -> bool:

@@ -87,8 +87,9 @@ class NumberColumn:
         value = float(plain)
         if abs(value) == float("inf"):
             raise BadCell(f"{quoted(text)} is too large")
-        if Decimal(repr(value)) != exact:
-            note("rounded", f"{quoted(text)} is rounded to {value}; text would keep every digit")
+        if Decimal(repr(value)) != exact and not is_native:  # a workbook's number is a float
+            why = f"{quoted(text)} would be rounded to the float {value}"
+            raise BadCell(why, hint="give the column the type text, which keeps every digit")
         return value
 
     def _plain(self, text: str, note: Noting) -> str:

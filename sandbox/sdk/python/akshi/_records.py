@@ -9,6 +9,7 @@ from uuid import UUID
 import akshi_schema.files
 from akshi_schema.files import is_file
 from akshi_schema.plain import Mismatch
+from akshi_schema.record_defaults import generated_notes
 from akshi_schema.record_limits import overrun_of
 from akshi_schema.record_queries import FieldCondition, TypedQuery
 from akshi_schema.record_updates import RecordEdit
@@ -55,6 +56,7 @@ class Records(Generic[T]):
     ) -> None:
         self.journal = journal
         self._codec = codec_of(cls, store_validated)
+        self._logged: set[str] = set()
         for name, hint in get_type_hints(cls).items() if cls else ():
             if File in (hint, *get_args(hint)):
                 raise TypeError(
@@ -259,7 +261,7 @@ class Records(Generic[T]):
 
     def _typed(self, info: Json) -> Record[T]:
         try:
-            return self._codec.record(info)
+            record = self._codec.record(info)
         except Mismatch as mismatch:
             overrun = overrun_of(self._codec, info, mismatch)
             patches = []
@@ -271,6 +273,11 @@ class Records(Generic[T]):
                     return overrun.record
                 after = page["after"]
             raise
+        for note in generated_notes(self._codec, info["value"], record.value):
+            if note["text"] not in self._logged:
+                self._logged.add(note["text"])
+                task.log("warning", f"journal {self.journal!r}: {note['text']}; {note['hint']}")
+        return record
 
     def _fitting(self, info: Json) -> Record[T] | None:
         try:

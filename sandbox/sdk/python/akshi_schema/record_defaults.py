@@ -11,12 +11,14 @@ would be refused or changed in that way is therefore left out, and reads go on s
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import MISSING
+from functools import lru_cache
 from typing import Any
 
+from .convert import shape_of
 from .files import is_file
-from .hints import is_model
+from .hints import is_model, is_record
 from .plain import Json, Mismatch, to_json
-from .record_nesting import is_empty
+from .record_nesting import is_empty, unstored_generated
 from .record_types import types_of
 from .records import RecordCodec
 from .round_trip import CHANGED, MASKED, Comparison, masked_in
@@ -65,6 +67,41 @@ def initial_values(codec: RecordCodec, given: Any, stored: Json) -> Json:
                 raise Mismatch((field.attribute, MASKED if is_masked else CHANGED))
             initial |= own  # a validator normalizes it, which at least gives one lasting value
     return initial
+
+
+def generated_notes(codec: RecordCodec, stored: Json, value: Any) -> list[Json]:
+    """Describe the fields that the record `stored` lacks, and that each read generates anew.
+
+    The value that the record's writer had is lost, and no made-up one would be right. A note names
+    no record, so that a long list gives one warning.
+    """
+    if codec.kind is None or not _has_generated(codec.kind):
+        return []
+    return [
+        {
+            "text": f"a record lacks the generated field {path!r} of {codec.kind.__name__}, so "
+            "each read shows a new value",
+            "hint": f"to keep one, update {path.partition('.')[0]!r} with it and force=True",
+        }
+        for path in dict.fromkeys(unstored_generated(stored, value))
+    ]
+
+
+@lru_cache(256)
+def _has_generated(kind: Any) -> bool:
+    classes = {kind, *shape_of(kind).classes}
+    for model in filter(is_model, list(classes)):
+        from .models import core_of
+
+        classes |= core_of(model).classes
+    for member in classes:
+        with suppress(
+            NameError
+        ):  # only pydantic can resolve an annotation that names a local class
+            is_class = is_model(member) or is_record(member)
+            if is_class and any(types.is_generated() for types in types_of(member).values()):
+                return True
+    return False
 
 
 def _dumped(codec: RecordCodec, given: Any, attribute: str, value: Any) -> Any:

@@ -1,9 +1,10 @@
 """Complete the nested objects of an update, each of which the node stores as a single value."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
+from .files import is_file
 from .hints import is_model, is_record
 from .plain import to_json
 from .record_fields import computed_keys
@@ -48,6 +49,57 @@ def with_generated(plain: Any, value: Any, old: Any) -> Any:
                     is_lasting = former is not None and types.is_generated()
                     filled[_written_key(value, attribute)] = former if is_lasting else generated
     return filled
+
+
+def without_generated(plain: Any, value: Any) -> Any:
+    """Return the JSON `plain` of `value`, without what a second such value would generate anew.
+
+    A dataclass does not know which of its fields were set, so all that have such a factory go.
+    """
+    if isinstance(plain, list) and isinstance(value, list | tuple) and len(plain) == len(value):
+        return [without_generated(*pair) for pair in zip(plain, value, strict=True)]
+    if getattr(value, "__pydantic_root_model__", False):
+        return without_generated(plain, value.root)
+    if not isinstance(plain, dict) or is_file(plain):
+        return plain
+    if isinstance(value, Mapping):
+        return {key: without_generated(plain[key], value.get(key)) for key in plain}
+    kept = dict(plain)
+    for attribute, types in _types_in(type(value)).items() if is_instance(value) else ():
+        member = getattr(value, attribute, None)
+        is_set = attribute in getattr(value, "model_fields_set", ())
+        for key in kept.keys() & _keys_of(type(value), attribute):
+            if is_set or isinstance(kept[key], dict | list) or not types.is_generated():
+                kept[key] = without_generated(kept[key], member)
+            else:
+                del kept[key]
+    return kept
+
+
+def unstored_generated(plain: Any, value: Any) -> Iterator[str]:
+    """Yield the paths of what was generated when the JSON `plain` was read as `value`."""
+    if isinstance(plain, list) and isinstance(value, list | tuple):
+        for pair in zip(plain, value, strict=False):
+            yield from unstored_generated(*pair)
+    elif getattr(value, "__pydantic_root_model__", False):
+        yield from unstored_generated(plain, value.root)
+    elif isinstance(plain, dict) and isinstance(value, Mapping):
+        for key in plain:
+            yield from unstored_generated(plain[key], value.get(key))
+    elif isinstance(plain, dict) and is_instance(value):
+        for attribute, types in _types_in(type(value)).items():
+            member = getattr(value, attribute, None)
+            keys = _keys_of(type(value), attribute)
+            stored = next((plain[key] for key in keys if key in plain), None)
+            if stored is not None:
+                yield from (f"{attribute}.{path}" for path in unstored_generated(stored, member))
+            elif member is not None and types.is_generated() and _is_stored(value, attribute):
+                yield attribute
+
+
+def _is_stored(value: Any, attribute: str) -> bool:
+    field = getattr(type(value), "__pydantic_fields__", {}).get(attribute)
+    return not (field and field.exclude)
 
 
 def with_unknown(plain: Any, types: FieldTypes, old: Any) -> Any:

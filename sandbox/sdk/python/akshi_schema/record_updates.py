@@ -18,7 +18,7 @@ from .files import is_file
 from .plain import Json, Mismatch, Purpose, quoted, to_json
 from .record_defaults import initial_values
 from .record_fields import RecordField
-from .record_nesting import with_generated, with_unknown
+from .record_nesting import with_generated, with_unknown, without_generated
 from .record_operations import applied, as_decimal, is_operation
 from .record_types import FieldTypes, types_of
 from .records import RecordCodec, converting_for
@@ -96,6 +96,19 @@ class RecordEdit:
         keys = {"unchanged": unchanged, "cleared": cleared, "fields": dict(self.fields)}
         added = {"initial": initial, "derived": derived}
         return keys | {key: values for key, values in added.items() if values}
+
+    def repeatable(self, update: Mapping[str, Any]) -> Json:
+        """Return `fields` and `derived` for an update that a new, equal instance must repeat."""
+        given = self._given
+        if isinstance(given, Mapping):
+            given = {self._codec.field_named(name).name: given[name] for name in given}
+        fields = without_generated(update["fields"], given)
+        moved = {
+            name: plain
+            for name, plain in update["fields"].items()
+            if name not in fields or not (is_file(plain) or fields[name] == plain)
+        }
+        return {"fields": fields, "derived": moved | update.get("derived", {})} if moved else {}
 
     def _with_generated(self, kept: Json) -> Json:
         """Return `fields`, with what factories generate for the dicts that stand for classes."""

@@ -358,3 +358,15 @@ def test_number_that_a_float_would_round_is_refused(load, records, name, content
     assert "would be rounded" in load(content.replace("LONG", long), name=name, code=2).err
     load(content.replace("LONG", f'"{long}"'), name=name)
     assert values(records) == {"a": {"price": long}}
+
+
+@pytest.mark.parametrize(
+    ("kind", "cell"),
+    [("number", "LONG"), ("json", "LONG"), ("array", "[LONG]"), ("object", '"{""a"": LONG}"')],
+)
+def test_number_in_a_cell_that_a_float_would_round_is_refused(load, kind, cell):
+    content = f"id,price\na,{cell}\n"
+    options = ("--type", f"price={kind}")
+    refused = load(content.replace("LONG", "40.000000000000000321"), *options, code=2)
+    assert "would be rounded" in refused.err
+    load(content.replace("LONG", "40.500000000000000000"), *options)

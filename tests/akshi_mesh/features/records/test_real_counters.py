@@ -6,11 +6,14 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from random import Random
 
+import httpx
 import pytest
 
+from akshi_mesh.api.server import CALLS
 from akshi_mesh.client import NoNode
 from akshi_mesh.client.requests import RequestSender
 from akshi_mesh.features.records import operations as records
+from akshi_mesh.process.home import Home
 from tests.promises import world
 from tests.promises.world import wait_until
 from tests.releases.nodes import PREVIOUS, python_of
@@ -214,3 +217,25 @@ def test_ids_on_standard_input_are_erased_and_a_peer_still_approves_beyond_100(o
             history = depot.process.client.records("items").history
             kept = [name for name in ids if any(patch.values for patch in history(name))]
             assert len(kept) == 3
+
+
+@pytest.mark.parametrize(
+    ("operation", "arguments"),
+    [
+        ("update", '"record_id": "1", "fields": {"price": [NUMBER]}'),
+        ("update_many", '"updates": [{"id": "2", "fields": {}, "apply": {"n": {"add": NUMBER}}}]'),
+        ("count", '"conditions": [["price", "<", NUMBER]]'),
+    ],
+)
+def test_number_that_a_float_would_round_is_refused_over_http(office, operation, arguments):
+    def post(number):
+        body = f'{{"journal": "prices", {arguments.replace("NUMBER", number)}}}'
+        token = Home(office.home).api_token()
+        transport = httpx.HTTPTransport(uds=str(Home(office.home).socket_path))
+        with httpx.Client(transport=transport, timeout=world.WAIT_S) as http:
+            url = f"http://node{CALLS}records_{operation}"
+            return http.post(url, content=body, headers={"authorization": f"Bearer {token}"})
+
+    refused = post("0.12345678901234567890")
+    assert (refused.status_code, "would be rounded" in refused.text) == (400, True)
+    assert post("0.1234567890123450000").status_code == 200
