@@ -27,6 +27,9 @@ WANTED: Final = struct.Struct(">IQ")  # index in the list, offset
 RESERVE_BYTES: Final = 1 << 30  # twice what a holder's parts leave free, so that those still fit
 # Room for a new full part and for differences, which must not have to displace files.
 _COPIES_IN_RESERVE: Final = 4
+# Lists may take this much even if the quota is smaller, so that a holder can count what it lacks.
+_LIST_BYTES_MIN: Final = 1_000_000
+_LISTS_OVER_QUOTA: Final = "their lists exceed its quota; raise [backups] files_quota_mb there"
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 
 
@@ -78,6 +81,10 @@ async def receive_files(
     copy, held = await in_thread(store_of_copy, folder, offer.part_id, RESERVE_BYTES)
     try:
         files = await in_thread(adopt_list, copy, offer.list_id)
+        # Only lists count here. If files did, a full holder could never learn which to delete.
+        room_bytes = max(quota_bytes, _LIST_BYTES_MIN) - await in_thread(held.list_bytes)
+        if files is None and offer.list_bytes > room_bytes:
+            raise Refused(_LISTS_OVER_QUOTA)
         await send_in_time(stream, YES if files is None else NO)
         if files is None:
             data = await receive_exactly(stream, offer.list_bytes)

@@ -114,6 +114,15 @@ class FileStore:
         """Return the size of each whole file, by its ID."""
         return {file_id: path.stat().st_size for file_id, path in self._stored()}
 
+    def list_bytes(self) -> int:
+        """Return the space that the copies' file lists take. Hard links count once."""
+        sizes = {}
+        for path in _lists_in(self._folder):
+            with suppress(FileNotFoundError):  # its copy has just expired
+                status = path.stat()
+                sizes[status.st_ino] = status.st_size
+        return sum(sizes.values())
+
     def _stored(self, suffix: str = "") -> Iterator[tuple[bytes, Path]]:
         for path in self.root.glob(f"*/{_NAME_PATTERN}{suffix}"):
             yield bytes.fromhex(path.stem), path
@@ -126,7 +135,7 @@ class FileStore:
             if sizes.get(file.id, file.size_bytes) != file.size_bytes and not self.verify(file.id):
                 del sizes[file.id]
         partial = dict(self._stored(_PARTIAL))
-        used_bytes = sum(sizes.values()) + len(sizes) * _BLOCK_BYTES
+        used_bytes = sum(sizes.values()) + len(sizes) * _BLOCK_BYTES + self.list_bytes()
         spare_bytes = self._spare_bytes()
         plan = FilePlan()
         for index, file in enumerate(files):

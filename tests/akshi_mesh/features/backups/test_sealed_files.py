@@ -5,8 +5,10 @@ import io
 import os
 import shutil
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
+import trio
 from hypothesis import given
 from hypothesis import strategies as st
 from nacl.public import SealedBox
@@ -16,7 +18,7 @@ from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups import store
 from akshi_mesh.features.backups.retention import DAY_MS
 from akshi_mesh.features.backups.sealed_files import file_list
-from akshi_mesh.features.backups.sealed_files.receiving import FilesOffer
+from akshi_mesh.features.backups.sealed_files.receiving import FilesOffer, receive_files
 from akshi_mesh.features.backups.sealed_files.segments import (
     CONTENT_BYTES,
     SEGMENT_BYTES,
@@ -195,3 +197,20 @@ def test_malformed_offer_is_refused(change):
     assert FilesOffer.parse(offer.request()) == offer
     with pytest.raises(StreamRefused):
         FilesOffer.parse(replace(offer, **change).request())
+
+
+def test_file_lists_count_against_the_quota_for_files(tmp_path):
+    holder = Holder(tmp_path)
+    holder.offer(*(b"%d" % number for number in range(1_000)), quota_bytes=0)  # a list of 24 kB
+    holder.copy(1)
+    assert holder.offer(b"small", quota_bytes=20_000).over_quota == 1
+    holder.copy(2)
+    assert holder.offer(b"small", quota_bytes=30_000).over_quota == 0
+
+
+async def test_file_list_beyond_the_quota_is_refused_before_it_is_sent(tmp_path):
+    (copy,) = stored((holder := Holder(tmp_path)).root)
+    offer = FilesOffer(copy.label.parts[-1], bytes(32), 2_000_000)
+    stream = SimpleNamespace(request=offer.request())  # any transfer would fail
+    with pytest.raises(Refused, match="files_quota_mb"):
+        await receive_files(stream, holder.files.root.parent, 1_500_000, trio.CapacityLimiter(1))
