@@ -101,7 +101,12 @@ SELECT count(*) FILTER (WHERE is_readable), count(*) FILTER (WHERE is_writable),
     EXISTS (SELECT FROM reachable, schemas
         WHERE has_schema_privilege(reachable.oid, schemas.oid, 'CREATE'))
     OR EXISTS (SELECT FROM reachable
-        WHERE has_database_privilege(reachable.oid, current_database(), 'CREATE'))
+        WHERE has_database_privilege(reachable.oid, current_database(), 'CREATE')),
+    (SELECT count(*) FROM pg_proc WHERE prosecdef
+        AND prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype)
+        AND proowner NOT IN (SELECT oid FROM reachable)
+        AND EXISTS (SELECT FROM reachable
+            WHERE has_function_privilege(reachable.oid, pg_proc.oid, 'EXECUTE')))
 FROM tables"""  # noqa: S608 - only constants are inserted
 
 
@@ -146,13 +151,15 @@ def _identifier(name: str) -> str:
 class RoleRights:
     """A role's privileges, including any that it gains by switching to another role.
 
-    This informs the owner, and promises nothing: a function can write with its owner's rights.
+    This informs the owner, and promises nothing: the rights can change at any time.
 
     Attributes:
         readable: The number of tables and views that it can read.
         writable: The number of those that it can change.
         can_create: Whether it can create tables or schemas, other than temporary ones.
         checks_password: False if the server let the role in without asking for the password.
+        definers: The number of `SECURITY DEFINER` functions of other roles that it can call. They
+            run with their owners' rights, and the catalog does not say what they do.
     """
 
     role: str
@@ -160,24 +167,31 @@ class RoleRights:
     writable: int
     can_create: bool
     checks_password: bool
+    definers: int = 0
 
     @classmethod
     def parse(cls, role: str, rows: Sequence[tuple[str, ...]], *, checks_password: bool) -> Self:
         """Read the rows of `RIGHTS_QUERY`."""
         try:
-            [(readable, writable, can_create)] = rows
-            return cls(role, int(readable), int(writable), can_create == "t", checks_password)
+            [(readable, writable, can_create, definers)] = rows
+            tables = int(readable), int(writable)
+            return cls(role, *tables, can_create == "t", checks_password, int(definers))
         except ValueError:
             raise protocol_violation("an invalid list of the role's rights") from None
 
     @property
     def is_read_only(self) -> bool:
-        return not self.writable and not self.can_create
+        return not (self.writable or self.can_create or self.definers)
 
     def __str__(self) -> str:
         tables = "1 table" if self.readable == 1 else f"{self.readable:,} tables"
         changes = f"{self.writable:,}" if self.writable else "none"
         creates = "can" if self.can_create else "cannot"
-        return (
+        known = (
             f"role {self.role} can read {tables} and change {changes}, and {creates} create tables"
         )
+        if not self.definers:
+            return known
+        noun = "function" if self.definers == 1 else "functions"
+        functions = f"{self.definers:,} SECURITY DEFINER {noun}"
+        return f"{known}; what it can do through {functions} is unknown"

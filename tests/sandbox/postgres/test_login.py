@@ -200,9 +200,15 @@ def test_rights_on_parameters_are_checked_unless_the_server_is_known_to_lack_the
 @pytest.mark.parametrize(
     ("values", "is_read_only", "sentence"),
     [
-        (("1", "0", "f"), True, "1 table and change none, and cannot create tables"),
-        (("1200", "2", "f"), False, "1,200 tables and change 2, and cannot create tables"),
-        (("0", "0", "t"), False, "0 tables and change none, and can create tables"),
+        (("1", "0", "f", "0"), True, "1 table and change none, and cannot create tables"),
+        (("1200", "2", "f", "0"), False, "1,200 tables and change 2, and cannot create tables"),
+        (("0", "0", "t", "0"), False, "0 tables and change none, and can create tables"),
+        (
+            ("1", "0", "f", "2"),
+            False,
+            "1 table and change none, and cannot create tables; what it can do through 2 "
+            "SECURITY DEFINER functions is unknown",
+        ),
     ],
 )
 def test_rights_are_summarized(values, is_read_only, sentence):
@@ -210,7 +216,7 @@ def test_rights_are_summarized(values, is_read_only, sentence):
     assert (rights.is_read_only, str(rights)) == (is_read_only, f"role ann can read {sentence}")
 
 
-@pytest.mark.parametrize("rows", [[], [("1", "2")], [("x", "0", "f")]])
+@pytest.mark.parametrize("rows", [[], [("1", "2")], [("x", "0", "f", "0")]])
 def test_invalid_rights_are_refused(rows):
     with pytest.raises(DatabaseLoginFailed):
         RoleRights.parse("ann", rows, checks_password=True)

@@ -234,6 +234,12 @@ async def test_sql_in_the_refusal_creates_a_role_that_is_accepted(server):
     assert (await inspect_role(DatabaseAddress.parse(url), PASSWORD)).is_read_only
 
 
+DEFINER = (
+    "CREATE FUNCTION sell_ROLE_() RETURNS void LANGUAGE sql SECURITY DEFINER"
+    " AS 'DELETE FROM stock'; REVOKE ALL ON FUNCTION sell_ROLE_ FROM PUBLIC"
+)
+
+
 @pytest.mark.parametrize(
     ("setup", "readable", "writable", "is_read_only"),
     [
@@ -244,6 +250,8 @@ async def test_sql_in_the_refusal_creates_a_role_that_is_accepted(server):
         ("GRANT TRUNCATE ON orders TO ROLE_", 0, 1, False),
         ("GRANT CREATE ON SCHEMA public TO ROLE_", 0, 0, False),
         ("GRANT CREATE ON DATABASE shop TO ROLE_", 0, 0, False),
+        (DEFINER, 0, 0, True),
+        (f"{DEFINER}; GRANT EXECUTE ON FUNCTION sell_ROLE_ TO ROLE_", 0, 0, False),
     ],
 )
 async def test_summary_counts_what_the_role_may_do(server, setup, readable, writable, is_read_only):

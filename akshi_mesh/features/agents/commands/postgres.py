@@ -99,7 +99,7 @@ def _note_tasks(given: DatabaseGiven) -> None:
     elif given.is_read_only:
         output.note("an interrupted task runs again, with its queries")
     else:
-        output.note("this role can write, so with --retry an interrupted task may write twice")
+        output.note("this role may not be read-only, so with --retry a task may write twice")
     output.note(f"each other sender needs --cap {POSTGRES}:{given.name}, even your own devices")
 
 
