@@ -181,7 +181,7 @@ class AgentSpec:
     disk_mb: int = field(default=DISK_MB, metadata=HASHED_IF_SET)
     keep_days: float = field(default=KEEP_DAYS, metadata=NOT_HASHED)
     resume: bool = field(default=False, metadata=NOT_HASHED)  # resume interrupted tasks
-    utc: bool = field(default=False, metadata=NOT_HASHED, kw_only=True)  # tier 1's local time
+    utc: bool = field(default=False, metadata=NOT_HASHED, kw_only=True)  # hides the time zone
     url: str = ""  # a remote A2A server to proxy to; `source` is then A2A_SERVER
     hide_thoughts: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
     builtin: str = field(default="", metadata=HASHED_IF_SET)  # then `source` is in sandbox/builtin

@@ -58,6 +58,7 @@ class JailPolicy(NamedTuple):
         mounts: (host folder, top-level path in the jail) pairs of an agent's read-only data.
         scratch_bytes: The size of each private tmpfs. It does not count toward `memory_bytes`.
         blanks: Files in `mounts` that appear empty, by their paths in the jail.
+        has_local_zone: If false, the jail lacks the machine's time zone.
     """
 
     argv: tuple[str, ...]
@@ -91,6 +92,7 @@ class JailPolicy(NamedTuple):
     mounts: tuple[tuple[str, str], ...] = ()
     blanks: tuple[str, ...] = ()
     scratch_bytes: int = SCRATCH_BYTES
+    has_local_zone: bool = True
 
     def to_json(self) -> bytes:
         return json.dumps(self._asdict()).encode()
@@ -167,7 +169,8 @@ def grants(policy: JailPolicy) -> list[PathGrant]:
         CannotJail: A path does not exist, would expose one of `policy.hidden`, or would let the
             program replace one of `policy.trusted`.
     """
-    requested = [(path, landlock.RUN) for path in SYSTEM if os.path.exists(path)]
+    system = (path for path in SYSTEM if policy.has_local_zone or path != "/etc/localtime")
+    requested = [(path, landlock.RUN) for path in system if os.path.exists(path)]
     if policy.network:
         requested += [(path, landlock.READ) for path in _FOR_NETWORK if os.path.exists(path)]
     devices = [path for path in _DEVICES if not (policy.is_agent and path == _ZERO)]

@@ -86,6 +86,7 @@ class NativeImage:
     readable: tuple[str, ...] = ()
     disk_bytes: int = 0
     hide_thoughts: bool = False  # if true, an A2A server's reasoning is left out of its results
+    utc: bool = False  # if true, the machine's time zone is hidden
     is_draft: bool = False  # if true, an A2A server's card is not published
     code: "RunnerCode | None" = None  # set if the runner loads the agent
     processes: WarmProcesses | None = None  # likewise
@@ -144,6 +145,8 @@ class NativeImage:
             descriptors=DESCRIPTORS_MAX,
             processes_max=THREADS_MAX,
         )
+        if self.utc:
+            program = program._replace(env=(*program.env, ("TZ", "UTC")), has_local_zone=False)
         if self.a2a_port:  # `akshi_agent` raises the limit when it needs to
             program = program._replace(processes=THREADS_MAX)
         if self.code:

@@ -99,6 +99,7 @@ class NativeRuntime:
             speaks_acp=agent.protocol == "acp",
             readable=agent.read,
             disk_bytes=agent.disk_mb << 20,
+            utc=agent.utc,
         )
 
     def image_of(self, agent: AgentSpec, code: "RunnerCode") -> NativeImage:
@@ -121,6 +122,7 @@ class NativeRuntime:
             capabilities=agent.used_capabilities,
             environment=(*variables.items(), *agent.environment),
             scratch_bytes=agent.scratch_mb << 20,
+            utc=agent.utc,
             code=code,
         )
         if self.code is None:  # the caller starts the jail itself

@@ -7,6 +7,7 @@ import re
 import shutil
 import socket
 import textwrap
+from pathlib import Path
 
 import pytest
 import trio
@@ -56,6 +57,16 @@ async def outside(folder, python=SYSTEM_PYTHON):
     """Run the program that `inside` wrote, without a jail."""
     done = await trio.run_process([python, "agent.py"], cwd=folder, env={}, capture_stdout=True)
     return done.stdout.decode().removesuffix("\n")
+
+
+@pytest.mark.parametrize("utc", [True, False])
+async def test_agent_with_utc_does_not_get_the_machines_time_zone(clerk, folder, utc):
+    code = """
+        import os
+        print(os.environ.get("TZ"), os.path.lexists("/etc/localtime"))
+    """
+    expected = "UTC False" if utc else f"None {Path('/etc/localtime').exists()}"
+    assert await inside(clerk, folder, code, utc=utc) == expected
 
 
 async def test_machine_files_describe_the_agents_limits_and_not_the_host(clerk, folder):
