@@ -38,9 +38,9 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
+from akshi_mesh.context.link_limit import too_many_journals
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.discarded_writes import DiscardedWrites
-from akshi_mesh.features.journal.link_limit import too_many_journals
 from akshi_mesh.process.machine_clock import now
 from akshi_mesh.transport.errors import DialFailed
 from sandbox.formats.hints import run_on

@@ -131,6 +131,8 @@ def _show(session: Session, report: ErasureReport) -> None:
     lines = [f"{report.journal}: {output.plural(len(report.entries), 'entry')} erased here"]
     lines += [f"{peer.name}: {peer.state} ({peer.detail})" for peer in report.peers]
     session.answer(report, text=lines)
+    for note in report.notes:
+        output.note(note)
     if report.former_peers:
         names = ", ".join(report.former_peers[:FORMER_PEERS_SHOWN])
         if len(report.former_peers) > FORMER_PEERS_SHOWN:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 import trio
 
-from akshi_mesh.api.errors import BadRequest, NotFound
+from akshi_mesh.api.errors import BadRequest, ControlError, NotFound
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.operations import (
     ErasedEntry,
@@ -35,6 +35,10 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger()
 
+DIALS_MAX: Final = 32  # concurrent dials to keepers
+_KEEPERS_UNKNOWN: Final = (
+    "the registrar did not list the journal's keepers, so it is unknown whether others have a copy"
+)
 CONFIRM_S: Final = 3.0  # how long `erase` waits for connected peers
 CHECK_S: Final = 0.05
 _ID: Final = re.compile(r"[0-9a-fA-F]{32}")
@@ -61,6 +65,7 @@ class JournalEraser:
         self._engine = self.mesh.journals
         self._db = self._engine.store.database
         self._listed: dict[str, dict[bytes, str]] = {}  # the keepers' names, by journal and key
+        self._unlisted: set[str] = set()  # the journals whose latest lookup of keepers failed
 
     async def report(self, journal: str, names: Sequence[str]) -> ErasureReport:
         """Describe the entries with these IDs or places. Raises if any of them is unknown."""
@@ -79,7 +84,12 @@ class JournalEraser:
             await self._list_keepers(journal)
         peers = self.peers(journal, own) if is_erased else []
         former = await self.former_peers(journal, peers) if own and is_erased else ()
-        return ErasureReport(journal, entries, peers, self.old_copies(), former)
+        notes = self.notes(journal) if own and is_erased else ()
+        return ErasureReport(journal, entries, peers, self.old_copies(), former, notes)
+
+    def notes(self, journal: str) -> tuple[str, ...]:
+        """Return why the peers of an erasure in `journal` may be incomplete."""
+        return (_KEEPERS_UNKNOWN,) if journal in self._unlisted else ()
 
     def old_copies(self) -> list[str]:
         path = self.database_path
@@ -108,10 +118,15 @@ class JournalEraser:
 
     async def _list_keepers(self, journal: str) -> None:
         """Ask the registrar for the keepers, because a member knows only those that it has met."""
-        if self.keepers and self.keepers.policy.tags(journal):
-            with trio.move_on_after(CONFIRM_S):
+        self._unlisted.discard(journal)
+        if self.keepers and (tags := self.keepers.policy.tags(journal)):
+            self._unlisted.add(journal)
+            with trio.move_on_after(CONFIRM_S), suppress(ControlError):
                 others = await self.keepers.others(journal)
                 self._listed[journal] = {member.key: member.name for member in others}
+                for tag in tags:
+                    self.keepers.require_registrar(f"@{tag}")
+                self._unlisted.discard(journal)
 
     def _keepers_of(self, journal: str) -> set[bytes]:
         tags = self.keepers.policy.tags(journal) if self.keepers else ()
@@ -123,11 +138,13 @@ class JournalEraser:
     async def reach_keepers(self, journal: str) -> None:
         """Link to all keepers. They pass erasures on, but each confirms only on its own link."""
         keepers = self.keepers
+        dials = trio.CapacityLimiter(DIALS_MAX)
 
         async def reach(key: bytes) -> None:
             assert keepers is not None, "there are keepers"
             with suppress(DialFailed):  # it is reported as offline
-                await keepers.links.reach(key)
+                async with dials:
+                    await keepers.links.reach(key)
                 while self._engine.peers.offered(journal).get(key) is False:  # noqa: ASYNC110
                     await trio.sleep(CHECK_S)  # its names have no event
 

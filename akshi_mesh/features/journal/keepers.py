@@ -178,6 +178,7 @@ class Keepers:
     database: Database
     trust: TrustedNodes
     members_with: Callable[[str], Awaitable[Sequence[Member]]]  # returns the nodes with a tag
+    require_registrar: Callable[[str], None] = lambda _: None  # see `MemberFinder`
 
     def __post_init__(self) -> None:
         self._changed = Signal()
@@ -267,7 +268,7 @@ class Keepers:
             spread = hashlib.sha256(self.mesh.me + keeper.key).digest()
             return keeper.key in self._failed, keeper.key not in linked, spread
 
-        return sorted(found.values(), key=rank)[:KEEPERS_MAX]
+        return sorted(found.values(), key=rank)
 
     def reset(self, journal: str) -> None:
         """Discard cached members and sync progress after the owner changes who stores `journal`."""
@@ -349,7 +350,7 @@ class Keepers:
         """Sync `journal` with all other members that store it; False if already in sync."""
         growths = self._growths[journal]
         errors = list[JournalOutOfSync]()
-        others = await self.others(journal)
+        others = (await self.others(journal))[:KEEPERS_MAX]
         behind = [other for other in others if self._synced_at.get((journal, other.key)) != growths]
 
         async def level(keeper: Member) -> None:
@@ -372,7 +373,7 @@ class Keepers:
     ) -> None:
         tags = " or ".join(self.policy.tags(journal))
         why = JournalOutOfSync(f"no member has the tag {tags}", hint="akshi-node fleet members")
-        for number, keeper in enumerate(await self.others(journal)):
+        for number, keeper in enumerate((await self.others(journal))[:KEEPERS_MAX]):
             try:
                 return await sync(journal, keeper)
             except JournalOutOfSync as error:

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Literal
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.api.shapes import JournalShare
 from akshi_mesh.config.model import Scope
+from akshi_mesh.context.link_limit import check_room
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.accepting import choose_peer, give_right, still_relayed
-from akshi_mesh.features.journal.link_limit import check_room
 from akshi_mesh.features.journal.operations import (
     SharedJournal,
 )

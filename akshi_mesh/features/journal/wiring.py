@@ -193,6 +193,7 @@ def _build_keepers(node: "NodeContext", policy: "KeeperPolicy") -> "Keepers":
         database=node.database,
         trust=node.trust,
         members_with=lambda tag: node.fleet.members_with(tag),
+        require_registrar=lambda who: node.fleet.require_registrar(who),
     )
     node.trust.listen(lambda _before, _after: keepers.trust_changed())
     node.router.growth_observers.append(keepers.grew)

@@ -139,6 +139,8 @@ def _of_peers(peers: Sequence[Any]) -> Iterator[str]:
     states.update(peer["state"] for peer in peers)
     rows = [({"state": state}, count) for state, count in states.items()]
     yield _metric("akshi_peers", "Trusted nodes, by the state of their link.", rows)
+    about = f"Trusted nodes beyond the first {PEERS_MAX}, which have no series of their own."
+    yield _scalar("akshi_peers_without_series", about, len(peers[PEERS_MAX:]))
     named = [({"peer": peer["name"] or peer["did"]}, peer) for peer in peers[:PEERS_MAX]]
     linked = [(name, int(peer["state"] == "linked")) for name, peer in named]
     yield _metric("akshi_peer_linked", "1 if the peer is connected.", linked)

@@ -8,7 +8,7 @@ docs/spec/pools.md.
 """
 
 import secrets
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from itertools import islice, product
@@ -86,6 +86,14 @@ class Offers:
             for session in [*self._sessions] * count:
                 nursery.start_soon(offer, session)
         return found - {self.me}
+
+    def warnings(self) -> Iterator[str]:
+        pairs = len(self.own_tags()) * len(self.agents) if self._sessions else 0
+        if pairs > GROUPS_MAX:
+            yield (
+                f"this node has {pairs:,} pairs of a tag and an agent, but receives pool offers "
+                f"for only {GROUPS_MAX}; senders find the others more slowly, in the member list"
+            )
 
     def room_changed(self) -> None:
         if self._has_tags:

@@ -182,7 +182,7 @@ def build(node: NodeContext) -> PoolService:
     )
     node.observers.append(placer)
     node.runs += member.run, placer.run, _build_departures(node).run
-    node.warnings.append(service.warnings)
+    node.warnings += service.warnings, offers.warnings
     node.pool = service
     return service
 

@@ -81,6 +81,8 @@ class RecordEraser:
         keeping = [_keeping(peer) for peer in peers if peer.state != "confirmed"]
         former = await self._entries.former_peers(self.journal, peers) if places else ()
         keeping += [{"name": name, "state": "former", "reason": _FORMER} for name in former]
+        if places:
+            notes += ({"text": text, "hint": ""} for text in self._entries.notes(self.journal))
         # This node cannot erase missing patches, so say why some may be missing.
         only_id = self._ids[0] if len(self._ids) == 1 else None
         notes += read_notes(self.records, self.journal, only_id)

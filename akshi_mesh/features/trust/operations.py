@@ -102,6 +102,7 @@ async def add(
         tags=tags,
         approves=approves,
         rate=rate,
+        checks_room=True,
     )
 
 

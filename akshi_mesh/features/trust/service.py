@@ -1,6 +1,6 @@
 """Add, change and remove trust, whether the node runs or not."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.options import NO_EXPIRY
 from akshi_mesh.context.home_hooks import home_hooks
+from akshi_mesh.context.link_limit import check_room
 from akshi_mesh.features.trust import members, self_tags
 from akshi_mesh.features.trust.manager import Grants, TrustManager
 from akshi_mesh.features.trust.operations import TrustedInfo
@@ -98,11 +99,13 @@ class TrustService(TrustManager):
         as_member: bool = False,
         approves: bool = False,
         rate: str | None = None,
+        checks_room: bool = False,
     ) -> TrustedInfo:
         """Trust `did`, or extend its permissions. A trusted node's name is also accepted.
 
         With `tags`, `did` is treated as a fleet, unless it is a known node or has an `address`.
         With `as_member`, a new entry is only valid while the node has a valid fleet membership.
+        With `checks_room`, Denied is raised if `allow` names more journals than a link carries.
 
         Raises BadRequest for this node's DID, and the errors of `TrustStore.add` and `with_fleet`.
         """
@@ -117,6 +120,8 @@ class TrustService(TrustManager):
                 "always trusts itself"
             )
         scope = read_scope(caps, spend, self.store)
+        if checks_room:
+            self._check_room(public_key, tags, allow, who=did)
         if self._is_fleet(public_key, is_likely=bool(tags) and address is None):
             _refuse_for_fleet(did, approves=approves, rate=rate)
             if address is not None or until_ms is not None:
@@ -147,6 +152,22 @@ class TrustService(TrustManager):
             store = store.with_rate(public_key, None if rate == "none" else rate)
         self.replace(store)
         return self.info(public_key)
+
+    def _check_room(
+        self, key: bytes, tags: Sequence[str], allow: Sequence[str], *, who: str
+    ) -> None:
+        """Count the journals that are permitted by name. A link reports a wildcard's excess."""
+        if fleet := self.store.fleets.get(key):
+            held = [_named_journals(line.rights) for tag in tags if (line := fleet.line(tag))]
+        else:
+            entry = self.store.get(key)
+            held = [_named_journals(entry.rights)] if entry else []
+            if held and key in self.store.own_devices():
+                held[0].update(self.store.shared_with_devices())
+        for shared in held or [set()]:
+            for journal in sorted(_named_journals(map(Right.parse, allow))):
+                check_room(journal, shared, who)
+                shared.add(journal)
 
     @cached_property
     def self_tags(self) -> frozenset[str]:
@@ -371,6 +392,11 @@ class TrustService(TrustManager):
             approves=trusted.approves,
             rate=trusted.rate,
         )
+
+
+def _named_journals(rights: Iterable[Right]) -> set[str]:
+    globs = (right.glob for right in rights if right.act in ("journal", "reader"))
+    return {glob for glob in globs if "*" not in glob}
 
 
 def _refuse_for_fleet(did: str, *, approves: bool, rate: str | None) -> None:

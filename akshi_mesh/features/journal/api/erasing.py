@@ -49,6 +49,7 @@ class ErasureReport:
         peers: their states for the entries that this node wrote, once all are erased here.
         copies: the paths of old copies of this node's database, which an erasure does not change.
         former_peers: the nodes that once synced the journal with this one, and may keep a copy.
+        notes: why `peers` may be incomplete.
     """
 
     journal: str
@@ -56,6 +57,7 @@ class ErasureReport:
     peers: list[ErasurePeer]
     copies: list[str]
     former_peers: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()
 
 
 class ReviewedEntry(TypedDict):

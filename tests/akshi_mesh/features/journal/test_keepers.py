@@ -6,7 +6,9 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from akshi_mesh.api.errors import PeerSilent
 from akshi_mesh.context.providers.mesh import Member
+from akshi_mesh.features.journal.erasing import JournalEraser
 from akshi_mesh.features.journal.keepers import PAUSE_MAX_S, READ_S, ROUND_S, Keepers
 from akshi_mesh.features.journal.service import TABLES
 from akshi_mesh.transport.demand import IDLE_S
@@ -171,3 +173,30 @@ async def test_keeper_dials_other_keepers_at_start_and_on_new_entries(
         one.away = set()
         await trio.sleep(PAUSE_MAX_S + 1)
         assert fleet.at(fleet.late) == ["a"]
+
+
+async def test_erasure_lists_every_keeper_or_says_that_it_cannot(fleet, nursery, autojump_clock):
+    keys = {bytes([number]) * 32 for number in range(1, 21)}
+    failures = [PeerSilent("the registrar did not respond")]
+
+    async def members_with(tag):
+        return [] if failures else [Member(key, key.hex(), frozenset([tag])) for key in keys]
+
+    def require_registrar(who):
+        if failures:
+            raise failures[0]
+
+    async def reach(key):
+        raise NoAddressAnswers("it is away")
+
+    with Site(fleet, fleet.ann).service(nursery) as keepers:
+        keepers.members_with = members_with
+        keepers.require_registrar = require_registrar
+        keepers.links = SimpleNamespace(reach=reach)
+        eraser = JournalEraser(keepers.mesh, keepers.trust, None, None, keepers)
+        await eraser.reach_keepers("notes")
+        assert "unknown" in eraser.notes("notes")[0]
+        failures.clear()
+        await eraser.reach_keepers("notes")
+        assert keys <= eraser._keepers_of("notes")
+        assert not eraser.notes("notes")

@@ -6,6 +6,7 @@ import trio.testing
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.cli.peer_rows import describe_peer
 from akshi_mesh.features.journal import operations as journals
+from akshi_mesh.features.trust import operations as trust
 from sync.journal.entry import EntryPlace
 from sync.journal.messages import NAMES_MAX
 from tests.akshi_mesh.features.files.linked_nodes import JOURNAL, nodes, until
@@ -50,6 +51,17 @@ async def test_share_beyond_the_limit_is_refused_and_changes_nothing(tmp_path):
             sharing.share("a", "bob")
         with pytest.raises(Denied, match="128 journals"):
             sharing.share_with_devices("a")
+        assert ann.node.trust.store == before
+
+
+@pytest.mark.parametrize("right", ["journal:a", "reader:a"])
+async def test_trust_add_beyond_the_limit_is_refused_and_changes_nothing(tmp_path, right):
+    async with nodes(tmp_path, ann="", bob="") as (ann, bob):
+        await fill(ann, bob)
+        await ann.node.call(trust.add, "bob", allow=[FILLERS[0], "a2a:clerk"])
+        before = ann.node.trust.store
+        with pytest.raises(Denied, match="128 journals"):
+            await ann.node.call(trust.add, "bob", allow=[right])
         assert ann.node.trust.store == before
 
 

@@ -81,6 +81,7 @@ def test_names_are_escaped_and_limited(tmp_path: Path) -> None:
     assert 'akshi_agent_ready{agent="a\\"} 1\\n\\\\"} 0' in odd.splitlines()
     many = metrics(tmp_path, peers=peers(PEERS_MAX + 9))
     assert many.count("akshi_peer_linked{") == PEERS_MAX
+    assert "akshi_peers_without_series 9" in many.splitlines()
     assert f'akshi_peers{{state="linked"}} {PEERS_MAX + 9}' in many.splitlines()
 
 

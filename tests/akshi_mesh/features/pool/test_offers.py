@@ -121,3 +121,12 @@ async def test_only_the_first_claim_of_an_open_offer_counts(autojump_clock):
 
         nursery.start_soon(flood)
         assert await ann.find("gpu", "clerk.v2", 1) == {BOB}
+
+
+@pytest.mark.parametrize("extra", [0, 1])
+async def test_agents_beyond_the_subscription_limit_are_reported(autojump_clock, extra):
+    agents = [f"a{number}" for number in range(offers.GROUPS_MAX + extra)]
+    node = Offers(BOB, agents=agents, own_tags=lambda: ["gpu"], is_free=lambda _: True)
+    assert not list(node.warnings()), "without a broker, there are no offers"
+    async with served(node):
+        assert len(list(node.warnings())) == extra
