@@ -28,7 +28,7 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.agents.agent_audit import AgentAudit
 from sandbox.agents.agent_context import AgentContext
 from sandbox.agents.attempt import Attempt
-from sandbox.agents.draft import DRAFT_GONE, Draft
+from sandbox.agents.draft import DRAFT_GONE, DraftSlot
 from sandbox.agents.pauses import Pauses
 from sandbox.agents.pool import Lease, WorkerPool
 from sandbox.agents.short_tasks import BATCH_TASKS_MIN, ResultBatches, RunTimes
@@ -100,7 +100,7 @@ class AgentTasks:
         self.sessions: dict[bytes, WorkerSession[Attempt]] = {}
         self.run_times = RunTimes()
         self.batches = ResultBatches()
-        self.draft = Draft(agent_context.host_context.me)
+        self.draft = DraftSlot(agent_context.host_context.me)
         self._agent_context = agent_context
         self._ports = agent_context.host_context.ports
         self._usage = agent_context.usage

@@ -22,7 +22,7 @@ def draft_message_id(cid: str, nonce: str) -> str:
     return f"{DRAFT_PREFIX}{cid}:{nonce}"
 
 
-class Draft:
+class DraftSlot:
     """Holds one agent's draft, if it has one. `me` is this node's DID."""
 
     def __init__(self, me: str) -> None:

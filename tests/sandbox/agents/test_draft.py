@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from sandbox.agents.draft import Draft, draft_message_id
+from sandbox.agents.draft import DraftSlot, draft_message_id
 from sandbox.ports import TaskRun
 
 ME = "did:key:zMe"
@@ -19,7 +19,7 @@ def task(message_id=DRAFT_ID, sender=ME, chain=(), text=""):
 
 @pytest.fixture
 def draft():
-    draft = Draft(ME)
+    draft = DraftSlot(ME)
     draft.replace(SimpleNamespace(cid="bafyone", close=lambda: None))
     return draft
 
