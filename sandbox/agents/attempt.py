@@ -32,7 +32,7 @@ from sandbox.agents.trace import CALLS_MAX, TRACE_BYTES_MAX, AnsweredCall, Trace
 from sandbox.agents.unsent_calls import UnsentCalls
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.capabilities import s3_fetch
-from sandbox.capabilities.base import Effect, Unreadable, WaitTerms
+from sandbox.capabilities.base import AGENT_LEFT, Effect, Unreadable, WaitTerms
 from sandbox.capabilities.inference.ask_model import AskModel
 from sandbox.capabilities.records import PlannedCall, UpdateRecords
 from sandbox.capabilities.task import Next
@@ -155,6 +155,9 @@ class Attempt:
 
     def abandon(self) -> None:
         self.context.abandon()
+
+    def leave(self) -> None:
+        self.context.abandon(why_left=AGENT_LEFT)
 
     def drop_staged_sql(self) -> None:
         """Roll back this attempt's SQL statements, because the next attempt runs them again."""

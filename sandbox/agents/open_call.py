@@ -16,7 +16,6 @@ from sandbox.agents.answers import WaitMark
 from sandbox.agents.machine_zone import machine_zone
 from sandbox.agents.mounts import Mount
 from sandbox.capabilities.base import (
-    CLIENT_LEFT,
     LONG_WAIT_MS,
     Deny,
     Effect,
@@ -415,8 +414,8 @@ class OpenHostCall:
         return found.reason if isinstance(found, Deny) else None
 
     def still_wanted(self) -> str | None:
-        if self._shared.has_client_left:
-            return self.stop_reason() or CLIENT_LEFT
+        if self._shared.why_left:
+            return self.stop_reason() or self._shared.why_left
         return self._shared.why_abandoned if self._shared.is_abandoned else self.stop_reason()
 
     def still_paying(self) -> str | None:
@@ -429,6 +428,12 @@ class OpenHostCall:
         if spend is None or not spend.holds(task_id=task_id, number=number):
             return nullcontext()
         return spend.paying(task_id=task_id, number=number)
+
+    def late_settlement(self) -> Callable[[Money], None] | None:
+        spend = self.ports.spend
+        if spend is None or self.reserved is None:
+            return None
+        return spend.late_settlement(task_id=self.task.id, number=self.number)
 
     def may_use(self, use: Use) -> bool:
         return refusal(self._shared.permissions(), use) is None

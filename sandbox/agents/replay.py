@@ -88,6 +88,8 @@ class Rerun:
     def abandon(self) -> None:
         """Do nothing, because replayed calls never wait."""
 
+    leave = abandon
+
 
 async def rerun(
     worker: Worker, agent_context: AgentContext, trace: Trace, limits: AttemptLimits

@@ -21,7 +21,7 @@ from sandbox.agents.answers import AnswerMemory, WaitMark
 from sandbox.agents.job_mark import RESUMES_MAX, resumes_in
 from sandbox.agents.labelling import LabelTracker
 from sandbox.agents.open_call import OpenHostCall
-from sandbox.capabilities.base import NeedApproval, NodeState, Rules
+from sandbox.capabilities.base import CLIENT_LEFT, NeedApproval, NodeState, Rules
 from sandbox.capabilities.labels import gets_offers
 from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.formats import guest_json, json_cbor
@@ -63,7 +63,7 @@ class TaskContext:
         ended: Finished asynchronous calls whose results the guest has not collected.
         given_up: By number, set once a WebAssembly guest no longer waits for that started call.
         is_abandoned: The results of the task's calls are no longer needed.
-        has_client_left: The calls were abandoned only because their client disconnected.
+        why_left: CLIENT_LEFT or AGENT_LEFT, if the calls were abandoned for that reason alone.
         has_turn: The task has exclusive use of the agent's database and journal.
     """
 
@@ -85,7 +85,7 @@ class TaskContext:
         self.given_up = defaultdict[int, trio.Event](trio.Event)
         self.worker_lease: WorkerLease | None = None
         self.is_abandoned = self.has_turn = False
-        self.has_client_left = False
+        self.why_left: str | None = None
         self._node = agent_context.host_context
         self._scopes: set[trio.CancelScope] = set()  # one per waiting call
         self._pauses = 0  # nesting depth of `clock_paused`
@@ -447,16 +447,15 @@ class TaskContext:
         if self.has_turn and self.ports.parking is not None:
             self.ports.parking.note_turn(self.task.agent, self.task.id)
 
-    def abandon(self, *, has_client_left: bool = False) -> None:
+    def abandon(self, *, why_left: str | None = None) -> None:
         """Cancel the task's pending host calls, because their results are no longer needed.
 
-        With `has_client_left`, a paid prompt that was sent is read to its end for its real cost.
+        With `why_left`, a paid prompt that was sent is read to its end for its real cost.
         """
-        if has_client_left and self.is_abandoned:
-            return
+        if not (why_left and self.is_abandoned):  # an abort stays in force
+            self.why_left = why_left
         self.is_abandoned = True
-        self.has_client_left = has_client_left
-        self.answers.is_closed = not (self.is_cancelled or has_client_left)
+        self.answers.is_closed = not (self.is_cancelled or self.why_left == CLIENT_LEFT)
         if self.calls:
             alarm.ring()
         for scope in self._scopes:

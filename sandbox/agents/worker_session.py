@@ -111,6 +111,9 @@ class CallAnswerer(Protocol):
     def abandon(self) -> None:
         """Cancel the host calls that are in progress."""
 
+    def leave(self) -> None:
+        """Like `abandon`, but let the node read paid responses to their end for their cost."""
+
 
 AnswererT = TypeVar("AnswererT", bound=CallAnswerer)
 
@@ -151,7 +154,10 @@ class WorkerSession(Generic[AnswererT]):
         if self.kill_reason is None:
             self.kill_reason = why
         self.worker.kill()
-        self.attempt.abandon()
+        if why is KillReason.TIMEOUT:
+            self.attempt.leave()
+        else:
+            self.attempt.abandon()
 
     @property
     def deadline_s(self) -> float:
@@ -167,7 +173,7 @@ class WorkerSession(Generic[AnswererT]):
 
     def abandon(self) -> None:
         """Cancel the task's pending host calls."""
-        self.attempt.abandon()
+        self.attempt.leave()
 
     async def outcome(self, limits: AttemptLimits) -> Outcome | WorkerBroken:
         """Run the task and return its outcome. After `WorkerBroken`, the worker is dead."""
@@ -212,7 +218,7 @@ class WorkerSession(Generic[AnswererT]):
             if isinstance(self._failure, WorkerLost):
                 await self._wait_for_external_calls()
             if self._started:
-                self.attempt.abandon()
+                self.attempt.leave()
         self.nursery = None
         if self._failure is not None:
             raise self._failure
@@ -287,7 +293,7 @@ class WorkerSession(Generic[AnswererT]):
         except Exception as failure:
             self._failure = self._failure or failure
             self.worker.kill()
-            self.attempt.abandon()
+            self.attempt.leave()
             started.has_ended.set()
 
     async def _send_result(self, number: int) -> None:

@@ -31,7 +31,10 @@ Resolve = Callable[[str], str | None]  # returns the DID of a petname, or None i
 
 # The only stop reason that spares a paid prompt which was already sent. An aborted response has no
 # token counts, so it would be charged its whole reservation.
+# A paid prompt that was already sent is not aborted for these two reasons, since only the end of
+# its response gives its real cost.
 CLIENT_LEFT: Final = "the client is no longer waiting"
+AGENT_LEFT: Final = "the agent is no longer waiting"
 
 
 class Parameter(StrEnum):
@@ -352,6 +355,10 @@ class CallContext(Protocol):
 
     def paying(self) -> AbstractContextManager[None]:
         """Let the spending kill switch cancel the block, if money is reserved for this call."""
+        ...
+
+    def late_settlement(self) -> Callable[[Money], None] | None:
+        """Return `SpendPort.late_settlement` for this call, or None if nothing is reserved."""
         ...
 
     def charge(self, loop_ms: float) -> None:

@@ -4,7 +4,7 @@
  "memo": "one map", "challenge": "9f…"}        the last two are optional
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol, Self
@@ -140,6 +140,9 @@ class SpendPort(Protocol):
 
         If `actual` is None, the full reserved amount is recorded.
         """
+
+    def late_settlement(self, *, task_id: bytes, number: int) -> Callable[[Money], None]:
+        """Return a function that records the real cost of a call, even after its task has ended."""
 
     def release(self, *, task_id: bytes, number: int) -> None:
         """Release the money reserved for a call, because the call certainly did not happen."""

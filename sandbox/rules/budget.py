@@ -331,6 +331,13 @@ class Reservation:
             case _:
                 assert_never(self.state)
 
+    def resolve(self, actual: Money) -> tuple["Reservation", int]:
+        """Like `commit`, for a cost that is certain, so it also replaces an unknown outcome."""
+        is_unknown = self.state is ReservationState.UNKNOWN
+        return (replace(self, state=ReservationState.RESERVED) if is_unknown else self).commit(
+            actual
+        )
+
     def release(self) -> tuple["Reservation", int]:
         """Cancel the reservation, because nothing was paid.
 

@@ -314,7 +314,7 @@ class ModelClients:
             await ended.wait()
         finally:
             if not ended.is_set():
-                attempt.context.abandon(has_client_left=True)
+                attempt.context.abandon(why_left=CLIENT_LEFT)
         if isinstance(result, Exception):
             raise result
         return result

@@ -6,7 +6,7 @@ prompt   scan for secrets ─▶ circuit breaker ─▶ send ─▶ read the str
 """
 
 import secrets as randomness
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial, reduce
@@ -21,6 +21,7 @@ from akshi_mesh.features.inference.connections import ProviderConnections
 from akshi_mesh.features.inference.encoder import VECTORS, EncoderRoute
 from akshi_mesh.features.inference.exchange import PromptContext, headers_with_key
 from akshi_mesh.features.inference.failures import HTTP_WRONG_KEY, ProviderUnreachable, unanswered
+from akshi_mesh.features.inference.late_responses import LateResponses
 from akshi_mesh.features.inference.limits import route_for
 from akshi_mesh.features.inference.passing import needs_cache_breakpoints, passed_to
 from akshi_mesh.features.inference.relay import PassedExchange
@@ -33,7 +34,7 @@ from akshi_mesh.features.inference.side_process import SideProcess
 from akshi_mesh.features.inference.text_stream import TextStream, utf8_chunks
 from akshi_mesh.http.client import RequestContext
 from akshi_mesh.http.fetcher import without_secrets
-from sandbox.capabilities.base import CLIENT_LEFT
+from sandbox.capabilities.base import AGENT_LEFT, CLIENT_LEFT
 from sandbox.capabilities.confirmations import ModelTakeover
 from sandbox.capabilities.inference.answer import ModelAnswer
 from sandbox.capabilities.inference.ask_model import on_text
@@ -73,7 +74,8 @@ class Router:
     """Routes prompts to the node's configured models. Implements `ModelPort`.
 
     The caller must run `side.run` if any model needs the helper process, which handles
-    provider-specific API formats. HTTP connections are reused while `connections.run` is running.
+    provider-specific API formats. HTTP connections are reused while `connections.run` is running,
+    and paid responses outlast their tasks while `late.run` is.
     """
 
     def __init__(
@@ -81,6 +83,7 @@ class Router:
     ) -> None:
         self.side = side or SideProcess()
         self.connections = ProviderConnections()
+        self.late = LateResponses()
         self.states: dict[str, RouteState] = {}
         self.encoder: EncoderRoute | None = None
         self.open_stream: OpenStream = refuse_while_stopped
@@ -282,8 +285,9 @@ class Router:
         began_s = trio.current_time()
         is_probe = breaker.is_probing
         takeover = self._takeover(agent, route.name)
+        ask = partial(self.ask, agent, state, route, prompt, stop_reason)
         try:
-            answer = await self.ask(agent, state, route, prompt, stop_reason)
+            answer = await self.late.answer(ask, route.ceiling)
         except ActFailed as failure:
             # A cancelled or invalid prompt says nothing about the model's health.
             if failure.code not in {FaultCode.CANCELLED, FaultCode.INVALID} and not stop_reason():
@@ -311,12 +315,20 @@ class Router:
         )
 
     async def ask(
-        self, agent: str, state: RouteState, route: Route, prompt: Prompt, allowed: StopCheck
+        self,
+        agent: str,
+        state: RouteState,
+        route: Route,
+        prompt: Prompt,
+        allowed: StopCheck,
+        *,
+        on_left: Callable[[], None] | None = None,
     ) -> ModelAnswer:
         """Send a prompt to a model and return the response, retrying where that is safe.
 
         Unlike the `prompt` method, this does not scan the prompt for secrets or use the circuit
-        breaker.
+        breaker. With `on_left`, a paid response is read on after its agent has left, and `on_left`
+        is called then.
         """
         # One response is held to its share of the event loop. Many concurrent prompts are the
         # agents' own demand, so they may also use time that nothing else needs.
@@ -329,7 +341,12 @@ class Router:
 
         def stop_reason() -> str | None:
             why = allowed()
-            return None if why == CLIENT_LEFT and is_paid and sent.has_left else why
+            if not (is_paid and sent.has_left):
+                return why
+            if why == AGENT_LEFT and on_left is not None:
+                on_left()
+                return None
+            return None if why == CLIENT_LEFT else why
 
         sent = RequestContext(stop_reason)
         halt = _Halt(stop_reason)

@@ -251,6 +251,7 @@ def build(node: "NodeContext") -> InferenceService:
     )
     node.hooks.needs.append(needs.lacks)
     node.runs += [router.side.run, router.connections.run, clients.run, needs.run]
+    node.runs.append(router.late.run)
     node.runs.append(Lender(node, router, clients).run)
     node.warnings.append(warnings)
     node.ports.models = router

@@ -12,6 +12,7 @@ from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.builtin import ASSISTANT, RESEARCH
 from sandbox.capabilities.base import (
+    AGENT_LEFT,
     CLIENT_LEFT,
     Allow,
     CallContext,
@@ -47,6 +48,8 @@ _FACT_CHARS_MAX = 200  # keeps a client's field names from bloating the audit re
 _CUT_OFF = ("length", "max_tokens")  # the finish reasons of a truncated response
 # An optional callback that receives the model's text as it streams in.
 on_text: ContextVar[Callable[[str], None] | None] = ContextVar("on_text", default=None)
+# An optional callback that receives the cost of a response that outlasts its task.
+on_late_cost: ContextVar[Callable[[Money], None] | None] = ContextVar("on_late_cost", default=None)
 
 
 class ResponseInterrupted(ActFailed):
@@ -290,11 +293,16 @@ class AskModel(CallWithoutTarget):
             """Return the reason to abort the request, or None."""
             why = context.still_wanted()
             # The spending kill switch spares free models.
-            if route.ceiling is None or why not in (None, CLIENT_LEFT):
+            if route.ceiling is None or why not in (None, AGENT_LEFT, CLIENT_LEFT):
                 return why
             return context.still_paying() or why
 
-        return await models.prompt(context.task.agent, route, self.prompt, stop_reason=stop_reason)
+        agent = context.task.agent
+        token = on_late_cost.set(context.late_settlement())
+        try:
+            return await models.prompt(agent, route, self.prompt, stop_reason=stop_reason)
+        finally:
+            on_late_cost.reset(token)
 
 
 def _hides_reasoning(agent: AgentSpec) -> bool:

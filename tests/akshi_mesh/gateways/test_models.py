@@ -375,3 +375,78 @@ def test_stop_aborts_paid_request_after_disconnect() -> None:
             assert served.audit("hasty") == [("allowed", "")]
             node.must("stop")
             assert provider.gone.wait(world.WAIT_S)
+
+
+LEAVER = """
+import json, akshi
+
+def answer(task):
+    akshi.task.start("inference.prompt", json.dumps({"model": "big", "prompt": task.text}))
+    akshi.inference.prompt("slowly", model="small")
+    return "left"
+"""
+
+
+@pytest.fixture(scope="module")
+def leaver() -> Iterator[tuple[Served, Provider]]:
+    """Yield a node whose agent starts a paid prompt, and ends once the second provider responds."""
+    paid = Provider()
+    free = Provider()
+    with serving(paid), serving(free), world.directory() as parent, ExitStack() as ending:
+        ending.enter_context(patch.dict("os.environ", MODEL_KEY=KEY))
+        (parent / "leaver.py").write_text(LEAVER)
+        priced = 'price_in = "100.00USD"\nprice_out = "100.00USD"\nmax_tokens = 2000\n'
+        config = route("small", free.url) + route("big", paid.url, priced)
+        config += world.agent("leaver", parent / "leaver.py", capabilities=["inference"])
+        config += '[agents.spend]\ndaily = "10USD"\n'
+        node = world.node(parent, "ada", config)
+        with world.running(node):
+            yield Served(node, paid, ending), free
+
+
+def start_leaver(served: Served, free: Provider, text: str) -> str:
+    """Send a task, and return its ID once both providers have their prompts."""
+    for provider in (served.provider, free):
+        provider.asked.clear()
+        provider.gone.clear()
+        provider.goes_on.clear()
+    task_id = served.node.must("task", "send", "self/leaver", text, "--no-wait", "--json").objects[
+        0
+    ]["id"]
+    wait_until(lambda: served.provider.asked and free.asked, "both prompts")
+    return task_id
+
+
+def last_payment(served: Served) -> tuple[str, str]:
+    payment = served.node.must("spend", "payments", "--json").objects[0]
+    return payment["amount"], payment["standing"]
+
+
+def test_response_that_outlasts_its_task_is_charged_its_usage(leaver) -> None:
+    served, free = leaver
+    task_id = start_leaver(served, free, "slowly")
+    free.goes_on.set()
+    served.node.must("task", "watch", task_id)
+    assert last_payment(served)[1] == "aborted_unknown"
+    served.provider.goes_on.set()
+    wait_until(lambda: last_payment(served) == ("0.15USD", "committed"), "the real cost")
+
+
+@pytest.mark.parametrize("cause", ["cancel", "agent", "switch"])
+def test_paid_prompt_of_an_agent_can_still_be_aborted(leaver, cause: str) -> None:
+    served, free = leaver
+    task_id = start_leaver(served, free, "wait")
+    stop, undo = {
+        "cancel": (("task", "cancel", task_id), ("status",)),
+        "agent": (("agents", "stop", "leaver"), ("agents", "start", "leaver")),
+        "switch": (("spend", "kill"), ("spend", "resume")),
+    }[cause]
+    if cause == "switch":
+        free.goes_on.set()
+        served.node.must("task", "watch", task_id)
+    served.node.must(*stop)
+    try:
+        assert served.provider.gone.wait(world.WAIT_S)
+    finally:
+        free.goes_on.set()
+        served.node.must(*undo)

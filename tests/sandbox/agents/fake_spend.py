@@ -31,6 +31,9 @@ class FakeSpend:
     def commit(self, *, task_id: bytes, number: int, actual: Money | None) -> None:
         self.settled.append(actual)
 
+    def late_settlement(self, **facts: object) -> Any:
+        return self.settled.append
+
     async def pay(self, *, task_id: bytes, number: int, agent: str, charge: Charge) -> str:
         await trio.lowlevel.checkpoint()
         return "{}"

@@ -12,7 +12,7 @@ import pytest
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.task_context import TaskContext
 from sandbox.capabilities import FUNCTIONS, a2a, mcp
-from sandbox.capabilities.base import THREAD_MS, CallPreview, HostCall
+from sandbox.capabilities.base import AGENT_LEFT, THREAD_MS, CallPreview, HostCall
 from sandbox.capabilities.http_fetch import OutboundRequest
 from sandbox.capabilities.inference.answer import ModelAnswer
 from sandbox.capabilities.inference.prompt import Prompt
@@ -191,6 +191,28 @@ async def test_kill_switch_halts_paid_models_but_not_free_ones(outside: Outside)
     outside.route_price = None
     await context(outside).open(request).perform("")
     assert outside.stop_reason() is None
+
+
+@pytest.mark.parametrize("cause", ["switch", "permission", "abort", "earlier abort"])
+async def test_prompt_whose_agent_has_left_can_still_be_aborted(
+    outside: Outside, cause: str
+) -> None:
+    here = context(outside)
+    call = here.open(asked(0, "inference.prompt", CALLS["inference.prompt"]))
+    call.reserved = PRICE
+    outside.late_settlement = lambda **_: print
+    await call.perform("")
+    if cause == "earlier abort":
+        here.abandon()
+    here.abandon(why_left=AGENT_LEFT)
+    assert (outside.stop_reason() == AGENT_LEFT) == (cause != "earlier abort")
+    if cause == "switch":
+        outside.halted = True
+    elif cause == "permission":
+        here.agent_context.change(replace(here.agent, capabilities=frozenset()))
+    elif cause == "abort":
+        here.abandon()
+    assert outside.stop_reason() not in (None, AGENT_LEFT)
 
 
 def test_preview_reports_price_route_tool_problems_and_secret_names(outside: Outside) -> None:

@@ -291,3 +291,8 @@ def test_overdrawn_budget_has_nothing_left():
     account = Account(agent=(Money.parse("3.00EUR"),))
     found = refusal(policy=POLICY, account=account, cost=Cost(EURO, LEDGER, "shop"), killed=False)
     assert "and 0.00EUR is left" in str(found)
+
+
+def test_certain_cost_replaces_an_unknown_outcome() -> None:
+    actual = Money(1, NOW.money.currency)
+    assert NOW.lose().resolve(actual) == NOW.resolve(actual) == NOW.commit(actual)

@@ -305,6 +305,7 @@ async def test_request_is_not_sent_if_price_rose_since_reservation():
             wait_with_clock_paused=lambda work: work,
             still_wanted=lambda: None,
             still_paying=lambda: None,
+            late_settlement=lambda: None,
         )
         await call.perform(context, "it")  # the response reports nine times the price
         with pytest.raises(ActFailed, match="now costs more than was reserved"):
