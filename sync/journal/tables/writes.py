@@ -13,7 +13,7 @@ from sync.journal.entry import Entry, LogName
 from sync.sql import SqlConnection
 
 KEY_MAC_CHARS: Final = 16
-_KEY_MAC: Final = re.compile(rf'"_key":\{{"([\w-]{{{KEY_MAC_CHARS}}})')  # in a patch's `seen`
+_KEY_MAC: Final = re.compile(r'"_key":\{"([\w-]{16})')  # in a patch's `seen`
 WRITES_SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS idempotency_keys (
         key BLOB NOT NULL UNIQUE, client TEXT NOT NULL, request BLOB NOT NULL,
