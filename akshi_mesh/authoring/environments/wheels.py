@@ -35,7 +35,7 @@ from identity.files import replace_file
 from sandbox.errors import InvalidAgent
 
 _METADATA: Final = re.compile(r"[^/]{1,500}\.dist-info/METADATA")
-_COMMIT: Final = re.compile(r"git\+.*@([0-9a-f]{40})(?:#.*)?")
+_COMMIT: Final = re.compile(r"git\+[^#]*@([0-9a-f]{40})(?:#.*)?")
 _METADATA_BYTES_MAX: Final = 1 << 20  # the dependencies precede the description
 _EXTRA: Final = re.compile(r'extra == "([\w.-]{1,200})"')
 # Tools write to these without changing the library.

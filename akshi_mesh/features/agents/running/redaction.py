@@ -13,7 +13,7 @@ WITHHELD = "[redacted]: the result contains a secret, and is too long or malform
 # The first line of a Python traceback frame. An exception group draws a margin to its left.
 _FRAME = re.compile(r'(?P<margin>[ |]{0,40})  File "')
 # A JSON string. The end is optional, so that an unclosed one is scanned only once.
-_STRING = re.compile(r'"(?:[^"\\]++|\\.)*+"?')
+_STRING = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?')
 NESTING_MAX = 8  # levels of JSON inside JSON that are decoded
 
 
