@@ -18,7 +18,7 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.backups import health, store
 from akshi_mesh.features.backups.health import TURN_ON, CopyHealth
 from akshi_mesh.features.backups.progress import FOLDER_KEY, CopyProgress
-from akshi_mesh.features.backups.sealed_files.store import FileStore, count_missing
+from akshi_mesh.features.backups.sealed_files.store import SealedFileStore, count_missing
 from akshi_mesh.features.backups.settings import CopySettings
 from akshi_mesh.process.home import Home, did_of
 from akshi_mesh.process.machine_clock import wall_ms
@@ -94,7 +94,7 @@ def _all_copies(home: Home) -> Iterator[CopyInfo]:
 def _stored(
     folder: Path, name: str, device: bytes, holder: str, *, is_frozen: bool = False
 ) -> Iterator[CopyInfo]:
-    file_sizes = FileStore(folder).sizes()
+    file_sizes = SealedFileStore(folder).sizes()
     for copy in store.copies_in(folder):
         size_bytes = sum(path.stat().st_size for path in copy.files())
         did = str(Did(device))

@@ -29,7 +29,7 @@ from akshi_mesh.features.backups.progress import (
 )
 from akshi_mesh.features.backups.retention import DAY_MS
 from akshi_mesh.features.backups.sealed_files import delivery
-from akshi_mesh.features.backups.sealed_files.store import FileStore
+from akshi_mesh.features.backups.sealed_files.store import SealedFileStore
 from akshi_mesh.features.backups.settings import CopySettings
 from akshi_mesh.features.backups.store import PartOffer, folder_of
 from akshi_mesh.features.backups.transfer import OutgoingCopy
@@ -272,7 +272,7 @@ class CopySender:
     async def _check_folder(self) -> None:
         """Verify some sealed files in the owner's folder, as a device does with those it holds."""
         self._is_folder_check_due = False
-        held = FileStore(folder_of(Path(self.settings.folder), self._node.me))
+        held = SealedFileStore(folder_of(Path(self.settings.folder), self._node.me))
         in_thread = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
         for file_id in await in_thread(held.due_for_check, wall_ms()):
             await in_thread(held.verify, file_id)

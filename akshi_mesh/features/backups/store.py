@@ -26,7 +26,7 @@ from akshi_mesh.features.backups import sealed
 from akshi_mesh.features.backups.label import NO_LABEL, CopyLabel
 from akshi_mesh.features.backups.layout import Layout, has_hard_links
 from akshi_mesh.features.backups.retention import DAY_MS, PERIODS_MS, KeptCopies, plan_retention
-from akshi_mesh.features.backups.sealed_files.store import FileStore, inherit_list
+from akshi_mesh.features.backups.sealed_files.store import SealedFileStore, inherit_list
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import settled
 from identity.errors import IdentityError
@@ -234,7 +234,7 @@ class _CopySet:
                 # Rename it first. Half deleted, it would look like a valid older copy.
                 _delete(copy.path.rename(expired))
         if any(copy.path not in needed for copy in self._copies):
-            FileStore(self._folder).delete_unlisted()
+            SealedFileStore(self._folder).delete_unlisted()
 
     def _needed_by(self, times: Collection[int]) -> set[Path]:
         """Return the folders of these copies, and those that have their full parts."""
@@ -447,7 +447,7 @@ class IncomingCopy:
         overhead_bytes = _OVERHEAD_BLOCKS * os.statvfs(self._folder).f_frsize
         usable_bytes = shutil.disk_usage(self._folder).free + recent_bytes - self._reserve_bytes
         if needed_bytes + overhead_bytes > usable_bytes:  # the key and databases matter more
-            FileStore(self._folder).give_way(needed_bytes + overhead_bytes - usable_bytes)
+            SealedFileStore(self._folder).give_way(needed_bytes + overhead_bytes - usable_bytes)
         spare_bytes = self._check_reserve(needed_bytes - recent_bytes) - overhead_bytes
         # Half of the spare space is left for the copies of other devices, and the owner's files.
         limit_bytes = protected_bytes + spare_bytes // 2

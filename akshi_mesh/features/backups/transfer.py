@@ -22,7 +22,7 @@ from akshi_mesh.features.backups.label import NO_LABEL, CopyLabel
 from akshi_mesh.features.backups.layout import MARKER
 from akshi_mesh.features.backups.operations import HeldCopy
 from akshi_mesh.features.backups.sealed_files.receiving import receive_files
-from akshi_mesh.features.backups.sealed_files.store import FileStore
+from akshi_mesh.features.backups.sealed_files.store import SealedFileStore
 from akshi_mesh.features.backups.store import IncomingCopy, PartOffer
 from akshi_mesh.features.backups.stream_io import (
     IDLE_TIMEOUT_S,
@@ -195,7 +195,7 @@ class CopyHolder:
                 is_intact = await self._in_thread(checker.check, copy)
                 if not is_intact and copy.path.exists():  # it may have expired in the meantime
                     log.warning("copy.failed", why=f"the held copy {copy.path} is damaged")
-            held = FileStore(store.folder_of(self._root, device))
+            held = SealedFileStore(store.folder_of(self._root, device))
             for file_id in await self._in_thread(held.due_for_check, wall_ms()):
                 if not await self._in_thread(held.verify, file_id):
                     why = f"the held file {held.path_of(file_id)} was damaged, and is deleted"

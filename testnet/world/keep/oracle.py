@@ -17,7 +17,7 @@ ROUNDING_S = 0.01  # the nodes' clocks count whole milliseconds
 _STORED = "SELECT key, seq, author FROM journal_entries JOIN journal_logs ON id = log"
 
 
-class Arrival(NamedTuple):
+class ObservedArrival(NamedTuple):
     at_s: float
     boot: int
 
@@ -31,7 +31,7 @@ class KeepOracle:
         self._own: dict[Site, set[EntryPlace]] = defaultdict(set)
         self._confirmed: dict[Site, set[EntryPlace]] = defaultdict(set)
         # Every entry that a node stores or has removed, except those that a power loss took back.
-        self._arrivals: dict[Site, dict[EntryPlace, Arrival]] = defaultdict(dict)
+        self._arrivals: dict[Site, dict[EntryPlace, ObservedArrival]] = defaultdict(dict)
         self._written: dict[Site, int] = {}
 
     def observe(self, site: Site) -> None:
@@ -60,7 +60,9 @@ class KeepOracle:
         for log, seq, author in site.disk.rows(_STORED):
             place = EntryPlace(log, seq)
             self._stored[site].add(place)
-            self._arrivals[site].setdefault(place, Arrival(self._world.agenda.now_s, site.losses))
+            self._arrivals[site].setdefault(
+                place, ObservedArrival(self._world.agenda.now_s, site.losses)
+            )
             if author in keys:
                 self._own[site].add(place)
         return before - self._stored[site]

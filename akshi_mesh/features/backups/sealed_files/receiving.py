@@ -14,7 +14,7 @@ from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups import store
 from akshi_mesh.features.backups.sealed_files import file_list
 from akshi_mesh.features.backups.sealed_files.segments import SealedFile
-from akshi_mesh.features.backups.sealed_files.store import FileStore, adopt_list, save_list
+from akshi_mesh.features.backups.sealed_files.store import SealedFileStore, adopt_list, save_list
 from akshi_mesh.features.backups.stream_io import receive_exactly, send_in_time
 from akshi_mesh.transport.streams.errors import StreamRefused, StreamReset
 from akshi_mesh.transport.streams.stream import LinkStream
@@ -59,12 +59,14 @@ class FilesOffer:
         }
 
 
-def store_of_copy(folder: Path, part_id: bytes, reserve_bytes: int) -> tuple[Path, FileStore]:
+def store_of_copy(folder: Path, part_id: bytes, reserve_bytes: int) -> tuple[Path, SealedFileStore]:
     """Find the copy that ends with a part, and the store for its files. Raises Refused."""
     for copy in store.copies_in(folder):
         if copy.label.parts[-1:] == (part_id,):
             copy_bytes = sum(path.stat().st_size for path in copy.files())
-            return copy.path, FileStore(folder, reserve_bytes + _COPIES_IN_RESERVE * copy_bytes)
+            return copy.path, SealedFileStore(
+                folder, reserve_bytes + _COPIES_IN_RESERVE * copy_bytes
+            )
     raise Refused("it lacks the copy that they belong to")
 
 
@@ -101,7 +103,11 @@ async def receive_files(
 
 
 async def _receive_file(
-    stream: LinkStream, held: FileStore, file: SealedFile, start: int, thread: trio.CapacityLimiter
+    stream: LinkStream,
+    held: SealedFileStore,
+    file: SealedFile,
+    start: int,
+    thread: trio.CapacityLimiter,
 ) -> None:
     in_thread = partial(trio.to_thread.run_sync, limiter=thread)
     with await in_thread(held.open_partial, file, start) as target:

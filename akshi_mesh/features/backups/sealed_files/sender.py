@@ -19,7 +19,7 @@ from akshi_mesh.features.backups.sealed_files.segments import SealedFile
 from akshi_mesh.features.backups.sealed_files.store import (
     DISK_FULL,
     FilePlan,
-    FileStore,
+    SealedFileStore,
     adopt_list,
     save_list,
 )
@@ -109,14 +109,14 @@ class OutgoingFiles:
             await in_thread(self._write_file, held, file)
         self.unsent = 0
 
-    def _plan_folder(self, folder: Path) -> tuple[FileStore, FilePlan]:
+    def _plan_folder(self, folder: Path) -> tuple[SealedFileStore, FilePlan]:
         reserve_bytes = min(receiving.RESERVE_BYTES, shutil.disk_usage(folder).total // 10)
         copy, held = receiving.store_of_copy(folder, self.offer.part_id, reserve_bytes)
         if adopt_list(copy, self.offer.list_id) is None:
             save_list(copy, self._listed.encoded)
         return held, held.plan(self._listed.files, quota_bytes=None)
 
-    def _write_file(self, held: FileStore, file: SealedFile) -> None:
+    def _write_file(self, held: SealedFileStore, file: SealedFile) -> None:
         """Write `file` in one pass, because a cloud drive cannot append."""
         if source := self._open(file):
             with source, held.open_partial(file, 0) as target:

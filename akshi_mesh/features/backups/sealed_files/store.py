@@ -99,7 +99,7 @@ def count_missing(copy: Path, sizes: dict[bytes, int]) -> int | None:
     return sum(sizes.get(file.id) != file.size_bytes for file in files)
 
 
-class FileStore:
+class SealedFileStore:
     """The sealed files in a device's `folder`. Writes leave `reserve_bytes` of its disk free."""
 
     def __init__(self, folder: Path, reserve_bytes: int = 0) -> None:

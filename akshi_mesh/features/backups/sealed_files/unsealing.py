@@ -14,7 +14,7 @@ from akshi_mesh.features.backups import pieces
 from akshi_mesh.features.backups.disk_space import keep_reserve
 from akshi_mesh.features.backups.pieces import BackupPiece, PieceKind
 from akshi_mesh.features.backups.sealed_files.segments import SealedFile
-from akshi_mesh.features.backups.sealed_files.store import FileStore
+from akshi_mesh.features.backups.sealed_files.store import SealedFileStore
 from akshi_mesh.features.backups.settings import CopySettings, sealing_key
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
@@ -30,7 +30,7 @@ def open_files(copy: Path, recovery: SigningKey, staged: Home, *, writes: bool) 
     """
     settings = CopySettings.load(staged)
     assert settings is not None, "`open_copy` has checked the permit"
-    held = FileStore(copy.parent)
+    held = SealedFileStore(copy.parent)
     box = SealedBox(sealing_key(recovery))
     files = _stored_files(staged)
     missing = 0

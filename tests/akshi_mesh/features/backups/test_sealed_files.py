@@ -24,7 +24,7 @@ from akshi_mesh.features.backups.sealed_files.segments import (
     SEGMENT_BYTES,
     SealedFile,
 )
-from akshi_mesh.features.backups.sealed_files.store import VERIFY_DAYS, FileStore, save_list
+from akshi_mesh.features.backups.sealed_files.store import VERIFY_DAYS, SealedFileStore, save_list
 from akshi_mesh.features.backups.settings import CopyPermit, sealing_key
 from akshi_mesh.transport.streams.errors import StreamRefused
 from identity.errors import Malformed
@@ -52,7 +52,7 @@ class Holder:
 
     def __init__(self, tmp_path):
         self.root = tmp_path / "held"
-        self.files = FileStore(store.folder_of(self.root, DEVICE.public_key))
+        self.files = SealedFileStore(store.folder_of(self.root, DEVICE.public_key))
         self._make = part_maker(tmp_path / "parts")
         self.copy(0)
 
