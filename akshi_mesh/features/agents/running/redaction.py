@@ -13,7 +13,7 @@ WITHHELD = "[redacted]: the result contains a secret, and is too long or malform
 # The first line of a Python traceback frame. An exception group draws a margin to its left.
 _FRAME = re.compile(r'(?P<margin>[ |]{0,40})  File "')
 # A JSON string. The end is optional, so that an unclosed one is scanned only once.
-_STRING = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?')
+_JSON_STRING = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?')
 NESTING_MAX = 8  # levels of JSON inside JSON that are decoded
 
 
@@ -96,4 +96,4 @@ def _redact_nested(text: str, redact: Callable[[str], str], depth: int = NESTING
         shown = _redact_nested(inner, redact, depth - 1)
         return found[0] if shown == inner else json.dumps(shown, ensure_ascii=False)
 
-    return redact(_STRING.sub(redact_string, text) if depth and "\\" in text else text)
+    return redact(_JSON_STRING.sub(redact_string, text) if depth and "\\" in text else text)
