@@ -68,9 +68,10 @@ CREATE TABLE IF NOT EXISTS audit_dropped (
     through INTEGER NOT NULL
 ) STRICT
 """,
-    # At most one row; see `features/audit/true_ages.py`.
+    # See `features/audit/true_ages.py`.
     """
 CREATE TABLE IF NOT EXISTS audit_clock (
+    one INTEGER PRIMARY KEY CHECK (one = 1),
     boot TEXT NOT NULL,
     boot_ms INTEGER NOT NULL,
     wall_ms INTEGER NOT NULL,
@@ -84,6 +85,7 @@ CREATE TABLE IF NOT EXISTS audit_clock (
     # earliest time that it showed for them.
     """
 CREATE TABLE IF NOT EXISTS audit_clock_steps (
+    number INTEGER PRIMARY KEY,
     first INTEGER NOT NULL,
     last INTEGER NOT NULL,
     from_ms INTEGER NOT NULL,

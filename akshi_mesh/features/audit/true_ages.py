@@ -46,7 +46,7 @@ class TrueAges:
         newest = (kept.record for kept in reader.kept(reader.size, reader.size))
         self._newest_ms = max((record.until_ms for record in newest if record), default=0)
         row = database.row("SELECT * FROM audit_clock")
-        self._stored = _Reading(*row) if row else _Reading("", 0, 0, self._first, 0)
+        self._stored = _Reading(*row[1:]) if row else _Reading("", 0, 0, self._first, 0)
         self._last: _Reading | None = None  # follows a drift, which is not stored
 
     def watch(self) -> None:
@@ -78,9 +78,9 @@ class TrueAges:
                     sql = "DELETE FROM audit_clock_steps WHERE last <= ?"
                     self._db.execute(sql, (AuditReader(self._db).pruned_through,))
                     step = first, size, last.from_ms, by_ms
-                    self._db.execute("INSERT INTO audit_clock_steps VALUES (?, ?, ?, ?)", step)
-                self._db.execute("DELETE FROM audit_clock")
-                sql = "INSERT INTO audit_clock VALUES (?, ?, ?, ?, ?, ?, ?)"
+                    sql = "INSERT INTO audit_clock_steps VALUES (NULL, ?, ?, ?, ?)"
+                    self._db.execute(sql, step)
+                sql = "REPLACE INTO audit_clock VALUES (1, ?, ?, ?, ?, ?, ?, ?)"
                 self._db.execute(sql, astuple(now))
         self._last = now
 
