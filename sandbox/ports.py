@@ -278,6 +278,13 @@ class ModulePort(Protocol):
             AuditUnavailable: The new approval could not be recorded.
         """
 
+    def fallback_cid(self, spec: AgentSpec) -> str | None:
+        """Return the approved CID, if its stored copy may stand in for the agent's own files.
+
+        Raises:
+            AuditUnavailable: The approvals cannot be read.
+        """
+
     def approve(self, agent: str, cid: str) -> None:
         """Approve this component as the only one that may run as `agent`.
 

@@ -15,6 +15,9 @@ While an agent is held (paused), its tasks wait. If it stopped because of an err
 that error. A task that has already started keeps its version of the code, so it continues even
 while the agent's files are unapproved or unusable. `pauses.py` names these states, and
 `agent_tasks.py` runs the tasks.
+
+A Python agent in tier 2 runs from a stored copy anyway. If its files differ from the approved code,
+it goes on serving that copy, so that a `git pull` followed by a reboot is not an outage.
 """
 
 import contextlib
@@ -80,7 +83,7 @@ class Agent:
         self.spec = spec
         self._codes = codes
         if codes is not None:
-            agent_context.has_earlier_code = codes.is_pinned
+            agent_context.narrowed = codes.narrowed
         self._agent_context = agent_context
         self._ports = agent_context.host_context.ports
         self._runtime = runtime
@@ -138,7 +141,11 @@ class Agent:
             problem = self._ports.modules.changed(self.spec, cid)  # it may be approved by now
         except (InvalidAgent, OSError, AuditUnavailable):
             return  # `_serve` will hit the same error and report it
-        if problem is not None:
+        if problem is None:
+            return
+        if (copy := await self._approved_copy(self.spec)) is not None:
+            copy.close()  # `_serve` loads it again
+        else:
             self._refuse(replace(problem, why=f"{problem.why}; {note}") if note else problem)
 
     async def _serve(self) -> None:
@@ -468,6 +475,18 @@ class Agent:
         self._pool.take_image(image)
         self._pauses.changed.notify()
 
+    async def _approved_copy(self, spec: AgentSpec) -> Image | None:
+        """Return the stored copy of the approved code, if the agent's files no longer match it."""
+        with contextlib.suppress(InvalidAgent, OSError, AuditUnavailable):
+            approved = self._ports.modules.fallback_cid(spec)
+            if approved is None or self._codes is None:
+                return None
+            with contextlib.suppress(InvalidAgent, OSError):  # unreadable files differ too
+                if await self._runtime.cid(spec) == approved:
+                    return None
+            return await self._codes.copy_of(spec, approved)
+        return None
+
     async def _prepare(self) -> Image:
         while True:
             await self._pool.pause()
@@ -476,7 +495,7 @@ class Agent:
             spec = self.spec
             error = ""
             try:
-                image = await self._runtime.prepare(spec)
+                image = await self._approved_copy(spec) or await self._runtime.prepare(spec)
                 if self.spec is spec:
                     return image
                 image.close()

@@ -140,8 +140,8 @@ class AgentContext:
         self.usage = Usage()
         self.module_cid = ""  # the CID of the running component, once it is compiled
         self.threads = trio.CapacityLimiter(THREADS_PER_AGENT)
-        # Returns whether the agent's code was replaced after the task with this ID began.
-        self.has_earlier_code: Callable[[bytes], bool] = lambda _task_id: False
+        # Leaves out the grants that the code of the task with this ID never had; see `CodePort`.
+        self.narrowed: Callable[[AgentSpec, bytes], AgentSpec] = lambda spec, _task_id: spec
         self.former_rules: dict[str, Rules] = {}  # for waiting calls; see `name_rules`
 
     @cached_property

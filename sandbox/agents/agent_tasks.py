@@ -358,14 +358,14 @@ class AgentTasks:
 
     def _data_refusal(self, task: TaskRun) -> AttemptFailed | None:
         """Refuse a task without permission for a mount or a database, before it gets a process."""
-        mounts = self.spec.filesystem_mounted
-        databases = [grant.name for grant in self.spec.postgres]
+        spec = self._agent_context.narrowed(self.spec, task.id)
+        mounts = spec.filesystem_mounted
+        databases = [grant.name for grant in spec.postgres]
         if not (mounts or databases):
             return None
         from sandbox.agents.data_guard import DataGuard
 
-        is_earlier = self._is_pinned(task) and not self.draft.is_requested_by(task)
-        return DataGuard(self._agent_context, task, mounts, is_earlier, databases).refusal()
+        return DataGuard(self._agent_context, task, mounts, databases).refusal()
 
     async def _outcome(
         self, session: WorkerSession[Attempt], lease: Lease, directory: str

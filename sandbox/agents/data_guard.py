@@ -32,7 +32,6 @@ class DataGuard:
     agent_context: AgentContext
     task: TaskRun
     mounts: Sequence[str]
-    has_earlier_code: bool = False  # only refuses a task with mounts
     databases: Sequence[str] = ()
     _refused: AttemptFailed | None = None
 
@@ -44,9 +43,7 @@ class DataGuard:
             parties = () if port is None else port.permissions(self.task)
             spec = self.agent_context.spec
             if self.mounts:
-                why = data_folders.why_refused(
-                    spec, self.mounts, parties, node.risks, has_earlier_code=self.has_earlier_code
-                )
+                why = data_folders.why_refused(spec, self.mounts, parties, node.risks)
                 self._refuse(data_folders.MOUNT_FUNCTION, why)
             for name in self.databases:
                 self._refuse(USE_FUNCTION, postgres_grants.why_refused(spec, name, parties))

@@ -67,6 +67,9 @@ class TaskPostgres:
         if fault := self.end_if_refused():
             raise PortRefused(fault.code, fault.why)
 
+    def check_login(self, name: str) -> None:
+        self._decide(name)
+
     async def admit(self, name: str, mark: Callable[[], Awaitable[None]]) -> None:
         async with self._admitting:
             if name in self.admitted:
@@ -102,13 +105,15 @@ class TaskPostgres:
         if self._has_ended or context.answers.is_closed:
             raise PortRefused(_ENDED.code, _ENDED.why)
         tracker = context.tracker
+        spec = context.agent_context.spec
+        own_grants = context.agent_context.narrowed(spec, self._task.id).postgres
         fault = postgres_admission.refusal(
-            context.agent_context.spec,
+            spec,
             name,
             context.permissions(),
             CLEAN if tracker is None else tracker.label,
             stopped=context.agent_context.host_context.stopped,
-            has_earlier_code=context.agent_context.has_earlier_code(self._task.id),
+            is_later_grant=all(grant.name != name for grant in own_grants),
         )
         if fault is not None:
             with suppress(AuditUnavailable):  # the task is refused anyway

@@ -68,19 +68,12 @@ def why_not_mountable(agent: "AgentSpec", folder: str) -> str:
 
 
 def why_refused(
-    agent: "AgentSpec",
-    mounts: Sequence[str],
-    parties: Sequence[Permissions],
-    risks: RiskTable,
-    *,
-    has_earlier_code: bool = False,
+    agent: "AgentSpec", mounts: Sequence[str], parties: Sequence[Permissions], risks: RiskTable
 ) -> str:
     """Return why a task for `parties` may not be in a process that has `mounts`, or "".
 
     `agent` is the current configuration, which may be newer than the process.
     """
-    if has_earlier_code:  # the owner may have granted the mount after replacing that code
-        return f"the task began on earlier code of {agent.name}, which gets no mount; send it again"
     for folder in mounts:
         path = jail_path(folder)
         if folder not in agent.filesystem_mounted:

@@ -31,19 +31,17 @@ def refusal(
     label: Label,
     *,
     stopped: str | None,
-    has_earlier_code: bool,
+    is_later_grant: bool,
 ) -> Fault | None:
     """Return why a task for `parties` that has read `label` may not use `name`, or None.
 
     `agent` is the current configuration, and `stopped` says why all agents were stopped.
+    `is_later_grant` means that the task runs earlier code, which never had this database.
     """
     if stopped is not None:
         return Fault(FaultCode.CANCELLED, stopped)
     why = postgres_grants.why_refused(agent, name, parties)
-    if not why and has_earlier_code:  # the owner may have granted it after replacing that code
-        why = (
-            f"the task began on earlier code of {agent.name}, which gets no connection; send it "
-            "again"
-        )
+    if not why and is_later_grant:
+        why = f"the task began on earlier code of {agent.name}, which never had this database"
     why = why or postgres_labels.why_barred(agent.labels, name, label)
     return Fault(FaultCode.NOT_ALLOWED, why) if why else None

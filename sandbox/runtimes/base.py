@@ -306,6 +306,16 @@ class CodePort(Protocol):
     def is_pinned(self, task_id: bytes) -> bool:
         """Return whether the task must run on an older version of its agent's code."""
 
+    def narrowed(self, agent: AgentSpec, task_id: bytes) -> AgentSpec:
+        """Return `agent` without the databases and mounts that the task's code never had."""
+
+    async def copy_of(self, agent: AgentSpec, cid: str) -> Image:
+        """Return the stored version `cid` of a tier 2 Python agent. The caller closes it.
+
+        Raises:
+            InvalidAgent, OSError: The copy is missing or damaged.
+        """
+
     async def image(self, agent: AgentSpec, task_id: bytes) -> Image | None:
         """Return the older version of `agent`'s code with which a task must continue.
 

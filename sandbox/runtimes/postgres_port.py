@@ -75,5 +75,8 @@ class TaskPostgresPort(Protocol):
     def note_fault(self, fault: Fault) -> None:
         """Record that a connection failed, so that a consumer does not blame the task's entries."""
 
+    def check_login(self, name: str) -> None:
+        """Raise PortRefused unless the task may use the address that `name` has now."""
+
     def check(self) -> None:
         """Kill the task and raise PortRefused if one of its senders has lost a permission."""

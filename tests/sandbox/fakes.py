@@ -206,6 +206,9 @@ class FakeNode:
         self.approved.setdefault(spec.name, cid)
         return self.changed(spec, cid)
 
+    def fallback_cid(self, spec: AgentSpec) -> str | None:
+        return None
+
     def approve(self, agent: str, cid: str) -> None:
         self.approved[agent] = cid
 

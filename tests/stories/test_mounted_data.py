@@ -7,14 +7,14 @@ import socket
 import sqlite3
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
 from akshi_mesh.api.listeners import strangers
-from akshi_mesh.client import NotCompleted, connect
+from akshi_mesh.client import InputRequired, NotCompleted, connect
 from testnet.processes import NodeProcess
 from tests.attacks.jail_helpers import IS_ROOT, ORDINARY, world_executable_python
 from tests.promises import world
@@ -264,12 +264,16 @@ def test_next_task_reads_a_replaced_folder(clinic):
 
 def test_replaced_code_does_not_get_a_later_mount(clinic):
     assert "still read" in clinic.mount("deny").err
-    task = clinic.begin("a.csv", "read()")
+    task = clinic.peer.process.client.send("clinic/stats", "task.ask('Now?') and read()")
+    with pytest.raises(InputRequired):
+        task.result(wait_s=WAIT_S)
     (clinic.data.parent / "stats.py").write_text(f"{STATS}# reviewed")
     clinic.node.must("agents", "reload", "stats", "--approve")
     clinic.mount()
     clinic.node.must("agents", "restart", "stats")
-    assert "earlier code" in failure_of(task)
+    with suppress(NotCompleted):
+        clinic.peer.process.client.reply(task.id, "yes", wait_s=WAIT_S)
+    assert "FileNotFoundError" in failure_of(task)
 
 
 def test_mount_keeps_labels_on_and_ends_with_its_grant(clinic):

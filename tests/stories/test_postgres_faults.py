@@ -212,16 +212,39 @@ def test_second_database_needs_rules_for_each_other_s_rows():
         assert "'use postgres:stock to *'" in again
 
 
-def test_task_that_began_on_earlier_code_gets_no_connection(shop):
-    task = send(shop, f"{shop.site.waiting('old')}, tried(once, {insert('old')})")
+def reload_while_waiting(shop, code):
+    """Send a task that runs `code` once the gate `old` opens, and replace its agent's code."""
+    task = send(shop, f"{shop.site.waiting('old')}, {code}")
     shop.site.wait_reached("old")
     with (shop.node.home.parent / "clerk.py").open("a") as source:
         source.write("# the reviewed version\n")
     shop.node.must("agents", "reload", "clerk", "--approve")
+    return task
+
+
+def test_task_on_earlier_code_keeps_the_database_that_this_code_had(shop):
+    task = reload_while_waiting(shop, f"once({insert('old')})")
+    shop.site.open("old")
+    task.result(wait_s=WAIT_S)
+    assert shop.orders("old") == 1
+
+
+def test_task_on_earlier_code_does_not_follow_its_grant_to_another_role(shop):
+    task = reload_while_waiting(shop, f"tried(once, {TEA})")
+    shop.allow("clerk", "--url-env", "DATABASE_URL", user="quoter")
     shop.site.open("old")
     assert "earlier code" in task.result(wait_s=WAIT_S)
-    assert shop.orders("old") == 0
     assert shop.own(f"once({TEA})") == "7"
+
+
+def test_restarted_task_on_earlier_code_gets_its_own_database_and_no_later_one(shop):
+    task = reload_while_waiting(shop, f"tried(pool, 'other'), once({TEA})")
+    shop.allow("clerk", name="other", user="quoter")
+    kill_node(shop)
+    shop.site.open("old")
+    other, tea = eval(task.result(wait_s=WAIT_S))[1:]
+    assert "no database at this address" in other
+    assert tea == "7"
 
 
 def test_consumer_does_not_repeat_an_interrupted_batch():

@@ -3,7 +3,7 @@
 An agent's first component is approved automatically, as is one pinned with `wasm_cid`. If the file
 changes later, the agent does not start until the owner runs `akshi-node agents reload NAME --cid
 CID`. The Python runtime and SDK ship with the node, so a change to them needs no approval and is
-only recorded in the audit log.
+only recorded in the audit log. A Python agent in tier 2 serves its approved copy in the meantime.
 """
 
 import os
@@ -81,6 +81,7 @@ CREATE TABLE IF NOT EXISTS agent_modules (
 )
 TABLES: Final = (*_OWN_TABLES, *LABELS_SCHEMA, *CODE_TABLES, REQUESTS)
 LINES_PER_STEP: Final = 16
+CHANGED_FILES_MAX: Final = 8  # named in one line of `status`
 
 
 # --- approved components --------------------------------------------------------------------------
@@ -124,6 +125,41 @@ async def _hash_code(spec: AgentSpec) -> str:
     return await trio.to_thread.run_sync(file_cid, spec)
 
 
+def _last_path(database: Database, agent: str) -> str | None:
+    """Return the file or directory that the agent with this name last ran from."""
+    if not database.has_table("agent_paths"):
+        return None
+    found = database.value("SELECT path FROM agent_paths WHERE agent = ?", (agent,))
+    return None if found is None else os.fsdecode(found)
+
+
+def _may_fall_back(spec: AgentSpec, last_path: str | None) -> bool:
+    """Return whether an agent serves its approved copy while its files differ from it.
+
+    Another `source` is another agent, for which the owner does not expect the old code.
+    """
+    if last_path is None or not spec.uses_runner or spec.is_pinned:
+        return False
+    return with_stable_paths(last_path) == with_stable_paths(spec.path)
+
+
+def _changed_files(home: Home, spec: AgentSpec, cid: str) -> tuple[str, ...]:
+    """Name the first files of a tier 2 Python agent that differ from its stored version `cid`."""
+    from akshi_mesh.authoring.environments.source import SourceVersion
+
+    try:
+        old = SourceVersion.parse((home.sources_path / f"{cid}.json").read_bytes(), cid)
+        new = SourceVersion.read(spec)
+    except (InvalidAgent, OSError):
+        return ()
+    names = sorted({name for name, _ in old.files.items() ^ new.files.items()})
+    if old.lock != new.lock:
+        names.insert(0, "its lock")
+    if len(names) > CHANGED_FILES_MAX:
+        names[CHANGED_FILES_MAX:] = [f"{len(names) - CHANGED_FILES_MAX} more"]
+    return tuple(names)
+
+
 def problems_offline(path: Path, agents: Sequence[AgentSpec]) -> dict[str, ModuleProblem]:
     """Map the name of each agent whose code on disk is not approved to the reason and a fix.
 
@@ -134,6 +170,13 @@ def problems_offline(path: Path, agents: Sequence[AgentSpec]) -> dict[str, Modul
         with closing(Database.read_only(str(path))) as database:
             if database.has_table("agent_modules"):
                 approved = dict(database.rows("SELECT agent, cid FROM agent_modules"))
+            copies = Home(path.parent).sources_path
+            agents = [  # the others serve their approved copy
+                spec
+                for spec in agents
+                if not _may_fall_back(spec, _last_path(database, spec.name))
+                or not (copies / f"{approved.get(spec.name)}.json").exists()
+            ]
             paths = {spec.name: spec.path for spec in agents}
             for name, change in AgentRecords(database, Home(path.parent)).changes().items():
                 # The next start approves the configured one.
@@ -187,6 +230,11 @@ class ApprovedComponents:
                 self.database.execute("INSERT OR REPLACE INTO agent_paths VALUES (?, ?)", row)
         return problem
 
+    def fallback_cid(self, spec: AgentSpec) -> str | None:
+        """See `ModulePort.fallback_cid`."""
+        approved = self.approved(spec.name) if spec.uses_runner else None
+        return approved if approved and _may_fall_back(spec, self._path(spec.name)) else None
+
     def settle(self, records: AgentRecords, specs: Iterable[AgentSpec]) -> None:
         """Resolve interrupted agent updates by approving the code that `specs` now configures."""
 
@@ -204,8 +252,7 @@ class ApprovedComponents:
         return with_stable_paths(last) != with_stable_paths(path)
 
     def _path(self, agent: str) -> str | None:
-        found = self.database.value("SELECT path FROM agent_paths WHERE agent = ?", (agent,))
-        return None if found is None else os.fsdecode(found)
+        return _last_path(self.database, agent)
 
     def _note_runtime(self, agent: str) -> None:
         """Store the hash of the Python runtime and SDK, and write an audit record if it changed."""
@@ -572,19 +619,29 @@ class AgentService(StoppedAgents):
 
     async def build(self, name: str) -> AgentBuild:
         """Hash the agent's code on disk, and report whether it is approved."""
+        import trio
+
         spec = self._spec(name)
         running = self.supervisor.agent(name).status.cid
+        has_copy = self.components.fallback_cid(spec) == running
         try:
             found = await _hash_code(spec)
         except (InvalidAgent, OSError) as unreadable:
-            return AgentBuild(name, running, found="", why=str(unreadable), can_approve=False)
+            return AgentBuild(
+                name, running, found="", why=str(unreadable), can_approve=False, has_copy=has_copy
+            )
         problem = self.components.changed(spec, found)
+        files: tuple[str, ...] = ()
+        if problem and has_copy:
+            files = await trio.to_thread.run_sync(_changed_files, self.local.home, spec, running)
         return AgentBuild(
             name,
             running,
             found=found,
             why=problem.why if problem else "",
             can_approve=problem is not None and spec.wasm_cid is None,
+            has_copy=has_copy,
+            changed_files=files,
         )
 
     async def changed(self, *, thorough: bool) -> list[AgentBuild]:
@@ -595,7 +652,7 @@ class AgentService(StoppedAgents):
                 is_stopped = self.supervisor.agent(spec.name).status.condition == "stopped"
                 if not is_stopped and (thorough or not spec.command):
                     found.append(await self.build(spec.name))
-        return [build for build in found if build.found and build.why]
+        return [build for build in found if build.why and (build.found or build.has_copy)]
 
     async def logs(
         self, name: str, *, after: int, task: str, wait_s: float, limit: int | None

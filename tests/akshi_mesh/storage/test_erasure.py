@@ -30,7 +30,7 @@ LISTED = """
 # No text of a conversation.
 WITHOUT_TEXT = """
     journal_patches journal_patches_hidden journal_record_feeds journal_record_runs record_use
-    journal_record_indexes
+    journal_record_indexes code_grants
     address_records agent_cards agent_codes agent_features agent_modules agent_paths
     agent_records approvals_queue audit_checkpoints audit_dropped audit_pruned audit_tiles
     audit_clock audit_clock_steps spend_clock spend_offsets

@@ -62,10 +62,6 @@ def test_every_party_needs_every_folder():
     assert why_refused(AGENT, MOUNTS, [party()], RISKS).endswith("has mounted")
 
 
-def test_earlier_code_gets_no_mount():
-    assert why_refused(AGENT, MOUNTS, (), RISKS, has_earlier_code=True)
-
-
 def test_process_with_a_revoked_mount_serves_nobody():
     assert "/labs" in why_refused(replace(AGENT, filesystem_mounted=MOUNTS[:1]), MOUNTS, (), RISKS)
 

@@ -25,8 +25,8 @@ OTHER = Permissions("bob", frozenset({CapRight.parse("postgres:payroll")}))
 PRIVATE = Label(private=frozenset({"files:/notes"}))
 
 
-def refused(name="stock", parties=(PERMITTED,), label=CLEAN, stopped=None, has_earlier_code=False):
-    return refusal(AGENT, name, parties, label, stopped=stopped, has_earlier_code=has_earlier_code)
+def refused(name="stock", parties=(PERMITTED,), label=CLEAN, stopped=None, is_later_grant=False):
+    return refusal(AGENT, name, parties, label, stopped=stopped, is_later_grant=is_later_grant)
 
 
 def test_the_owner_and_a_permitted_sender_are_admitted():
@@ -39,10 +39,10 @@ def test_the_owner_and_a_permitted_sender_are_admitted():
     [
         ({"name": "payroll", "parties": ()}, "may no longer use postgres:payroll"),
         ({"parties": (PERMITTED, OTHER)}, "bob may not use postgres:stock"),
-        ({"has_earlier_code": True}, "earlier code"),
+        ({"is_later_grant": True}, "earlier code"),
         ({"label": PRIVATE}, "'use postgres:stock to *'"),
         # A sender without the permission learns nothing about the code or the label.
-        ({"parties": (OTHER,), "has_earlier_code": True, "label": PRIVATE}, "bob may not"),
+        ({"parties": (OTHER,), "is_later_grant": True, "label": PRIVATE}, "bob may not"),
     ],
 )
 def test_each_check_refuses_by_itself(case, words):

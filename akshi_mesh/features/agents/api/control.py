@@ -50,6 +50,8 @@ class AgentBuild:
         found: the CID of the code on disk; empty if it cannot be read.
         why: why `found` may not run, or empty.
         can_approve: whether `agents reload --cid` can approve `found`.
+        has_copy: whether the node serves its copy of the approved code after a restart too.
+        changed_files: the first files that differ from that copy.
     """
 
     name: str
@@ -57,6 +59,8 @@ class AgentBuild:
     found: str
     why: str
     can_approve: bool
+    has_copy: bool = False
+    changed_files: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

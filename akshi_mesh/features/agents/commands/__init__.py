@@ -110,16 +110,27 @@ def list_agents(
 
 
 def note_changed(session: Session, *, thorough: bool = False, only: str = "") -> None:
-    """Warn about running agents whose files have changed, because their next start would fail."""
+    """Warn about running agents whose files differ from the approved code."""
     for agent in session.call(operations.changed, thorough=thorough):
-        if only in ("", agent.name):
+        if only not in ("", agent.name):
+            continue
+        if not agent.found:
+            output.note(f"{agent.name} runs from a copy of its approved code: {agent.why}")
+            continue
+        if agent.has_copy:
+            files = ", ".join(agent.changed_files) or "its source"
+            output.note(
+                f"the files of {agent.name} have changed ({files}): it runs from a copy of its "
+                "approved code until you approve the new code"
+            )
+        else:
             output.note(
                 f"the files of {agent.name} have changed: it is still running the old "
                 "code, and will not start after a node restart until you approve the "
                 "new code"
             )
             _note_bytecode(session, agent.name)
-            output.hint(f"akshi-node agents reload {agent.name} --approve")
+        output.hint(f"akshi-node agents reload {agent.name} --approve")
 
 
 def _note_bytecode(session: Session, name: str) -> None:

@@ -3,11 +3,17 @@
 Starting a task writes no row, because the task uses its agent's current code. Only when that code
 changes or its files disappear are the started tasks *pinned* to the old code.
 
+A database or a mount bypasses the gate, and the owner may have granted it only because the code had
+been replaced. So each version's grants are recorded while it is current. A pinned task gets those
+that are both in that record and in the current configuration.
+
 Release 0.1.0 did not store code. Its tasks run the agent's approved files with the 0.1.0 SDK.
 """
 
+import json
 import math
 from collections.abc import Awaitable, Callable, Collection
+from dataclasses import replace
 from typing import Final, NoReturn
 
 import structlog
@@ -40,6 +46,10 @@ _DELETE_ENDED: Final = """
     DELETE FROM task_codes WHERE NOT EXISTS
     (SELECT 1 FROM tasks_received WHERE id = task_id AND finished_ms IS NULL)
 """
+_DELETE_UNUSED_GRANTS: Final = """
+    DELETE FROM code_grants WHERE code NOT IN
+    (SELECT code FROM agent_codes UNION ALL SELECT code FROM task_codes)
+"""
 
 
 class TaskCodes:
@@ -65,6 +75,7 @@ class TaskCodes:
         self._runner_image = runner_image
         self._shared: dict[tuple[str, str], tuple[AgentSpec, Image]] = {}  # by agent and code
         self._pinned: dict[bytes, str] = {}
+        self._grants: dict[tuple[str, str], list[str]] = {}  # by agent and code
         self._read_pinned()
         self._used = Signal()
 
@@ -78,6 +89,8 @@ class TaskCodes:
         if isinstance(image, NativeImage) and image.code:
             code = RUNNER + image.cid
         try:
+            if code.startswith(RUNNER):
+                self._record_grants(agent, code)
             before = self.code_of(agent.name)
             if before == code or (before is None and image is None):
                 return
@@ -89,12 +102,37 @@ class TaskCodes:
                 if image is not None:
                     row = (agent.name, code)
                     self._database.execute("INSERT OR REPLACE INTO agent_codes VALUES (?, ?)", row)
+                self._database.execute(_DELETE_UNUSED_GRANTS)
             self._read_pinned()
         except DatabaseDamaged:
             raise
         except StoreError as error:
             raise AuditUnavailable(why=str(error)) from error
         self._used.notify()
+
+    def _record_grants(self, agent: AgentSpec, code: str) -> None:
+        grants = [*(grant.secret_place for grant in agent.postgres), *agent.filesystem_mounted]
+        if grants != self._grants.get((agent.name, code), []):
+            with self._database.transaction():
+                row = (agent.name, code, json.dumps(grants))
+                self._database.execute("INSERT OR REPLACE INTO code_grants VALUES (?, ?, ?)", row)
+            self._grants[agent.name, code] = grants
+
+    def narrowed(self, agent: AgentSpec, task_id: bytes) -> AgentSpec:
+        """Return `agent` without the databases and mounts that the task's code never had."""
+        code = self._pinned.get(task_id)
+        if code is None or not (agent.postgres or agent.filesystem_mounted):
+            return agent
+        had = self._grants.get((agent.name, code), [])
+        return replace(
+            agent,
+            postgres=tuple(grant for grant in agent.postgres if grant.secret_place in had),
+            filesystem_mounted=tuple(path for path in agent.filesystem_mounted if path in had),
+        )
+
+    async def copy_of(self, agent: AgentSpec, cid: str) -> Image:
+        """Return the stored version `cid` of a tier 2 Python agent. The caller closes it."""
+        return await self._runner_image(agent, cid)
 
     def is_pinned(self, task_id: bytes) -> bool:
         """Return whether a task must run on an earlier version of its agent's code."""
@@ -110,7 +148,7 @@ class TaskCodes:
             return None
         try:
             if code.startswith(RUNNER):
-                return await self._shared_image(agent, code)
+                return await self._shared_image(self.narrowed(agent, task_id), code)
             return await self._runtime.kept(agent, code)
         except (InvalidAgent, OSError) as lost:
             log.warning("task.code_lost", id=task_id.hex(), agent=agent.name, why=str(lost))
@@ -178,6 +216,8 @@ class TaskCodes:
 
     def _read_pinned(self) -> None:
         self._pinned = dict(self._database.rows("SELECT task_id, code FROM task_codes"))
+        rows = self._database.rows("SELECT agent, code, grants FROM code_grants")
+        self._grants = {(agent, code): json.loads(grants) for agent, code, grants in rows}
         for name, code in list(self._shared):
             if code not in self._pinned.values():
                 self._shared.pop((name, code))[1].close()

@@ -195,6 +195,9 @@ class PostgresRelay:
             if not await result_unless(partial(self._admit, name, True), has_gone):  # type: ignore[arg-type]
                 return
             await port.wait_to_dial()
+            for task in self.table.tasks.values():  # the address may be newer than its admission
+                if name in _port_of(task).admitted:
+                    _port_of(task).check_login(name)
             login = port.login(name, is_sent=True)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._watch, connection, port, login)
