@@ -206,6 +206,8 @@ class AgentSpec:
     # Environment variables that hold a placeholder URL until one of `postgres` fills them.
     url_env: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
     s3: tuple[BucketGrant, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
+    # The votes that `akshi.approval` needs. 0 forbids it, and None only does so for a package.
+    decision_quorum: int | None = field(default=None, metadata=NOT_HASHED, kw_only=True)
     # A web agent holds nothing private, and a message to it is public; see docs/spec/labels.md.
     world: Literal["web"] | None = field(default=None, metadata=HASHED_IF_SET, kw_only=True)
     search: str = field(default="", metadata=HASHED_IF_SET, kw_only=True)  # a `SearchService`

@@ -10,7 +10,7 @@ method's changes are committed or rolled back together with the call's stored re
 record. Messages to other nodes are sent after the commit.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -38,7 +38,7 @@ from sandbox.capabilities.spend import SpendPort
 from sandbox.capabilities.steps import StepPort
 from sandbox.errors import Fault
 from sandbox.pacing.spans import OFF, Tracer
-from sandbox.rules.approvals import Decision, Question
+from sandbox.rules.approvals import Decision, Question, Vote
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import Url
 from sandbox.rules.labels import Label
@@ -339,7 +339,13 @@ class ApprovalPort(Protocol):
         """Withdraw one call's request, whether it is queued, pending, or approved but unused."""
 
     def has_unused(self, task_id: bytes, number: int) -> bool:
-        """Return whether a call is queued, or has a request in any state other than `used`."""
+        """Return whether a call is queued, or has a request in any state other than `used`.
+
+        A decision does not count, because a replay must never replace it.
+        """
+
+    def votes_of(self, task_id: bytes, number: int) -> Sequence[Vote]:
+        """Return the votes on the call's approved decision. Raises PortRefused."""
 
 
 class SecretsPort(Protocol):

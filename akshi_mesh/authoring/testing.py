@@ -14,6 +14,7 @@ import warnings
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Self
@@ -178,14 +179,15 @@ class JailedAgents:
             for arg in call.arguments
         )
         if call.function not in self._host.host_handlers():
+            replayed = partial(self._host.replayed, call.function, arguments)
             match call.function, arguments:
                 case "task.log", (_, str(text)):
                     print(escape_text(text, lines=True))  # pytest shows it on the terminal
                     return ""
                 case "task.now", _:
-                    return str(time.time_ns() // 1_000_000)
+                    return str(replayed(str(time.time_ns() // 1_000_000)))
                 case "task.random", (int(count),):
-                    return secrets.token_hex(count)
+                    return str(replayed(secrets.token_hex(count)))
                 case "task.wait", (int(wait_ms),):
                     await trio.sleep(wait_ms / 1_000)
                     return ""

@@ -91,7 +91,7 @@ def shown_id(task: Mapping[str, Any]) -> str:
 
 def failure_of(task: Mapping[str, Any]) -> OperatorError:
     """Return the error to report for a task that ended without completing."""
-    from akshi_mesh.client.parts import describe_outcome
+    from akshi_mesh.client.errors import describe_outcome
 
     if task["state"] == TaskState.CANCELED and task.get("outcome") != "unknown":
         why = f": {task['why']}" if task["why"] else ""

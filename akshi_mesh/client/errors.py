@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING, Any
 
 from akshi_mesh.api.connection import NoNode
 from akshi_mesh.api.errors import ControlError
-from akshi_mesh.client.parts import describe_outcome
 from akshi_mesh.errors import CommandFailed, Error, UsageError
 
 if TYPE_CHECKING:
@@ -27,6 +26,13 @@ class BodyTooLarge(NodeBug):
     def __init__(self) -> None:
         why = "a proxy refused the request as too large (http 413)"
         ControlError.__init__(self, why, hint="raise its limit; in nginx: client_max_body_size 1g")
+
+
+def describe_outcome(task: Mapping[str, Any], why: str) -> str:
+    """Word a rejection or an unknown outcome that has the reason `why`. Otherwise return ""."""
+    if task.get("outcome") == "unknown":
+        return f"outcome unknown: {why}; find out before you send it again"
+    return f"rejected: {why}" if task.get("outcome") == "rejected" else ""
 
 
 class NotCompleted(CommandFailed):

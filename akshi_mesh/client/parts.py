@@ -18,10 +18,3 @@ def is_invalid_input(task: Mapping[str, Any]) -> bool:
 
     metadata = (task.get("result") or {}).get("metadata") or {}
     return bool(metadata.get("code") == INVALID_INPUT)
-
-
-def describe_outcome(task: Mapping[str, Any], why: str) -> str:
-    """Word a rejection or an unknown outcome that has the reason `why`. Otherwise return ""."""
-    if task.get("outcome") == "unknown":
-        return f"outcome unknown: {why}; find out before you send it again"
-    return f"rejected: {why}" if task.get("outcome") == "rejected" else ""

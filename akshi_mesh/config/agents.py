@@ -245,6 +245,7 @@ def _read_agent(
             "filesystem_mounted": _read_paths(section.table("filesystem"), "mounted"),
             "endpoints": endpoints,
             "approval": _read_approval(section, granted | named, voters=voters),
+            "decision_quorum": _read_decision(section.table("approval"), voters=voters),
             "spend": _read_spend(section, granted),
             "mcp_servers": _read_mcp_servers(section),
             "postgres": read_postgres(section, name),
@@ -560,18 +561,37 @@ def _read_approval(
         if isinstance(written, bool):
             written = ApprovalTable("always" if written else "never")
         if not 1 <= written.quorum <= voters:
-            who = (
-                f"and {voters - 1} in [approval] operators"
-                if voters > 1
-                else "is the only approver"
-            )
-            table.wrong(key, "quorum", why=f"'quorum' expects 1 to {voters}: this node {who}")
+            _wrong_quorum(table, key, voters)
         elif capability in granted:
             timeout = written.timeout_s or timeout_s
             rules[capability] = ApprovalRule(written.when, timeout, written.quorum, written.allow)
         elif key in table and written.when != "never":
             table.note(key, why=f"no approval is needed: {key!r} is off")
     return rules if "approval" in section else {}
+
+
+@dataclass(frozen=True, slots=True)
+class DecisionTable:
+    """[agents.approval] decision: how many operators must approve an `akshi.approval`."""
+
+    quorum: int = 1
+
+
+def _read_decision(table: Section, *, voters: int) -> int | None:
+    """Return the quorum for an agent's decisions: 0 if they are off, or None if it is not set."""
+    if "decision" not in table:
+        return None
+    written = table.get("decision", bool | DecisionTable, DecisionTable())
+    if isinstance(written, bool):
+        return int(written)
+    if not 1 <= written.quorum <= voters:
+        _wrong_quorum(table, "decision", voters)
+    return written.quorum
+
+
+def _wrong_quorum(table: Section, key: str, voters: int) -> None:
+    who = f"and {voters - 1} in [approval] operators" if voters > 1 else "is the only approver"
+    table.wrong(key, "quorum", why=f"'quorum' expects 1 to {voters}: this node {who}")
 
 
 # --- [agents.spend] -------------------------------------------------------------------------------

@@ -313,6 +313,9 @@ class Home:
         packages = self.packages_path.resolve()
         return str(path.relative_to(packages)) if path.is_relative_to(packages) else source
 
+    def is_in_packages(self, path: str) -> bool:
+        return Path(path).resolve().is_relative_to(self.packages_path.resolve())
+
     def package_source(self, path: str) -> str:
         """Resolve a path relative to the packages directory. An empty string stays empty."""
         return path and str(self.packages_path.resolve() / path)

@@ -82,6 +82,7 @@ class HostContext:
     settled_ms: Callable[[], int] | None = None  # like `wall_ms`, but follows a jump after a delay
     risks: RiskTable = RISKS
     hidden: Sequence[str] = ()  # directories that no agent may see, such as the node's home
+    is_packaged: Callable[[str], bool] = lambda _path: False  # is an agent's code from a package?
 
     def __post_init__(self) -> None:
         self.hidden = tuple(str(Path(path).resolve()) for path in self.hidden)

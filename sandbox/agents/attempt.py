@@ -86,6 +86,7 @@ from sandbox.pacing.spans import SpanKind
 from sandbox.pacing.threads import in_thread
 from sandbox.ports import RememberedAnswer, TaskRun
 from sandbox.rules.approvals import (
+    DECISION,
     SHOWN_BYTES_MAX,
     ApprovalDenied,
     Approved,
@@ -573,10 +574,13 @@ class Attempt:
                 FaultCode.UNAVAILABLE,
                 "the call needs approval, but approvals are unavailable on this node",
             )
+        is_decision = step.request.function.name == DECISION
+        if is_decision:
+            self._require_may_decide()
         if self._report is not None:
             request = step.request
             target = f"{request.function.name} {step.verdict.target.partition('?')[0]}"
-            digest = hashlib.sha256(target.encode()).digest()
+            digest = request.hash if is_decision else hashlib.sha256(target.encode()).digest()
             if not self._report.may_ask(request.number, request=request.hash, target=digest):
                 return ApprovalDenied("the call was already denied for this batch of entries")
         self.has_asked = True
@@ -587,20 +591,40 @@ class Attempt:
         await self._require_displayable(question, state.exit)
         if isinstance(step.request.call, AskModel):
             question = await self._with_whole_prompt(question, step.request.call)
-        if self.context.agent.is_native:
+        if self.context.agent.is_native or is_decision:
             # The request belongs to this call's number, which no other call may get after a crash.
             await self.context.store_earlier_answers()
             with self.context.storing([call]):
                 pass
-        if call.caller is None:
-            answer = call.waited(self._ports.approvals.ask(question))
-        else:
-            answer = call.waited(UnsentCalls(self.context).ask(question, call.caller))
+        approvals = self._ports.approvals
         keys = (question.subject.nonce,)
-        waiting = WaitTerms("a person's approval", keys, is_long=True, is_for_person=True)
-        with call.parkable(waiting), trio.move_on_after(max(0.0, call.left_s()) + _EXPIRY_SLACK_S):
+        waiting = WaitTerms(
+            "a person's approval", keys, is_long=True, is_open_ended=is_decision, is_for_person=True
+        )
+
+        async def ask() -> Decision:
+            # No checkpoint may come between these two lines. A task that is parked before it has
+            # made its request, or has read an answer that is already there, would never be woken.
+            with call.parkable(waiting):
+                return await approvals.ask(question)
+
+        if call.caller is None:
+            answer = call.waited(ask())
+        else:
+            answer = call.waited(UnsentCalls(self.context).ask(question, call.caller, ask))
+        with trio.move_on_after(max(0.0, call.left_s()) + _EXPIRY_SLACK_S):
             return await call.wait_with_clock_paused(answer)
         return TimedOut()
+
+    def _require_may_decide(self) -> None:
+        """Keep someone else's code from showing its text to operators, until the owner agrees."""
+        spec = self.agent_context.spec
+        if spec.decision_quorum is None and self.agent_context.host_context.is_packaged(spec.path):
+            why = (
+                f"{spec.name} comes from a package, so it may not ask for decisions until its "
+                "owner writes decision = true under its [agents.approval]"
+            )
+            raise ActFailed(FaultCode.NOT_ALLOWED, why)
 
     async def _with_whole_prompt(self, question: Question, call: AskModel) -> Question:
         """Attach the text of a prompt that `question` only summarizes, unless it has a secret."""

@@ -22,6 +22,7 @@ from sandbox.agents.job_mark import RESUMES_MAX, resumes_in
 from sandbox.agents.labelling import LabelTracker
 from sandbox.agents.open_call import OpenHostCall
 from sandbox.capabilities.base import CLIENT_LEFT, NeedApproval, NodeState, Rules
+from sandbox.capabilities.decisions import Decide
 from sandbox.capabilities.labels import gets_offers
 from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.formats import guest_json, json_cbor
@@ -30,7 +31,7 @@ from sandbox.gate import Request, holds
 from sandbox.hostcall import Call, WaitingClient
 from sandbox.pacing import alarm
 from sandbox.ports import Grants, TaskRun
-from sandbox.rules.approvals import Question, Subject, digest_of, nonce_of
+from sandbox.rules.approvals import DECISION, Question, Subject, digest_of, nonce_of
 from sandbox.rules.budget import Account, Cost, room
 from sandbox.rules.labels import Egress, Label
 from sandbox.rules.permissions import Permissions
@@ -251,13 +252,19 @@ class TaskContext:
             tracker.note_question(request.call, state.exit)
             objection = replace(objection, stores=tracker.lasting_stores)
         is_private = tracker.label.private if tracker else self.agent.reaches_private_data
+        line = summary(request)
+        left_s = self.left_s()
+        if isinstance(request.call, Decide):
+            # Release 0.11 lists a request by this line, and knows nothing about decisions.
+            line += f" a decision on the agent's unchecked text: {request.call.summary}"
+            left_s -= self.agent.wall_clock_s  # the agent needs time to act on the answer
         return Question(
             subject=self.subject(request, state, verdict.target, shown),
             request=shown,
-            summary=summary(request),
+            summary=line,
             target=verdict.target,
             risk=verdict.risk,
-            timeout_s=max(1, min(verdict.rule.timeout_s, int(self.left_s()))),
+            timeout_s=max(1, min(verdict.rule.timeout_s, int(left_s))),
             quorum=verdict.rule.quorum,
             task_id=self.task.id,
             number=request.number,
@@ -275,13 +282,16 @@ class TaskContext:
         Pass the call's canonical form as `shown` if available, since computing it can take 15 ms.
         """
         task = self.task
-        capability = request.function.capability
+        # A decision is about a text, so it outlasts changes of code and configuration. As with a
+        # deployment, its capability only fills a field that every release requires.
+        is_decision = request.function.name == DECISION
+        capability = Capability.A2A if is_decision else request.function.capability
         assert capability is not None, "only calls with a capability need approval"
         body = request.call.approved_body
         return Subject(
             agent=task.agent,
             agent_did=self._node.did_of(task.agent),
-            module_cid=self.module_cid,
+            module_cid="" if is_decision else self.module_cid,
             capability=capability,
             function=request.function.name,
             request_hash=digest_of(shown or canonical(request, target)),
@@ -289,7 +299,7 @@ class TaskContext:
             secret_names=request.call.preview(task.agent, self.ports).secrets,
             originator=task.originator,
             chain=task.chain[-4:],
-            policy_hash=digest_of(fingerprint(self.agent)),
+            policy_hash=b"" if is_decision else digest_of(fingerprint(self.agent)),
             price=str(state.cost.money) if state.cost else "",
             payee=state.cost.payee if state.cost else "",
             nonce=nonce_of(task.id, request.number),

@@ -12,7 +12,7 @@ A WebAssembly guest gives up a started call with a host call, and never replaces
 exactly, so the fault is an ordinary result.
 """
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -36,8 +36,10 @@ class UnsentCalls:
 
     context: TaskContext
 
-    async def ask(self, question: Question, caller: WaitingClient) -> Decision:
-        """Request approval and wait for the decision, for as long as `caller` waits too.
+    async def ask(
+        self, question: Question, caller: WaitingClient, ask: Callable[[], Awaitable[Decision]]
+    ) -> Decision:
+        """Wait for `ask` to get the decision on `question`, for as long as `caller` waits too.
 
         Whichever comes first counts. An approval that follows the close does not send the request,
         because the client has already told its program that the request failed.
@@ -49,7 +51,6 @@ class UnsentCalls:
         context = self.context
         approvals = context.ports.approvals
         assert approvals is not None, "the caller has checked"
-        ask = partial(approvals.ask, question)
         decision = await result_unless(ask, partial(self._wait_closed, caller))
         if decision is not None:
             return decision

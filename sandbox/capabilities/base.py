@@ -571,7 +571,7 @@ class HostCall:
             return ()
         return (f"{self.capability}.{self.name.partition('.')[2]}",)
 
-    def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:
+    def decide(self, agent: AgentSpec, state: NodeState) -> Verdict:
         """Check the call against the agent's allowlist, and return its target or a refusal."""
         raise NotImplementedError  # no function is allowed by default
 

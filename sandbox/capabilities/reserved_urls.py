@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from sandbox.capabilities import (
     blobs,
+    decisions,
     entries,
     http_bodies,
     local_zone,
@@ -67,6 +68,7 @@ _FUNCTIONS: Final[dict[bytes, type[HostCall]]] = {
     WRITE_URL.encode(): http_bodies.WriteBody,
     **named_journals.FUNCTIONS,
     **records.FUNCTIONS,
+    decisions.URL: decisions.Decide,
     entries.URL: entries.ReadBatch,
     local_zone.URL: local_zone.ReadLocalZone,
     on_cancel.ORIGIN: on_cancel.OnCancel,

@@ -66,6 +66,7 @@ QUORUM_MAX: Final = 9
 WHY_BYTES_MAX: Final = 1_024  # the label warning sent as text to older nodes
 SCOPES_MAX: Final = 256  # entries per `allow` list
 DEPLOYMENT: Final = "deploy"  # the function name prefix of deployment requests
+DECISION: Final = "task.decide"  # the function of `akshi.approval`
 _SUBJECT_LABEL: Final = b"akshi-mesh/approval-subject/1\0"
 _NONCE_LABEL: Final = b"akshi-nonce 1"  # a BLAKE2b personalization is limited to 16 bytes
 
@@ -397,6 +398,11 @@ class Subject(Record):
         return self.function.startswith(f"{DEPLOYMENT}.")
 
     @property
+    def is_decision(self) -> bool:
+        """Whether an agent asks about its own text, so that an approval permits no action."""
+        return self.function == DECISION
+
+    @property
     def hash(self) -> bytes:
         """The domain-separated SHA-256 of this action. An approval is only valid for this hash."""
         return hashlib.sha256(_SUBJECT_LABEL + self.encode()).digest()
@@ -497,6 +503,7 @@ def _few(names: tuple[str, ...]) -> tuple[str, ...]:
 
 
 PENDING_PER_AGENT_MAX: Final = 8  # additional requests are queued
+DECISIONS_PER_AGENT_MAX: Final = 1_000  # likewise; a waiting decision needs no process
 PAUSE_MS: Final = 2_000  # backoff after the first denial; doubles with each denial
 PAUSE_MS_MAX: Final = 10 * 60 * 1_000
 MEMORY_MS: Final = 3_600_000  # how long a denial counts
@@ -594,6 +601,11 @@ class Approval(Record):
         return Risk.of(self.judged)
 
     @property
+    def logged_summary(self) -> str:
+        """The summary for logs, which cannot be erased, and so omit a decision's text."""
+        return DECISION if self.subject.is_decision else self.summary
+
+    @property
     def is_cut(self) -> bool:
         """Whether the stored request is truncated."""
         return self.request_bytes > len(self.shown)
@@ -617,6 +629,8 @@ class Approval(Record):
                 return Withdrawn(self.why)
             case ApprovalState.DENIED:
                 return ApprovalDenied(self.votes[-1].note)
+            case ApprovalState.USED if self.subject.is_decision:  # closed by its last vote
+                return Approved(self.id)
             case ApprovalState.USED:
                 return ApprovalDenied("the approval was already used")
             case _:

@@ -8,7 +8,8 @@ from urllib.parse import unquote_to_bytes
 NATIVE_HOST: Final = "akshi.internal"  # only reserved inside a native agent's jail
 S3_KEYS_HOST: Final = f"s3.{NATIVE_HOST}"  # has no URLs; the vault binds S3 access keys to it
 RESERVED_HOSTS: Final = frozenset(
-    f"{name}.{NATIVE_HOST}" for name in ("assistant", "blobs", "cancel", "journal", "reader", "s3")
+    f"{name}.{NATIVE_HOST}"
+    for name in ("assistant", "blobs", "cancel", "journal", "reader", "s3", "task")
 )
 _AUTHORITY_CHARS_MAX: Final = 1_024  # four times a host name; normalizing takes quadratic time
 _BLANK: Final = re.compile(r"[\x00-\x20]")

@@ -501,6 +501,7 @@ def mark_old_home(database: "Database") -> None:
     if "tried_ms" in _columns(database, "blob_fetches"):
         database.execute("ALTER TABLE blob_fetches RENAME COLUMN tried_ms TO age_ms")
         database.execute("UPDATE blob_fetches SET age_ms = 0")
+    _add_columns(database, "approvals_seen", "is_decision INTEGER NOT NULL DEFAULT 0")
     _add_columns(database, "blob_fetches", "boot TEXT NOT NULL DEFAULT ''")
     _add_columns(database, "blob_fetches", "boot_ms INTEGER NOT NULL DEFAULT 0")
     _add_columns(database, "tasks_received", "boot TEXT NOT NULL DEFAULT ''")

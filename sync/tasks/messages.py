@@ -108,7 +108,7 @@ class Failed:
 
 
 @dataclass(frozen=True, slots=True)
-class NotStarted:
+class NeverStarted:
     """The task never started, and never will."""
 
     code: str
@@ -122,7 +122,7 @@ class Cancelled:
     why: str = "cancelled"
 
 
-Outcome = Completed | Failed | NotStarted | Cancelled
+Outcome = Completed | Failed | NeverStarted | Cancelled
 
 
 # --- bodies ---------------------------------------------------------------------------------------
@@ -569,7 +569,7 @@ def result_task(
             code = "cancelled"
         case Failed(code, why):
             state = TaskState.FAILED
-        case NotStarted(code, why):
+        case NeverStarted(code, why):
             state = TaskState.REJECTED
     message = _agent_message(why, task_id, context)
     doubt = ""

@@ -38,7 +38,7 @@ from sync.tasks.messages import (
     Disposition,
     Failed,
     JsonBody,
-    NotStarted,
+    NeverStarted,
     Outcome,
     TaskBody,
     load_task,
@@ -212,7 +212,7 @@ class TaskReceiver:
         if is_forgotten or self._why_over_quota(peer, share=SHARE_OF_AGENTS):
             return []
         self._add(row, envelope, now)
-        return self._finish(row, NotStarted("expired", "expired before it arrived"), now)
+        return self._finish(row, NeverStarted("expired", "expired before it arrived"), now)
 
     def mail_read(self, now: Moment) -> list[Effect]:
         """Start the tasks that arrived through the broker, now that the whole mailbox is read."""
@@ -759,7 +759,7 @@ class TaskReceiver:
             why = f"the task expired while it waited for {parked[0]}"
             return self._finish_idle(task, Failed("timeout", why), now)
         why = "expired before it was started"
-        return self._finish_idle(task, NotStarted("expired", why), now)
+        return self._finish_idle(task, NeverStarted("expired", why), now)
 
     def _finish_idle(self, task: ReceivedTask, outcome: Outcome, now: Moment) -> list[Effect]:
         """End a task that is not running, discarding earlier attempts' uncommitted changes."""
@@ -786,7 +786,7 @@ class TaskReceiver:
         self.asking.ended(task, result, now)
         effects = self.previews.end(task.id, now) + self._store_result(task, result, reason, now)
         self._store.running.forget(task.id)
-        if isinstance(outcome, Cancelled | NotStarted):
+        if isinstance(outcome, Cancelled | NeverStarted):
             effects += self._cancel_made_by(task.id, now)
         return [Changed(task.id), *effects]
 

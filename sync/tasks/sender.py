@@ -30,7 +30,7 @@ from sync.tasks.messages import (
     Disposition,
     Failed,
     JsonBody,
-    NotStarted,
+    NeverStarted,
     Outcome,
     Placement,
     Receipt,
@@ -331,7 +331,7 @@ class TaskSender:
         while len(effects) < _SWEEP_ROWS and (order := self._store.orders.first(queue)):
             task = self._store.sent.get(order.id)
             assert task is not None, "a queued pool task has a row in tasks_sent"
-            effects += self._end(task, SenderEvent.REFUSED, NotStarted("refused", why), now)
+            effects += self._end(task, SenderEvent.REFUSED, NeverStarted("refused", why), now)
         return effects
 
     def abandon(self, task_id: bytes, peer: bytes, now: Moment) -> list[Effect]:
@@ -375,12 +375,12 @@ class TaskSender:
                 return self.placing.resend_pinned(task, outgoing, now)
             case Disposition.CONFLICT:
                 why = line.reason or "another task has this message id"
-                return self._end(task, SenderEvent.REFUSED, NotStarted("conflict", why), now)
+                return self._end(task, SenderEvent.REFUSED, NeverStarted("conflict", why), now)
             case _:
                 why = line.reason or "no reason given"
                 if task.status is DeliveryStatus.ACKNOWLEDGED:  # the peer was restored since then
                     why += ACCEPTED_EARLIER
-                return self._end(task, SenderEvent.REFUSED, NotStarted("refused", why), now)
+                return self._end(task, SenderEvent.REFUSED, NeverStarted("refused", why), now)
 
     def re_sign(self, outgoing: Outgoing, now: Moment) -> list[Effect]:
         """Handle an envelope that was timestamped while our clock was ahead.

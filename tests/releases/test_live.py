@@ -141,3 +141,23 @@ def test_old_release_as_own_device_approves_a_payment(tmp_path):
         old.approve(question)
         assert '"ok"' in old.answer(task)
         assert old.post("status")["refusals"] == {}
+
+
+def test_old_operator_lists_and_answers_a_decision(tmp_path):
+    new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", PREVIOUS)
+    trust(new, old, "old")
+    trust(old, new, "new")
+    add_agent(new, f'[approval]\noperators = ["{old.did}"]\n')
+    body = json.dumps(["PO-7\x1b[2K\u202e approved", {"left": 3}, 600])
+    call = {"url": "http://task.akshi.internal/decide", "method": "POST", "body": body}
+    with new.running("--listen", "127.0.0.1:0"), old.running(*dialling(new)):
+        task_id = new.send("self/clerk", json.dumps([["http-fetch.fetch", json.dumps(call)]]))
+        (request,) = wait_for(lambda: old.post("approvals_list"))
+        lines = old.command("approvals", "list").splitlines()[1:]
+        assert all(line.startswith("asks    | ") and line.isprintable() for line in lines)
+        row = "".join(line.removeprefix("asks    | ") for line in lines)
+        assert "a decision on the agent's unchecked text: PO-7" in row
+        assert "left" in old.command("approvals", "show", request["id"])
+        old.command("approvals", "approve", request["id"])
+        assert old.did in new.answer(task_id)
+        wait_for(lambda: old.post("approvals_show", id=request["id"])["answer_state"] == "counted")

@@ -318,3 +318,53 @@ def test_doubt_wins_over_the_rejection_of_a_request():
     with pytest.raises(akshi.Fault) as refused:
         akshi.a2a.request("supplier/orders", {})
     assert refused.value.code == "unknown"
+
+
+@pytest.mark.usefixtures("guest")
+def test_task_runs_again_after_each_decision_without_repeating_an_effect():
+    import akshi
+    import akshi_testing
+
+    runs = []
+    posts = []
+
+    def answer(_task):
+        runs.append(1)
+        akshi.http.fetch("https://a.example/reserve", method="POST")
+        akshi.journal.append("order", "PO-1")
+        akshi.approval("first", data={"due": date(2030, 1, 2)})
+        with contextlib.suppress(akshi.NotApproved):
+            akshi.approval("second")
+            return "both"
+        return "one"
+
+    def fetch(request):
+        posts.append(request)
+        return json.dumps({"status": 200, "headers": {}, "url": "", "body": ""})
+
+    host = akshi_testing.host(
+        {"http-fetch.fetch": fetch}, journal=True, approves=lambda summary, _: summary == "first"
+    )
+    assert akshi_testing.ask(akshi.agent(answer)) == "one"
+    assert host.decisions == [("first", {"due": "2030-01-02"}), ("second", None)]
+    assert (len(runs), len(posts), len(akshi.journal.read()[0])) == (3, 1, 1)
+
+
+@pytest.mark.usefixtures("guest")
+@pytest.mark.parametrize(
+    ("approves", "varies", "code"),
+    [(False, False, "rejected"), (True, True, "nondeterministic"), (None, False, "guest-error")],
+)
+def test_decision_fails_a_task_in_the_mock_host(approves, varies, code):
+    import akshi
+    import akshi_testing
+
+    async def answer(_task):
+        summary = f"order {random.random() if varies else 1}"
+        await asyncio.gather(akshi.approval_async(summary), akshi.approval_async("other"))
+        return "booked"
+
+    akshi_testing.host(approves=approves)
+    with pytest.raises(akshi_testing.Failed) as failed:
+        akshi_testing.ask(akshi.agent(answer))
+    assert failed.value.code == code

@@ -82,6 +82,48 @@ def test_agent_sees_the_rejection_of_its_subtask(tier):
     assert tier.run(code) == ["rejected", "no"]
 
 
+def test_decision_approves_no_other_call(tier):
+    task = tier.send(
+        """
+        approval = akshi.approval("POST %s/a/after is approved" % SITE)
+        out = len(approval.by), fault(http.fetch, SITE + "/a/after", method="POST")
+        """,
+        "strict",
+    )
+    tier.decide("approve")
+    tier.decide("deny")
+    assert out_of(task) == [1, "approval-denied"]
+    assert "/a/after" not in tier.site.paths
+
+
+def test_concurrent_decisions_get_their_own_answers(tier):
+    code = """
+    asked = [akshi.approval_async(name) for name in ("yes", "no")]
+    out = [type(end).__name__ for end in await asyncio.gather(*asked, return_exceptions=True)]
+    """
+    task = tier.send(code, "async")
+    wait_until(lambda: len(tier.pending_approvals()) == 2, "two decisions")
+    for info in tier.pending_approvals():
+        verb = "approve" if info["summary"].endswith("yes") else "deny"
+        tier.node.must("approvals", verb, info["id"])
+    assert out_of(task) == ["Approval", "NotApproved"]
+
+
+def test_decision_that_nobody_answers_is_a_rejection(tier):
+    with pytest.raises(Rejected, match="expires_s"):
+        tier.run("akshi.approval('PO-1', timeout=1)")
+    with pytest.raises(Rejected, match="expires_s"):
+        tier.run("akshi.approval('PO-1')", expires_s=30)
+
+
+def test_decision_needs_one_short_line_and_small_data(tier):
+    code = """
+    out = [fault(akshi.approval, text) for text in ("", "a" * 121, "a\\nb", "a\\u2028b")]
+    out.append(fault(akshi.approval, "a", data="a" * 20_000))
+    """
+    assert tier.run(code) == ["invalid"] * 5
+
+
 CALLS = {
     "task": ("out = akshi.task.get()['id'] == task.id, len(akshi.task.random(1))", [True, 1]),
     "clock": ("a = akshi.task.now(); akshi.task.wait(20); out = akshi.task.now() > a", True),

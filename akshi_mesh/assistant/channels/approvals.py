@@ -54,14 +54,14 @@ class ChatApprovals:
         self._answerable.clear()
         self.waiting_tasks.clear()
         await self._outcomes.close_ended()
-        async with aclosing(self._node.approvals.waiting()) as changes:
+        async with aclosing(self._node.approvals.waiting(one_by_one=True)) as changes:
             async for request in changes:
                 reference = f"{request.node}/{request.id}"
                 if not request.is_open:
                     self._answerable.pop(reference, None)
                     self.waiting_tasks.pop(reference, None)
                     await self._outcomes.close_ended(request.id)
-                elif not request.is_held:  # otherwise the owner sees it in a terminal
+                elif not request.is_held:  # otherwise it is in a terminal, or not due yet
                     await self._outbox.wait_for_room()
                     with suppress(NotFound):
                         await self._show(reference, request)

@@ -96,7 +96,7 @@ class ApprovalsProvider(Protocol):
     def is_awaited_by(self, task_id: bytes) -> bool:
         """Return whether a task on this node has a pending request."""
 
-    def waiting(self) -> AsyncGenerator[Waiting]:
+    def waiting(self, *, one_by_one: bool = False) -> AsyncGenerator[Waiting]:
         """Yield the requests that need the user's attention, and then each change."""
 
     def describe(self, reference: str) -> ApprovalText:

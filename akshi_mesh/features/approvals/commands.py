@@ -42,7 +42,7 @@ CapabilityOption = Annotated[
     str | None,
     Option("--capability", metavar="NAME", help="Only include requests for this capability."),
 ]
-AllOption = Annotated[bool, Option("--all", help="Select all pending requests.")]
+AllOption = Annotated[bool, Option("--all", help="Select all pending requests, except decisions.")]
 YesOption = Annotated[bool, Option("--yes", help="Do not ask for confirmation.")]
 NoteOption = Annotated[str | None, Option("--note", metavar="TEXT", help="Message to the agent.")]
 
@@ -381,7 +381,12 @@ def _selected(
     if ids:
         return [session.call(operations.show, id) for id in ids]
     waiting = session.call(operations.list_, agent=agent, capability=capability)
-    return [info for info in waiting if info["answer"] is None]
+    unanswered = [info for info in waiting if info["answer"] is None]
+    selected = [info for info in unanswered if capability or not operations.is_decision(info)]
+    if skipped := len(unanswered) - len(selected):
+        output.note(f"skipped {output.plural(skipped, 'decision')}")
+        output.hint(f"to answer decisions in bulk, add: --capability {operations.DECISIONS}")
+    return selected
 
 
 def _answer(

@@ -55,6 +55,8 @@ class DeviceRules:
         # A single device must not be able to bypass a quorum by writing a rule.
         if row.state is not ApprovalState.PENDING or row.quorum > 1 or not self.is_own_device(peer):
             return AlwaysOffer()
+        if row.subject.is_decision:  # no rule can cover it
+            return AlwaysOffer()
         if (offer := self._offers.setdefault(row.id, None)) is None:
             self._has_work.notify()
         return offer

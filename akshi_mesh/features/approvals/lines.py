@@ -148,7 +148,8 @@ def page(info: ApprovalInfo, width: int) -> Iterator[str]:
     for number, hop in enumerate(info["chain"]):
         label = "claimed" if number < info["claimed_hops"] else "through"
         yield from _untrusted_lines(label, hop, width)
-    yield from _untrusted_lines("module", info["module_cid"], width)
+    if not operations.is_decision(info):  # it outlasts changes of the code
+        yield from _untrusted_lines("module", info["module_cid"], width)
     yield _trusted_line("task", f"{info['task_id']}, call {info['number']}")
     yield _trusted_line(
         "request", f"{info['request_bytes']} bytes, sha256 {info['request_sha256']}"

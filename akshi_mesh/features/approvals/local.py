@@ -19,7 +19,7 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import Denied
-from akshi_mesh.features.approvals import queue
+from akshi_mesh.features.approvals import queue, quotas
 from akshi_mesh.features.approvals.long_prompts import PromptFiles
 from akshi_mesh.features.approvals.reasons import why_of
 from akshi_mesh.features.approvals.store import THROTTLE_MS, ApprovalStore, no_approval
@@ -38,20 +38,18 @@ from sandbox.errors import (
 from sandbox.pacing.signal import Signal
 from sandbox.ports import AuditPort
 from sandbox.rules.approvals import (
-    PENDING_PER_AGENT_MAX,
     Approval,
     ApprovalState,
     Decision,
     Question,
-    Subject,
     TimedOut,
     TooMany,
+    Vote,
     Withdrawn,
     bounded,
     nonce_of,
     question_limit,
 )
-from sandbox.rules.permissions import client_in
 from sync.clock import CORRECTION_MS, SteadyClock
 from sync.errors import StorageUnavailable
 from sync.storage.database import Database
@@ -66,7 +64,6 @@ ERROR_PAUSE_S: Final = 1.0
 # This text is stored with withdrawn requests and compared in `ask`, so it must not change.
 CLOCK_CORRECTED: Final = "the clock was wrong when this was asked"
 ONLY_THE_OWNER: Final = "only the owner of this node can answer a deployment request"
-_DEPLOYER: Final = "deployments of "  # followed by a DID; stands in for the agent name
 _EVENTS: Final = {
     ApprovalState.PENDING: AuditEvent.ASKED,
     ApprovalState.APPROVED: AuditEvent.APPROVED,
@@ -224,6 +221,9 @@ class LocalApprovals:
             row = self._readable(approval)
             if row is None:
                 raise _denied("there is no such approval")
+            is_decided = row.subject.is_decision and row.state is ApprovalState.USED
+            if is_decided and row.subject.hash == subject:
+                return  # its last vote has closed it, and the hash ties it to this one call
             if _is_ahead(row, self.clock.ms()):
                 why = f"approval_timeout: {CLOCK_CORRECTED}"
                 raise PortRefused(FaultCode.APPROVAL_TIMEOUT, why)
@@ -262,15 +262,24 @@ class LocalApprovals:
         self._changed.notify()  # the call may have reserved a place that the next one can take
 
     def has_unused(self, task_id: bytes, number: int) -> bool:
-        """Return whether a host call has asked for approval, and has not used one."""
+        """See `ApprovalPort.has_unused`."""
         with refuse_without_storage():
-            if self.queue.is_called(nonce_of(task_id, number)) is not None:
-                return True
+            if (asker := self.queue.asker_of(nonce_of(task_id, number))) is not None:
+                return not quotas.is_for_decisions(asker)
             try:
                 last = self.table.last_of_call(task_id, number)
             except MalformedApproval:
                 return False
-        return last is not None and last.state is not ApprovalState.USED
+        if last is None or last.subject.is_decision:
+            return False
+        return last.state is not ApprovalState.USED
+
+    def votes_of(self, task_id: bytes, number: int) -> tuple[Vote, ...]:
+        """Return the votes on a decision that `consume` has accepted."""
+        with refuse_without_storage():
+            last = self.table.last_of_call(task_id, number)
+        assert last is not None, "the same transaction has read it"
+        return last.votes
 
     def purge(self, agent: str, task_id: bytes | None, why: str) -> None:
         """See `ApprovalsProvider.purge`."""
@@ -329,7 +338,11 @@ class LocalApprovals:
             )
             if scope:
                 after = replace(after, always=bounded(scope))
-            changed.append(self._keep(after))
+            kept = self._keep(after)
+            if after.subject.is_decision and after.state is ApprovalState.APPROVED:
+                # The answer is final. It must not expire while the agent is busy or stopped.
+                kept = self._keep(after.used(subject=about, now_ms=after.changed_ms))
+            changed.append(kept)
         return after
 
     def _refuse_duplicate_owner_vote(self, row: Approval, operator: str, *, approves: bool) -> None:
@@ -355,7 +368,8 @@ class LocalApprovals:
         next_ms = self.table.next_expiry_ms()
         if next_ms is None:
             return
-        ahead = [row for row in self.table.open() if _is_ahead(row, now_ms)]
+        changed_later = self.table.open_changed_after(now_ms + CORRECTION_MS)
+        ahead = [row for row in changed_later if _is_ahead(row, now_ms)]
         if now_ms < next_ms and not ahead:
             return
         with self._changes() as changed:
@@ -379,7 +393,7 @@ class LocalApprovals:
         """
         agent = question.subject.agent
         capability = question.subject.capability.value
-        asker = self._asker(question.subject)
+        asker = quotas.quota_of(question.subject, self.me)
         with self._changes(durable=False) as changed:
             now_ms = self.clock.ms()
             try:
@@ -401,12 +415,14 @@ class LocalApprovals:
             if why_not is not None and is_called is None:
                 return TooMany(why_not)
             is_next = is_called or not self.queue.has(asker)
-            if why_not or not is_next or self.table.count_open(asker) >= PENDING_PER_AGENT_MAX:
+            if why_not or not is_next or quotas.room_in(asker, self.table) <= 0:
                 self.queue.add(nonce, question.task_id, asker=asker, capability=capability)
                 self._changed.notify()
                 return None
             self.queue.remove(nonce)
-            self.table.prune(asker, now_ms=settled(now_ms))
+            self.table.prune(
+                asker, now_ms=settled(now_ms), are_decisions=question.subject.is_decision
+            )
             id = f"apr-{self.draw(ID_BYTES).hex()}"
             approval = Approval.asked(id, question, now_ms=now_ms)
             changed.append(self._keep(approval))
@@ -415,7 +431,7 @@ class LocalApprovals:
             "approval.asked",
             approval=id,
             agent=agent,
-            what=approval.summary,
+            what=approval.logged_summary,
             tier=approval.risk.tier.value,
             expires_s=question.timeout_s,
             hint=f"akshi-node approvals show {id}",
@@ -425,11 +441,13 @@ class LocalApprovals:
     def _throttle_reason(self, asker: str, capability: str, now_ms: int) -> str | None:
         """Return why the requester `asker` is rate limited, or None if it is not."""
         # Deployments have their own limit, and a corrected package should not have to wait.
-        if asker.startswith(_DEPLOYER):
+        if asker.startswith(quotas.DEPLOYER):
             return None
         # Sending and cancelling tasks in a loop must not flood operators with requests.
         if self.table.count_withdrawn(asker, since_ms=now_ms - THROTTLE_MS) >= WITHDRAWN_MAX:
             return f"{WITHDRAWN_MAX} approval requests were withdrawn within a minute"
+        if quotas.is_for_decisions(asker):  # a denial is routine, and says nothing about the next
+            return None
         denied_ms = self.table.denied_ms(asker, capability, now_ms=now_ms)
         return question_limit(denied_ms=denied_ms, now_ms=now_ms)
 
@@ -451,7 +469,7 @@ class LocalApprovals:
         """Wake queued host calls whose agents are now below the limit on open approval requests."""
         now_ms = self.clock.ms()
         for asker in self.queue.askers():
-            room = PENDING_PER_AGENT_MAX - self.table.count_open(asker)
+            room = quotas.room_in(asker, self.table)
             nonces = [
                 nonce
                 for nonce, capability in self.queue.next_of(asker, room, now_ms=now_ms)
@@ -479,24 +497,13 @@ class LocalApprovals:
 
     def _keep(self, approval: Approval) -> Approval:
         """Save an approval request and audit the change. Unless it is pending, wake its task."""
-        self.table.save(approval, quota=self._asker(approval.subject))
+        self.table.save(approval, quota=quotas.quota_of(approval.subject, self.me))
         self.audit.record(_record(approval))
         if approval.state is not ApprovalState.PENDING:
             # Waking inside the transaction means that a crash cannot separate it from the decision.
             self.wake(approval.subject.nonce)
             self._changed.notify()  # a queued request may now proceed
         return approval
-
-    def _asker(self, subject: Subject) -> str:
-        """Return the name of the quota that an approval request counts against.
-
-        Each agent has one quota for its owner's tasks and another for tasks from peers and API
-        clients, so that other senders cannot block the owner. Deployments have a quota per sender.
-        """
-        if subject.is_deployment:
-            return _DEPLOYER + subject.originator
-        is_owners = subject.originator == self.me and not client_in(subject.chain)
-        return subject.agent if is_owners else f"{subject.agent} for others"
 
     def _notify(self, approval: Approval) -> None:
         if approval.state is not ApprovalState.PENDING:
@@ -542,7 +549,7 @@ def _record(approval: Approval) -> AuditRecord:
     risk = approval.risk
     facts = [("subject", approval.id), ("hash", subject.hash.hex())]
     event = _EVENTS[approval.state]
-    detail = approval.summary
+    detail = approval.logged_summary
     if approval.state is ApprovalState.PENDING and approval.votes:
         event = AuditEvent.APPROVED  # one of several necessary votes
         facts.append(("votes", f"{len(approval.votes)} of {approval.quorum}"))

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 ANSWERS_MAX = 1_024  # answers in one request
 ATTEND_S = 30  # how long one `attend` call lasts
 GATHER_S: Final = 0.3  # how long a chat waits for a step's other requests, which come one by one
+DECISIONS: Final = "decision"  # the capability under which `akshi.approval` is listed
 REMEMBER: Final = "memory.remember"
 REMEMBER_PRIVATELY: Final = "memory.remember-privately"
 # As the note of a vote, this stores the fact as not private. An API client's note has a prefix.
@@ -240,7 +241,7 @@ async def read_prompt(approvals: "ApprovalService", id: str, *, offset: int = 0)
     return await approvals.views.read_prompt(id, offset)
 
 
-@operations.changes(for_clients=True, urgent=True)
+@operations.changes(for_clients=True, urgent=True, timeout_s=300.0)
 async def answer(
     approvals: "ApprovalService",
     caller: Caller,
@@ -261,7 +262,7 @@ async def answer(
         note = f"by {caller.client}: {note}" if note else f"by {caller.client}"
     if len(ids) != len(hashes) or not 0 < len(ids) <= ANSWERS_MAX:
         raise BadRequest(f"expected 1 to {ANSWERS_MAX} ids and the hash of each approval request")
-    return approvals.views.answer(
+    return await approvals.views.answer(
         ids, hashes, approves=decision == "approve", note=note or "", is_owner=caller.client is None
     )
 
@@ -357,6 +358,11 @@ def has_code(info: ApprovalInfo) -> bool:
     return (info["function"], info["name"], info["state"]) == ("deploy.install", "self", "pending")
 
 
+def is_decision(info: ApprovalInfo) -> bool:
+    """Return whether an agent asks about its own text, so that an approval permits no call."""
+    return info["capability"] == DECISIONS
+
+
 def is_fact(info: ApprovalInfo) -> bool:
     """Return whether approving a request would store a fact, whose kind the owner can choose."""
     return info["function"] == REMEMBER and not info["is_cut"]
@@ -372,11 +378,12 @@ def may_share_answer(first: ApprovalInfo, second: ApprovalInfo) -> bool:
     """Return whether a chat may offer one answer for two requests, which it shows in full.
 
     That holds for calls that one task waits for at the same time, unless a call has answers of its
-    own, is not shown in full, or pays or deploys.
+    own, is not shown in full, pays, deploys, or is a decision.
     """
     is_one_task = (first["node"], first["task_id"]) == (second["node"], second["task_id"])
     return is_one_task and not any(
         is_fact(info)
+        or is_decision(info)
         or is_payment(info)
         or info["capability"] == "deploy"
         or info["is_cut"]

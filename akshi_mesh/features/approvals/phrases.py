@@ -17,6 +17,7 @@ from sandbox.errors import MalformedInput
 from sandbox.formats.plain_text import truncate
 from sandbox.formats.schedule_target import parse_target
 from sandbox.formats.schedule_words import describe_rule
+from sandbox.rules.approvals import DECISION
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import Url
 from sandbox.rules.labels import THE_WEB
@@ -101,6 +102,13 @@ class CallWording(NamedTuple):
 def quoted(text: str, chars_max: int = WHOLE_CHARS_MAX) -> str:
     """Quote the start of an agent's text, which cannot close the quotation itself."""
     return f"“{truncate(text, chars_max).replace('”', numeric_escape('”'))}”"
+
+
+def _decide(_info: ApprovalInfo, parts: Parts) -> Phrase:
+    """Word a decision. The agent's text comes last, so nothing after it seems to be the node's."""
+    heading = "get your decision on its own text, which the node has not checked"
+    row = f"get your decision on its unchecked text {quoted(dict(parts[:1])['summary'])}"
+    return Phrase(heading, row, tuple(part for part in parts if part != ("data", "null")))
 
 
 def money(text: str) -> str:
@@ -328,6 +336,14 @@ KINDS: Final[Mapping[str, CallWording]] = {
         wants="save {attachment}",
         target="",
         button="Save the file",
+    ),
+    DECISION: CallWording(
+        ("summary", "data"),
+        "get your decision",
+        _decide,
+        effect="approving permits no call; your note goes to the agent, which may pass it on",
+        target="",
+        button="Approve",
     ),
     "memory.remember": CallWording(
         ("fact",),

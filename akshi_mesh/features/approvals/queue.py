@@ -61,6 +61,12 @@ class QuestionQueue:
         found = self._database.value(sql, (nonce,))
         return None if found is None else bool(found)
 
+    def asker_of(self, nonce: bytes) -> str | None:
+        """Return the quota for which the call `nonce` waits, or None if it is not queued."""
+        sql = "SELECT asker FROM approvals_queue WHERE nonce = ?"
+        asker: str | None = self._database.value(sql, (nonce,))
+        return asker
+
     def has(self, asker: str) -> bool:
         """Return whether the requester `asker` has a call waiting to request approval."""
         sql = "SELECT 1 FROM approvals_queue WHERE asker = ? AND called_ms IS NULL LIMIT 1"

@@ -56,10 +56,13 @@ CREATE TABLE IF NOT EXISTS approvals_seen (
     refusal TEXT NOT NULL,
     answer BLOB,
     approves INTEGER,
+    is_decision INTEGER NOT NULL DEFAULT 0,
     PRIMARY KEY (peer, id)
 ) STRICT, WITHOUT ROWID
 """
 SEEN_MAX: Final = 512  # stored requests; a peer may use only as many slots as remain free
+DECISIONS_PER_PEER_MAX: Final = 1_000  # decisions have their own slots
+DECISIONS_SEEN_MAX: Final = 2_000
 KEPT_MS: Final = 24 * 3_600_000  # how long a request is retained after it expires
 AHEAD_MS_MAX: Final = DAY_MS + 10 * 60_000  # see `_is_too_far_ahead`; allows 10 min of skew
 RETRY_S: Final = 10.0  # retransmission interval for unconfirmed answers
@@ -263,7 +266,7 @@ class RemoteApprovals:
         before = self.find(peer, approval.id)
         if before is not None and not _follows(approval, before.approval):
             return None  # older than the stored state
-        if before is None and not self._has_room(peer):
+        if before is None and not self._has_room(peer, is_decision=approval.subject.is_decision):
             return "too many approval requests are already pending here"
         self._keep(peer, notice, before)
         if before is None and approval.at(now_ms).state is ApprovalState.PENDING:
@@ -272,7 +275,7 @@ class RemoteApprovals:
                 did=str(Did(peer)),
                 approval=approval.id,
                 agent=approval.subject.agent,
-                what=approval.summary,
+                what=approval.logged_summary,
                 hint=f"akshi-node approvals show {approval.id}",
             )
         self._notify()
@@ -365,7 +368,7 @@ class RemoteApprovals:
             approves = None  # the user has to answer again
         with self.database.transaction():
             self._change(
-                "INSERT OR REPLACE INTO approvals_seen VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
+                "INSERT OR REPLACE INTO approvals_seen VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
                 (
                     peer,
                     approval.id,
@@ -375,30 +378,35 @@ class RemoteApprovals:
                     notice.refusal,
                     answer,
                     None if approves is None else int(approves),
+                    int(approval.subject.is_decision),
                 ),
             )
         waits = answer is not None
         seen = RemoteApproval(peer, approval, notice.refusal, approves, waits)
         self._copy(replace(seen, offer=notice.offer, choices=notice.choices))
 
-    def _has_room(self, peer: bytes) -> bool:
+    def _has_room(self, peer: bytes, *, is_decision: bool) -> bool:
         """Return whether there is space to store another approval request from `peer`.
 
         If the peer is at its limit, its closed and expired requests are deleted first.
         """
-        if self._is_free(peer):
+        if self._is_free(peer, is_decision=is_decision):
             return True
         with self.database.transaction():
             self._change(
                 "DELETE FROM approvals_seen WHERE peer = ? AND (NOT is_open OR expires_ms <= ?)",
                 (peer, self.now_ms()),
             )
-        return self._is_free(peer)
+        return self._is_free(peer, is_decision=is_decision)
 
-    def _is_free(self, peer: bytes) -> bool:
+    def _is_free(self, peer: bytes, *, is_decision: bool) -> bool:
         ((own, stored),) = self.database.rows(
-            "SELECT count(*) FILTER (WHERE peer = ?), count(*) FROM approvals_seen", (peer,)
+            "SELECT count(*) FILTER (WHERE peer = ?), count(*) FROM approvals_seen"
+            " WHERE is_decision = ?",
+            (peer, int(is_decision)),
         )
+        if is_decision:
+            return bool(own < DECISIONS_PER_PEER_MAX and stored < DECISIONS_SEEN_MAX)
         return bool(own < SEEN_MAX - stored)
 
     def _forget(self) -> None:

@@ -19,7 +19,12 @@ from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.labels import has_labels
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.approvals.choices import Lines, PendingToolCall, describe_rules
-from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo, ObjectionInfo
+from akshi_mesh.features.approvals.operations import (
+    AlwaysRule,
+    ApprovalInfo,
+    ObjectionInfo,
+    is_decision,
+)
 from akshi_mesh.process.config_change import changing
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
@@ -151,6 +156,8 @@ def scope_of(info: ApprovalInfo) -> str:
             "'always' does not apply here: deployments are allowed permanently with `deploy "
             "allow`; answer this request once"
         )
+    if is_decision(info):
+        raise Denied("'always' does not apply to a decision; answer this request once")
     if info["function"].startswith("schedule."):
         raise Denied("'always' does not apply to schedules; answer this request once")
     try:

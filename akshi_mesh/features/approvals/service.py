@@ -19,6 +19,7 @@ from akshi_mesh.context.providers.owner import ApprovalText, Waiting
 from akshi_mesh.features.approvals.always import AlwaysAllow
 from akshi_mesh.features.approvals.attention import Attention
 from akshi_mesh.features.approvals.changes import ChangeFeed
+from akshi_mesh.features.approvals.decision_pace import DecisionPace
 from akshi_mesh.features.approvals.devices import DeviceRules
 from akshi_mesh.features.approvals.fact_kinds import private_fact, public_fact
 from akshi_mesh.features.approvals.local import LocalApprovals
@@ -209,13 +210,14 @@ class ApprovalService:
             with trio.move_on_after(POLL_S):
                 await changed.wait()
 
-    async def waiting(self) -> AsyncGenerator[Waiting]:
+    async def waiting(self, *, one_by_one: bool = False) -> AsyncGenerator[Waiting]:
         """Yield a notification for each pending approval request that this node has not voted on.
 
         The notification is yielded again, with `is_open` false, once the request is answered or
         closed. It is also yielded again when `is_held` changes, which delays the notification while
-        a user can see the request in a chat.
+        a user can see the request in a chat, or while `DecisionPace` holds it.
         """
+        pace = DecisionPace(one_by_one)
         share = LoopShare()
         reported = dict[tuple[str, str], Waiting]()
         while True:
@@ -229,12 +231,14 @@ class ApprovalService:
             }
             for key in [key for key in reported if key not in now]:
                 yield replace(reported.pop(key), is_open=False)
+            paced = pace.held(now.values(), trio.current_time())
             for key, info in now.items():
-                is_held = self.attention.is_held(info["id"])
+                is_held = key in paced or self.attention.is_held(info["id"])
                 before = reported.get(key)
                 if before is None or before.is_held != is_held:
                     reported[key] = replace(before or for_notifications(info), is_held=is_held)
                     yield reported[key]
+                    await trio.lowlevel.checkpoint()
             await share.settle()
             with trio.move_on_after(POLL_S):
                 await changed.wait()

@@ -11,7 +11,7 @@ from typing import Final
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.features.approvals import queue
 from sandbox.errors import MalformedApproval
-from sandbox.rules.approvals import MEMORY_MS, Approval, ApprovalState
+from sandbox.rules.approvals import DECISIONS_PER_AGENT_MAX, MEMORY_MS, Approval, ApprovalState
 from sync.clock import DAY_MS
 from sync.storage.database import Database
 
@@ -36,9 +36,12 @@ CREATE TABLE IF NOT EXISTS approvals (
     *queue.SCHEMA,
 )
 CLOSED_PER_AGENT_MAX: Final = 256  # closed requests to retain; the audit log has all of them
+# A closed decision holds its answer until its task runs again, and a whole quota can close at once.
+CLOSED_DECISIONS_MAX: Final = 2 * DECISIONS_PER_AGENT_MAX
 CLOSED_MS_MAX: Final = 30 * DAY_MS
 THROTTLE_MS: Final = 60_000  # the period over which an agent's withdrawn requests are counted
 LIST_HINT: Final = "akshi-node approvals list"
+_UNDER: Final = "agent >= ?1 AND agent < ?1 || '!'"  # a quota, and those that add words to its name
 
 
 def no_approval(id: str) -> NotFound:
@@ -55,6 +58,7 @@ class ApprovalStore:
 
     def __init__(self, database: Database) -> None:
         self._database = database
+        self._open: dict[bytes, Approval] = {}  # by encoding; every listing reads hundreds of them
 
     def save(self, approval: Approval, *, quota: str = "") -> None:
         """Insert or replace the row for `approval`. `quota` defaults to the name of its agent."""
@@ -117,7 +121,16 @@ class ApprovalStore:
 
     def open(self) -> list[Approval]:
         """Return the requests that are pending or approved but unused, in order of expiry."""
-        return self._read("SELECT record FROM approvals WHERE is_open ORDER BY expires_ms, id", ())
+        sql = "SELECT record FROM approvals WHERE is_open ORDER BY expires_ms, id"
+        known = self._open
+        self._open = {}
+        for (data,) in self._database.rows(sql):
+            with suppress(MalformedApproval):  # `check` reports it
+                self._open[data] = known.get(data) or Approval.decode(data)
+        return list(self._open.values())
+
+    def open_changed_after(self, at_ms: int) -> list[Approval]:
+        return self._read("SELECT record FROM approvals WHERE is_open AND changed_ms > ?", (at_ms,))
 
     def pending_tasks(self) -> list[bytes]:
         """Return the task ID of each pending request."""
@@ -141,10 +154,11 @@ class ApprovalStore:
             (limit, skip),
         )
 
-    def unused(self, quota: str) -> list[Approval]:
-        """Return the quota's requests that were denied or withdrawn, or have expired."""
-        sql = "SELECT record FROM approvals WHERE agent = ? AND NOT is_open AND standing <> ?"
-        return self._read(sql, (quota, ApprovalState.USED.value))
+    def unused(self, agent: str) -> list[Approval]:
+        """Return the agent's requests that were denied or withdrawn, or have expired."""
+        sql = f"SELECT record FROM approvals WHERE {_UNDER} AND NOT is_open AND standing <> ?2"  # noqa: S608
+        rows = self._read(sql, (agent, ApprovalState.USED.value))
+        return [row for row in rows if not row.subject.is_deployment]
 
     def erase_content(self, approval: Approval) -> None:
         sql = "UPDATE approvals SET record = ? WHERE id = ?"
@@ -167,6 +181,11 @@ class ApprovalStore:
 
     def count_open(self, quota: str) -> int:
         sql = "SELECT COUNT(*) FROM approvals WHERE agent = ? AND is_open"
+        return int(self._database.value(sql, (quota,)))
+
+    def count_open_under(self, quota: str) -> int:
+        """Count the open requests of `quota`, and of the quotas whose names extend it."""
+        sql = f"SELECT COUNT(*) FROM approvals WHERE {_UNDER} AND is_open"  # noqa: S608
         return int(self._database.value(sql, (quota,)))
 
     def denied_ms(self, quota: str, capability: str, *, now_ms: int) -> list[int]:
@@ -200,13 +219,14 @@ class ApprovalStore:
         found: int | None = self._database.value("SELECT MAX(changed_ms) FROM approvals")
         return found or 0
 
-    def prune(self, quota: str, *, now_ms: int) -> None:
+    def prune(self, quota: str, *, now_ms: int, are_decisions: bool = False) -> None:
         """Delete the quota's closed requests that exceed the age or count limit."""
+        count_max = CLOSED_DECISIONS_MAX if are_decisions else CLOSED_PER_AGENT_MAX
         self._database.execute(
             "DELETE FROM approvals WHERE agent = ?1 AND NOT is_open AND (changed_ms < ?2 OR id IN"
             " (SELECT id FROM approvals WHERE agent = ?1 AND NOT is_open"
             " ORDER BY changed_ms DESC LIMIT -1 OFFSET ?3))",
-            (quota, now_ms - CLOSED_MS_MAX, CLOSED_PER_AGENT_MAX),
+            (quota, now_ms - CLOSED_MS_MAX, count_max),
         )
 
     def erase(self, task_id: bytes, *, now_ms: int) -> None:

@@ -7,6 +7,7 @@ request is counted here, and a vote on a peer's request is sent to that peer.
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
+from itertools import chain
 from typing import Final
 
 import trio
@@ -16,6 +17,7 @@ from akshi_mesh.features.approvals.local import ONLY_THE_OWNER, LocalApprovals
 from akshi_mesh.features.approvals.long_prompts import PromptSummary
 from akshi_mesh.features.approvals.operations import (
     CLOSED_MAX,
+    DECISIONS,
     ApprovalAnswered,
     ApprovalInfo,
     Decision,
@@ -29,14 +31,14 @@ from identity.errors import Malformed
 from identity.keys import Did
 from sandbox.errors import SandboxError
 from sandbox.formats.hints import run_on
-from sandbox.rules.approvals import DEPLOYMENT, HASH_BYTES, Approval, ApprovalState, Vote
+from sandbox.rules.approvals import DEPLOYMENT, HASH_BYTES, Approval, ApprovalState, Subject, Vote
 from sandbox.rules.objections import Objection
 from sandbox.rules.permissions import claimed_hops
 from sync.errors import StoreError
 
 PREFIX_CHARS_MIN: Final = 8  # `apr-` and four digits
 MATCHES_MAX: Final = 4  # requests that the error for an ambiguous ID names
-INFOS_AT_ONCE: Final = 16  # remote requests to convert before yielding to the event loop
+INFOS_AT_ONCE: Final = 16  # requests to convert before yielding to the event loop
 # The states of this node's vote. They read like prose, but are values in the public API.
 VOTE_QUEUED: Final = "on its way"  # in `ApprovalAnswered.state`, for a peer's request
 VOTE_UNCONFIRMED: Final = "waits for the link"  # in `ApprovalInfo.answer_state`
@@ -72,7 +74,7 @@ class ApprovalViews:
             return self._remote_info(seen)
         raise no_approval(id)
 
-    def answer(
+    async def answer(
         self,
         ids: Sequence[str],
         hashes: Sequence[bytes],
@@ -90,6 +92,8 @@ class ApprovalViews:
             raise BadRequest(f"each hash must be {HASH_BYTES} bytes long")
         answered: list[ApprovalAnswered] = []
         for id, subject in zip(ids, hashes, strict=True):
+            if answered:  # each vote waits for the disk
+                await trio.lowlevel.checkpoint()
             try:
                 if not is_owner and self.find(id)["capability"] == DEPLOYMENT:
                     raise Denied(ONLY_THE_OWNER)
@@ -182,10 +186,10 @@ class ApprovalViews:
         rows = self.approvals.table.open()
         if closed:
             rows += self.approvals.table.closed(limit=CLOSED_MAX)
-        infos = list(map(self._local_info, rows))
-        for count, seen in enumerate(self.remote.all(), 1):
-            infos.append(self._remote_info(seen))
-            if count % INFOS_AT_ONCE == 0:
+        infos = []
+        for info in chain(map(self._local_info, rows), map(self._remote_info, self.remote.all())):
+            infos.append(info)
+            if len(infos) % INFOS_AT_ONCE == 0:
                 await trio.lowlevel.checkpoint()
         return sorted(infos, key=lambda info: (info["expires_ms"], info["id"]))
 
@@ -235,7 +239,7 @@ class ApprovalViews:
             "agent": subject.agent,
             "agent_did": subject.agent_did,
             "module_cid": subject.module_cid,
-            "capability": DEPLOYMENT if subject.is_deployment else subject.capability.value,
+            "capability": _capability_of(subject),
             "function": subject.function,
             "request": request,
             "request_bytes": row.request_bytes,
@@ -283,6 +287,12 @@ class ApprovalViews:
             "note": vote.note,
             "at_ms": vote.at_ms,
         }
+
+
+def _capability_of(subject: Subject) -> str:
+    if subject.is_deployment:
+        return DEPLOYMENT
+    return DECISIONS if subject.is_decision else subject.capability.value
 
 
 def _objection_info(objection: Objection) -> ObjectionInfo:

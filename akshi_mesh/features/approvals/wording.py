@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from akshi_mesh.features.approvals.operations import ApprovalInfo, decoded
+from akshi_mesh.features.approvals.operations import ApprovalInfo, decoded, is_decision
 from akshi_mesh.features.approvals.phrases import (
     KINDS,
     WHOLE_CHARS_MAX,
@@ -100,7 +100,7 @@ def describe_request(info: ApprovalInfo) -> Wording:
         return _wording(info, phrase._replace(parts=rows))
     try:
         _, *arguments, checked = json.loads(info["request"])
-        types = FUNCTIONS.get(function, "s" * len(kind.names))
+        types = "sj" if is_decision(info) else FUNCTIONS.get(function, "s" * len(kind.names))
         found = [
             (name, json.loads(value) if letter == "j" else value)
             for name, letter, value in zip(kind.names, types, arguments, strict=True)
@@ -251,11 +251,21 @@ def _plain(info: ApprovalInfo) -> Phrase:
     if info["capability"] == "deploy":
         wants = f"have your consent to {info['summary']}"
         return Phrase(wants, wants, ())
+    if is_decision(info):
+        return _plain_decision(info)
     if info["function"] == "mcp.call-tool" and "/" in info["target"]:
         return tool_outline(info)
     about = info["summary"].removeprefix(f"{info['function']} ")
     heading = KINDS.get(info["function"], _UNKNOWN).outline or f"use {info['function']}"
     return Phrase(heading, f"use {info['capability']}: {about}", ())
+
+
+def _plain_decision(info: ApprovalInfo) -> Phrase:
+    """Word a decision by its summary alone, which is quick to read however large its data is."""
+    summary = ""
+    with suppress(ValueError, TypeError, LookupError, RecursionError):  # erased or malformed
+        summary = str(json.loads(info["request"])[1])[: 2 * WHOLE_CHARS_MAX]
+    return KINDS[info["function"]].phrase(info, (("summary", exact(summary)),))._replace(parts=())
 
 
 def _texts(values: Iterable[Any]) -> list[str]:

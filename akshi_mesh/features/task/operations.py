@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 PATIENT_S = 3_600.0  # the timeout for long operations such as a replay
 BULK_MAX = 2_000  # tasks per bulk call; looking them all up takes a few milliseconds
 _VERBS = {"execute": "run", "other": "use"}  # the other step kinds are already verbs
-TaskOutcome = Literal["completed", "rejected", "failed", "unknown"]
 
 
 class TaskQuestion(TypedDict):
@@ -83,7 +82,7 @@ class TaskInfo(TypedDict):
     refused_sender: NotRequired[str]
     step_count: NotRequired[int]
     never_ran: NotRequired[bool]
-    outcome: NotRequired[TaskOutcome]
+    outcome: NotRequired[Literal["completed", "rejected", "failed", "unknown"]]
     cursor: NotRequired[str]  # only from `list_`
     piece: NotRequired[str]  # only from `wait` with `shown`
 

@@ -1,9 +1,8 @@
 """Classify how a task ended, once for every surface. Spec: docs/spec/tasks.md#three-outcomes."""
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Literal
 
-from akshi_mesh.features.task.operations import TaskOutcome
 from akshi_mesh.storage.reason_texts import is_interrupted_call
 from sandbox.errors import REJECTED_CODE
 from sync.tasks.mail import ACCEPTED_EARLIER
@@ -11,7 +10,9 @@ from sync.tasks.states import TaskState
 from sync.tasks.views import TaskView
 
 
-def outcome_of(view: TaskView, result: Mapping[str, Any] | None) -> TaskOutcome:
+def outcome_of(
+    view: TaskView, result: Mapping[str, Any] | None
+) -> Literal["completed", "rejected", "failed", "unknown"]:
     """Return the outcome of an ended task, whose parsed A2A Task is `result`."""
     if view.state is TaskState.COMPLETED:
         return "completed"

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Final
 
-from akshi_mesh.client.parts import describe_outcome
+from akshi_mesh.client.errors import describe_outcome
 from akshi_mesh.features.task.operations import (
     TaskEvent,
     TaskInfo,

@@ -24,6 +24,7 @@ import mimetypes
 import secrets
 import shlex
 import sys
+import time
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
@@ -70,6 +71,10 @@ _ABOUT_CONVERSATION = (
 )
 _JOURNALS = "http://journal.akshi.internal/"
 _BLOBS = "http://blobs.akshi.internal/"
+_DECIDE = "http://task.akshi.internal/decide"
+# A node fails a task that does not repeat one of these calls when it runs again.
+_LASTING = ("http-fetch.", "a2a.", "mcp.", "inference.", "spend.charge", "task.ask")
+_SIBLING_WAIT_S = 0.5  # for a concurrent coroutine to repeat its decision
 _PIECE_BYTES = 240 << 10  # per read of a blob
 # Listed by name, because many libraries with native code, such as PyYAML, also work without it.
 _NATIVE_LIBRARIES = {
@@ -78,6 +83,9 @@ _NATIVE_LIBRARIES = {
 }
 # Not imported from `akshi_values`, because a project may have an older copy of that module.
 _FAILURE_CODES = {"BadInput": "invalid-input", "Rejected": "rejected"}
+
+
+Approves = bool | Callable[[str, Any], bool]
 
 
 class Err(Exception):
@@ -102,10 +110,62 @@ class Failed(Exception):
 
     Attributes:
         code: "invalid-input" if the agent refused its input, "rejected" if it raised `Rejected`,
-            and otherwise "guest-error".
+            "nondeterministic" if it ran differently after a decision, and otherwise "guest-error".
     """
 
     code = "guest-error"
+
+
+class _Parked(BaseException):
+    """Ends a run of the agent after a decision, as a node does while it waits for one."""
+
+
+class _ReplayLog:
+    """The results of a task's host calls, which its run after each decision gets again."""
+
+    def __init__(self) -> None:
+        self.is_parked = False
+        self._made: list[tuple[object, str | Refusal]] = []
+        self._unrepeated: list[tuple[Any, str | Refusal]] = []
+
+    def restart(self) -> None:
+        self.is_parked = False
+        self._unrepeated = list(self._made)
+
+    def answer(self, call: tuple[str, tuple[object, ...]], perform: Callable[[], str]) -> str:
+        """Return or raise the call's earlier result, or else that of `perform`."""
+        if self.is_parked:
+            raise _Parked
+        entry = next((entry for entry in list(self._unrepeated) if entry[0] == call), None)
+        if entry is None:
+            entry = self._record(call, perform)
+        else:
+            self._unrepeated.remove(entry)
+        if isinstance(entry[1], Refusal):
+            raise entry[1]
+        return entry[1]
+
+    def _record(self, call: Any, perform: Callable[[], str]) -> tuple[object, str | Refusal]:
+        is_decision = call[0] == "http-fetch.fetch" and _url_of(call[1][0]) == _DECIDE
+        if is_decision and self.skipped():
+            time.sleep(_SIBLING_WAIT_S)
+            if self.skipped():
+                raise _Parked
+        result: str | Refusal
+        try:
+            result = perform()
+        except Refusal as refusal:
+            result = refusal
+        self._made.append((call, result))
+        if is_decision:
+            self.is_parked = True
+            raise _Parked
+        return call, result
+
+    def skipped(self) -> str:
+        """Describe a call with a lasting effect that this run has not repeated, or return ""."""
+        calls = (call for call, _ in list(self._unrepeated) if call[0].startswith(_LASTING))
+        return next((f"{name}{arguments!r:.300}" for name, arguments in calls), "")
 
 
 class Host:
@@ -116,6 +176,7 @@ class Host:
         calls: The recorded calls, as `(name, arguments)` tuples.
         questions: The questions that the agent asked during the last task.
         written: The text that the agent streamed during the last task.
+        decisions: The `(summary, data)` of each `akshi.approval` during the last task.
     """
 
     def __init__(self) -> None:
@@ -124,6 +185,8 @@ class Host:
         self._stored: set[str] = set()  # the interfaces that `_storage` serves
         self._storage: Any = None
         self._blobs: list[bytearray] | None = None  # only during `request`, or `ask` with files
+        self._approves: Approves | None = None
+        self._log: _ReplayLog | None = None  # only while a task with `approves` runs
         self.begin()
 
     def append(
@@ -154,32 +217,74 @@ class Host:
         """Reset the conversation state for a new task."""
         self.questions: list[str] = []
         self.written = ""
+        self.decisions: list[tuple[str, Any]] = []
         self._history = [_message(text, is_user=not at % 2) for at, text in enumerate(history)]
         self._replies = list(replies)
 
     def call(self, name: str, arguments: tuple[object, ...]) -> str:
         """Dispatch a host call to its handler, or to the built-in conversation."""
+        url = _url_of(arguments[0]) if name == "http-fetch.fetch" else ""
+        if url in _ABOUT_CONVERSATION:
+            return json.dumps({"status": 200, "headers": {}, "url": "", "body": "null"})
+        if self._blobs is not None and url.startswith(_BLOBS):
+            return _transfer_blob(self._blobs, json.loads(str(arguments[0])))
+        is_journal = url.startswith(_JOURNALS) and "journal" in self._stored
         try:
-            if name in _CONVERSATION and name not in self.handlers:
-                return self._converse(name, arguments[0])
-            url = _url_of(arguments[0]) if name == "http-fetch.fetch" else ""
-            if url in _ABOUT_CONVERSATION:
-                return json.dumps({"status": 200, "headers": {}, "url": "", "body": "null"})
-            if self._blobs is not None and url.startswith(_BLOBS):
-                return _transfer_blob(self._blobs, json.loads(str(arguments[0])))
-            self.calls.append((name, arguments))
-            if url.startswith(_JOURNALS) and "journal" in self._stored:
+            # A run's writes are rolled back after a decision, so the next run makes them again.
+            if is_journal or (name not in self.handlers and name.partition(".")[0] in self._stored):
+                self.calls.append((name, arguments))
                 return str(self._storage.call(name, arguments))
-            if name not in self.handlers and name.partition(".")[0] in self._stored:
-                return str(self._storage.call(name, arguments))
-            if name not in self.handlers:
-                raise Refusal("capability-denied", f"{name} was not granted")
-            answer = self.handlers[name](*arguments)
+            perform = partial(self._perform, name, arguments, url)
+            return self._log.answer((name, arguments), perform) if self._log else perform()
         except Refusal as refusal:
             raise Err(refusal) from refusal
+
+    def _perform(self, name: str, arguments: tuple[object, ...], url: str) -> str:
+        if name in _CONVERSATION and name not in self.handlers:
+            return self._converse(name, arguments[0])
+        if url == _DECIDE:
+            return self._decide(*json.loads(json.loads(str(arguments[0]))["body"])[:2])
+        self.calls.append((name, arguments))
+        if name not in self.handlers:
+            raise Refusal("capability-denied", f"{name} was not granted")
+        answer = self.handlers[name](*arguments)
         if name == "inference.prompt" and json.loads(str(arguments[0])).get("stream"):
             self.written += json.loads(answer)["text"]
         return answer
+
+    def _decide(self, summary: str, data: object) -> str:
+        if not summary.strip() or summary.splitlines() != [summary] or len(summary) > 120:
+            raise Refusal("invalid", "the summary must be one line of 1 to 120 characters")
+        if self._approves is None:
+            raise Refusal("unavailable", f"nobody decides on {summary!r}; pass approves= to host()")
+        self.decisions.append((summary, data))
+        approves = self._approves
+        if not (approves(summary, data) if callable(approves) else approves):
+            raise Refusal("approval-denied")
+        return json.dumps({"by": ["did:key:zTest"], "note": ""})
+
+    def _run(self, attempt: Callable[[], str]) -> str:
+        """Run a task, and again after each decision, to find code that a node could not replay."""
+        log = self._log = _ReplayLog()
+        blob_count = len(self._blobs or ())
+        try:
+            while True:
+                try:
+                    result = attempt()
+                except BaseException:
+                    if not (log.is_parked or log.skipped()):
+                        raise
+                if not log.is_parked:
+                    break
+                log.restart()
+                del (self._blobs or [])[blob_count:]
+        finally:
+            self._log = None
+        if call := log.skipped():
+            failed = Failed(f"after a decision, the task ran again and did not repeat {call}")
+            failed.code = "nondeterministic"
+            raise failed
+        return result
 
     def _converse(self, name: str, argument: Any) -> str:
         if name == "task.history":
@@ -238,6 +343,7 @@ def host(
     database: bool = False,
     journal: bool = False,
     agents: Mapping[str, Callable[[Any], object]] | None = None,
+    approves: Approves | None = None,
 ) -> Host:
     """Reset the mock host with new `handlers`, and return it. Call this in each test.
 
@@ -251,6 +357,9 @@ def host(
 
     `agents` answers `akshi.a2a.request`. It maps each target to a function that takes and returns
     JSON values, or raises `akshi.BadInput`, `akshi.Rejected` or `akshi.GiveUp`.
+
+    `approves` answers `akshi.approval`. It is a bool, or a function of the summary and the data.
+    As on a node, the task runs again after each decision, and gets its earlier calls' results.
     """
     _enter_test()
     wanted = {"database": database, "journal": journal}
@@ -259,6 +368,7 @@ def host(
     _HOST.handlers = handlers or {}
     if agents is not None:
         _HOST.handlers = {**_a2a_handlers(agents), **_HOST.handlers}
+    _HOST._approves = approves
     _HOST.calls.clear()
     _HOST.begin()
     return _HOST
@@ -323,6 +433,12 @@ def host_handlers() -> Mapping[str, Callable[..., str]]:
 def call_host(name: str, arguments: tuple[object, ...]) -> str:
     """Forward a host call to the current mock host."""
     return _HOST.call(name, arguments)
+
+
+def replayed(name: str, arguments: tuple[object, ...], result: str) -> str:
+    """Return `result`, or the one that this call had before the task ran again after a decision."""
+    log = getattr(_HOST, "_log", None)
+    return result if log is None else log.answer((name, arguments), lambda: result)
 
 
 def run_here(path: str, task: str) -> str:
@@ -516,9 +632,17 @@ def _run_task(
     message = _message("") | {key: value for key, value in fields.items() if value}
     task = json.dumps({"id": "00" * 32, "from": sender, "message": message})
     storage = getattr(_HOST, "_storage", None)
-    try:
+    has_decisions = getattr(_HOST, "_approves", None) is not None
+
+    def attempt() -> str:
         with storage.task(sender, batch) if storage else nullcontext():
-            answer = json.loads(run(task))
+            result = run(task)
+            if has_decisions and _HOST._log and _HOST._log.is_parked:  # the agent has caught it
+                raise _Parked
+            return result
+
+    try:
+        answer = json.loads(_HOST._run(attempt) if has_decisions else attempt())
     except Err as failure:
         raise _failed(failure.value) from failure
     except Refusal as refusal:  # the task's writes could not be committed

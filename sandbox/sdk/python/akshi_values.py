@@ -46,6 +46,33 @@ class Rejected(GiveUp):
     """
 
 
+class NotApproved(Rejected):
+    """`akshi.approval` got no approval. Unless you catch this, the sender receives its message.
+
+    Attributes:
+        note: The note of the person who denied the request, or an empty string.
+        is_expired: Whether nobody answered in time.
+    """
+
+    def __init__(self, message: str, note: str = "", *, is_expired: bool = False) -> None:
+        super().__init__(message)
+        self.note = note
+        self.is_expired = is_expired
+
+
+@dataclass(frozen=True)
+class Approval:
+    """A person's approval; see `akshi.approval`.
+
+    Attributes:
+        by: The DIDs of the operators who approved.
+        note: The note of the last of them, or an empty string.
+    """
+
+    by: tuple[str, ...]
+    note: str
+
+
 def _data_in(parts: Parts) -> Any:
     for part in parts:
         if "data" in part:

@@ -46,6 +46,9 @@ def test_every_reserved_url_is_documented_under_its_host():
     sections = dict(re.findall(r"// (http://\S+/) .*\n((?://  .*\n)+)", WIT))
     for url in urls:
         origin, path = re.fullmatch(r"(http://[^/]+/)(.*)", url).groups()
+        if origin == "http://task.akshi.internal/":  # editing the WIT would rebuild every component
+            assert f"`{url}`" in ABI or f"`{path}`" in ABI.partition(origin)[2], url
+            continue
         if origin == "http://journal.akshi.internal/":
             assert f"| `{path}` |" in ABI.partition(origin)[2].partition("### a2a")[0], url
         elif origin == ASSISTANT:  # editing the WIT for each new tool would rebuild every component

@@ -19,7 +19,7 @@ from sync.tasks.messages import (
     Disposition,
     Failed,
     JsonBody,
-    NotStarted,
+    NeverStarted,
     Receipt,
     ReceiptBody,
     TaskBody,
@@ -188,7 +188,7 @@ def test_generated_messages_results_and_updates_pass_validation(
     for outcome in (
         Completed(text_parts(text)),
         Failed("trapped", text),
-        NotStarted("expired", text),
+        NeverStarted("expired", text),
         Cancelled(text),
     ):
         result = messages.result_task(TASK_ID, context, outcome, 1_700_000_000_123)

@@ -306,6 +306,7 @@ class AgentHost:
             risks=node.config.risks,
             did_of=lambda name: str(node.agent_key(name).did),
             hidden=[str(node.home.path)],
+            is_packaged=node.home.is_in_packages,
         )
 
         def wake(key: bytes) -> None:

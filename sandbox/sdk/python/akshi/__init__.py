@@ -21,6 +21,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, overload
 
 from akshi_values import (
+    Approval,
     BadInput,
     Charge,
     Document,
@@ -31,6 +32,7 @@ from akshi_values import (
     GiveUp,
     Json,
     Message,
+    NotApproved,
     Note,
     Parts,
     Piece,
@@ -54,6 +56,7 @@ except ModuleNotFoundError:  # ordinary Python, where only a test can provide th
 from akshi import _files, _http
 from akshi._a2a import a2a
 from akshi._agent import agent, typed
+from akshi._approval import approval, approval_async
 from akshi._database import database
 from akshi._files import files
 from akshi._filesystem import filesystem
@@ -82,6 +85,7 @@ if sys.platform == "wasi" and "akshi_main" not in sys.modules:
 
 __all__ = [
     "Add",
+    "Approval",
     "Assistant",
     "BadInput",
     "Charge",
@@ -96,6 +100,7 @@ __all__ = [
     "Journal",
     "Json",
     "Message",
+    "NotApproved",
     "Note",
     "Parts",
     "Piece",
@@ -118,6 +123,8 @@ __all__ = [
     "a2a",
     "agent",
     "agents",
+    "approval",
+    "approval_async",
     "database",
     "files",
     "filesystem",

@@ -238,7 +238,7 @@ class RecordingNode:
     async def _keep_secret(self, name, value, **_):
         self._secrets.append(SimpleNamespace(name=name, value=value))
 
-    async def _waiting(self):
+    async def _waiting(self, *, one_by_one):
         async for request in self._request_queue:
             yield request
 

@@ -40,6 +40,7 @@ CALLS = {
     ),
     "delegation": lambda text: question("a2a.send", "bob/clerk", json.dumps([{"text": text}])),
     "run": lambda text: question("schedule.add-run", "every 1d", text),
+    "decision": lambda text: question("task.decide", text, "null", capability="decision"),
     "fact": lambda text: question("memory.remember", text),
     "tool": lambda text: question("mcp.call-tool", "mail", "send", json.dumps({"body": text})),
     "name": lambda text: question("mcp.call-tool", "mail", "send", json.dumps({text: [1]})),
@@ -93,7 +94,7 @@ def check_distinct(texts, screens):
 @pytest.mark.parametrize("surface", SURFACES)
 @pytest.mark.parametrize("call", CALLS)
 @seed(7)
-@settings(max_examples=max(10, settings.default.max_examples // 4))  # for each of 18 pairs
+@settings(max_examples=max(10, settings.default.max_examples // 4))  # for each of 21 pairs
 @given(similar_texts())
 @example(["да", f"д\ufe0f{ZWJ}а", f"д{ZWNJ}а", "д\ufe0eа"])
 @example(["a\tb", "a\\tb", "a\\x09b", "a b", " a b", "a  b", "a␣␣b"])

@@ -13,6 +13,7 @@ from akshi_mesh.features.approvals.phrases import KINDS
 from akshi_mesh.features.approvals.wording import describe_request
 from sandbox.assistant.calls.routes import GUARDED_FUNCTIONS
 from sandbox.hostcall import FUNCTIONS
+from sandbox.rules.approvals import DECISION
 from sandbox.rules.labels import SPEECH, THE_WEB
 from tests.akshi_mesh.gateways.dashboard.approval_requests import question
 
@@ -284,7 +285,7 @@ def test_schedule_is_named_in_the_request_but_not_in_a_notification():
 
 
 def test_each_kind_names_the_arguments_of_a_known_function():
-    assert KINDS.keys() <= FUNCTIONS.keys() | GUARDED_FUNCTIONS.keys()
+    assert KINDS.keys() <= FUNCTIONS.keys() | GUARDED_FUNCTIONS.keys() | {DECISION}
     for function in KINDS.keys() & FUNCTIONS.keys():
         assert len(KINDS[function].names) == len(FUNCTIONS[function]), function
 

@@ -178,18 +178,18 @@ async def test_late_answer_is_refused_with_reason(
     assert net.refused[-2:] != [None, None]
 
 
-def deny(service: ApprovalService, id: str) -> None:
+async def deny(service: ApprovalService, id: str) -> None:
     hash = bytes.fromhex(service.views.find(id)["hash"])
-    service.views.answer([id], [hash], approves=False, note="")
+    await service.views.answer([id], [hash], approves=False, note="")
 
 
 @pytest.mark.parametrize("malformed", ["apr-0", "did:key:x/apr-0011"])
-def test_malformed_id_in_batch_does_not_hide_other_answers(malformed: str) -> None:
+async def test_malformed_id_in_batch_does_not_hide_other_answers(malformed: str) -> None:
     views = service_with_history().views
     views.key_of = lambda did: Did.parse(did).public_key
     ids = ["apr-0011", malformed, "apr-77aa"]
     hashes = [bytes.fromhex(views.find(id)["hash"]) for id in ("apr-0011", "apr-0011", "apr-77aa")]
-    answers = views.answer(ids, hashes, approves=False, note="")
+    answers = await views.answer(ids, hashes, approves=False, note="")
     assert [answer["ok"] for answer in answers] == [True, False, True]
 
 
@@ -209,7 +209,7 @@ async def test_changes_resume_from_cursor() -> None:
     assert [change.question["state"] for change in waiting] == ["pending"] * 3
     assert await service.changes.since(last) == ([], last)
     assert (await service.changes.since(int(waiting[0].cursor)))[0] == waiting[1:]
-    deny(service, "apr-77aa")
+    await deny(service, "apr-77aa")
     (change,), after = await service.changes.since(last)
     assert (change.question["state"], change.cursor) == ("denied", str(after))
     assert len((await service.changes.since(None))[0]) == 2
@@ -223,7 +223,7 @@ async def test_changes_are_complete_after_a_restart() -> None:
         site.service.local.table.save(approval)
     _, last = await site.service.changes.since(None)
     site.net.world.pass_ms(1_000)
-    deny(site.service, "apr-0000000000000000")
+    await deny(site.service, "apr-0000000000000000")
     site.start()
     told, _ = await site.service.changes.since(last)
     assert [change.question["state"] for change in told] == ["denied", "pending"]
@@ -234,7 +234,7 @@ async def test_watch_yields_change_immediately() -> None:
     async with aclosing(service.watch(None)) as changes:
         for _ in range(3):
             await anext(changes)
-        deny(service, "apr-0011")
+        await deny(service, "apr-0011")
         assert (await anext(changes)).question["state"] == "denied"
 
 

@@ -1,0 +1,51 @@
+"""Decisions of a person."""
+
+import json
+import math
+
+from akshi_values import Approval, Fault, NotApproved
+from wit_world.imports import http_fetch as _http_fetch
+
+from akshi._host import _async, _named, _plain, runtime
+
+_DECIDE = "http://task.akshi.internal/decide"
+_TIMEOUT_S_MAX = 30 * 24 * 3_600
+
+
+def approval(summary: str, *, data: object = None, timeout: float | None = None) -> Approval:
+    """Wait until a person approves, which may take days. It approves no other call.
+
+    The task runs again from its start after the wait, so `summary` and `data` must be the same
+    each time. The person sees both as the agent's unchecked text.
+
+    Args:
+        summary: One line of at most 120 characters, by which the request is listed.
+        data: Details of about 16 KB at most. It may contain dataclasses, dates and decimals.
+        timeout: The longest wait, in seconds. The wait always ends before the task expires, which
+            is after one day unless its sender has passed `expires_s`.
+
+    Raises:
+        NotApproved: A person denied the request, or nobody answered in time.
+        Fault: The arguments are invalid, or this agent may not ask.
+    """
+    if not isinstance(summary, str):
+        raise TypeError(f"the summary must be a string, but got {_named(summary)}")
+    if timeout is not None and not timeout > 0:
+        raise ValueError(f"the timeout must be a positive number of seconds, but got {timeout}")
+    timeout_s = math.ceil(min(timeout or _TIMEOUT_S_MAX, _TIMEOUT_S_MAX))
+    details = None if data is None else _plain(data)
+    body = json.dumps([summary, details, timeout_s], ensure_ascii=False, allow_nan=False)
+    request = {"url": _DECIDE, "method": "POST", "body": body}
+    try:
+        answer = json.loads(runtime.call(_http_fetch.fetch, json.dumps(request)))
+    except Fault as fault:
+        if fault.code == "approval-denied":
+            why = f"not approved: {fault.why}" if fault.why else "not approved"
+            raise NotApproved(why, fault.why) from None
+        if fault.code == "approval-timeout":
+            raise NotApproved(fault.why, is_expired=True) from None
+        raise
+    return Approval(tuple(answer["by"]), answer["note"])
+
+
+approval_async = _async(approval)
