@@ -247,7 +247,7 @@ class AsyncJournalMixin:
             tag: A pattern for the entries' tags, in which ``*`` is a wildcard.
             latest: Yield only the last entry of each tag, sorted by tag.
             on_note: Called with each note that explains why entries are missing.
-                The default is a `RuntimeWarning` if a fork or a future timestamp hides entries.
+                The default is a `RuntimeWarning` if a fork hides entries, or `latest` omits any.
         """
         from akshi_mesh.features.journal import operations
 

@@ -554,4 +554,8 @@ def _entries(page: journal_operations.EntryPage) -> _WholeResult:
 
 
 def _entry(entry: Mapping[str, Any]) -> Json:
-    return {key: entry[key] for key in ("writer", "at_ms", "tag", "text")}
+    return {
+        key: entry[key]
+        for key in ("writer", "at_ms", "tag", "text", "is_in_future")
+        if key in entry
+    }

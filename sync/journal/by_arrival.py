@@ -1,6 +1,6 @@
 """List one node's entries in the order in which they arrived here, for the owner to review.
 
-A thief chooses his entries' timestamps and IDs, and a fork or a future date can hide them from
+A thief chooses his entries' timestamps and IDs, and a fork can hide them from
 reads. He cannot change what had already arrived, so this order is the owner's best evidence. Unlike
 the feed, it includes every stored entry. These queries can read a whole journal, so a node runs
 them in its reader's thread.

@@ -338,9 +338,9 @@ def wall_of(time: int) -> int:
 
 
 def due_until(wall_ms: int) -> int:
-    """Return the highest hybrid logical clock timestamp that is visible at the time `wall_ms`.
+    """Return the highest hybrid logical clock timestamp that is due at the time `wall_ms`.
 
-    Journal entries with later timestamps stay hidden.
+    Reads mark an entry with a later timestamp, and it is not yet its tag's latest.
     """
     return time_at(wall_ms + AHEAD_MS_MAX + 1) - 1
 
@@ -360,8 +360,8 @@ class HybridClock:
 
     def tick(self, wall_ms: int) -> int:
         """Advance the clock, and return the timestamp for the next entry."""
-        # Our own clock was set back by more than the tolerance. Start from the wall clock: the view
-        # would hold back every entry with the old time.
+        # Our own clock was set back by more than the tolerance. Start from the wall clock, or
+        # every new entry would be dated in the future too.
         if self._last > due_until(wall_ms):
             self._last = 0
         self._last = max(self._last + 1, time_at(wall_ms))

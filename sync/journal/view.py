@@ -40,12 +40,16 @@ _Row = tuple[Any, ...]  # with `_COLUMNS`
 
 @dataclass(frozen=True, slots=True)
 class ViewedEntry:
-    """A journal entry with its position in the combined order of all authors' entries."""
+    """A journal entry with its position in the combined order of all authors' entries.
+
+    `is_in_future` is true if its time is further ahead of the reader's clock than the mesh allows.
+    """
 
     cursor: Cursor
     author: bytes
     epoch: bytes
     entry: Entry
+    is_in_future: bool = False
 
     @property
     def place(self) -> tuple[int, bytes, bytes, int]:
@@ -92,9 +96,9 @@ class JournalView:
         Raises:
             JournalError: `after` is neither empty nor the text of a cursor.
         """
-        return [_seen(row) for row in self._merged(journal, after, limit, due_until(now_ms))]
+        return [_seen(row, now_ms) for row in self._merged(journal, after, limit)]
 
-    def _merged(self, journal: str, after: str, limit: int, due: int) -> list[_Row]:
+    def _merged(self, journal: str, after: str, limit: int) -> list[_Row]:
         """Return the entries of `read` without decoding them."""
         limit = max(0, min(limit, READ_MAX))
         start: Sequence[Any] = (0, b"", b"", -1)
@@ -113,16 +117,18 @@ class JournalView:
             # SQLite must sort all entries with the same timestamp, and an author can create any
             # number of those. Look ahead to bound each sort.
             ahead = self._db.value(
-                "SELECT time FROM journal_entries WHERE time >= ?2 AND time <= ?3"
+                "SELECT time FROM journal_entries WHERE time >= ?2"
                 " AND journal = (SELECT id FROM journal_names WHERE name = ?1)"
-                " ORDER BY time LIMIT 1 OFFSET ?4",
-                (journal, start[0], due, SORTED_MAX),
+                " ORDER BY time LIMIT 1 OFFSET ?3",
+                (journal, start[0], SORTED_MAX),
             )
             if ahead == start[0]:
                 found += self._of_one_time(journal, start, limit - len(found))
+                if ahead == TIME_MAX:
+                    break
                 ahead += 1
             else:
-                until = due if ahead is None else ahead - 1
+                until = TIME_MAX if ahead is None else ahead - 1
                 found += self._sorted(journal, start, until, limit - len(found))
                 if ahead is None:
                     break
@@ -153,9 +159,11 @@ class JournalView:
         count = limit if tag == "*" else READ_MAX
         found: list[ViewedEntry] = []
         for _ in range(0, SCANNED_MAX, count):
-            batch = self._merged(journal, after, count, due_until(now_ms))
+            batch = self._merged(journal, after, count)
             found += (
-                _seen(row) for row in batch if matches(tag, redaction.text(Entry.tag_of(row[-1])))
+                _seen(row, now_ms)
+                for row in batch
+                if matches(tag, redaction.text(Entry.tag_of(row[-1])))
             )
             if len(found) >= limit:
                 return ViewedPage(found[:limit], str(found[limit - 1].cursor))
@@ -180,7 +188,7 @@ class JournalView:
         Raises:
             JournalError: `before` is neither empty nor the text of a cursor.
         """
-        end: tuple[int, int, int] = (due_until(now_ms) + 1, -1, -1)
+        end: tuple[int, int, int] = (TIME_MAX, TIME_MAX, -1)  # after every entry
         if before:
             cursor = Cursor.parse(before)
             log: int | None = self._db.value(
@@ -199,7 +207,7 @@ class JournalView:
             " JOIN journal_logs l ON l.id = e.log ORDER BY e.time DESC, e.log DESC, e.seq DESC",
             (journal, *end, author, max(0, min(limit, READ_MAX))),
         )
-        return [_seen(row) for row in rows]
+        return [_seen(row, now_ms) for row in rows]
 
     def writers(self, journal: str, *, limit: int) -> list[tuple[bytes, int, int]]:
         """Return (author, visible count, hidden count) for the authors with the most entries."""
@@ -280,17 +288,14 @@ class JournalView:
             raise JournalError(f"the entry {place} was written, but a repair has lost its log")
         return _seen(row)
 
-    def at(self, log: int, seq: int, *, now_ms: int | None) -> ViewedEntry | None:
-        """Return entry `seq` of the log with row ID `log`, or None if it is missing or hidden.
-
-        If `now_ms` is None, an entry from the future is returned too.
-        """
+    def at(self, log: int, seq: int, *, now_ms: int) -> ViewedEntry | None:
+        """Return entry `seq` of the log with row ID `log`, or None if it is missing or hidden."""
         row = self._db.row(
             f"SELECT {_COLUMNS} FROM journal_entries e JOIN journal_logs l ON l.id = e.log"
-            " WHERE e.log = ? AND e.seq = ? AND e.time <= ? AND e.seq < l.visible",
-            (log, seq, TIME_MAX if now_ms is None else due_until(now_ms)),
+            " WHERE e.log = ? AND e.seq = ? AND e.seq < l.visible",
+            (log, seq),
         )
-        return None if row is None else _seen(row)
+        return None if row is None else _seen(row, now_ms)
 
     def staged(
         self, journal: str, task_id: bytes, *, skip: int = 0, limit: int = -1
@@ -392,7 +397,7 @@ class JournalView:
         return dict(self._db.rows(sql, (after, journal, READ_MAX)))
 
     def not_due(self, journal: str, *, now_ms: int) -> dict[bytes, int]:
-        """Map log IDs to their number of entries that are hidden only for being in the future.
+        """Map log IDs to their number of visible entries that are dated in the future.
 
         At most `AHEAD_MAX` entries are counted, to bound the work.
         """
@@ -441,13 +446,15 @@ class JournalView:
                     "originator": content_of(entry.originator, entry.tag, entry.text).originator,
                     "task": None if entry.task_id is None else entry.task_id.hex(),
                     "covered": seq < size,
-                    "shown": seq < visible and entry.time <= due_until(now_ms),
+                    "shown": seq < visible,
+                    "is_in_future": entry.time > due_until(now_ms),
                     "frozen_at": frozen_at,
                 }
             )
         return facts
 
 
-def _seen(row: _Row) -> ViewedEntry:
+def _seen(row: _Row, now_ms: int | None = None) -> ViewedEntry:
     time, key, author, epoch, seq, data = row
-    return ViewedEntry(Cursor(time, key, seq), author, epoch, Entry.parse(data))
+    is_in_future = now_ms is not None and time > due_until(now_ms)
+    return ViewedEntry(Cursor(time, key, seq), author, epoch, Entry.parse(data), is_in_future)

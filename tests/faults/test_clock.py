@@ -101,10 +101,11 @@ def test_receiver_with_skewed_clock_runs_each_task_once(tmp_path: Path) -> None:
         }
         assert any("60 min ahead" in why for why in b.call(node_api.status)["refusals"])
         assert conserved(b.call(node_api.status)["tasks"])
-        # The entry written at that time is also stored, but hidden until its timestamp.
+        # The entry written at that time is also stored, and marked until its timestamp.
         assert _stored(pair) == len(ids)
-        shown = {e["task_id"] for e in a.call(journals.read, "scribe", limit=MANY)["entries"]}
-        assert shown == set(in_time)
+        shown = a.call(journals.read, "scribe", limit=MANY)["entries"]
+        assert len(shown) == len(ids)
+        assert {e["task_id"] for e in shown if not e.get("is_in_future")} == set(in_time)
         assert a.call(node_api.fsck)["ok"]
 
 

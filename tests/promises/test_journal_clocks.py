@@ -80,11 +80,11 @@ def test_entry_from_a_fast_clock_is_reported_and_never_becomes_the_latest() -> N
             client.append("jobs", "started", tag="pump")
             clock.set_error(0)
             client.append("jobs", "done", tag="pump")
-            with pytest.warns(RuntimeWarning, match="1 entries are hidden"):
-                assert [entry["text"] for entry in client.read("jobs")] == ["done"]
-            notes = []
-            list(client.read("jobs", latest=True, on_note=notes.append))
-            assert ["hidden" in note for note in notes] == [True]
+            marks = [(entry["text"], entry.get("is_in_future")) for entry in client.read("jobs")]
+            assert marks == [("done", None), ("started", True)]
+            assert "started [dated in the future]" in board.must("journal", "read", "jobs").out
+            with pytest.warns(RuntimeWarning, match="1 entry is dated"):
+                assert [entry["text"] for entry in client.read("jobs", latest=True)] == ["done"]
             assert "1 entry of 'jobs'" in status(board)
             clock.shift(7_200)
             assert [entry["text"] for entry in client.read("jobs", latest=True)] == ["done"]

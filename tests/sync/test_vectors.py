@@ -94,10 +94,10 @@ def test_the_newest_entries_are_compared_first() -> None:
     assert seen[2] == "bread one"
 
 
-def test_vector_search_finds_no_hidden_entries() -> None:
+def test_vector_search_finds_entries_from_the_future() -> None:
     node = filled(*TEXTS)
     node.write("bread from the future", Moment(0.0, START_MS + 3_600_000))
-    assert "bread from the future" not in found(node, indexed(node), "bread from the future")
+    assert "bread from the future" in found(node, indexed(node), "bread from the future")
 
 
 def test_vectors_of_two_models_are_never_mixed(tmp_path: Path) -> None:

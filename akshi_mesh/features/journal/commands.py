@@ -538,7 +538,9 @@ def _entry_row(entry: EntryInfo, *, ids: bool) -> Sequence[str]:
         entry["writer"],
         _claim(entry),
         entry["tag"] or "-",
-        entry["text"] + "".join(f" [file {index}: {describe_file(file)}]" for index, file in files),
+        entry["text"]
+        + "".join(f" [file {index}: {describe_file(file)}]" for index, file in files)
+        + (" [dated in the future]" if entry.get("is_in_future") else ""),
     )
 
 

@@ -181,7 +181,8 @@ class JournalGaps:
         for journal in view.journals():
             if count := sum(view.not_due(journal, now_ms=wall_ms()).values()):
                 entries = f"{'at least ' if count == AHEAD_MAX else ''}{plural(count, 'entry')}"
-                yield f"reads omit {entries} of {journal!r} dated in the future; {COMPARE_CLOCKS}"
+                text = f"--latest omits {entries} of {journal!r} dated in the future"
+                yield f"{text}; {COMPARE_CLOCKS}"
         for config in self.journals():
             for warning in self.warnings(config):
                 yield "; ".join(filter(None, (warning["text"], warning["hint"])))

@@ -39,11 +39,17 @@ def author_subject(node: bytes) -> str:
 
 
 def stored_notes(
-    database: Database, journal: str, *, now_ms: int, name_of: Callable[[bytes], str]
+    database: Database,
+    journal: str,
+    *,
+    now_ms: int,
+    name_of: Callable[[bytes], str],
+    is_latest: bool = False,
 ) -> list[Note]:
     """Return notes that tell the user why some of a journal's entries are hidden or missing.
 
-    Only causes that can be seen in the local database are covered.
+    Only causes that can be seen in the local database are covered. `is_latest` is for a read of
+    each tag's last entry, which leaves out entries from the future.
     """
     notes = fork_notes(database, journal, name_of)
     if lacking := JournalView(database).absent(journal)[1]:
@@ -62,10 +68,13 @@ def stored_notes(
     )
     if ahead is not None and ahead[0]:
         minutes = (wall_of(ahead[1]) - now_ms) // 60_000
-        text = (
-            f"{ahead[0]:,} entries are hidden: their timestamps are {minutes} minutes or more ahead"
-        )
-        notes.append({"text": text, "hint": COMPARE_CLOCKS, "is_held_back": True})
+        count = "1 entry is" if ahead[0] == 1 else f"{ahead[0]:,} entries are"
+        text = f"{count} dated {minutes} minutes or more ahead"
+        if is_latest:
+            text += ", and left out until then"
+            notes.append({"text": text, "hint": COMPARE_CLOCKS, "is_held_back": True})
+        else:
+            notes.append({"text": text, "hint": COMPARE_CLOCKS})
     return notes
 
 

@@ -82,9 +82,9 @@ class JournalReader:
         )
         return self.page(journal, found)
 
-    def page(self, journal: str, found: ViewedPage) -> EntryPage:
+    def page(self, journal: str, found: ViewedPage, *, is_latest: bool = False) -> EntryPage:
         entries = [self.entry(journal, seen) for seen in found.entries]
-        notes = [] if found.after else self.notes(journal)
+        notes = [] if found.after else self.notes(journal, is_latest=is_latest)
         return {"entries": entries, "after": found.after, "notes": notes}
 
     def arrived(
@@ -94,7 +94,7 @@ class JournalReader:
         view = JournalView(self.database)
         entries: list[FeedEntry] = []
         for arrival in arrivals:
-            seen = view.at(arrival.log, arrival.seq, now_ms=None)
+            seen = view.at(arrival.log, arrival.seq, now_ms=self.now_ms)
             if seen is not None and matches(tag, self.redaction.text(seen.entry.tag)):
                 entry = {**self.entry(journal, seen), "position": str(arrival.position)}
                 entries.append(cast("FeedEntry", entry))
@@ -132,7 +132,7 @@ class JournalReader:
         return found
 
     def stored(self, journal: str, place: EntryPlace) -> EntryInfo | None:
-        """Return the entry at `place`, even if a fork or its timestamp hides it."""
+        """Return the entry at `place`, even if a fork hides it."""
         row = self.database.row(
             "SELECT l.author, l.epoch, e.data FROM journal_logs l"
             " JOIN journal_entries e ON e.log = l.id WHERE l.key = ?1 AND e.seq = ?2"
@@ -190,8 +190,10 @@ class JournalReader:
         after = None if found.after is None else str(found.after)
         return {"entries": entries, "after": after, "notes": notes}
 
-    def notes(self, journal: str) -> list[Note]:
-        return stored_notes(self.database, journal, now_ms=self.now_ms, name_of=self._writer)
+    def notes(self, journal: str, *, is_latest: bool = False) -> list[Note]:
+        return stored_notes(
+            self.database, journal, now_ms=self.now_ms, name_of=self._writer, is_latest=is_latest
+        )
 
     def verify(self, journal: str | None) -> CheckReport:
         """Verify the hashes and signatures of `journal`, or of all journals if it is None.
@@ -228,7 +230,7 @@ class JournalReader:
         `score` is the entry's relevance, if it is a search result.
         """
         content = content_of(seen.entry.originator, seen.entry.tag, seen.entry.text)
-        return {
+        entry: EntryInfo = {
             "id": seen.entry.nonce.hex(),
             "journal": journal,
             "author": str(Did(seen.author)),
@@ -247,6 +249,9 @@ class JournalReader:
             "record": content.record,
             "files": [cast("FileInfo", asdict(file)) for file in content.files],
         }
+        if seen.is_in_future:
+            entry["is_in_future"] = True
+        return entry
 
     def appended(self, journal: str, place: EntryPlace) -> AppendedEntry:
         """Return the entry that this node wrote at `place`."""

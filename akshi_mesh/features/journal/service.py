@@ -68,7 +68,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.journal.writes import JournalWrites, NewEntry, Written
     from sync.engine import SyncEngine
 
-SAME_MS: Final = 60_000  # search cache lifetime; future-dated entries may become visible
+SAME_MS: Final = 60_000  # search cache lifetime; future-dated entries may become due
 
 
 class EntryFiles(Protocol):
@@ -382,7 +382,7 @@ class JournalService:
             found = await self.journal_search.latest(
                 journal, tag=tag, after=after or "", limit=limit, now_ms=self.clock().wall_ms
             )
-            page = await self.ask(lambda reader: reader.page(journal, found))
+            page = await self.ask(lambda reader: reader.page(journal, found, is_latest=True))
             page["entries"] = [entry for entry in page["entries"] if entry["at_ms"] >= since_ms]
         else:
             page = await self.ask(
@@ -427,7 +427,7 @@ class JournalService:
         behind = await self.fetch_from_keepers(journal) if below is None else []
         now_ms = self.clock().wall_ms
         # An open dashboard page polls, so cache the result. It only changes after a write, with
-        # the secrets, or when a future-dated entry becomes visible.
+        # the secrets, or when a future-dated entry becomes due.
         secrets = self.journal_search.redaction().fingerprint
         cache_key = (journal, wanted, part, self.database.written, secrets, now_ms // SAME_MS)
         if self._last_search[0] != cache_key or self._last_search[1].waiting:

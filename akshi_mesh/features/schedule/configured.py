@@ -214,7 +214,6 @@ class ConfiguredSchedules:
         journal = self.schedules[schedule_id].on_journal
         if journal is None or self.schedules[schedule_id].entries:
             return {}
-        not_due = self._view.not_due(journal, now_ms=self.runs.clock().wall_ms)
         # Removed entries still count. After a fork, a log may show fewer entries than before, and
         # those are not counted again.
         grown = self.database.rows(
@@ -224,7 +223,7 @@ class ConfiguredSchedules:
             " AND new > 0",
             (schedule_id, self.author_of(agent_of(schedule_id)), journal),
         )
-        return {key: max(0, new - not_due.get(key, 0)) for key, new in grown}
+        return dict(grown)
 
     def _mark_seen(self, schedule_id: str, new: Mapping[bytes, int]) -> None:
         self.database.execute(

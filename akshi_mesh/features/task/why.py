@@ -217,12 +217,12 @@ def _expiry(facts: Facts) -> str:
 
 def visibility(place: Mapping[str, object]) -> str:
     if place["shown"]:
-        return "it is visible"
+        return "it is visible" + (", but dated in the future" if place.get("is_in_future") else "")
     if place["frozen_at"] is not None:
         return f"hidden: its author forked this log at entry {place['frozen_at']}"
     if not place["covered"]:
         return "hidden: it is not signed yet"
-    return "hidden: its time is in the future, or its author forked an earlier log"
+    return "hidden: its author forked an earlier log"
 
 
 @dataclass(eq=False, repr=False)

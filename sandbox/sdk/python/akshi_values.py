@@ -402,7 +402,8 @@ class Entry:
 
     `author`, `at_ms` and `place` are None until the entry is committed. `score` is the relevance of
     a search result. `record` is the ID of the record that the entry changed, if any. Each of
-    `files` has a `name`, `media_type`, `size_bytes` and `sha256`.
+    `files` has a `name`, `media_type`, `size_bytes` and `sha256`. `is_in_future` is true if
+    `at_ms` is over five minutes ahead of the node's clock.
     """
 
     id: str
@@ -415,12 +416,13 @@ class Entry:
     place: str | None = field(default=None, compare=False, repr=False)
     record: str | None = field(default=None, compare=False, repr=False)
     files: tuple[Json, ...] = field(default=(), compare=False, repr=False)
+    is_in_future: bool = field(default=False, compare=False, repr=False)
 
     @classmethod
     def read(cls, entry: Json) -> "Entry":
         """Create an instance from a journal entry in JSON form."""
         given: list[Any] = list(map(entry.get, ("author", "at_ms", "score", "place", "record")))
-        given.append(tuple(entry.get("files", ())))
+        given += [tuple(entry.get("files", ())), entry.get("is_in_future", False)]
         return cls(entry["id"], entry["tag"], entry["text"], entry.get("originator", ""), *given)
 
 

@@ -225,6 +225,7 @@ def test_latest_is_the_newest_of_the_last_entries_of_unordered_logs(seed, monkey
         for _ in range(3):
             world.step()
         merged = JournalView(world.database).read("notes", limit=1_000, now_ms=NOW_MS)
+        merged = [seen for seen in merged if not seen.is_in_future]
         in_log_order = sorted(merged, key=lambda seen: seen.cursor.seq)
         ends = {(seen.cursor.log, seen.entry.tag): seen for seen in in_log_order}
         merged = [seen for seen in merged if seen in ends.values()]

@@ -264,7 +264,7 @@ def test_idle_sync_and_one_new_entry_stay_within_their_byte_budgets() -> None:
     assert sum(len(body) for *_, body in mesh.sent) <= 400 + len(entry.encode())
 
 
-def test_entries_from_the_future_are_hidden_until_due() -> None:
+def test_entries_from_the_future_are_marked_until_due() -> None:
     mesh = Mesh(2)
     one, two = mesh.nodes
     mesh.connect_all()
@@ -272,11 +272,25 @@ def test_entries_from_the_future_are_hidden_until_due() -> None:
     early = Moment(mesh.now_s, mesh.now.wall_ms + 10 * 60 * 1000)
     mesh.perform(one, one.write("from the future", early))
     mesh.settle(1)
-    assert two.texts(mesh.now) == []
     mesh.write(two, "now")
-    assert two.texts(mesh.now) == ["now"]
-    later = Moment(0.0, early.wall_ms - 5 * 60 * 1000)
-    assert two.texts(later) == ["now", "from the future"]
+    assert two.texts(mesh.now) == ["now", "from the future"]
+    for now_ms, is_marked in ((mesh.now.wall_ms, True), (early.wall_ms - 5 * 60 * 1000, False)):
+        for entries in (
+            two.view.read("notes", now_ms=now_ms),
+            two.view.newest("notes", now_ms=now_ms)[::-1],
+        ):
+            assert [seen.is_in_future for seen in entries] == [False, is_marked]
+
+
+def test_many_entries_with_the_highest_time_are_read_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sync.journal.view.SORTED_MAX", 2)
+    mesh = Mesh(1)
+    (node,) = mesh.nodes
+    monkeypatch.setattr("sync.journal.entry.HybridClock.tick", lambda *_: (1 << 63) - 1)
+    for text in "abcd":
+        mesh.write(node, text)
+    assert node.texts(mesh.now) == list("abcd")
+    assert len(node.view.newest("notes", now_ms=mesh.now.wall_ms)) == 4
 
 
 def claim_of(node: Node, agent: bytes, now_ms: int) -> bytes:
@@ -631,7 +645,6 @@ def test_the_newest_entries_come_first_page_by_page() -> None:
         assert seen == whole[::-1]
     theirs = one.view.newest("notes", author=two.id, limit=3, now_ms=now_ms)
     assert theirs == [entry for entry in whole if entry.author == two.id][:-4:-1]
-    assert one.view.newest("notes", now_ms=now_ms - 3_600_000) == []
     assert one.view.newest("other", now_ms=now_ms) == []
     assert one.view.writers("notes", limit=9) == [(one.id, 10, 0), (two.id, 8, 2)]
 

@@ -258,4 +258,5 @@ def _fields_of(seen: ViewedEntry) -> dict[str, object]:
         "originator": entry.originator,
         **_content_fields(entry),
         "place": str(EntryPlace(seen.cursor.log, seen.cursor.seq)),
+        **({"is_in_future": True} if seen.is_in_future else {}),
     }

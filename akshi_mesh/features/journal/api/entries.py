@@ -34,6 +34,7 @@ class EntryInfo(TypedDict):
         originator_name: the originator's display name.
         place: the entry's log and index, as LOG:INDEX. It is the same on every node.
         record: the ID of the record that the entry changes, or null for a plain entry.
+        is_in_future: present if it is dated over five minutes ahead of this node's clock.
     """
 
     id: str
@@ -53,12 +54,14 @@ class EntryInfo(TypedDict):
     score: float | None
     record: str | None
     files: list[FileInfo]
+    is_in_future: NotRequired[bool]
 
 
 class Note(TypedDict):
     """A note on why journal entries are missing from a result. `hint` may suggest a fix.
 
-    `is_held_back` is true if the node has the entries, but a fork or their timestamps hide them.
+    `is_held_back` is true if the node has the entries, but a fork hides them, or if a read of
+    the latest entries leaves them out because they are dated in the future.
     A result's `notices` are notes that clients log instead of warning. Each has a `subject`, which
     stays the same while its counts change, and it supersedes any note with that subject.
     """

@@ -49,7 +49,7 @@ async def test_follow_includes_entry_from_the_future(service, autojump_clock):
     service.clock = lambda: Moment(0.0, NOW.wall_ms - 3_600_000)
     (batch,) = [batch async for batch in await call(operations.follow, service, wait=False)]
     assert [entry["text"] for entry in batch.entries] == ["first"]
-    assert service.reader().read("notes", after=None, limit=1)["entries"] == []
+    assert batch.entries[0]["is_in_future"]
 
 
 async def test_follow_without_waiting_ends_while_journal_grows(service, autojump_clock):

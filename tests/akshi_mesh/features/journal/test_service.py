@@ -1,11 +1,13 @@
 """Reading a journal explains what is missing, and suggests a command that fixes it."""
 
+import json
 from pathlib import Path
 
 import pytest
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
+from akshi_mesh.features.agents.running.journal_adapter import read_page
 from akshi_mesh.features.journal.commands import _print
 from akshi_mesh.features.journal.notes import shared_notes
 from akshi_mesh.features.journal.operations import EntryPage, Note
@@ -101,14 +103,13 @@ def test_engine_lists_refused_authors_and_offering_peers() -> None:
     assert three.engine.peers.offered("other") == {two.id: False}
 
 
-def test_entries_from_the_future_are_counted() -> None:
+def test_entries_from_the_future_are_marked_and_counted() -> None:
     node = Node(1)
     node.write("early", Moment(0.0, START_MS + 3_600_000))
     page = book(node, Moment(0.0, START_MS)).read("notes", after=None, limit=10)
-    assert page["entries"] == []
-    assert page["notes"][0]["text"].startswith(
-        "1 entries are hidden: their timestamps are 60 minutes"
-    )
+    assert [entry["is_in_future"] for entry in page["entries"]] == [True]
+    assert page["notes"][0]["text"].startswith("1 entry is dated 60 minutes or more ahead")
+    assert not page["notes"][0].get("is_held_back")
 
 
 def test_append_returns_its_entry_despite_entries_from_the_future() -> None:
@@ -217,3 +218,12 @@ def test_originator_that_is_not_a_did_is_quoted() -> None:
 def test_expired_attestation_leaves_writer_unnamed() -> None:
     late = read(written(), now_ms=NOW.wall_ms + 2 * DAY_MS)["entries"]
     assert [entry["writer"] for entry in late] == ["mallory", str(AGENT.did)]
+
+
+def test_agent_reads_an_entry_from_the_future_with_its_mark() -> None:
+    node = Node(1)
+    node.write("now", Moment(0.0, START_MS))
+    node.write("early", Moment(0.0, START_MS + 3_600_000))
+    page = read_page(node.view, "notes", bytes(32), after="", limit=10, now_ms=START_MS)
+    marks = [(entry["text"], entry.get("is_in_future")) for entry in json.loads(page)["entries"]]
+    assert marks == [("now", None), ("early", True)]

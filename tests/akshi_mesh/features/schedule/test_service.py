@@ -260,19 +260,19 @@ def test_journal_is_not_read_during_the_pause(monkeypatch: pytest.MonkeyPatch) -
         node.passes(JOURNAL_PAUSE_S / 10)
 
 
-def test_hidden_entries_do_not_trigger_repeated_journal_scans(
+def test_many_logs_do_not_trigger_repeated_journal_scans(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     node = Node(digest=ON_NOTES)
     node.poll()
     looks = 0
 
-    def not_due(*_: object, **__: object) -> dict[bytes, int]:
+    def log_count(_: str) -> int:
         nonlocal looks
         looks += 1
-        return {}
+        return 60_000
 
-    view = SimpleNamespace(not_due=not_due, log_count=lambda _: 60_000)
+    view = SimpleNamespace(log_count=log_count)
     monkeypatch.setattr(node.configured, "_view", view)
     for _ in range(50):  # ten seconds
         node.poll()
