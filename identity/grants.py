@@ -57,6 +57,7 @@ class GrantHop:
     rights: frozenset[Right]
     scope: Scope
     until_ms: int
+    issued_ms: int
 
     def covers(self, act: str, target: str) -> bool:
         return any(right.covers(act, target) for right in self.rights)
@@ -273,7 +274,15 @@ def _open_link(
             "grant", f"link {depth} declares the wrong depth for its place in the delegation chain"
         )
     assert opened.expires_ms is not None, "a grant must expire"
-    link = GrantHop(opened.id, opened.author, holder, body.rights, body.scope, opened.expires_ms)
+    link = GrantHop(
+        opened.id,
+        opened.author,
+        holder,
+        body.rights,
+        body.scope,
+        opened.expires_ms,
+        opened.issued_ms,
+    )
     if opened.in_reply_to != (parent.id if parent else None):
         raise grant_refused(
             f"link {depth} of the delegation chain is not the child of the one before"

@@ -14,7 +14,8 @@ from akshi_mesh.features.grant.operations import GrantInfo
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.storage.audit_log import AuditLog
-from identity.errors import IdentityError, grant_refused
+from identity.envelope import SKEW_MS
+from identity.errors import FromTheFuture, IdentityError, grant_refused
 from identity.grants import LIFE_MS_MAX, Grant, make_grant, open_grant
 from identity.keys import Did, SigningKey, twin
 from identity.trust import Right, TrustStore
@@ -181,7 +182,9 @@ class GrantStore:
     def all(self, store: TrustStore, now_ms: int) -> list[StoredGrant]:
         """Return all grants, the next to expire first."""
         kept = [
-            StoredGrant(side, grant, self.why_not(grant, store, now_ms))
+            StoredGrant(
+                side, grant, self.why_not(grant, store, now_ms) or _why_early(side, grant, now_ms)
+            )
             for side, grants in self._sides.items()
             for grant in grants.values()
         ]
@@ -559,6 +562,13 @@ class GrantService(StoredGrants):
         if kept.side == "held":
             self.effects().present_grant_again(kept.grant.issuer)
         self.effects().expire()
+
+
+def _why_early(side: Side, grant: Grant, now_ms: int) -> str | None:
+    """Return why a grant from a fast clock is refused for now. A shown one was accepted."""
+    issued_ms = max(link.issued_ms for link in grant.links)
+    is_early = side != "shown" and issued_ms > now_ms + SKEW_MS
+    return str(FromTheFuture(issued_ms, now_ms=now_ms)) if is_early else None
 
 
 def _info(kept: StoredGrant) -> GrantInfo:

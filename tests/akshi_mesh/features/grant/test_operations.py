@@ -129,3 +129,14 @@ def test_new_grants_from_one_holder_are_limited(
         grants.take(holder.public_key, handed_on.raw)
     assert len(records) == 2 * SHARE_MAX
     assert grants.why_not(holder.public_key, handed_on.raw) is None, "the earlier one still counts"
+
+
+def test_grant_from_a_fast_clock_is_refused_with_the_reason(grants: GrantService) -> None:
+    now_ms = grants.trust.now_ms()
+    grants.wall_ms = lambda: now_ms + 3_600_000
+    made = ask(grants, operations.make, DID, until_ms=now_ms + 7_200_000)
+    grants.wall_ms = lambda: now_ms
+    why = grants.why_not(Did.parse(DID).public_key, grant_bytes(made.text))
+    (listed,) = ask(grants, operations.list_)
+    assert "60 minutes in the future" in why
+    assert listed.state == why
