@@ -3,7 +3,8 @@
 from sync.journal import erasures
 from sync.journal.messages import PolicyChanged
 from sync.journal.remedies import Remedy
-from tests.sync.journal.tallying import QUIET_S, bar, erase, notes_of, split_mesh, visit
+from tests.sync.journal.staging import agent_of
+from tests.sync.journal.tallying import QUIET_S, bar, erase, notes_of, permit, split_mesh, visit
 from tests.sync.journal_mesh import Mesh
 
 
@@ -91,3 +92,15 @@ def test_a_signed_erasure_is_told_from_a_local_one():
     erase(mesh, author, "one")
     signed = [node.engine.remedies.has_signed_erasure(notes_of(author)) for node in mesh.nodes]
     assert signed == [True, False]
+
+
+def test_agent_whose_attestation_expired_is_refetched():
+    mesh = Mesh(3)
+    home, relay, late = mesh.nodes
+    mesh.write(home, "by an agent", author=agent_of(mesh, home).public_key)
+    visit(mesh, home, relay)
+    mesh.now_s += 366 * 86_400
+    assert remedies(mesh, late, relay) == [[Remedy.REFETCH], [Remedy.PEER_LACKS]]
+    permit(mesh, late, relay, home, 1)
+    mesh.settle(QUIET_S)
+    assert late.texts(mesh.now) == ["by an agent"]
