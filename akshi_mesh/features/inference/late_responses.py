@@ -22,7 +22,7 @@ from sandbox.rules.budget import Money
 log = structlog.get_logger()
 
 
-class Ask(Protocol):
+class PromptSender(Protocol):
     async def __call__(self, *, on_left: Callable[[], None] | None) -> ModelAnswer:
         """Send a prompt, and call `on_left` once its response has lost its reader."""
 
@@ -44,7 +44,7 @@ class LateResponses:
             self._nursery = None
         raise AssertionError("it runs until it is cancelled")
 
-    async def answer(self, ask: Ask, ceiling: Money | None) -> ModelAnswer:
+    async def answer(self, ask: PromptSender, ceiling: Money | None) -> ModelAnswer:
         """Return the result of `ask`, or raise ActFailed as soon as it has lost its reader."""
         settle = on_late_cost.get()
         if settle is None or ceiling is None or self._nursery is None:
@@ -62,7 +62,7 @@ class LateResponses:
 
 
 class _HostedPrompt:
-    def __init__(self, ask: Ask, settle: Callable[[Money], None], nothing: Money) -> None:
+    def __init__(self, ask: PromptSender, settle: Callable[[Money], None], nothing: Money) -> None:
         self.scope = trio.CancelScope()
         self.is_over = trio.Event()  # for the host call
         self.result: ModelAnswer | Exception = ActFailed(
