@@ -12,6 +12,7 @@ import json
 import random
 import statistics
 import time
+from collections import Counter
 from functools import cache, partial
 from typing import Any, Final, NamedTuple
 
@@ -29,6 +30,8 @@ COMPARED: Final = 100_000
 LARGEST: Final = 200_000
 ADDITIONS: Final = 100_000
 TIMED_ADDITIONS: Final = 101
+GROUPS: Final = 50
+TIMED_SUMS: Final = 10  # in each round, because the kernel counts CPU time in steps of 10 ms
 Items = dict[str, dict[str, Any]]
 
 
@@ -39,6 +42,10 @@ class _PageCosts(NamedTuple):
 
 
 class _UpdateCosts(NamedTuple):
+    cpu_s: float
+
+
+class _SumCosts(NamedTuple):
     cpu_s: float
 
 
@@ -57,6 +64,7 @@ def promises(scale: float, rounds: int) -> list[Promise]:
     sizes = cache(lambda: [*zip(_ours(largest, rounds), small(), strict=True)])
     updates = cache(lambda: [_updates(imported) for _ in range(rounds)])
     counters = cache(lambda: _counters(additions, rounds))
+    sums = cache(lambda: _sums(imported, rounds))
     return [
         Promise(key, unit, must, goal, partial(median_of, runs, cost))
         for key, unit, must, goal, runs, cost in (
@@ -67,6 +75,7 @@ def promises(scale: float, rounds: int) -> list[Promise]:
             ("find_two_fields_growth", "ms", NO_GOAL, NO_GOAL, sizes, "by_price_ms"),
             ("indexed_update_cost", "s", 1.5, 1.2, updates, "cpu_s"),
             ("counter_growth", "ms", 1.3, 1.0, counters, "add_and_get_ms"),
+            ("grouped_sum_cost", "s", 1.3, 1.15, sums, "cpu_s"),
         )
     ]
 
@@ -148,6 +157,27 @@ def _updates(count: int) -> tuple[_UpdateCosts, _UpdateCosts]:
             read()
             costs.append(_UpdateCosts(idle_cpu_s([pid_of(node)]) - before_s))
     return costs[0], costs[1]
+
+
+def _sums(count: int, rounds: int) -> list[tuple[_SumCosts, _SumCosts]]:
+    """Return the node's CPU time for sums by `GROUPS` categories, and for plain sums."""
+    items = _items(count)
+    totals = Counter[str]()
+    for item in items.values():
+        item["category"] = f"category {item['shelf'] % GROUPS}"
+        totals[item["category"]] += item["qty"]
+    with temporary_directory() as path, running_node(path, "office") as node:
+        records = node.client.records(JOURNAL)
+        records.update_many(items, atomic=False)
+        assert records.sum("qty", by="category") == totals, "a group's total is wrong"
+
+        def costs(by: str | None) -> _SumCosts:
+            before_s = idle_cpu_s([pid_of(node)])
+            for _ in range(TIMED_SUMS):
+                records.sum("qty", by=by)
+            return _SumCosts(idle_cpu_s([pid_of(node)]) - before_s)
+
+        return [(costs("category"), costs(None)) for _ in range(rounds)]
 
 
 def _counters(count: int, rounds: int) -> list[tuple[_CounterCosts, _CounterCosts]]:

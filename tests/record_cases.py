@@ -291,6 +291,23 @@ _TYPED = {
         items.update("a", {"name": "new"}, replace=True, version=version)
         assert items.get("a").value == Item("new")
     """,
+    "groups": """
+        plain.update_many({
+            "a": {"name": "tent", "qty": 2, "price": "9.5", "tags": ["cold", "new"]},
+            "b": {"name": "tent", "qty": 3, "price": "9.50", "minimum": 1, "tags": ["new"]},
+            "c": {"name": "Axe", "qty": 4, "price": "20", "limit": None},
+        })
+        assert list(items.sum("qty", by="name").items()) == [("Axe", 4), ("tent", 5)]
+        assert items.count(by="price") == {Decimal("9.5"): 2, Decimal(20): 1}
+        assert plain.count(by="price") == {"9.5": 1, "9.50": 1, "20": 1}
+        assert repr(items.sum("price", by="price")[Decimal("9.5")]) == "Decimal('19.00')"
+        assert items.sum("qty", by="tags") == {None: 4, "cold": 2, "new": 5}
+        assert items.count(by=("minimum", "limit")) == {(1, 7): 1, (5, None): 1, (5, 7): 1}
+        assert items.count(("qty", ">", 3), by=("name",)) == {("Axe",): 1}
+        assert items.count(("qty", ">", 9), by="name") == {}
+        assert "unknown field" in refused(items.count, by="nmae")
+        assert "by" in refused(items.sum, "qty", by=())
+    """,
     "pages": """
         plain.update_many({f"r{n:03}": {"name": "n", "qty": n} for n in range(130)})
         plain.update("r005", {"name": 5})

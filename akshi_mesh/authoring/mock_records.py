@@ -146,11 +146,12 @@ class MockRecords:
         query = Query.of(call.journal, **call.query)
         infos = self._visible(call.journal, index)
         if isinstance(call, calls.CountRecords):
-            return {"count": count_in(infos, query)["count"]}
-        if isinstance(call, calls.SumRecords):
-            return {"sum": sum_in(infos, query, options["field"])["sum"]}
-        page = find_in(infos, query, limit=options["limit"], after=options["after"])
-        return {"records": page["records"], "after": page["after"]}
+            answer = count_in(infos, query, options["by"])
+        elif isinstance(call, calls.SumRecords):
+            answer = sum_in(infos, query, options["field"], options["by"])
+        else:
+            answer = find_in(infos, query, limit=options["limit"], after=options["after"])
+        return {key: value for key, value in answer.items() if key not in ("notes", "position")}
 
     def _visible(self, journal: str, index: _MockIndex) -> Iterator[Json]:
         return filter(None, (self._get(journal, index, record_id) for record_id in index.by_record))

@@ -8,7 +8,7 @@ from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import Enum
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 from uuid import UUID, uuid4
 
 from akshi_mesh.api.errors import BadRequest, NotFound, RecordConflict
@@ -43,7 +43,7 @@ if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     from akshi_schema.plain import Mismatch
     from akshi_schema.record_defaults import generated_notes
     from akshi_schema.record_limits import Overrun, overrun_of
-    from akshi_schema.record_queries import TypedQuery
+    from akshi_schema.record_queries import GroupBy, TypedQuery
     from akshi_schema.record_updates import RecordEdit
     from akshi_schema.records import (
         Record,
@@ -59,7 +59,7 @@ else:
     from sandbox.sdk.python.akshi_schema.plain import Mismatch
     from sandbox.sdk.python.akshi_schema.record_defaults import generated_notes
     from sandbox.sdk.python.akshi_schema.record_limits import Overrun, overrun_of
-    from sandbox.sdk.python.akshi_schema.record_queries import TypedQuery
+    from sandbox.sdk.python.akshi_schema.record_queries import GroupBy, TypedQuery
     from sandbox.sdk.python.akshi_schema.record_updates import RecordEdit
     from sandbox.sdk.python.akshi_schema.records import (
         Record,
@@ -228,30 +228,43 @@ class AsyncRecords(Generic[T]):
             if after is None or len(found) >= limit:
                 return found
 
-    async def count(self, *conditions: tuple[str, str, Any]) -> int:
-        """Count the records that meet all conditions, even if they do not fit the class."""
+    @overload
+    async def count(self, *conditions: tuple[str, str, Any], by: None = None) -> int: ...
+    @overload
+    async def count(self, *conditions: tuple[str, str, Any], by: GroupBy) -> dict[Any, int]: ...
+    async def count(
+        self, *conditions: tuple[str, str, Any], by: GroupBy | None = None
+    ) -> int | dict[Any, int]:
+        """Count the records that meet all conditions, even if they do not fit the class.
+
+        With `by`, return a dict from each value of that field to its count, in the order of `find`.
+        A tuple of up to three fields gives tuples as keys. A list counts for each of its members.
+        """
         with _converting(f"could not query {self.journal!r}"):
             query = TypedQuery(self._codec, conditions)
-        found = await self._call(
-            operations.count, self.journal, query.conditions, **query.options()
-        )
+            options = query.grouped_by(by) | query.options()
+        found = await self._call(operations.count, self.journal, query.conditions, **options)
         self._report_read(found)
-        return int(found["count"])
+        return int(found["count"]) if by is None else query.groups(by, found["groups"])
 
-    async def sum(self, field: str, *conditions: tuple[str, str, Any]) -> Any:
+    async def sum(
+        self, field: str, *conditions: tuple[str, str, Any], by: GroupBy | None = None
+    ) -> Any:
         """Return the exact sum of a field over the records that meet all conditions.
 
         The result has the field's type. Without a class, decimal text gives a `Decimal`. Values
-        that are not numbers are left out, with a warning.
+        that are not numbers are left out, with a warning. With `by`, return a dict of sums, as
+        `count` does.
         """
         with _converting(f"could not query {self.journal!r}"):
             query = TypedQuery(self._codec, conditions)
             name = query.summed(field)
-        found = await self._call(
-            operations.sum_, self.journal, name, query.conditions, **query.options()
-        )
+            options = query.grouped_by(by) | query.options()
+        found = await self._call(operations.sum_, self.journal, name, query.conditions, **options)
         self._report_read(found)
-        return query.total(field, found["sum"])
+        if by is None:
+            return query.total(field, found["sum"])
+        return query.groups(by, found["groups"], field)
 
     async def history(self, record_id: str | UUID) -> builtins.list[RecordPatch]:
         """Return the writes of a record that have not been erased, in order of arrival."""
@@ -593,13 +606,19 @@ class Records(Generic[T]):
         finding = self._records.find(*conditions, order_by=order_by, limit=limit, after=after)
         return run_blocking(finding)
 
-    def count(self, *conditions: tuple[str, str, Any]) -> int:
+    @overload
+    def count(self, *conditions: tuple[str, str, Any], by: None = None) -> int: ...
+    @overload
+    def count(self, *conditions: tuple[str, str, Any], by: GroupBy) -> dict[Any, int]: ...
+    def count(
+        self, *conditions: tuple[str, str, Any], by: GroupBy | None = None
+    ) -> int | dict[Any, int]:
         """Count the records that meet all conditions. See `AsyncRecords.count`."""
-        return run_blocking(self._records.count(*conditions))
+        return run_blocking(self._records.count(*conditions, by=by))
 
-    def sum(self, field: str, *conditions: tuple[str, str, Any]) -> Any:
+    def sum(self, field: str, *conditions: tuple[str, str, Any], by: GroupBy | None = None) -> Any:
         """Return the exact sum of a field over the matching records. See `AsyncRecords.sum`."""
-        return run_blocking(self._records.sum(field, *conditions))
+        return run_blocking(self._records.sum(field, *conditions, by=by))
 
     def history(self, record_id: str | UUID) -> builtins.list[RecordPatch]:
         """Return the writes of a record. See `AsyncRecords.history`."""

@@ -168,11 +168,11 @@ class FindRecords(QueryRecords):
 
 
 class CountRecords(QueryRecords):
-    pass
+    defaults: ClassVar[Json] = QueryRecords.defaults | {"by": []}
 
 
 class SumRecords(QueryRecords):
-    defaults: ClassVar[Json] = QueryRecords.defaults | {"field": ""}
+    defaults: ClassVar[Json] = CountRecords.defaults | {"field": ""}
 
 
 class ListPatches(RecordRead):

@@ -70,6 +70,9 @@ class Total:
         self.form = max(self.form, _FORMS[type(value)])
         return True
 
+    def __add__(self, other: "Total") -> "Total":
+        return Total(_EXACT.add(self.exact, other.exact), max(self.form, other.form))
+
     @property
     def value(self) -> Amount:
         """The sum as JSON. It is text if a float cannot hold it, which no counter can reach."""

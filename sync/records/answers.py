@@ -5,14 +5,14 @@ A node gets the records from `planner.py`. The mock host passes all of its own t
 """
 
 import heapq
-from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, Self
 
 from sync.errors import JournalError
 from sync.records.amounts import Amount, Total
 from sync.records.conditions import FindCursor, Query, SortPlace, check_field
+from sync.records.groups import Group, Grouping
 from sync.records.order import number_of
 
 FOUND_MAX: Final = 1_000  # records on a page
@@ -93,48 +93,73 @@ class UnknownFields:
         ]
 
 
-@dataclass(slots=True)
 class Totals:
-    """Counts the records that match `query`, and sums their field `summed` if there is one."""
+    """Counts the records that match `query`, and sums their field `summed` if there is one.
 
-    query: Query
-    summed: str | None = None
-    count: int = field(default=0, init=False)
-    _total: Total = field(default_factory=Total, init=False)
-    _contested: int = field(default=0, init=False)
-    _not_numbers: int = field(default=0, init=False)
-    _has_field: bool = field(default=False, init=False)
+    With `by`, it does so for each group as well. Raises JournalError.
+    """
+
+    def __init__(self, query: Query, summed: str | None = None, by: Sequence[object] = ()) -> None:
+        self.query = query
+        self.summed = summed
+        self.count = 0
+        self._grouping = Grouping(query, by)
+        self._ungrouped = (Group([]),)
+        self._contested = 0
+        self._not_numbers = 0
+        self._has_field = False
 
     def add(self, records: Iterable[ShownRecord]) -> None:
-        queried = self.query.fields | {self.summed}
+        grouping = self._grouping
+        queried = self.query.fields | {self.summed, *grouping.names}
         for record in records:
             if not self.query.matches(record.fields):
                 continue
             self.count += 1
             if record.conflicts and not queried.isdisjoint(record.conflicts):
                 self._contested += 1
+            groups = grouping.groups_of(record.fields) if grouping.names else self._ungrouped
+            for group in groups:
+                group.count += 1
             if self.summed:
                 self._has_field |= self.summed in record.fields
-                self._add_term(self.query.value_of(record.fields, self.summed))
+                self._add_term(groups, self.query.value_of(record.fields, self.summed))
 
-    def _add_term(self, value: object) -> None:
+    def _add_term(self, groups: Sequence[Group], value: object) -> None:
         # Whatever sorts as a number is a term, even with more digits than a counter accepts.
-        if value is not None and not self._total.add(value, parse=number_of):
+        if value is not None and not groups[0].own.add(value, parse=number_of):
             self._not_numbers += 1
+        for group in groups[1:]:
+            group.shared.add(value, parse=number_of)
 
-    @property
-    def sum(self) -> Amount:
-        if self._total.exact.adjusted() >= _SUM_DIGITS_MAX:
-            return f"{self._total.exact:f}"
-        return self._total.value
+    def answer(self) -> Json:
+        """Return the `count` or the `sum`, and with `by` each group's values and total."""
+        groups = self._grouping.in_order()
+        answer: Json = {"count": self.count}
+        if self.summed:
+            parts = (group.own for group in (*self._ungrouped, *groups))
+            answer = {"sum": _amount_of(sum(parts, Total()))}
+        if self._grouping.names:
+            answer["groups"] = [
+                (group.values, _amount_of(group.own + group.shared) if self.summed else group.count)
+                for group in groups
+            ]
+            self._grouping.check_answer(answer["groups"])
+        return answer
 
     def notes(self) -> list[Json]:
         notes = []
         among = f"of the {self.count:,} matching records"
-        is_known = self._has_field or self.summed in self.query.defaults
-        if self.summed and self.count and not is_known:
-            text = f"none {among} has the field {self.summed!r}"
-            notes.append({"text": text, "hint": "check its spelling"})
+        absent = [name for name, count in self._grouping.missing.items() if count == self.count]
+        if self.summed and self.count and not self._has_field:
+            absent.append(self.summed)
+        for name in absent:
+            if name not in self.query.defaults:
+                text = f"none {among} has the field {name!r}"
+                notes.append({"text": text, "hint": "check its spelling"})
+        if self._grouping.overlaps:
+            text = "the groups overlap: a record counts for each member of its list"
+            notes.append({"text": text, "hint": ""})
         if self._not_numbers:
             text = f"the sum omits {self._not_numbers:,} {among}: {self.summed!r} is not a number"
             notes.append({"text": text, "hint": ""})
@@ -164,17 +189,23 @@ def find_in(
     }
 
 
-def count_in(infos: Iterable[Mapping[str, Any]], query: Query) -> Json:
+def count_in(infos: Iterable[Mapping[str, Any]], query: Query, by: Sequence[object] = ()) -> Json:
     """Answer `records.count` likewise."""
-    totals = Totals(query)
-    unknown = UnknownFields(query)
-    totals.add(unknown.watch(map(ShownRecord.of, infos)))
-    return {"count": totals.count, "notes": unknown.notes() + totals.notes()}
+    return _total_in(infos, Totals(query, None, by))
 
 
-def sum_in(infos: Iterable[Mapping[str, Any]], query: Query, summed: str) -> Json:
+def sum_in(
+    infos: Iterable[Mapping[str, Any]], query: Query, summed: str, by: Sequence[object] = ()
+) -> Json:
     """Answer `records.sum` likewise."""
-    totals = Totals(query, check_field(summed))
-    unknown = UnknownFields(query)
+    return _total_in(infos, Totals(query, check_field(summed), by))
+
+
+def _total_in(infos: Iterable[Mapping[str, Any]], totals: Totals) -> Json:
+    unknown = UnknownFields(totals.query)
     totals.add(unknown.watch(map(ShownRecord.of, infos)))
-    return {"sum": totals.sum, "notes": unknown.notes() + totals.notes()}
+    return totals.answer() | {"notes": unknown.notes() + totals.notes()}
+
+
+def _amount_of(total: Total) -> Amount:
+    return f"{total.exact:f}" if total.exact.adjusted() >= _SUM_DIGITS_MAX else total.value

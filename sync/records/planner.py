@@ -100,11 +100,11 @@ class QueryPlanner:
             self._find_unknown_fields()
         return matches
 
-    def totals(self, summed: str | None) -> Totals:
+    def totals(self, summed: str | None, by: Sequence[object] = ()) -> Totals:
         """Count the matches, and sum their field `summed` if there is one."""
         query = self._query
-        totals = Totals(query, summed)
-        if not (summed or query.conditions or query.selects_rows or self.overlay):
+        totals = Totals(query, summed, by)
+        if not (summed or by or query.conditions or query.selects_rows or self.overlay):
             # This index is in the order of the last changes, which is close to the order on disk.
             totals.count = self._db.value(
                 "SELECT count(*) FROM journal_records INDEXED BY journal_records_change"

@@ -43,7 +43,7 @@ tier = {tier}
 limits.memory_mb = 256
 journals = {{ allowed = {journals}, writable = {journals} }}
 """
-SPARE_JOURNALS = 28  # for agents, which must be granted each journal by its name
+SPARE_JOURNALS = 32  # for agents, which must be granted each journal by its name
 
 
 @pytest.fixture(scope="module")

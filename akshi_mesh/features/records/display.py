@@ -15,6 +15,11 @@ def record_row(record: RecordInfo) -> Sequence[str]:
     return shown_name(record["id"]), mark + _pairs(record["value"])
 
 
+def group_row(group: Mapping[str, Any]) -> Sequence[str]:
+    totals = [f"{name}: {group[name]}" for name in ("count", "sum") if name in group]
+    return _pairs(group["by"]), *totals
+
+
 def patch_row(patch: PatchInfo) -> Sequence[str]:
     pairs = _pairs(patch["values"], patch.get("applied", ()))
     change = "(deleted)" if patch["is_delete"] else pairs

@@ -13,7 +13,7 @@ from akshi_mesh.cli.shortened import note_shortened, same_command
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.conditions import TypedCondition
-from akshi_mesh.features.records.display import record_row
+from akshi_mesh.features.records.display import group_row, record_row
 from akshi_mesh.features.records.operations import PAGE_MAX, RecordInfo
 
 
@@ -30,6 +30,10 @@ def find(
     summed: Annotated[
         str | None, Option("--sum", metavar="NAME", help="Print the total of a field.")
     ] = None,
+    by: Annotated[
+        list[str] | None,
+        Option(metavar="NAME", help="Print a total for each value of a field. Repeatable."),
+    ] = None,
 ) -> None:
     """Print, count or add up the records that match conditions.
 
@@ -43,7 +47,9 @@ def find(
     if count or summed is not None:
         if order_by or limit:
             raise UsageError("--order-by and --limit do not apply to --count and --sum")
-        has_matches = _print_totals(session, journal, triples, summed, is_counted=count)
+        has_matches = _print_totals(session, journal, triples, summed, by or [], is_counted=count)
+    elif by:
+        raise UsageError("--by needs a total", hint="add --count, or --sum NAME")
     else:
         has_matches = _print_records(session, journal, triples, order_by, limit)
     if not has_matches:
@@ -90,15 +96,19 @@ def _print_totals(
     journal: str,
     triples: list[list[Any]],
     summed: str | None,
+    by: list[str],
     *,
     is_counted: bool,
 ) -> bool:
     """Print a count, a sum or both, and return whether any record matches."""
     results: dict[str, Mapping[str, Any]] = {}
+    options: dict[str, Any] = {"by": by} if by else {}  # an older node does not know `by`
     if is_counted:
-        results["count"] = session.call(operations.count, journal, triples)
+        results["count"] = session.call(operations.count, journal, triples, **options)
     if summed is not None:
-        results["sum"] = session.call(operations.sum_, journal, summed, triples)
+        results["sum"] = session.call(operations.sum_, journal, summed, triples, **options)
+    if by:
+        return _print_groups(session, by, results)
     totals = {name: result[name] for name, result in results.items()}
     # A single total stands alone, so that a script can use it as it is.
     lines = [
@@ -107,6 +117,21 @@ def _print_totals(
     session.answer(totals, text=lines)
     NotePrinter().print(*results.values())
     return any(totals.values()) or (not is_counted and _has_match(session, journal, triples))
+
+
+def _print_groups(
+    session: Session, by: list[str], results: Mapping[str, Mapping[str, Any]]
+) -> bool:
+    """Print a line for each group, and return whether there is any."""
+    groups: dict[str, dict[str, Any]] = {}
+    for name, result in results.items():
+        for values, total in result["groups"]:
+            # A group can appear or vanish between the count and the sum.
+            empty = {"by": dict(zip(by, values, strict=True))} | dict.fromkeys(results, 0)
+            groups.setdefault(json.dumps(values), empty)[name] = total
+    session.rows(list(groups.values()), group_row, empty="no records match")
+    NotePrinter().print(*results.values())
+    return bool(groups)
 
 
 def _has_match(session: Session, journal: str, triples: list[list[Any]]) -> bool:

@@ -94,17 +94,22 @@ class FoundPage(TypedDict):
 
 
 class RecordCount(TypedDict):
-    """The number of records that match."""
+    """The number of records that match. With `by`, `groups` has each group's values and count."""
 
     count: int
+    groups: NotRequired[list[tuple[list[Any], int]]]
     notes: list[Note]
     notices: NotRequired[list[Note]]
 
 
 class RecordSum(TypedDict):
-    """A total. It is decimal text if any term is, or else a float if any term is."""
+    """A total. It is decimal text if any term is, or else a float if any term is.
+
+    With `by`, `groups` has each group's values and total.
+    """
 
     sum: int | float | str
+    groups: NotRequired[list[tuple[list[Any], int | float | str]]]
     notes: list[Note]
     notices: NotRequired[list[Note]]
 
@@ -343,17 +348,23 @@ async def count(
     journal: str,
     conditions: Sequence[Any] = (),
     *,
+    by: Sequence[str] = (),
     defaults: dict[str, Any] | None = None,
     nullable: Sequence[str] = (),
 ) -> RecordCount:
-    """Count the records that meet all `conditions`, which are those of `find`."""
+    """Count the records that meet all `conditions`, which are those of `find`.
+
+    `by` names up to three fields, to count each combination of their values as well.
+    """
     from sync.records.conditions import Query
 
     caller.check_journal(journal)
     query = Query.of(journal, conditions, defaults=defaults, nullable=nullable)
     async with records.journals.turn_of(caller.client):
         redaction = records.journals.redaction_for(caller)
-        return await records.full_disk.read(lambda source: source.queries.count(query, redaction))
+        return await records.full_disk.read(
+            lambda source: source.queries.count(query, redaction, by=by)
+        )
 
 
 @operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
@@ -364,10 +375,14 @@ async def sum_(
     field: str,
     conditions: Sequence[Any] = (),
     *,
+    by: Sequence[str] = (),
     defaults: dict[str, Any] | None = None,
     nullable: Sequence[str] = (),
 ) -> RecordSum:
-    """Add up `field` exactly, over the records that meet all `conditions` of `find`."""
+    """Add up `field` exactly, over the records that meet all `conditions` of `find`.
+
+    `by` names up to three fields, to add up each combination of their values as well.
+    """
     from sync.records.conditions import Query
 
     caller.check_journal(journal)
@@ -375,7 +390,7 @@ async def sum_(
     async with records.journals.turn_of(caller.client):
         redaction = records.journals.redaction_for(caller)
         return await records.full_disk.read(
-            lambda source: source.queries.sum(query, field, redaction)
+            lambda source: source.queries.sum(query, field, redaction, by=by)
         )
 
 

@@ -33,7 +33,7 @@ from akshi_mesh.features.records.query_upkeep import IndexBuild
 from akshi_mesh.features.records.reading import PAGE_BYTES_MAX
 from sync.errors import StorageUnavailable
 from sync.journal.redaction import Redaction
-from sync.records.answers import Match, Totals, checked_limit
+from sync.records.answers import Match, checked_limit
 from sync.records.conditions import FindCursor, Query, SortPlace, check_field
 from sync.records.index import RecordIndex
 from sync.records.key_store import KeyStore
@@ -107,34 +107,47 @@ class RecordQueries:
         return FoundRecords(page, [record.match.id for record in loaded])
 
     async def count(
-        self, query: Query, redaction: Redaction, *, overlay: Overlay | None = None
+        self,
+        query: Query,
+        redaction: Redaction,
+        *,
+        by: Sequence[str] = (),
+        overlay: Overlay | None = None,
     ) -> RecordCount:
-        totals, notes, notices = await self._totals(query, None, redaction, overlay)
-        return with_notices(RecordCount(count=totals.count, notes=notes), notices)
+        return cast("RecordCount", await self._total(query, None, by, redaction, overlay))
 
     async def sum(
-        self, query: Query, summed: str, redaction: Redaction, *, overlay: Overlay | None = None
+        self,
+        query: Query,
+        summed: str,
+        redaction: Redaction,
+        *,
+        by: Sequence[str] = (),
+        overlay: Overlay | None = None,
     ) -> RecordSum:
-        totals, notes, notices = await self._totals(query, check_field(summed), redaction, overlay)
-        return with_notices(RecordSum(sum=totals.sum, notes=notes), notices)
+        total = await self._total(query, check_field(summed), by, redaction, overlay)
+        return cast("RecordSum", total)
 
-    async def _totals(
-        self, query: Query, summed: str | None, redaction: Redaction, overlay: Overlay | None
-    ) -> tuple[Totals, list[Note], list[Note]]:
-        """Return the totals, the notes and the notices."""
+    async def _total(
+        self,
+        query: Query,
+        summed: str | None,
+        by: Sequence[str],
+        redaction: Redaction,
+        overlay: Overlay | None,
+    ) -> dict[str, Any]:
+        def read(planner: QueryPlanner) -> tuple[dict[str, Any], list[Any], bool]:
+            totals = planner.totals(summed, by)
+            return totals.answer(), totals.notes(), bool(totals.count) or planner.has_records()
 
-        def read(planner: QueryPlanner) -> tuple[Totals, bool]:
-            totals = planner.totals(summed)
-            return totals, bool(totals.count) or planner.has_records()
-
-        (totals, has_records), _, notes = await self._answer(
+        (answer, own_notes, has_records), _, notes = await self._answer(
             query, redaction, overlay or {}, read, is_ordered=False
         )
         notices = self._journals.read_notices(query.journal)
         if not has_records:  # the total of a mistyped journal would look like an answer
             text = f"journal {query.journal!r} has no records here"
             notices = [*notices, Note(text=text, hint="", subject=f"{OF_QUERY}empty")]
-        return totals, notes + cast("list[Note]", totals.notes()), notices
+        return with_notices(answer | {"notes": notes + own_notes}, notices)
 
     async def _answer(
         self,

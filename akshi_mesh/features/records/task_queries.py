@@ -35,14 +35,17 @@ class TaskQuery:
             return await self._find(query, overlay, call.options)
         queries = self.records.queries
         redaction = self.records.journals.redaction_for_others()
+        by = call.options["by"]
         total: Mapping[str, Any]
         if isinstance(call, calls.SumRecords):
-            total = await queries.sum(query, call.options["field"], redaction, overlay=overlay)
+            total = await queries.sum(
+                query, call.options["field"], redaction, by=by, overlay=overlay
+            )
         else:
-            total = await queries.count(query, redaction, overlay=overlay)
+            total = await queries.count(query, redaction, by=by, overlay=overlay)
         self.reads.note_journal(self.context.task.id, call.journal)
         self.reads.warn(self.context, notes_to_show(total))
-        return {key: value for key, value in total.items() if key in ("count", "sum")}
+        return {key: value for key, value in total.items() if key in ("count", "sum", "groups")}
 
     async def _find(self, query: Query, overlay: Json, options: Json) -> Json:
         page, ids = await self.records.queries.find(

@@ -24,7 +24,7 @@ WRITES_SCHEMA: Final = (
     # This node's patches that were written with a key, and that a peer has returned.
     """CREATE TABLE IF NOT EXISTS idempotency_returns (
         mac TEXT NOT NULL, log BLOB NOT NULL, seq INTEGER NOT NULL, running_ms INTEGER NOT NULL,
-        UNIQUE (mac, log, seq)
+        PRIMARY KEY (mac, log, seq)
     ) STRICT""",
     """CREATE TABLE IF NOT EXISTS idempotency_clock (
         id INTEGER PRIMARY KEY, running_ms INTEGER NOT NULL

@@ -3,7 +3,7 @@
 import builtins
 import io
 from collections.abc import Mapping
-from typing import Any, Generic, TypeVar, get_args, get_type_hints
+from typing import Any, Generic, TypeVar, get_args, get_type_hints, overload
 from uuid import UUID
 
 import akshi_schema.files
@@ -11,7 +11,7 @@ from akshi_schema.files import is_file
 from akshi_schema.plain import Mismatch
 from akshi_schema.record_defaults import generated_notes
 from akshi_schema.record_limits import overrun_of
-from akshi_schema.record_queries import FieldCondition, TypedQuery
+from akshi_schema.record_queries import FieldCondition, GroupBy, TypedQuery
 from akshi_schema.record_updates import RecordEdit
 from akshi_schema.records import (
     Record,
@@ -153,19 +153,33 @@ class Records(Generic[T]):
             if after is None or len(found) >= limit:
                 return found
 
-    def count(self, *conditions: FieldCondition) -> int:
-        """Count the records that meet all conditions, even if they do not fit the class."""
-        query = TypedQuery(self._codec, conditions)
-        return int(self._ask("count", conditions=query.conditions, **query.options())["count"])
+    @overload
+    def count(self, *conditions: FieldCondition, by: None = None) -> int: ...
+    @overload
+    def count(self, *conditions: FieldCondition, by: GroupBy) -> dict[Any, int]: ...
+    def count(self, *conditions: FieldCondition, by: GroupBy | None = None) -> int | dict[Any, int]:
+        """Count the records that meet all conditions, even if they do not fit the class.
 
-    def sum(self, field: str, *conditions: FieldCondition) -> Any:
+        With `by`, return a dict from each value of that field to its count, in the order of `find`.
+        A tuple of up to three fields gives tuples as keys. A list counts for each of its members.
+        """
+        query = TypedQuery(self._codec, conditions)
+        request = {"conditions": query.conditions, **query.grouped_by(by)}
+        found = self._ask("count", **request, **query.options())
+        return int(found["count"]) if by is None else query.groups(by, found["groups"])
+
+    def sum(self, field: str, *conditions: FieldCondition, by: GroupBy | None = None) -> Any:
         """Return the exact sum of a field over the records that meet all conditions.
 
-        The result has the field's type. Without a class, decimal text gives a `Decimal`.
+        The result has the field's type. Without a class, decimal text gives a `Decimal`. With
+        `by`, return a dict of sums, as `count` does.
         """
         query = TypedQuery(self._codec, conditions)
         request = {"field": query.summed(field), "conditions": query.conditions}
-        return query.total(field, self._ask("sum", **request, **query.options())["sum"])
+        found = self._ask("sum", **request, **query.grouped_by(by), **query.options())
+        if by is None:
+            return query.total(field, found["sum"])
+        return query.groups(by, found["groups"], field)
 
     def history(self, record_id: str | UUID) -> builtins.list[RecordPatch]:
         """Return the writes of a record that have not been erased, in the order of arrival."""

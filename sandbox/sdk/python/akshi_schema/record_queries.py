@@ -10,7 +10,7 @@ condition must mean the same for the stored values as for those that a read show
 """
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import MISSING
 from datetime import date, datetime, time
 from decimal import Decimal
@@ -21,11 +21,12 @@ from .convert import TEXT_PATTERNS
 from .plain import Json, Mismatch, quoted, to_json
 from .record_conditions import condition_for
 from .record_fields import RecordField, has_one_form
-from .record_operations import DIGITS_MAX, as_decimal, written_out
+from .record_operations import DIGITS_MAX, applied, as_decimal, written_out
 from .record_types import FieldTypes, types_of
 from .records import RecordCodec
 
 FieldCondition = tuple[str, str, Any]
+GroupBy = str | tuple[str, ...]
 
 _RANGES: Final = ("<", "<=", ">", ">=")
 _OPERATORS: Final = ("==", *_RANGES, "in", "prefix", "has")
@@ -65,6 +66,26 @@ class TypedQuery:
         if types.is_only(float):
             return float(exact)
         return exact if isinstance(stored, str) or types.is_only(Decimal) else stored
+
+    def grouped_by(self, by: GroupBy | None) -> Json:
+        """Return the request's key for `by`. It has none without groups, as in stored requests."""
+        if by is None:
+            return {}
+        names = [by] if isinstance(by, str) else by
+        is_listed = isinstance(names, tuple | list) and len(names) > 0
+        if not (is_listed and all(isinstance(name, str) for name in names)):
+            raise Mismatch(("by", "expected the name of a field, or a tuple of names"))
+        return {"by": [self._comparable(name).name for name in names]}
+
+    def groups(self, by: GroupBy, groups: Iterable[Any], summed: str = "") -> dict[Any, Any]:
+        """Convert the node's groups. Those with equal keys, like "9.5" and "9.50", are added."""
+        fields = [self._codec.field_named(name) for name in ([by] if isinstance(by, str) else by)]
+        totals: dict[Any, Any] = {}
+        for values, total in groups:
+            typed = tuple(map(_group_key, fields, values))
+            key = typed[0] if isinstance(by, str) else typed
+            totals[key] = applied(totals[key], {"add": total}) if key in totals else total
+        return {key: self.total(summed, totals[key]) for key in totals} if summed else totals
 
     def options(self) -> Json:
         """Return the request's keys about defaults. Call this last."""
@@ -165,6 +186,16 @@ class TypedQuery:
         if types.is_only(date) and not re.fullmatch(_INSTANT, str(bound)):
             raise Mismatch((field.attribute, f"expected a date, but got {quoted(bound)}"))
         return bound
+
+
+def _group_key(field: RecordField, value: Any) -> Any:
+    """Return a value of a field, or a member of its list, with its type if it fits."""
+    if value is None:
+        return None
+    typed = field.typed(value)
+    if not field.accepts(value) and isinstance(members := field.typed([value]), Collection):
+        typed = next(iter(members), value)
+    return typed if isinstance(typed, Hashable) else value
 
 
 def _spelled(value: Any) -> Any:

@@ -239,3 +239,14 @@ def test_number_that_a_float_would_round_is_refused_over_http(office, operation,
     refused = post("0.12345678901234567890")
     assert (refused.status_code, "would be rounded" in refused.text) == (400, True)
     assert post("0.1234567890123450000").status_code == 200
+
+
+def test_find_prints_a_line_for_each_group(office):
+    find = ("records", "find", "shops", "--by", "zip")
+    assert office.must(*find, "--count", "--sum", "qty", "--json").objects == [
+        {"by": {"zip": "2000"}, "count": 1, "sum": 3},
+        {"by": {"zip": "10115"}, "count": 2, "sum": 0},
+    ]
+    lines = office.must(*find, "--by", "qty", "--count", "qty > 0").out
+    assert lines.split() == ['zip="2000"', "qty=3", "count:", "1"]
+    assert "--count" in office.type(*find).err
