@@ -291,6 +291,18 @@ _TYPED = {
         items.update("a", {"name": "new"}, replace=True, version=version)
         assert items.get("a").value == Item("new")
     """,
+    "users": """
+        items.update("a", {"name": "a"})
+        items.update("a", {"qty": Add(1)}, by="ann")
+        items.update_many({"a": {"qty": Add(1)}}, by="Zoë")
+        assert plain.get("a").value == {"name": "a", "qty": 2}
+        for by in "", "a" * 65, "a\\nb", 7:
+            assert "invalid by" in refused(items.update, "a", {"qty": Add(1)}, by=by)
+            assert "invalid by" in refused(items.update_many, {"a": {"qty": Add(1)}}, by=by)
+            assert "invalid by" in refused(items.delete, "a", by=by)
+        items.delete("a", by="bob")
+        assert [patch.by for patch in items.history("a")] == [None, "ann", "Zoë", "bob"]
+    """,
     "groups": """
         plain.update_many({
             "a": {"name": "tent", "qty": 2, "price": "9.5", "tags": ["cold", "new"]},

@@ -44,7 +44,7 @@ if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     from akshi_schema.record_defaults import generated_notes
     from akshi_schema.record_limits import Overrun, overrun_of
     from akshi_schema.record_queries import GroupBy, TypedQuery
-    from akshi_schema.record_updates import RecordEdit
+    from akshi_schema.record_updates import RecordEdit, user_key
     from akshi_schema.records import (
         Record,
         RecordList,
@@ -60,7 +60,7 @@ else:
     from sandbox.sdk.python.akshi_schema.record_defaults import generated_notes
     from sandbox.sdk.python.akshi_schema.record_limits import Overrun, overrun_of
     from sandbox.sdk.python.akshi_schema.record_queries import GroupBy, TypedQuery
-    from sandbox.sdk.python.akshi_schema.record_updates import RecordEdit
+    from sandbox.sdk.python.akshi_schema.record_updates import RecordEdit, user_key
     from sandbox.sdk.python.akshi_schema.records import (
         Record,
         RecordList,
@@ -301,6 +301,7 @@ class AsyncRecords(Generic[T]):
         version: str | None = None,
         force: bool = False,
         replace: bool = False,
+        by: str | None = None,
         idempotency_key: str | None = None,
         on_progress: OnProgress | None = None,
     ) -> RecordWrite:
@@ -313,6 +314,8 @@ class AsyncRecords(Generic[T]):
             version: The version that the user saw, or "" if there was no record.
             force: Write every given field, to resolve a conflict or restore a deleted record.
             replace: Also clear every other field, and restore a deleted record.
+            by: The user to show in the history, in up to 64 characters. The default is the name
+                of the client's token.
             idempotency_key: A repeat with the same key returns the first call's result. An `Add`
                 counts once even if the client has to retry. If you repeat the call, pass a key.
             on_progress: Called with a `TransferProgress` while `File` values are uploaded.
@@ -324,7 +327,7 @@ class AsyncRecords(Generic[T]):
             Denied: This node may only read the journal, which has ``writes = "shared"``.
         """
         update, edit = self._encoded(
-            _id_text(record_id), fields, version, force=force, replace=replace
+            _id_text(record_id), fields, version, force=force, replace=replace, by=by
         )
         await self._complete(update, edit, idempotency_key)
         idempotency_key = _key_for([update], idempotency_key)
@@ -342,6 +345,7 @@ class AsyncRecords(Generic[T]):
         versions: Mapping[IdT, str] | None = None,
         force: bool = False,
         replace: bool = False,
+        by: str | None = None,
         idempotency_key: str | None = None,
         atomic: bool = True,
         on_progress: OnProgress | None = None,
@@ -360,7 +364,9 @@ class AsyncRecords(Generic[T]):
         shown = {_id_text(record_id): version for record_id, version in (versions or {}).items()}
         given = [(_id_text(record_id), fields) for record_id, fields in updates.items()]
         encoded = [
-            self._encoded(record_id, fields, shown.get(record_id), force=force, replace=replace)
+            self._encoded(
+                record_id, fields, shown.get(record_id), force=force, replace=replace, by=by
+            )
             for record_id, fields in given
         ]
         batches = list(batches_of(update for update, _ in encoded))
@@ -420,6 +426,7 @@ class AsyncRecords(Generic[T]):
         record_id: str | UUID,
         *,
         version: str | None = None,
+        by: str | None = None,
         idempotency_key: str | None = None,
     ) -> RecordWrite:
         """Hide a record, but keep its history. Raises `RecordConflict` if `version` is stale."""
@@ -429,6 +436,7 @@ class AsyncRecords(Generic[T]):
             _id_text(record_id),
             version=version,
             idempotency_key=idempotency_key,
+            **user_key(by),
         )
         return self._written([info])[0]
 
@@ -469,12 +477,19 @@ class AsyncRecords(Generic[T]):
             return None
 
     def _encoded(
-        self, record_id: str, fields: object, version: str | None, *, force: bool, replace: bool
+        self,
+        record_id: str,
+        fields: object,
+        version: str | None,
+        *,
+        force: bool,
+        replace: bool,
+        by: str | None,
     ) -> tuple[RecordUpdate, RecordEdit]:
         with _converting(f"could not update record {record_id!r}"):
             edit = RecordEdit(self._codec, fields, replace=replace)
         update = {"id": record_id, "fields": edit.fields, "version": version, "force": force}
-        return cast("RecordUpdate", update | edit.new_keys()), edit
+        return cast("RecordUpdate", update | edit.new_keys() | user_key(by)), edit
 
     async def _complete(self, update: RecordUpdate, edit: RecordEdit, key: str | None) -> None:
         await self._compare(update, edit, key)
@@ -639,6 +654,7 @@ class Records(Generic[T]):
         version: str | None = None,
         force: bool = False,
         replace: bool = False,
+        by: str | None = None,
         idempotency_key: str | None = None,
         on_progress: OnProgress | None = None,
     ) -> RecordWrite:
@@ -649,6 +665,7 @@ class Records(Generic[T]):
             version=version,
             force=force,
             replace=replace,
+            by=by,
             idempotency_key=idempotency_key,
             on_progress=on_progress,
         )
@@ -661,6 +678,7 @@ class Records(Generic[T]):
         versions: Mapping[IdT, str] | None = None,
         force: bool = False,
         replace: bool = False,
+        by: str | None = None,
         idempotency_key: str | None = None,
         atomic: bool = True,
         on_progress: OnProgress | None = None,
@@ -671,6 +689,7 @@ class Records(Generic[T]):
             versions=versions,
             force=force,
             replace=replace,
+            by=by,
             idempotency_key=idempotency_key,
             atomic=atomic,
             on_progress=on_progress,
@@ -690,10 +709,13 @@ class Records(Generic[T]):
         record_id: str | UUID,
         *,
         version: str | None = None,
+        by: str | None = None,
         idempotency_key: str | None = None,
     ) -> RecordWrite:
         """Hide a record, but keep its history. See `AsyncRecords.delete`."""
-        deleting = self._records.delete(record_id, version=version, idempotency_key=idempotency_key)
+        deleting = self._records.delete(
+            record_id, version=version, by=by, idempotency_key=idempotency_key
+        )
         return run_blocking(deleting)
 
 

@@ -22,6 +22,7 @@ class UpdateFields(TypedDict):
     cleared: NotRequired[list[str]]
     initial: NotRequired[dict[str, Any]]
     derived: NotRequired[dict[str, Any]]
+    by: NotRequired[str | None]
 
 
 def empty_update() -> dict[str, Any]:

@@ -40,6 +40,7 @@ from sync.records.patch import (
     PATCH_BYTES_MAX,
     RANK_MAX,
     RESET,
+    USER_NAME,
     FieldValue,
     Patch,
     is_field_name,
@@ -62,6 +63,13 @@ def check_id(record_id: str) -> str:
         why = f"expected 1 to {TAG_CHARS_MAX} characters, without control characters"
         raise JournalError(f"invalid record ID {record_id[:80]!r}: {why}")
     return record_id
+
+
+def check_by(by: str | None) -> str | None:
+    if by is not None and not USER_NAME.fullmatch(by):
+        why = "expected 1 to 64 characters, without control characters"
+        raise JournalError(f"invalid by {by[:80]!r}: {why}")
+    return by
 
 
 def checked_values(fields: Mapping[str, object]) -> dict[str, FieldValue]:

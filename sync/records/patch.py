@@ -14,6 +14,7 @@ ERASED: Final = "_erased"  # marks the delete that an erasure writes
 APPLY: Final = "_apply"  # the fields that hold an operation
 RESET: Final = "_reset"  # the plain writes whose writer had an operation of that field
 # Keys of `seen` that only describe the write. Releases 0.10 and 0.11 accept and ignore them.
+BY: Final = "_by"  # the application's user, as the writing node claims
 KEY: Final = "_key"  # identifies the caller's idempotency key
 BATCH: Final = "_batch"  # the entries for which a consumer made its additions
 AHEAD_MS: Final = 5 * 60_000  # a rank this far beyond its entry's time comes from another clock
@@ -21,6 +22,7 @@ RANK_MAX: Final = 2**53 - 1  # the largest integer that every JSON parser keeps 
 DEPTH_MAX: Final = 30  # of a value; parsers differ in the depth at which they give up
 PATCH_BYTES_MAX: Final = 15_000  # leaves space for the other fields of a 16 KiB entry
 NAME: Final = re.compile(r"[^\x00-\x1f\ud800-\udfff]{1,64}")  # of a field or a log
+USER_NAME: Final = re.compile(r"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]{1,64}")
 
 
 class FieldValue(NamedTuple):
@@ -86,6 +88,12 @@ class Patch(NamedTuple):
         """The fields whose values are operations."""
         named = self.seen.get(APPLY, ())
         return [name for name in named if name in self.values and is_field_name(name)]
+
+    @property
+    def by(self) -> str | None:
+        """The user for whom the patch was written, if it names exactly one."""
+        names = list(self.seen.get(BY, ()))
+        return names[0] if len(names) == 1 and USER_NAME.fullmatch(names[0]) else None
 
     def had_rank(self, name: str) -> int:
         """Return the highest rank that the writer of an operation had for its field."""

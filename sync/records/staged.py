@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from sync.errors import RecordRefused
 from sync.journal.content import EntryFile
-from sync.records.changes import check_id
+from sync.records.changes import check_by, check_id
 from sync.records.index import RecordIndex, RecordRow, Steps, finish, merge_until
 from sync.records.merge import MergedRecord, PlacedPatch
 from sync.records.patch import Patch
@@ -97,7 +97,8 @@ def write_request(update: Json, describe: Callable[[Json], EntryFile]) -> Change
     """Convert an agent's update. `describe` finds an upload. Raises JournalError."""
     files = {name: describe(source) for name, source in update["files"].items()}
     if update["delete"]:
-        return ChangeRequest(check_id(update["id"]), None, update["version"])
+        by = check_by(update["by"])
+        return ChangeRequest(check_id(update["id"]), None, update["version"], by=by)
     return change_request({**update, "fields": update["fields"] | files})
 
 
@@ -124,6 +125,8 @@ def patch_info(placed: PlacedPatch, author: str = "", at_ms: int = 0) -> Json:
         "is_file": any(value.is_file for value in patch.values.values()),
         "is_delete": patch.is_delete,
     }
+    if patch.by is not None:
+        info["by"] = patch.by
     return info | {"applied": patch.applied} if patch.applied else info
 
 

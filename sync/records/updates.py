@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from sync.records.changes import check_id, checked_operations, checked_values
+from sync.records.changes import check_by, check_id, checked_operations, checked_values
 from sync.records.writing import ChangeRequest
 
 
@@ -20,4 +20,5 @@ def change_request(update: Mapping[str, Any]) -> ChangeRequest:
         replace=update.get("replace", False),
         initial=checked_values(update.get("initial", {})),
         derived=checked_values(update.get("derived", {})),
+        by=check_by(update.get("by")),
     )

@@ -26,6 +26,7 @@ from akshi_mesh.features.records.export_command import export
 from akshi_mesh.features.records.find_command import find
 from akshi_mesh.features.records.importing.command import update_many
 from akshi_mesh.features.records.inputs import (
+    parse_by,
     parse_fields,
     parse_files,
     parse_operations,
@@ -37,6 +38,7 @@ RecordId = Annotated[str, Argument("ID")]
 Version = Annotated[str | None, Option(metavar="VERSION", help="A version that `get` printed.")]
 Force = Annotated[bool, Option(help="Write every field, to resolve a conflict or undo a delete.")]
 Key = Annotated[str | None, Option(metavar="KEY", help="Write only once, if this is repeated.")]
+By = Annotated[str | None, Option(metavar="NAME", help="The user to show in the history.")]
 Fields = Annotated[
     list[str] | None,
     Argument("FIELD", help="NAME=TEXT, NAME:=JSON, a JSON object, or - to read one."),
@@ -221,6 +223,7 @@ def update(
     version: Version = None,
     force: Force = False,
     replace: Replace = False,
+    by: By = None,
     idempotency_key: Key = None,
 ) -> None:
     """Create a record, or change some of its fields.
@@ -233,6 +236,7 @@ def update(
     if not (fields or files or apply or force):
         raise UsageError("no fields were given", hint="add one as NAME=TEXT or NAME:=JSON")
     values = parse_fields(fields)
+    user = parse_by(by)
     if apply and not (fields or files or create) and version is None:
         _check_exists(session, journal, record_id)
 
@@ -250,6 +254,7 @@ def update(
             apply=apply or None,
             replace=replace,
             idempotency_key=key,
+            **user,
         )
 
     def send(files: dict[str, FileSource] | None = None) -> WriteInfo:
@@ -301,6 +306,7 @@ def delete(
     record_id: RecordId,
     *,
     version: Version = None,
+    by: By = None,
     idempotency_key: Key = None,
 ) -> None:
     """Hide a record. Its values stay in its history.
@@ -308,7 +314,12 @@ def delete(
     Example: akshi-node records delete orders 17
     """
     write = session.call(
-        operations.delete, journal, record_id, version=version, idempotency_key=idempotency_key
+        operations.delete,
+        journal,
+        record_id,
+        version=version,
+        idempotency_key=idempotency_key,
+        **parse_by(by),
     )
     _print_write(session, write, "deleted")
 

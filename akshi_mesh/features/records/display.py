@@ -23,7 +23,8 @@ def group_row(group: Mapping[str, Any]) -> Sequence[str]:
 def patch_row(patch: PatchInfo) -> Sequence[str]:
     pairs = _pairs(patch["values"], patch.get("applied", ()))
     change = "(deleted)" if patch["is_delete"] else pairs
-    return output.when(patch["at_ms"]), patch["writer"], change
+    user = f" ({shown_name(patch['by'])})" if "by" in patch else ""
+    return output.when(patch["at_ms"]), patch["writer"] + user, change
 
 
 def field_cells(record: RecordInfo) -> list[tuple[str, str]]:

@@ -90,6 +90,7 @@ class RecordExport:
 
     spool: IO[bytes]
     format: ExportFormat
+    is_history: bool = False  # its rows are changes, which no import reads
     count: int = field(default=0, init=False)
     _columns: dict[str, set[CellType]] = field(default_factory=dict, init=False)
     _id_column: str = field(default="id", init=False)
@@ -100,16 +101,19 @@ class RecordExport:
         for record in records:
             files = record["files"]
             fields = {name: value for name, value in record["value"].items() if name not in files}
-            line = _encode([record["id"], fields])
-            self.spool.write(f"{line}\n".encode())
-            self.count += 1
+            self.add_row(record["id"], fields)
             self._losses["files"] += len(files)
             self._losses["conflicts"] += bool(record["conflicts"])
-            self._losses["redacted"] += MARK in line
-            if "id" in map(str.lower, fields):
-                self._id_column = "_id"  # no field's name starts with an underscore
-            if self.format is not ExportFormat.JSON_LINES:
-                self._note_types(fields)
+
+    def add_row(self, record_id: str, fields: dict[str, Any]) -> None:
+        line = _encode([record_id, fields])
+        self.spool.write(f"{line}\n".encode())
+        self.count += 1
+        self._losses["redacted"] += MARK in line
+        if "id" in map(str.lower, fields):
+            self._id_column = "_id"  # no field's name starts with an underscore
+        if self.format is not ExportFormat.JSON_LINES:
+            self._note_types(fields)
 
     def _note_types(self, fields: dict[str, Any]) -> None:
         for name, value in fields.items():
@@ -136,7 +140,8 @@ class RecordExport:
     def _json_lines(self, records: Iterable[Any]) -> Iterator[str]:
         for record_id, fields in records:
             row = fields
-            if fields.keys() >= _LISTED_KEYS:  # an import takes it for a line of `list --json`
+            # An import would take such a row for a line of `list --json`.
+            if fields.keys() >= _LISTED_KEYS and not self.is_history:
                 row = {"journal": "", "version": "", "conflicts": {}, "value": fields}
             yield self._json({self._id_column: record_id, **row}) + "\n"
 
@@ -195,14 +200,19 @@ class RecordExport:
             self._losses["long"] += 1
         return '"' + text.replace('"', '""') + '"'
 
+    @property
+    def noun(self) -> str:
+        return "change" if self.is_history else "record"
+
     def notes(self) -> list[str]:
         """Report what is missing from the written file."""
         losses = self._losses
         files = plural(losses["files"], "file") if losses["files"] else "files"
         where = f" in {plural(losses['conflicts'], 'record')}" if losses["conflicts"] else ""
-        notes = [f"the export leaves out {files}, history and the losing side of conflicts{where}"]
+        left_out = f"the export leaves out {files}, history and the losing side of conflicts{where}"
+        notes = [] if self.is_history else [left_out]
         if count := losses["redacted"]:
-            notes.append(f"{MARK} stands for a secret in {plural(count, 'record')}")
+            notes.append(f"{MARK} stands for a secret in {plural(count, self.noun)}")
         if count := losses["nul"]:
             notes.append(f"NUL became U+FFFD in {plural(count, 'cell')}; JSON Lines would keep it")
         if count := losses["long"]:
@@ -210,7 +220,7 @@ class RecordExport:
             notes.append(f"Excel will shorten {cells} to {CELL_CHARS_MAX:,} characters")
         if self.format is not ExportFormat.JSON_LINES and self.count >= ROWS_MAX:
             notes.append(f"a spreadsheet opens only the first {ROWS_MAX:,} rows")
-        if count := losses["integers"]:
+        if (count := losses["integers"]) and not self.is_history:
             values = plural(count, "JSON value")
             notes.append(f"an import will refuse {values} with an integer of more than 64 bits")
         if count := losses["formulas"]:

@@ -14,9 +14,11 @@ from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.transfers import Destination
 from akshi_mesh.errors import UsageError
+from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.conditions import TypedCondition
 from akshi_mesh.features.records.export import ExportFormat, RecordExport, page_call
 from akshi_mesh.features.records.find_command import explain_no_match
+from akshi_mesh.features.records.history_export import history_rows
 
 EXTENSIONS: Final = {".csv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl"}
 
@@ -35,11 +37,15 @@ def export(
     semicolons: Annotated[
         bool, Option(help="Write CSV with semicolons and decimal commas.")
     ] = False,
+    history: Annotated[
+        bool, Option(help="Write a row for each change, with its time, writer and user.")
+    ] = False,
 ) -> None:
     """Save records as CSV or JSON Lines, in the order of their IDs.
 
     Files, history and the losing side of conflicts are left out. In CSV, text that could be a
     formula gets a leading apostrophe. An existing file is replaced only by a complete export.
+    With --history and no conditions, the changes of deleted records are included.
 
     Example: akshi-node records export items 'qty < 5' --output low.csv
     """
@@ -48,15 +54,23 @@ def export(
     if destination == "-" and session.as_json:
         raise UsageError("--output - cannot be combined with --json")
     with _opened(destination) as (file, spool):
-        result = RecordExport(spool, chosen)
-        _read(session, journal, [condition.triple for condition in parsed], result)
+        result = RecordExport(spool, chosen, is_history=history)
+        read = _read_histories if history else _read
+        read(session, journal, [condition.triple for condition in parsed], result)
         if not result.count:  # usually a misspelling, which must not replace a good file
             if parsed:
                 explain_no_match(session, journal, parsed)
             matching = "matching " if parsed else ""
             raise NotFound(f"nothing was exported: {journal!r} has no {matching}records here")
         with output.progress("writing") as advance:
-            result.write(file, lambda done: advance(f"{done:,} of {result.count:,} records"))
+            result.write(file, lambda done: advance(f"{done:,} of {result.count:,} {result.noun}s"))
+    if history:
+        if destination != "-":
+            text = f"saved {output.plural(result.count, 'change')} to {destination}"
+            session.answer({"file": destination, "changes": result.count}, text=text)
+        for note in result.notes():
+            output.note(note)
+        return
     path = f"./{destination}" if destination.startswith("-") and destination != "-" else destination
     command = result.import_command(journal, path)
     if destination != "-":
@@ -132,3 +146,37 @@ def _read(session: Session, journal: str, triples: Sequence[Any], result: Record
             if after is None:
                 break
     NotePrinter().print(*noted)
+
+
+def _read_histories(
+    session: Session, journal: str, triples: Sequence[Any], result: RecordExport
+) -> None:
+    """Add the changes of all records to `result`, or of those that match now."""
+    noted: dict[str, Mapping[str, Any]] = {}  # most histories have the same notes
+    with _reader(session) as call, output.progress("reading") as advance:
+        matching = set(_matching_ids(call, journal, triples)) if triples else None
+        after = None
+        while True:
+            page = call(operations.histories, journal, after=after)
+            for item in page["histories"]:
+                if matching is None or item["id"] in matching:
+                    history = item["history"]
+                    for row in history_rows(history):
+                        result.add_row(item["id"], row)
+                    notes = {"notes": history["notes"], "notices": history.get("notices", [])}
+                    noted[repr(notes)] = notes
+            advance(f"{result.count:,} changes")
+            after = page["after"]
+            if after is None:
+                break
+    NotePrinter().print(*noted.values())
+
+
+def _matching_ids(call: Callable[..., Any], journal: str, triples: Sequence[Any]) -> Iterator[str]:
+    after = None
+    while True:
+        page = page_call(call, journal, triples, after)
+        yield from (record["id"] for record in page["records"])
+        after = page["after"]
+        if after is None:
+            return

@@ -10,7 +10,7 @@ from akshi_mesh.errors import UsageError
 from sandbox.errors import MalformedInput
 from sandbox.formats import guest_json
 from sync.errors import JournalError
-from sync.records.changes import check_id
+from sync.records.changes import check_by, check_id
 
 if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     from akshi_schema.convert import Json
@@ -28,6 +28,14 @@ def check_utf8(word: str) -> None:
     if _SURROGATE.search(word):
         why = f"could not read {word[:60]!r}: it is not valid UTF-8"
         raise UsageError(why, hint="set your terminal's encoding to UTF-8")
+
+
+def parse_by(by: str | None) -> Json:
+    """Return the API's argument for --by. Without a name there is none, as an older node needs."""
+    try:
+        return {} if check_by(by) is None else {"by": by}
+    except JournalError as failure:
+        raise UsageError(str(failure)) from None
 
 
 def parse_fields(words: Sequence[str] | None) -> Json:

@@ -178,7 +178,10 @@ class BatchErasure(TypedDict):
 
 
 class PatchInfo(TypedDict):
-    """One signed change of a record. `applied` names the `values` that are operations."""
+    """One signed change of a record. `applied` names the `values` that are operations.
+
+    `by` is the application's user, as the writing node claims.
+    """
 
     place: str
     author: str
@@ -188,6 +191,7 @@ class PatchInfo(TypedDict):
     values: dict[str, Any]
     is_file: bool
     is_delete: bool
+    by: NotRequired[str]
     applied: NotRequired[list[str]]
 
 
@@ -198,6 +202,20 @@ class HistoryPage(TypedDict):
     after: str | None
     notes: list[Note]
     notices: NotRequired[list[Note]]
+
+
+class RecordHistory(TypedDict):
+    """A record's history, or a part of it that the next item continues."""
+
+    id: str
+    history: HistoryPage
+
+
+class HistoriesPage(TypedDict):
+    """A page of histories. Only a null `after` marks the last."""
+
+    histories: list[RecordHistory]
+    after: str | None
 
 
 class RecordChangeInfo(TypedDict):
@@ -438,6 +456,23 @@ async def obstacles(
     return await find_obstacles(records, journal, record_ids)
 
 
+# It is only for the owner, because the order of the stored IDs could reveal a secret.
+@operations.reads(offline=True, timeout_s=PATIENT_S)
+async def histories(
+    records: "RecordService", caller: Caller, journal: str, *, after: str | None = None
+) -> HistoriesPage:
+    """Return the histories of all records, including deleted ones, in the order of their IDs."""
+    from akshi_mesh.features.records.histories import histories_page
+
+    async def read(record_id: str, cursor: str | None) -> HistoryPage:
+        page: HistoryPage = await history.function(
+            records, caller, journal, record_id, after=cursor
+        )
+        return page
+
+    return await histories_page(records, journal, after, read)
+
+
 @operations.streams(for_clients=True)
 async def watch(
     records: "RecordService", caller: Caller, journal: str, *, after: str = "", wait: bool = True
@@ -468,6 +503,7 @@ async def update(
     replace: bool = False,
     initial: dict[str, Any] | None = None,
     derived: dict[str, Any] | None = None,
+    by: str | None = None,
     idempotency_key: str | None = None,
 ) -> WriteInfo:
     """Create a record, or write the fields that differ from what `version` showed.
@@ -477,7 +513,8 @@ async def update(
     in ``{"qty": {"add": -2}, "tags": {"members": {"new": false}}}``. `replace` clears every other
     field, and restores a deleted record. `initial` has further fields that are written only if the
     record is new or replaced, and `derived` has fields that add to or override `fields`. A repeat
-    with the same `idempotency_key` may differ in those two.
+    with the same `idempotency_key` may differ in those two. `by` names the application's user in
+    the history. By default, it is the token's name.
     """
     caller.check_journal_write(journal)
     given = RecordUpdate(
@@ -492,6 +529,7 @@ async def update(
         replace=replace,
         initial=initial or {},
         derived=derived or {},
+        by=by,
     )
     (write,) = await records.writer.update(caller, journal, [given], idempotency_key)
     return write
@@ -519,11 +557,12 @@ async def delete(
     record_id: str,
     *,
     version: str | None = None,
+    by: str | None = None,
     idempotency_key: str | None = None,
 ) -> WriteInfo:
     """Delete a record, unless it has changed since `version`. Its history stays."""
     caller.check_journal_write(journal)
-    return await records.writer.delete(caller, journal, record_id, version, idempotency_key)
+    return await records.writer.delete(caller, journal, record_id, version, idempotency_key, by=by)
 
 
 @operations.reads(for_clients=True)

@@ -285,7 +285,7 @@ def _shown(request: ChangeRequest, update: Json) -> tuple[str, object]:
     values = DELETE if request.values is None else request.values
     fields = {name: json.loads(value.text) for name, value in values.items()}
     # Replay disregards `initial` and `derived`, so only this text binds an approval to them.
-    keys = ("apply", "force", "replace", "initial", "derived")
+    keys = ("apply", "force", "replace", "initial", "derived", "by")
     options = {f"_{key}": update[key] for key in keys if update[key]}
     return request.id, fields | options
 

@@ -202,4 +202,6 @@ def _patch_info(entry: EntryInfo, patch: Patch) -> PatchInfo:
     )
     if patch.applied:
         info["applied"] = patch.applied
+    if patch.by is not None:
+        info["by"] = patch.by
     return info

@@ -34,7 +34,7 @@ from akshi_mesh.features.records.operations import UPDATES_MAX, RecordUpdate, Wr
 from sync.errors import RecordRefused, StorageUnavailable
 from sync.journal.content import PATCH_MARK
 from sync.journal.entry import EntryPlace
-from sync.records.changes import FieldValues, check_id
+from sync.records.changes import FieldValues, check_by, check_id
 from sync.records.index import Steps
 from sync.records.merge import MergedRecord, PlacedPatch
 from sync.records.updates import change_request
@@ -77,9 +77,16 @@ class RecordWrites:
         return writes
 
     async def delete(
-        self, caller: Caller, journal: str, record_id: str, version: str | None, key: str | None
+        self,
+        caller: Caller,
+        journal: str,
+        record_id: str,
+        version: str | None,
+        key: str | None,
+        *,
+        by: str | None = None,
     ) -> WriteInfo:
-        request = ChangeRequest(check_id(record_id), None, version)
+        request = ChangeRequest(check_id(record_id), None, version, by=check_by(by))
         files = PatchFiles(self.records, caller, journal)
         (write,) = await self._write(caller, journal, [request], key, files)
         return write
@@ -103,6 +110,7 @@ class RecordWrites:
         key: str | None,
         files: PatchFiles,
     ) -> list[WriteInfo]:
+        requests = [request._replace(by=request.by or caller.client) for request in requests]
         with self.records.journals.noticing_write(caller, journal) as notices:
             writes = await self._write_once(caller, journal, requests, key, files)
         return [with_notices(first, notices) for first in writes[:1]] + writes[1:]

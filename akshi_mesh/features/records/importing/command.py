@@ -16,6 +16,7 @@ from akshi_mesh.features.records.importing.options import (
     parse_renames,
     parse_types,
 )
+from akshi_mesh.features.records.inputs import parse_by
 
 _MARKS: Final = {None: "", "point": ".", "comma": ","}
 Table = Annotated[
@@ -83,6 +84,7 @@ def update_many(
     force: Annotated[
         bool, Option(help="Write every field, to resolve a conflict or undo a delete.")
     ] = False,
+    by: Annotated[str | None, Option(metavar="NAME", help="The user to show in histories.")] = None,
     idempotency_key: Annotated[
         str | None, Option(metavar="KEY", help="Write only once, if this is repeated.")
     ] = None,
@@ -118,6 +120,7 @@ def update_many(
         skip_deleted=skip_deleted,
         stock_takes=stock_takes or (),
         force=force,
+        by=parse_by(by).get("by"),
         idempotency_key=idempotency_key,
     )
     _import(session, journal, options)

@@ -47,6 +47,7 @@ class ImportOptions:
     skip_deleted: bool = False
     stock_takes: Sequence[str] = ()
     force: bool = False
+    by: str | None = None
     idempotency_key: str | None = None
 
 

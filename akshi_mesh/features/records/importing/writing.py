@@ -79,6 +79,7 @@ class ImportWriter:
                     {update["id"]: update["fields"] for update in batch},
                     versions={key: version for key, version in versions.items() if version},
                     force=self.options.force,
+                    by=self.options.by,
                     idempotency_key=batch_key(self.options.idempotency_key, number),
                 )
             except Error as error:

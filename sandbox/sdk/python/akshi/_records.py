@@ -12,7 +12,7 @@ from akshi_schema.plain import Mismatch
 from akshi_schema.record_defaults import generated_notes
 from akshi_schema.record_limits import overrun_of
 from akshi_schema.record_queries import FieldCondition, GroupBy, TypedQuery
-from akshi_schema.record_updates import RecordEdit
+from akshi_schema.record_updates import RecordEdit, user_key
 from akshi_schema.records import (
     Record,
     RecordPatch,
@@ -199,6 +199,7 @@ class Records(Generic[T]):
         version: str | None = None,
         force: bool = False,
         replace: bool = False,
+        by: str | None = None,
     ) -> RecordWrite:
         """Create a record, or write the `fields` that have changed. Raises `RecordConflict`.
 
@@ -209,9 +210,12 @@ class Records(Generic[T]):
             version: The version on which the change is based, or "" if there was no record.
             force: Write every given field, to resolve a conflict or restore a deleted record.
             replace: Also clear every other field, and restore a deleted record.
+            by: The user to show in the record's history, in up to 64 characters.
         """
+        user = user_key(by)
         edit = RecordEdit(self._codec, fields, replace=replace)
-        return self._write([self._encoded(_id_text(record_id), edit, version, force=force)])[0]
+        update = self._encoded(_id_text(record_id), edit, version, force=force)
+        return self._write([update | user])[0]
 
     def update_many(
         self,
@@ -220,19 +224,24 @@ class Records(Generic[T]):
         versions: Mapping[IdT, str] | None = None,
         force: bool = False,
         replace: bool = False,
+        by: str | None = None,
     ) -> builtins.list[RecordWrite]:
         """Update up to 256 records by ID, all or none."""
         shown = {_id_text(record_id): version for record_id, version in (versions or {}).items()}
+        user = user_key(by)
         encoded = []
         for given_id, fields in updates.items():
             record_id = _id_text(given_id)
             edit = RecordEdit(self._codec, fields, replace=replace)
-            encoded.append(self._encoded(record_id, edit, shown.get(record_id), force=force))
+            encoded.append(self._encoded(record_id, edit, shown.get(record_id), force=force) | user)
         return self._write(encoded) if encoded else []
 
-    def delete(self, record_id: str | UUID, *, version: str | None = None) -> RecordWrite:
+    def delete(
+        self, record_id: str | UUID, *, version: str | None = None, by: str | None = None
+    ) -> RecordWrite:
         """Hide a record, but keep its history. Raises `RecordConflict` if `version` is stale."""
-        return self._write([{"id": _id_text(record_id), "version": version, "delete": True}])[0]
+        delete = {"id": _id_text(record_id), "version": version, "delete": True}
+        return self._write([delete | user_key(by)])[0]
 
     def open(self, record_id: str | UUID, field: str) -> io.BufferedReader:
         """Open the file in a field. Raises the fault "unavailable" if it has not arrived yet."""

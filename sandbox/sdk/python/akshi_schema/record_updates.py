@@ -9,6 +9,7 @@ A record may lack a field, which the node counts as 0 or as empty. With a defaul
 would therefore turn the 5 that a read shows into 1, so such an operation is refused.
 """
 
+import re
 from collections.abc import Mapping
 from dataclasses import MISSING
 from decimal import Decimal
@@ -23,6 +24,16 @@ from .record_operations import applied, as_decimal, is_operation
 from .record_types import FieldTypes, types_of
 from .records import RecordCodec, converting_for
 from .round_trip import Comparison, is_same
+
+
+def user_key(by: str | None) -> Json:
+    """Return a request's key for `by`, but only if it is used, as in stored requests."""
+    if by is None:
+        return {}
+    if not (isinstance(by, str) and re.fullmatch(r"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]{1,64}", by)):
+        why = "expected 1 to 64 characters, without control characters"
+        raise ValueError(f"invalid by {by!r:.80}: {why}")
+    return {"by": by}
 
 
 class RecordEdit:

@@ -105,7 +105,8 @@ class RecordWrite:
 class RecordPatch:
     """One write in a record's history. `author` is its signer's DID, and `writer` its name.
 
-    For a change to a counter or a set, `values` has the `Add`, `Include` or `Exclude`.
+    For a change to a counter or a set, `values` has the `Add`, `Include` or `Exclude`. `by` is
+    the application's user, as the writing node claims.
     """
 
     values: dict[str, Any]
@@ -116,6 +117,7 @@ class RecordPatch:
     at_ms: int
     is_file: bool
     is_delete: bool
+    by: str | None = None
 
 
 def from_info(kind: Callable[..., T], info: Mapping[str, Any], **replaced: Any) -> T:
@@ -194,7 +196,7 @@ class RecordCodec:
         typed = self._each_typed({name: values[name] for name in values if name not in applied})
         for name in applied:
             typed[self._stored(name).attribute] = operation_of(values[name])
-        return from_info(RecordPatch, info, values=typed)
+        return from_info(RecordPatch, info, values=typed, by=info.get("by"))
 
     def stored_name(self, name: str) -> str:
         """Return the name under which a field is stored. A leading "-" of `order_by` stays."""

@@ -1,8 +1,10 @@
 """`records export` on a real node, and its way back through `records update-many`."""
 
+import csv
 import io
 import json
 from contextlib import redirect_stdout
+from datetime import UTC, datetime
 from unittest.mock import Mock, patch
 
 import pytest
@@ -90,3 +92,32 @@ def test_node_that_stops_halfway_leaves_the_existing_file_alone(tmp_path):
     with pytest.raises(NoNode):
         export_command.export(StoppingSession(), "items", destination=str(old))
     assert {path: path.read_text() for path in tmp_path.iterdir()} == {old: "old"}
+
+
+def test_history_has_a_row_for_each_change_and_users_stay_text(tmp_path):
+    with world.directory() as directory:
+        node = world.node(directory, "depot")
+        with world.running(node):
+            update = ("records", "update", "loans")
+            node.must(*update, "a", "qty:=10", "note==1+1", "--by", "=HYPERLINK(1)")
+            node.must(*update, "a", "--add", "qty=-1", "--include", "tags=out", "--by", "ann")
+            (tmp_path / "b.csv").write_text("id,note\nb,new\n")
+            node.must("records", "update-many", "loans", str(tmp_path / "b.csv"), "--by", "bob")
+            node.must("records", "delete", "loans", "b", "--by", "007")
+            assert node.type(*update, "a", "note=x", "--by", "").code == 2
+            assert "self (ann)" in node.must("records", "history", "loans", "a").out
+            export = ("records", "export", "loans", "--history", "--output")
+            assert "2 changes" in node.must(*export, str(tmp_path / "a.jsonl"), "qty == 9").out
+        done = node.must(*export, str(tmp_path / "all.csv"))  # a stopped node exports too
+    assert ("4 changes" in done.out, "import" in done.err) == (True, False)
+    text = (tmp_path / "all.csv").read_text(encoding="utf-8-sig")
+    columns = ("id", "_by", "_change", "note", "qty", "_add qty", "_include tags")
+    assert [[row[name] for name in columns] for row in csv.DictReader(io.StringIO(text))] == [
+        ["a", "'=HYPERLINK(1)", "update", "'=1+1", "10", "", ""],
+        ["a", "ann", "update", "", "", "-1", '["out"]'],
+        ["b", "bob", "update", "new", "", "", ""],
+        ["b", "007", "delete", "", "", "", ""],
+    ]
+    last = json.loads((tmp_path / "a.jsonl").read_text().splitlines()[-1])
+    assert (last["_writer"], last["_fields"], last["_add qty"]) == ("self", "qty, tags", -1)
+    assert datetime.fromisoformat(last["_time"]).tzinfo == UTC

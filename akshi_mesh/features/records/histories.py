@@ -1,0 +1,58 @@
+"""Page through the histories of all records of a journal, including the deleted ones."""
+
+import json
+import re
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Final
+
+from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.features.records.operations import HistoriesPage, HistoryPage, RecordHistory
+from akshi_mesh.features.records.reading import PAGE_BYTES_MAX
+from sync.records.changes import is_id
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.records.service import RecordService
+
+RECORDS_MAX: Final = 200  # on a page
+# A record's number, and the cursor within its history. An ID could contain a secret.
+_CURSOR: Final = re.compile(r"([0-9]{1,18}):([0-9]{0,18})")
+
+
+async def histories_page(
+    records: "RecordService",
+    journal: str,
+    after: str | None,
+    history: Callable[[str, str | None], Awaitable[HistoryPage]],
+) -> HistoriesPage:
+    """Return the next page. `history` takes an ID and a cursor, and returns part of a history."""
+    index = records.index(journal)
+    await records.drive(journal, index.follow())
+    first_id = ""
+    within = None
+    if after is not None:
+        cursor = _CURSOR.fullmatch(after)
+        sql = "SELECT id FROM journal_records WHERE journal = ? AND number = ?"
+        row = index.database.row(sql, (journal, int(cursor[1]))) if cursor else None
+        if cursor is None or row is None:
+            raise BadRequest("expected the `after` cursor from an earlier page of these histories")
+        (first_id,) = row
+        within = cursor[2] or None
+    rows = index.database.rows(
+        "SELECT number, id FROM journal_records WHERE journal = ? AND id >= ? ORDER BY id LIMIT ?",
+        (journal, first_id, RECORDS_MAX + 1),
+    )
+    histories: list[RecordHistory] = []
+    size_bytes = 0
+    for count, (number, record_id) in enumerate(rows):
+        while True:
+            if count == RECORDS_MAX or size_bytes >= PAGE_BYTES_MAX:
+                return {"histories": histories, "after": f"{number}:{within or ''}"}
+            if not is_id(record_id):  # a peer can sign a patch with any tag
+                break
+            page = await history(record_id, within)
+            histories.append({"id": record_id, "history": page})
+            size_bytes += len(json.dumps(page))
+            within = page["after"]
+            if within is None:
+                break
+    return {"histories": histories, "after": None}
