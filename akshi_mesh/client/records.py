@@ -629,7 +629,7 @@ class Records(Generic[T]):
         self, *conditions: tuple[str, str, Any], by: GroupBy | None = None
     ) -> int | dict[Any, int]:
         """Count the records that meet all conditions. See `AsyncRecords.count`."""
-        return run_blocking(self._records.count(*conditions, by=by))
+        return cast("int | dict[Any, int]", run_blocking(self._records.count(*conditions, by=by)))
 
     def sum(self, field: str, *conditions: tuple[str, str, Any], by: GroupBy | None = None) -> Any:
         """Return the exact sum of a field over the matching records. See `AsyncRecords.sum`."""

@@ -11,6 +11,7 @@ from akshi_mesh.features.consumers.reports import ConsumerReports
 from akshi_mesh.features.consumers.runner import ConsumerRunner
 from akshi_mesh.features.consumers.set_aside import SetAsideEntries
 from akshi_mesh.features.consumers.sizing import Supply
+from akshi_mesh.features.journal.service import JournalService
 from akshi_mesh.features.schedule.config import agent_of
 from akshi_mesh.features.schedule.service import ScheduleService
 from sandbox.call_report import MONEY
@@ -19,7 +20,8 @@ from sync.journal.consumers import Consumer
 
 
 def add_consumers(node: NodeContext, schedule: ScheduleService) -> None:
-    additions = EarlierAdditions(node.mesh, lambda: node.journal, partial(_writable_by, node))
+    journals = partial(node.extended, JournalService)
+    additions = EarlierAdditions(node.mesh, journals, partial(_writable_by, node))
     runner = ConsumerRunner(
         schedule.listing.configured,
         ConsumerReports(schedule.listing),
