@@ -43,6 +43,7 @@ _LOCAL_ACTS: Final = {
 }
 TARGET_LENGTH_MAX: Final = 255
 SCOPE_CHARS_MAX: Final = 255
+PEER: Final = "peer"  # `peer:DID` in a task's scope: at that node, whatever it gave the sender
 CAPS_MAX: Final = 64  # per scope; every host call for a peer's task scans them
 # About nine billion currency units, and the largest integer that all JSON parsers preserve.
 MICRO_MAX: Final = (1 << 53) - 1
@@ -207,7 +208,7 @@ class CapRight:
     scope: str | None = None  # None: everything that the agent itself may use
 
     def __post_init__(self) -> None:
-        if self.capability not in (*Capability, POSTGRES):
+        if self.capability not in (*Capability, POSTGRES, PEER):
             known = f"{', '.join(sorted(Capability))}, or {POSTGRES}:NAME"
             raise Malformed("capability", f"expected one of {known}", text=str(self))
         if self.scope is None:
@@ -215,6 +216,8 @@ class CapRight:
                 raise Malformed(
                     "capability", f"expected a colon and {_ONE_DATABASE}", text=POSTGRES
                 )
+            if self.names_peer:
+                raise Malformed("capability", "expected a colon and a trusted node", text=PEER)
             return
         if len(self.scope) > SCOPE_CHARS_MAX:
             raise Malformed(
@@ -266,6 +269,10 @@ class CapRight:
     @property
     def names_database(self) -> bool:
         return self.capability == POSTGRES
+
+    @property
+    def names_peer(self) -> bool:
+        return self.capability == PEER
 
     @property
     def is_absolute(self) -> bool:
@@ -341,6 +348,14 @@ def _covers_pair(scope: str, other: str) -> bool:
     return not slash or (bool(its_slash) and matches(second, its_second))
 
 
+def _why_no_node(scope: str) -> str | None:
+    try:
+        Did.parse(scope)
+    except Malformed:
+        return "expected a DID, or the name of a trusted node"
+    return None
+
+
 # Capabilities that are not listed here do not accept a scope.
 _SCOPES: Final[Mapping[str, _ScopeForm]] = {
     "a2a": _ScopeForm(_why_no_agents, _covers_pair),
@@ -349,6 +364,7 @@ _SCOPES: Final[Mapping[str, _ScopeForm]] = {
     "inference": _ScopeForm(partial(_why_no_match, _MODEL, "the name of a model"), matches),
     "journal": _ScopeForm(partial(_why_no_match, _GLOB, "the name of a journal"), matches),
     "mcp": _ScopeForm(_why_no_tools, _covers_pair),
+    PEER: _ScopeForm(_why_no_node, str.__eq__),
     POSTGRES: _ScopeForm(partial(_why_no_match, POSTGRES_NAME, _ONE_DATABASE), str.__eq__),
 }
 

@@ -12,9 +12,12 @@ connection.
 """
 
 import re
+from collections.abc import Sequence
 from enum import Enum
 from typing import Final
 
+from identity.keys import Did
+from identity.trust import Scope
 from sync.errors import PeerTooOld
 from sync.messages import Hello
 from sync.sql import SqlConnection
@@ -53,6 +56,7 @@ class Feature(Enum):
     """
 
     COPY_FILES = ("copy-files", "hold the files of a copy")
+    PEER_CAPS = ("peer-caps", "apply a token's peer: capability")
 
     def __init__(self, wire_name: str, ability: str) -> None:
         self.wire_name = wire_name
@@ -141,6 +145,22 @@ class PeerSupport:
         if self.lacks(peer, feature):
             release = self.release_of(peer) or UNNAMED_RELEASE
             raise PeerTooOld(name, release=release, ability=feature.ability, wanted=RELEASE)
+
+    def scope_for(
+        self, peer: bytes, scope: Scope | None, chain: Sequence[str], *, is_pool: bool
+    ) -> Scope | None:
+        """Return `scope` as it is sent to the node or pool `peer`, in a task that has `chain`.
+
+        An older node would reject `peer:DID`, and a pool may have one. Any other node only gets
+        those that name it or a node in the chain, so a supplier does not learn of the others.
+        """
+        if scope is None or peer == self._me or not any(cap.names_peer for cap in scope.caps):
+            return scope
+        nodes: set[str] = set()
+        if not (is_pool or self.lacks(peer, Feature.PEER_CAPS)):
+            nodes = {str(Did(peer)), *(hop.partition("/")[0] for hop in chain)}
+        caps = frozenset(cap for cap in scope.caps if not cap.names_peer or cap.scope in nodes)
+        return Scope(caps, scope.spend)
 
     def lacking(self, peer: bytes) -> list[Feature]:
         """Return the features that `peer` is known not to support."""

@@ -581,7 +581,7 @@ def _read_decision(table: Section, *, voters: int) -> int | None:
     """Return the quorum for an agent's decisions: 0 if they are off, or None if it is not set."""
     if "decision" not in table:
         return None
-    written = table.get("decision", bool | DecisionTable, DecisionTable())
+    written: bool | DecisionTable = table.get("decision", bool | DecisionTable, DecisionTable())
     if isinstance(written, bool):
         return int(written)
     if not 1 <= written.quorum <= voters:

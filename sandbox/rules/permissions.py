@@ -226,8 +226,12 @@ def _quoted(cap: str) -> str:
     return "'" + cap.replace("'", "") + "'"
 
 
-def read_scope(caps: Sequence[str], spend: str | None, store: TrustStore) -> Scope:
+def read_scope(
+    caps: Sequence[str], spend: str | None, store: TrustStore, *, is_for_task: bool = False
+) -> Scope:
     """Parse `--cap` and `--budget` values into a scope, resolving petnames to DIDs.
+
+    Only a scope that `is_for_task`, such as a token's, may have `peer:`.
 
     Raises:
         Malformed: A capability or the amount is invalid.
@@ -235,7 +239,13 @@ def read_scope(caps: Sequence[str], spend: str | None, store: TrustStore) -> Sco
     if len(caps) > CAPS_MAX:  # check before parsing, because a client could send thousands
         raise Malformed("capability", f"at most {CAPS_MAX} capabilities are allowed", text="caps")
     amount = None if spend is None else DailySpend.parse(_per_day(spend))
-    return Scope.of([_cap(text, store) for text in caps], amount)
+    scope = Scope.of([_cap(text, store) for text in caps], amount)
+    for cap in scope.caps:
+        if cap.names_peer and not is_for_task:
+            raise Malformed(
+                "capability", "only a token can have it; see `client add`", text=str(cap)
+            )
+    return scope
 
 
 def _per_day(amount: str) -> str:
@@ -254,6 +264,8 @@ def _cap(text: str, store: TrustStore) -> CapRight:
     name, _, scope = text.partition(":")
     node, slash, agents = scope.partition("/")
     trusted = store.by_petname(node) if name == "a2a" and slash else None
+    if name == "peer" and (peer := store.by_petname(scope)):
+        return CapRight(name, str(peer.did))
     cap = CapRight.parse(f"{name}:{trusted.did}/{agents}" if trusted else text)
     why = capability_syntax_error(cap)
     if why is not None:

@@ -337,6 +337,10 @@ class SentTable:
         rows = self._db.rows("SELECT DISTINCT client FROM tasks_sent WHERE client IS NOT NULL")
         return [row[0] for row in rows]
 
+    def count_open_of_client(self, client: str) -> int:
+        sql = "SELECT count(*) FROM tasks_sent WHERE client = ? AND ended_ms IS NULL"
+        return int(self._db.value(sql, (client,)))
+
     def release(self, client: str) -> list[bytes]:
         """Remove an API client's name from the tasks that it sent, and return the unfinished ones.
 

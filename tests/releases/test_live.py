@@ -161,3 +161,15 @@ def test_old_operator_lists_and_answers_a_decision(tmp_path):
         old.command("approvals", "approve", request["id"])
         assert old.did in new.answer(task_id)
         wait_for(lambda: old.post("approvals_show", id=request["id"])["answer_state"] == "counted")
+
+
+def test_old_node_runs_a_task_without_its_peer_capability(tmp_path):
+    new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", PREVIOUS)
+    trust(new, old, "old")
+    trust(old, new, "new")
+    append = json.dumps([["journal.append", "note", "x"]])
+    with new.running("--listen", "127.0.0.1:0"), old.running(*dialling(new)):
+        assert new.ask("old/echo", "ping") == "ping"
+        send = ("task", "send", "old/clerk", append, "--scope", "peer:old")
+        assert "may not use journal" in new.command(*send)
+        assert "may not use" not in new.command(*send, "--scope", "journal")

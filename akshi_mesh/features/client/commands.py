@@ -13,6 +13,7 @@ from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.needs import Needs, needs_of
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import CapOption, Session, command
+from akshi_mesh.errors import Refused
 from akshi_mesh.features.client import operations
 from akshi_mesh.features.client.operations import ClientInfo
 
@@ -67,10 +68,12 @@ def add(
     The program can be an A2A client, an assistant or a script.
 
     The token is shown only once. While running the client's tasks, agents may use only the
-    capabilities that you allow with --cap.
+    capabilities that you allow with --cap. For another owner's agent, --cap peer:NODE allows
+    whatever that node has given this one.
 
     Example: akshi-node client add editor --allow a2a:reader --cap filesystem:notes
     """
+    _announce_replacement(session, name)
     needs = Needs() if session.as_json else needs_of(session, allow)
     if not cap and sys.stdin.isatty() and sys.stdout.isatty():  # never prompt a script
         cap, spend = needs.asked(spend, name)
@@ -96,6 +99,28 @@ def add(
         output.note(
             f"for this client's tasks, {needs.agents} may not use {', '.join(missing)}; to "
             f"allow that, repeat this command with {' '.join(options)}"
+        )
+    for peer in () if cap else made.peers:
+        output.note(
+            f"agents on {peer} may use no capability for this client's tasks; to allow whatever "
+            f"{peer} has given this node, repeat this command with --cap peer:{peer}"
+        )
+
+
+def _announce_replacement(session: Session, name: str) -> None:
+    """Say that a token's unfinished tasks end with it, and let a user at a terminal back out."""
+    clients = session.call(operations.list_)
+    count = sum(client.open_tasks for client in clients if client.name == name)
+    if not count:
+        return
+    output.note(
+        f"a token never changes, so {name} gets a new one, which cancels its "
+        f"{output.plural(count, 'unfinished task')}"
+    )
+    is_interactive = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
+    if is_interactive and not click.confirm("Replace the token?", err=True):
+        raise Refused(
+            "cancelled; the token is unchanged", hint="use another name for the new token"
         )
 
 

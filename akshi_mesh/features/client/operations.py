@@ -24,6 +24,7 @@ class ClientInfo:
         links: whether every large part of an A2A result is a link.
         base_urls: `urls` with a final slash, which the JavaScript SDK needs to find the card.
         is_suspended: whether the token was restored from a backup, and needs `confirm`.
+        open_tasks: how many of its tasks are unfinished, while the node runs.
     """
 
     name: str
@@ -36,15 +37,20 @@ class ClientInfo:
     links: bool = True
     base_urls: tuple[str, ...] = ()
     is_suspended: bool = False
+    open_tasks: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class NewClient:
-    """A client that was just added. Its `token` is shown once, and not stored."""
+    """A client that was just added. Its `token` is shown once, and not stored.
+
+    `peers` names the nodes of other owners whose agents it may use.
+    """
 
     client: ClientInfo
     token: str
     mcp_url: str
+    peers: tuple[str, ...] = ()
 
 
 operations = Operations("client")

@@ -27,7 +27,7 @@ from akshi_mesh.process.home import did_of
 from akshi_mesh.process.machine_clock import settled_ms
 from akshi_mesh.storage.audit_log import AuditLog
 from akshi_mesh.storage.lifetimes import Lifetimes
-from identity.keys import SignedFormat
+from identity.keys import Did, SignedFormat
 from identity.trust import CapRight, DailySpend, Right, is_petname
 from sandbox.audit import AuditEvent
 from sandbox.pacing.ticks import wait_tick
@@ -139,6 +139,7 @@ class ClientService:
         lifetimes: Lifetimes | None = None,
         serve: Callable[..., Awaitable[Any]],
         has_task: Callable[[str], bool] = lambda _: True,
+        count_open: Callable[[str], int] = lambda _client: 0,
     ) -> None:
         database.create(TABLES)
         self.pushes = PushStore(database, push_key, has_task)
@@ -149,6 +150,7 @@ class ClientService:
         self._me = me
         self._agents = agents
         self._release = release
+        self._count_open = count_open
         self._serve = serve
         self._settled_ms = settled_ms
         self._lifetimes = lifetimes or Lifetimes(settled_ms)
@@ -335,7 +337,13 @@ class ClientService:
         """
         self._check_can_add(name, until_ms)
         rights = self._rights(allow)
-        scope = read_scope(caps, spend, self._trust.store)
+        scope = read_scope(caps, spend, self._trust.store, is_for_task=True)
+        for node in (cap.scope or "" for cap in scope.caps if cap.names_peer):
+            if self._is_ours(node):
+                why = (
+                    f"peer:{node} is this node or one of your devices, where it would allow nothing"
+                )
+                raise BadRequest(why, hint="name each capability with --cap")
         token = TOKEN_PREFIX + secrets.token_urlsafe(TOKEN_BYTES)
         client = _Client(
             name,
@@ -374,7 +382,12 @@ class ClientService:
         await self._served.wait()
         if self._error:
             raise Unavailable(self._error, hint="change `port` in [clients]")
-        return NewClient(self._info(client), token, f"{self._url}/mcp")
+        remote = {right[4:].partition("/")[0] for right in rights if right.startswith("a2a:did:")}
+        peers = (self._named(f"a2a:{node}/*")[4:-2] for node in remote if not self._is_ours(node))
+        return NewClient(self._info(client), token, f"{self._url}/mcp", tuple(sorted(peers)))
+
+    def _is_ours(self, did: str) -> bool:
+        return did == self._me or self._trust.is_own_device(Did.parse(did).public_key)
 
     def _check_can_add(self, name: str, until_ms: int | None) -> None:
         if not is_petname(name) or len(name) > NAME_CHARACTERS_MAX:
@@ -512,7 +525,9 @@ class ClientService:
     def _caller(self, client: _Client) -> Caller:
         agents = [CapRight.parse(right) for right in client.rights if right.startswith("a2a:")]
         opened = (SCOPES.get(right) or SCOPES[right.partition(":")[0]] for right in client.rights)
-        scope = read_scope(json.loads(client.caps), client.spend, self._trust.store)
+        scope = read_scope(
+            json.loads(client.caps), client.spend, self._trust.store, is_for_task=True
+        )
         named = [(right.partition(":")[0], right.partition(":")[2]) for right in client.rights]
         models = [name for kind, name in named if kind in {"inference", "titles"}]
         return Caller(
@@ -545,6 +560,7 @@ class ClientService:
             links=client.name not in self._without_links,
             base_urls=tuple(f"{url}/" for url in urls),
             is_suspended=bool(client.is_suspended),
+            open_tasks=self._count_open(client.name),
         )
 
     def _named(self, right: str) -> str:
@@ -598,6 +614,7 @@ def build(node: NodeContext) -> ClientService:
         ),
         serve=serve,
         has_task=lambda id: node.tasks.sent.get(bytes.fromhex(id)) is not None,
+        count_open=node.tasks.sent.count_open_of_client,
     )
     node.clients = service
     node.starts.append(lambda: service.release_removed(node.tasks.sent.clients()))

@@ -224,11 +224,13 @@ class TaskService:
         peer, agent = self._target(caller, target)
         if not (is_draft and peer == self._me):  # a draft needs no approved code
             self._require_available(peer, agent)
+        chain = () if caller.client is None else self._client_chain(caller.client)
+        bounds = self.mesh.support.scope_for(peer, bounds, chain, is_pool=bool(tag_of(peer)))
         return NewTask(
             peer=peer,
             agent=agent,
             parts="",
-            chain=() if caller.client is None else self._client_chain(caller.client),
+            chain=chain,
             expires_ms=None if expires_s is None else self.clock().wall_ms + int(expires_s * 1000),
             scope=bounds and bounds.resolve_self(str(self.did)),
             client=caller.client,
@@ -236,7 +238,9 @@ class TaskService:
 
     def _bounds(self, caller: Caller, scope: Sequence[str] | None) -> Scope | None:
         """Return what a task may use: the requested `scope`, within the caller's own limit."""
-        bounds = None if scope is None else read_scope(scope, None, self.trust.store)
+        bounds = (
+            None if scope is None else read_scope(scope, None, self.trust.store, is_for_task=True)
+        )
         if caller.work is None:
             return bounds
         return caller.work if bounds is None else caller.work.intersection(bounds)

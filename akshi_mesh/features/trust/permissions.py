@@ -1,11 +1,12 @@
 """Tells the sandbox's gate what an agent may do on behalf of a task's senders."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from akshi_mesh.features.trust.manager import TrustManager
+from akshi_mesh.features.trust.peer_caps import effective_scope, with_marks, without_peers
 from identity.keys import Did
 from identity.trust import NOTHING, CapRight, Scope, TrustStore
 from sandbox.rules.budget import Money
@@ -35,6 +36,7 @@ class WorkPermissions:
 
     `client_of` returns the API client that a task runs for, even after its token has expired, or an
     empty string. The devices for which `is_unrestricted` is true may use all named journals.
+    The nodes for which `has_peer_caps` is true can give a token `peer:DID`.
     """
 
     def __init__(
@@ -44,11 +46,13 @@ class WorkPermissions:
         *,
         client_of: Callable[[bytes], str],
         is_unrestricted: Callable[[bytes], bool] = lambda _key: False,
+        has_peer_caps: Callable[[bytes], bool] = lambda _key: False,
     ) -> None:
         self._me = str(me)
         self._trust = trust
         self._client_of = client_of
         self._is_unrestricted = is_unrestricted
+        self._has_peer_caps = has_peer_caps
         # Caches the permissions for each (DID, agent), with the inputs they were built from.
         self._cache: dict[tuple[str, str | None], tuple[Scope, TrustStore, Permissions]] = {}
 
@@ -74,7 +78,22 @@ class WorkPermissions:
                 parties.setdefault(giver.who, giver)
         if run.scope is None:
             return tuple(parties.values())
-        return (*parties.values(), self._of_task(run, run.scope))
+        scope = self._effective(run.scope, agent, run.originator, (*run.chain, run.sender))
+        return (*parties.values(), self._of_task(run, scope))
+
+    def _effective(self, scope: Scope, agent: str, originator: str, hops: Sequence[str]) -> Scope:
+        """Apply `peer:DID` to the scope of a task that entered this node through `agent`."""
+        proven = _node(originator)
+        return effective_scope(
+            scope,
+            [*map(_node, hops), proven],
+            me=self._me,
+            is_ours=self._is_ours,
+            given=lambda: (self._scope(_key(proven), agent) or NOTHING).resolve_self(self._me),
+        )
+
+    def _is_ours(self, did: str) -> bool:
+        return did == self._me or self._trust.is_own_device(_key(did))
 
     def is_owner(self, run: "TaskRun") -> bool:
         """Return whether the owner sent `run`, from this node or another of their devices.
@@ -109,15 +128,20 @@ class WorkPermissions:
         self, agent: str, originator: str, chain: tuple[str, ...], scope: Scope | None
     ) -> Scope | None:
         """Return the scope that a task's subtasks inherit, or None if it is unrestricted."""
-        narrowest = scope
         proven = _node(originator)
         first = self._first_agent(chain, agent)
+        scope = scope and self._effective(scope, first, originator, chain)
+        narrowest = scope
         for node in dict.fromkeys((proven, *map(_node, chain))):
             if node != self._me and (node == proven or self._is_on_file(node)):
                 found = self._scope(_key(node), first if node == proven else None)
-                party = (found or NOTHING).resolve_self(self._me)
+                party = without_peers(found or NOTHING).resolve_self(self._me)
                 narrowest = party if narrowest is None else narrowest.intersection(party)
-        return narrowest
+        if scope is None or narrowest is None:
+            return narrowest
+        is_replaced = not any(self._is_ours(_node(hop)) for hop in (*chain, proven))
+        marked = {*map(_node, chain), self._me} if is_replaced else set(map(_node, chain))
+        return with_marks(narrowest, scope, marked)
 
     def _scope(self, key: bytes, agent: str | None) -> Scope | None:
         # `journal:*` is not in a device's trust entry, which older releases could then not read.
@@ -202,6 +226,9 @@ class WorkPermissions:
         hint = f"on {claiming_node}: akshi-node trust add {whose}"
         if whose == claiming_node:  # the limit is a token's or the task's own, not a trust entry
             action = "repeat its `client add` with"
+            if not self._is_ours(whose) and self._has_peer_caps(_key(whose)):
+                # With a space, the sender would read this as a capability that the call lacks.
+                action = f"give the token --cap=peer:{self._me}, or {action}"
             hint = f"on {whose}: {action}" if client_in(run.chain) else ""
         return permissions_of(f"the task of {whose}", scope, hint=hint)
 

@@ -24,7 +24,7 @@ from sync.engine import SyncEngine
 from sync.errors import MalformedTask, SubmitRefused, UnknownTask
 from sync.tasks.events import ProgressMade
 from sync.tasks.label_bits import LabelBits, without_bits
-from sync.tasks.pools import key_of
+from sync.tasks.pools import key_of, tag_of
 from sync.tasks.rows import ReceivedTask
 from sync.tasks.sender import NewTask, Origin
 from sync.tasks.states import TaskState
@@ -77,16 +77,20 @@ class TaskAdapter:
     ) -> str:
         address = AgentAddress.parse(target)
         try:
+            peer = key_of(address.node)
+            scope = self._scope_of(task_id)
             with self.tracer.span(f"send {address.agent}", SpanKind.PRODUCER, peer=address.node):
                 subtask = NewTask(
-                    peer=key_of(address.node),
+                    peer=peer,
                     agent=address.agent,
                     parts=parts_json,
                     chain=chain,
                     origin=Origin(task_id, number),
                     context_id=context_id,
                     expires_ms=expires_ms,
-                    scope=self._scope_of(task_id),
+                    scope=self.mesh.support.scope_for(
+                        peer, scope, chain, is_pool=bool(tag_of(peer))
+                    ),
                     traceparent=current_traceparent(),
                     label=self.label_bits(task_id),
                     builtin=builtin,
