@@ -80,6 +80,7 @@ nav:
           - Any Python library: docs/howto/libraries.md
           - Capabilities: docs/howto/capabilities.md
           - PostgreSQL and S3: docs/howto/databases.md
+          - Orders from another firm: docs/howto/orders.md
           - Long-running tasks: docs/howto/waiting.md
           - Schedules: docs/howto/schedule.md
           - Other languages: docs/howto/other-languages.md
@@ -136,6 +137,7 @@ nav:
           - Batches: docs/reference/batches.md
           - Python libraries: docs/reference/python-libraries.md
           - Python agents in tier 2: docs/reference/libraries.md
+          - Steps: docs/reference/steps.md
           - Native agents: docs/reference/native-agents.md
           - Coding agents: docs/reference/coding-agents.md
           - Documents: docs/reference/documents.md

@@ -192,6 +192,11 @@ class CallMemory(Protocol):
         Return the number of the last remaining call, or -1.
         """
 
+    def empty(
+        self, task_id: bytes, numbers: Iterable[int], request_hash: bytes, answer: bytes
+    ) -> None:
+        """Overwrite stored calls in the open transaction. They keep their numbers and doubts."""
+
     def set_in_doubt(self, task_id: bytes, number: int, *, is_in_doubt: bool) -> None:
         """Record, in the open transaction, whether an irreversible call's outcome is unknown."""
 

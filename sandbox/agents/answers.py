@@ -78,6 +78,7 @@ class AnswerMemory:
         self._task_id = task_id
         self._new_from = math.inf  # no earlier attempt got past this call number
         self._marked: set[int] = set()
+        self._may_repeat: set[int] = set()  # see `allow_repeat`
         self._has_overlapped: dict[int, Callable[[], bool]] = {}  # for native agents' prompts
         self._ahead: dict[int, RememberedAnswer] = {}  # prefetched by `whole_from` for `recall`
         self._unstored: list[tuple[int, bytes, bytes, bool]] = []  # arguments for `_write`
@@ -129,7 +130,7 @@ class AnswerMemory:
         elif found.answer[:1] == _MARK and found.request_hash == request.hash:
             self._marked.add(request.number)
             return WaitMark.decode(found.answer)
-        elif request.function.is_repeatable and found.answer in (BEGUN, AGAIN):
+        elif found.answer == AGAIN or (request.function.is_repeatable and found.answer == BEGUN):
             self._marked.add(request.number)
         return found and prompt_records.untagged(found)
 
@@ -195,6 +196,10 @@ class AnswerMemory:
             for number in numbers:
                 self._store.conclude(self._task_id, number, keep_fault(fault))
 
+    def allow_repeat(self, number: int) -> None:
+        """Let a later attempt make the call `number` again, if this one does not finish it."""
+        self._may_repeat.add(number)
+
     def remember(self, request: Request, answer: bytes) -> None:
         """Buffer a host call's result for replay, and write the buffer if a transaction is open."""
         if not self.is_replayed and answer[:1] != b"f" and may_act(request):
@@ -203,6 +208,8 @@ class AnswerMemory:
             return
         if answer == BEGUN and request.call.is_irreversible:
             self._store.set_in_doubt(self._task_id, request.number, is_in_doubt=True)
+        if answer == BEGUN and request.number in self._may_repeat:
+            answer = AGAIN
         answer = self._needed(answer)
         digest = request.hash if self._rewound is None else lasting_calls.stored_hash(request)
         lasts = self._rewound is None or lasting_calls.is_lasting(request)
@@ -223,7 +230,8 @@ class AnswerMemory:
     def conclude(self, request: Request, answer: bytes) -> None:
         """Store a host call's result in place of its "in progress" marker."""
         # The interruption caused this fault, so the next attempt should retry the call.
-        if self.is_closed and request.function.is_repeatable and answer[:1] == b"f":
+        is_repeatable = request.function.is_repeatable or request.number in self._may_repeat
+        if self.is_closed and is_repeatable and answer[:1] == b"f":
             answer = AGAIN
         if (has_overlapped := self._has_overlapped.get(request.number)) is not None:
             answer = prompt_records.tagged(answer, has_overlapped=has_overlapped())
@@ -231,6 +239,15 @@ class AnswerMemory:
         if request.call.is_irreversible:
             is_in_doubt = answer.startswith(_UNKNOWN)
             self._store.set_in_doubt(self._task_id, request.number, is_in_doubt=is_in_doubt)
+
+    def finish_step(self, number: int, outcome: str, calls: Sequence[int]) -> None:
+        """In the open transaction, make `outcome` the result of `number`, and empty `calls`."""
+        self._write_unstored()
+        self._store.conclude(self._task_id, number, whole(outcome))
+        self._store.empty(self._task_id, calls, UNMATCHED_HASH, whole(""))
+        self.size_bytes += len(outcome)
+        for call in calls:  # or `store_read` would fill them again
+            self._read_chars -= len(self._read.pop(call, ""))
 
     def store_oldest_batch(self) -> bool:
         """Write the oldest STORED_AT_ONCE buffered host call results to the database.

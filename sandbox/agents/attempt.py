@@ -33,6 +33,7 @@ from sandbox.agents.unsent_calls import UnsentCalls
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.capabilities import s3_fetch
 from sandbox.capabilities.base import AGENT_LEFT, Effect, Unreadable, WaitTerms
+from sandbox.capabilities.durable_steps import BeginStep
 from sandbox.capabilities.inference.ask_model import AskModel
 from sandbox.capabilities.records import PlannedCall, UpdateRecords
 from sandbox.capabilities.task import Next
@@ -82,6 +83,7 @@ from sandbox.gate import (
 from sandbox.hostcall import Answer as AnswerFrame
 from sandbox.hostcall import Call, is_long
 from sandbox.pacing.backoff import Backoff
+from sandbox.pacing.signal import Signal
 from sandbox.pacing.spans import SpanKind
 from sandbox.pacing.threads import in_thread
 from sandbox.ports import RememberedAnswer, TaskRun
@@ -133,6 +135,7 @@ class Attempt:
         self._is_resting = False
         self._is_parked = False
         self.has_staged_sql = False
+        self.call_ended = Signal()
         self.check_data: Callable[[], Fault | None] | None = None  # set by `DataGuard`
         consumers = self._ports.consumers
         self._report = None if consumers is None else consumers.report_of(task.id)
@@ -144,6 +147,10 @@ class Attempt:
     @property
     def is_cancelled(self) -> bool:
         return self.context.is_cancelled
+
+    @property
+    def unanswered_calls(self) -> int:
+        return len(self._unanswered)
 
     def cancel(self, *, grace_s: float) -> None:
         """Ask the guest to stop: `task.is-cancelled` turns true, and waiting host calls return.
@@ -196,6 +203,7 @@ class Attempt:
         finally:
             self._unanswered.remove(call.number)
             context.calls.pop(call.number, None)
+            self.call_ended.notify()
             if context.worker_lease is not None and not call.is_started:
                 context.worker_lease.stop_waiting()
         if self._is_resting and not context.is_abandoned:
@@ -240,6 +248,8 @@ class Attempt:
         try:
             if _uses_data(request) and self.context.worker_lease is not None:
                 await self.context.worker_lease.take_turn()
+            if request.function is BeginStep and self.context.worker_lease is not None:
+                await self.context.worker_lease.wait_alone()
             await opened.wait_admitted()
         except ActFailed as cancelled:
             self._report_answer(request, cancelled.fault)
@@ -511,6 +521,8 @@ class Attempt:
             case Audit(event, request, fault, facts):
                 return self._record(event, request, fault, facts)
             case Remember(request, answer):
+                if answer == BEGUN and self._is_free_read_of_step(call):
+                    self._answers.allow_repeat(request.number)
                 self._answers.remember(request, answer)
                 if _may_change_outside(request, answer):
                     self._note_effect(changes=1)
@@ -540,6 +552,17 @@ class Attempt:
             case _:
                 raise AssertionError(f"unknown gate step: {step}")
         return None
+
+    def _is_free_read_of_step(self, call: OpenHostCall) -> bool:
+        """Return whether `call` is a GET that is repeated if a crash interrupts its step.
+
+        Otherwise its `unknown` would become the step's outcome for good.
+        """
+        request = call.request
+        if request.function.capability is not Capability.HTTP_FETCH or request.call.is_irreversible:
+            return False
+        is_free = not call.is_approved and call.reserved is None
+        return is_free and self.context.steps.has_call(request.number)
 
     def _note_effect(self, *, changes: int = 0, has_spent: bool = False) -> None:
         if self._ports.consumers is not None:
@@ -577,6 +600,7 @@ class Attempt:
         is_decision = step.request.function.name == DECISION
         if is_decision:
             self._require_may_decide()
+            self.context.steps.require_may_decide()
         if self._report is not None:
             request = step.request
             target = f"{request.function.name} {step.verdict.target.partition('?')[0]}"

@@ -17,7 +17,7 @@ from sandbox.agents.task_context import TaskContext
 from sandbox.agents.worker_session import KillReason, WorkerBroken, WorkerSession
 from sandbox.agents.workspace import POLL_S
 from sandbox.audit import RECORDS_PER_S, AuditEvent, AuditRecord
-from sandbox.errors import AuditUnavailable, Fault, FaultCode
+from sandbox.errors import REJECTED_CODE, AuditUnavailable, Fault, FaultCode
 from sandbox.hostcall import AttemptLimits
 from sandbox.pacing import alarm
 from sandbox.ports import AttemptFailed, Outcome, TaskRun
@@ -59,6 +59,14 @@ class DataGuard:
         self, session: WorkerSession[Attempt], limits: AttemptLimits
     ) -> Outcome | WorkerBroken:
         """Run the task. Raises PortRefused."""
+        outcome = await self._guarded(session, limits)
+        if isinstance(outcome, AttemptFailed) and outcome.code != REJECTED_CODE:
+            return replace(outcome, why=outcome.why + session.attempt.context.steps.failure_note())
+        return outcome
+
+    async def _guarded(
+        self, session: WorkerSession[Attempt], limits: AttemptLimits
+    ) -> Outcome | WorkerBroken:
         context = session.attempt.context
         postgres = context.worker_lease.postgres if context.worker_lease else None
         if not (self.mounts or self.databases):

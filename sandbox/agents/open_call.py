@@ -81,6 +81,7 @@ class OpenHostCall:
         self.reserved: Money | None = None
         self.task = shared.task
         self.ports = shared.ports
+        self.steps = shared.steps
         self.sent = shared.sent
         self.seen_questions = shared.seen_questions
         self.opened_files = shared.opened_files

@@ -1,16 +1,17 @@
 """Admit an agent's tasks to its PostgreSQL databases. Spec: docs/spec/services.md.
 
 The node relays a connection's bytes without reading or recording them. It therefore cannot replay
-them, and cannot tell a SELECT from an INSERT. So a task's admission is treated like the start of
-one long POST, which ends with the task:
+them, and cannot tell a SELECT from an INSERT. So a task's first statement is treated like the
+start of one long POST, which ends with the task, or with its step (`task_steps.py`):
 
-    decide ──▶ audit ──▶ retry mark, "in doubt", fsync ──▶ decide again ──▶ label ──▶ bytes pass
+    login:            decide ──▶ audit ──▶ decide again ──▶ label
+    first statement:  decide ──▶ retry mark, "in doubt", fsync ──▶ decide again ──▶ bytes pass
 
 The retry mark is a stored call that no attempt repeats. An attempt that finds one fails before the
-agent runs. A grant with `retry` omits the third step, and nothing else.
+agent runs. A grant with `retry` omits the second line, and nothing else.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Final, NoReturn
 
@@ -22,7 +23,7 @@ from sandbox.errors import AuditUnavailable, Fault, FaultCode, PortRefused
 from sandbox.ports import AttemptFailed
 from sandbox.rules import postgres_admission, postgres_labels
 from sandbox.rules.labels import CLEAN, LabelRules
-from sandbox.runtimes.base import DATABASE_MARK
+from sandbox.runtimes.base import DATABASE_MARK, STEP_HASH_PREFIX
 from sandbox.runtimes.postgres_port import DatabaseTraffic
 
 POLL_S: Final = 0.5  # how long a shutdown may wait for a task that is now waiting for the user
@@ -36,17 +37,25 @@ class TaskPostgres:
     Attributes:
         end_if_refused: Kills the task if it has lost a permission, and returns why.
             It refuses everything until the task's guard sets it.
+        used_outside: The name of a database that got SQL while no step was open, or "".
+        keeps_mark: No step can remove the retry mark, because one has ended without an outcome.
     """
 
     def __init__(self, context: TaskContext) -> None:
         self.agent = context.agent_context.postgres
         self.admitted: dict[str, DatabaseTraffic] = {}
         self.end_if_refused: Callable[[], Fault | None] = lambda: _ENDED
+        self.used_outside = ""
+        self.keeps_mark = False
         self._context = context
+        self._steps = context.steps
         self._task = context.task
         self._ports = context.ports
         self._admitting = trio.Lock()
         self._marked = trio.Event()
+        self._marks: list[int] = []  # the numbers of the stored marks
+        self._has_sent = False
+        self._had_steps = False  # in an earlier attempt
         self._has_ended = False
         consumers = self._ports.consumers
         self._report = None if consumers is None else consumers.report_of(self._task.id)
@@ -54,6 +63,7 @@ class TaskPostgres:
     def interruption(self) -> AttemptFailed | None:
         """Return the task's failure if an earlier attempt used a database. Raises PortRefused."""
         hashes = self._context.answers.earlier_calls().values()
+        self._had_steps = any(digest and digest.startswith(STEP_HASH_PREFIX) for digest in hashes)
         if not any(digest and digest.startswith(DATABASE_MARK) for digest in hashes):
             return None
         with self._ports.memory.transaction():
@@ -70,7 +80,7 @@ class TaskPostgres:
     def check_login(self, name: str) -> None:
         self._decide(name)
 
-    async def admit(self, name: str, mark: Callable[[], Awaitable[None]]) -> None:
+    async def admit(self, name: str) -> None:
         async with self._admitting:
             if name in self.admitted:
                 return
@@ -81,16 +91,73 @@ class TaskPostgres:
                 await self._record_in_turn(AuditEvent.ALLOWED, source)
             except AuditUnavailable as unavailable:
                 raise PortRefused(FaultCode.UNAVAILABLE, str(unavailable)) from unavailable
-            if not (self.agent.grant(name).retry or self._marked.is_set()):
-                await mark()
-                self._decide(name)  # nothing may be stored for a task that has ended
-                await self._store_mark()
             self._decide(name)
             if (tracker := self._context.tracker) is not None:
                 rules = self._context.agent_context.spec.labels or LabelRules()
                 tracker.grow(postgres_labels.label_of(name, rules), f"its use of {source}")
                 tracker.save()
             self.admitted[name] = DatabaseTraffic()
+
+    def needs_mark(self, name: str) -> bool:
+        return not (self._marked.is_set() or self.agent.grant(name).retry)
+
+    async def store_mark(self, name: str, mark: Callable[[], Awaitable[int]]) -> None:
+        async with self._admitting:
+            if not self.needs_mark(name):
+                return
+            await self._wait_for_shutdown()
+            self._decide(name)
+            self._refuse_outside_step(has_steps=self._steps.has_begun or self._had_steps)
+            number = await mark()
+            self._decide(name)  # nothing may be stored for a task that has ended
+            await self._flush_mark()
+            # A step that has ended in the meantime did not know this mark, so it is still stored.
+            self._marks.append(number)
+            self._marked.set()
+            self._decide(name)
+
+    def note_statement(self, name: str) -> None:
+        self._refuse_outside_step(has_steps=self._steps.has_begun)
+        self._has_sent = True
+        if not self._steps.open:  # even with `retry`, the rows may differ after a long wait
+            self.used_outside = name
+
+    def _refuse_outside_step(self, *, has_steps: bool) -> None:
+        steps = self._steps
+        if has_steps and not (steps.open or steps.is_process_shared or self.used_outside):
+            fault = Fault(FaultCode.INVALID, postgres_admission.OUTSIDE_STEP)
+            with suppress(AuditUnavailable):  # the statement is refused anyway
+                self._record(AuditEvent.REFUSED, fault.why, code=fault.code.value)
+            raise PortRefused(fault.code, fault.why)
+
+    # For the end of a step.
+
+    @property
+    def cuts(self) -> int:
+        return sum(traffic.cuts for traffic in self.admitted.values())
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a statement has no answer yet, or a transaction is open."""
+        return any(traffic.busy for traffic in self.admitted.values())
+
+    def abort_busy(self) -> None:
+        for traffic in self.admitted.values():
+            for abort in list(traffic.busy):
+                abort()
+
+    def store_doubt(self) -> None:
+        """In the open transaction, make every later failure doubtful, except the agent's own."""
+        if self._has_sent:
+            self._ports.memory.set_in_doubt(self._task.id, _NO_CALL, is_in_doubt=True)
+
+    def removable_marks(self) -> Sequence[int]:
+        """Return the marks that the last open step may remove, once it has its outcome."""
+        return () if self.keeps_mark or self.is_busy or self.cuts else self._marks
+
+    def forget_marks(self) -> None:
+        self._marks = []
+        self._marked = trio.Event()
 
     async def _wait_for_shutdown(self) -> None:
         """Hold a new admission back during an orderly shutdown, so that the task can run again."""
@@ -125,7 +192,7 @@ class TaskPostgres:
         if self._report is not None:
             self._report.note_fault(_NO_CALL, fault, is_local=False)
 
-    async def _store_mark(self) -> None:
+    async def _flush_mark(self) -> None:
         """Make the retry mark durable, with what the sender and a consumer learn of a failure."""
         memory = self._ports.memory
         with self._context.storing([]):
@@ -135,17 +202,18 @@ class TaskPostgres:
             if self._ports.consumers is not None:
                 self._ports.consumers.note_effect(self._task.id, changes=1)
         await memory.flushed()
-        self._marked.set()
 
     async def delay_shutdown(self) -> NoReturn:
         """Make an orderly shutdown wait for a task that it would fail, if the task can finish."""
-        await self._marked.wait()
         while True:
-            if not self._needs_others():
-                with self._ports.acts.act(self._task.agent, "a task that uses a database"):
-                    while not self._needs_others():  # noqa: ASYNC110 - no event announces it
-                        await trio.sleep(POLL_S)
-            await trio.sleep(POLL_S)
+            await self._marked.wait()
+            if self._needs_others():
+                await trio.sleep(POLL_S)
+                continue
+            with self._ports.acts.act(self._task.agent, "a task that uses a database"):
+                # No event announces the end of either condition.
+                while self._marked.is_set() and not self._needs_others():  # noqa: ASYNC110
+                    await trio.sleep(POLL_S)
 
     def _needs_others(self) -> bool:
         return any(call.needs_others for call in self._context.calls.values())
@@ -153,13 +221,14 @@ class TaskPostgres:
     async def end(self, *, has_failed_itself: bool) -> None:
         """Audit the attempt's traffic. `has_failed_itself` means that the agent reported an error.
 
-        Such an agent has seen the outcome of each statement, unless a connection was cut.
+        Such an agent has seen the outcome of each statement, unless a connection was cut or a step
+        that may have sent one was cancelled.
         """
         self._has_ended = True
-        was_cut = any(traffic.was_cut for traffic in self.admitted.values())
-        if has_failed_itself and self._marked.is_set() and not was_cut:
+        is_in_doubt = bool(self.cuts or (self._steps.open and self._has_sent))
+        if has_failed_itself and (self._marked.is_set() or self._steps.has_begun):
             with suppress(PortRefused), self._ports.memory.transaction():
-                self._ports.memory.set_in_doubt(self._task.id, _NO_CALL, is_in_doubt=False)
+                self._ports.memory.set_in_doubt(self._task.id, _NO_CALL, is_in_doubt=is_in_doubt)
         for name, traffic in self.admitted.items():
             facts = (
                 ("sent_bytes", str(traffic.sent_bytes)),

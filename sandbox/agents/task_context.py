@@ -21,6 +21,7 @@ from sandbox.agents.answers import AnswerMemory, WaitMark
 from sandbox.agents.job_mark import RESUMES_MAX, resumes_in
 from sandbox.agents.labelling import LabelTracker
 from sandbox.agents.open_call import OpenHostCall
+from sandbox.agents.task_steps import TaskSteps
 from sandbox.capabilities.base import CLIENT_LEFT, NeedApproval, NodeState, Rules
 from sandbox.capabilities.decisions import Decide
 from sandbox.capabilities.labels import gets_offers
@@ -81,6 +82,7 @@ class TaskContext:
         self.opened_files: set[tuple[str, str, int]] = set()
         self.agent_context = agent_context
         self.answers = AnswerMemory(self.ports.memory, task.id)
+        self.steps = TaskSteps(self)
         self.calls: dict[int, OpenHostCall] = {}
         self.ended: list[int] = []
         self.given_up = defaultdict[int, trio.Event](trio.Event)

@@ -20,8 +20,9 @@ Otherwise, its first use of the database or journal takes the agent's *turn*, an
 Both are only released for an open-ended wait, and a kept task releases the turn only when another
 task needs it. Finally, a task with staged SQL keeps its turn and its process.
 
-Native agents cannot be replayed, so they keep their process. Their worker decides whether a waiting
-task releases its slot, which the task never reacquires.
+Native agents cannot be replayed cheaply, so they keep their process, except while they wait for a
+decision (`tenancy.py`). Their worker decides whether a waiting task releases its slot, which the
+task never reacquires.
 """
 
 import math
@@ -40,6 +41,7 @@ from sandbox.agent_spec import WORKERS_MAX, AgentSpec
 from sandbox.agents.attempt import Attempt
 from sandbox.agents.frames import FrameLog
 from sandbox.agents.pool import Lease, WorkerPool
+from sandbox.agents.tenancy import Tenancy
 from sandbox.agents.unsent_calls import UnsentCalls
 from sandbox.agents.worker_session import WorkerSession
 from sandbox.capabilities.base import LONG_WAIT_MS, WaitTerms
@@ -180,9 +182,13 @@ class WorkerLease:
             from sandbox.agents import postgres_access
 
             self.postgres = postgres_access.TaskPostgres(attempt.context)
+            attempt.context.steps.postgres = self.postgres
         self._program: ProgramWorker | None = None
+        self._tenancy: Tenancy | None = None
         if self._spec.is_native and isinstance(lease.worker, ProgramWorker):
             self._program = lease.worker
+            if self._spec.uses_runner:
+                self._tenancy = Tenancy(self.session, lease.worker)
             self._program.assign(self._assignment(lease.whose))
         elif self._spec.uses_runner:
             self.session.is_pinned_wasm = True
@@ -210,6 +216,8 @@ class WorkerLease:
             delays_new_calls=self._spec.uses_runner,
             unsent=UnsentCalls(context),
             postgres=self.postgres,
+            steps=context.steps,
+            tenant=self._tenancy,
         )
 
     def cancel(self) -> None:
@@ -256,6 +264,11 @@ class WorkerLease:
         context.has_turn = True
         self.turn.on_wanted = self._changed.notify
 
+    async def wait_alone(self) -> None:
+        """Wait until all SQL of the process is this task's, as a step needs. Raises ActFailed."""
+        if self._tenancy is not None and self.postgres is not None:
+            await self._tenancy.wait_alone()
+
     def waits(self) -> None:
         """Start releasing the task's worker and concurrency slot, because the task is now waiting.
 
@@ -264,6 +277,8 @@ class WorkerLease:
         """
         if self._spec.is_native:
             self.attempt.checkpoint_if_long_wait()
+            if self._tenancy is not None:
+                self._tenancy.park_if_deciding()
             if self._program is not None and not self._spec.keeps_slots:
                 waiting = self.attempt.waiting()
                 self._program.waits(is_long=waiting is not None and waiting.is_long)

@@ -238,6 +238,19 @@ class WaitTerms:
     is_for_person: bool = False
 
 
+class StepRecorder(Protocol):
+    """Records the steps of one attempt; see `sandbox.agents.task_steps`."""
+
+    def begin(self, number: int, name: str, answer: str) -> None:
+        """Open the step `number`, unless `answer` is its stored outcome."""
+
+    async def settle(self, number: int) -> None:
+        """Wait until the step's databases are at rest. Raises ActFailed if it cannot end."""
+
+    def finish(self, number: int, outcome: str) -> None:
+        """Store the step's outcome in the open transaction. Raises PortRefused."""
+
+
 class CallContext(Protocol):
     """The node services that are available to one host call.
 
@@ -260,6 +273,9 @@ class CallContext(Protocol):
 
     @property
     def task(self) -> "TaskRun": ...
+
+    @property
+    def steps(self) -> StepRecorder: ...
 
     @property
     def number(self) -> int:

@@ -10,6 +10,7 @@ from typing import Any, Final
 from sandbox.capabilities import (
     blobs,
     decisions,
+    durable_steps,
     entries,
     http_bodies,
     local_zone,
@@ -69,6 +70,8 @@ _FUNCTIONS: Final[dict[bytes, type[HostCall]]] = {
     **named_journals.FUNCTIONS,
     **records.FUNCTIONS,
     decisions.URL: decisions.Decide,
+    durable_steps.BEGIN_URL: durable_steps.BeginStep,
+    durable_steps.END_URL: durable_steps.EndStep,
     entries.URL: entries.ReadBatch,
     local_zone.URL: local_zone.ReadLocalZone,
     on_cancel.ORIGIN: on_cancel.OnCancel,

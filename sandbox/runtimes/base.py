@@ -29,6 +29,7 @@ UNMATCHED_HASH = b"akshi: not matched".ljust(32)
 RETRY_MARK = b"akshi: unsafe to retry".ljust(24)
 # The marker prefix for a task that used a PostgreSQL database.
 DATABASE_MARK = RETRY_MARK + b"pg"
+STEP_HASH_PREFIX = b"akshi: step "  # starts the hash of a `step.begin`, so that a replay sees it
 
 
 class Image(Protocol):
@@ -188,6 +189,41 @@ class Assignment:
     delays_new_calls: bool = False
     unsent: UnsentPort | None = None
     postgres: "TaskPostgresPort | None" = None
+    steps: "StepsPort | None" = None
+    tenant: "Tenant | None" = None
+
+
+class StepsPort(Protocol):
+    """Attributes an attempt's host calls to its steps; see `sandbox.agents.task_steps`."""
+
+    marks: set[int]
+
+    @property
+    def open(self) -> Collection[int]:
+        """The numbers of the steps whose bodies are running."""
+
+    def add_call(self, step: int, number: int) -> None: ...
+
+
+class Tenant(Protocol):
+    """A task in a runner's process, as its neighbors see it; see `sandbox.agents.tenancy`."""
+
+    @property
+    def is_bound(self) -> bool:
+        """Whether a replay would fail the task, or repeat its SQL."""
+
+    @property
+    def may_restart(self) -> bool:
+        """Whether killing the process now would cut off none of its calls."""
+
+    @property
+    def may_park(self) -> bool:
+        """Whether the task only waits, for a decision among other things, and can be replayed."""
+
+    def restart(self) -> None: ...
+
+    def park(self) -> None:
+        """Store what the task waits for, and end its attempt. Raises PortRefused."""
 
 
 @runtime_checkable
@@ -200,6 +236,12 @@ class ProgramWorker(Protocol):
 
     def assign(self, assignment: Assignment) -> None:
         """Set the context for the task in the next `Run` frame."""
+
+    def tenants(self) -> Sequence[Tenant]:
+        """Return the tasks of this worker's process, or none while one is joining or ending."""
+
+    def stop_sharing(self) -> None:
+        """From now on, give each task of this version of the agent a process of its own."""
 
     def waits(self, *, is_long: bool) -> None:
         """Note that the task is waiting, and let another task start once there is capacity."""

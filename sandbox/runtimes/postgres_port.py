@@ -28,13 +28,19 @@ class DatabaseTraffic:
     """What passed between a process and one database while a task ran.
 
     Attributes:
-        was_cut: A connection ended before the server had answered, so a statement's outcome is
-            unknown.
+        cuts: How many connections ended before the server had answered, which leaves a statement's
+            outcome unknown.
+        busy: For each connection that is in a statement or a transaction, a function that ends it.
     """
 
     sent_bytes: int = 0
     received_bytes: int = 0
-    was_cut: bool = False
+    cuts: int = 0
+    busy: set[Callable[[], None]] = field(default_factory=set)
+
+    @property
+    def was_cut(self) -> bool:
+        return self.cuts > 0
 
 
 class AgentPostgresPort(Protocol):
@@ -66,11 +72,17 @@ class TaskPostgresPort(Protocol):
     def admitted(self) -> dict[str, DatabaseTraffic]:
         """The databases to which `admit` has admitted the task."""
 
-    async def admit(self, name: str, mark: Callable[[], Awaitable[None]]) -> None:
-        """Authorize, audit and label the task's use of `name`. Raises PortRefused.
+    async def admit(self, name: str) -> None:
+        """Authorize, audit and label the task's use of `name`. Raises PortRefused."""
 
-        `mark` makes the task unsafe to retry. It is called unless the owner allows retries.
-        """
+    def needs_mark(self, name: str) -> bool:
+        """Return whether `store_mark` must precede the next statement. Raises PortRefused."""
+
+    async def store_mark(self, name: str, mark: Callable[[], Awaitable[int]]) -> None:
+        """Durably make the task unsafe to retry, with the call `mark`. Raises PortRefused."""
+
+    def note_statement(self, name: str) -> None:
+        """Record that SQL goes to the server now. Raises PortRefused if it must be in a step."""
 
     def note_fault(self, fault: Fault) -> None:
         """Record that a connection failed, so that a consumer does not blame the task's entries."""

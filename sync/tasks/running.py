@@ -430,6 +430,14 @@ class RunningTasks:
             (answer, task_id, number),
         )
 
+    def empty(
+        self, task_id: bytes, numbers: Iterable[int], request_hash: bytes, answer: bytes
+    ) -> None:
+        """Overwrite the recorded calls of a finished step, which no replay will repeat."""
+        sql = "UPDATE task_calls SET request_hash = ?, answer = ? WHERE task_id = ? AND number = ?"
+        for number in numbers:
+            self._db.execute(sql, (request_hash, answer, task_id, number))
+
     def set_in_doubt(self, task_id: bytes, number: int, *, is_in_doubt: bool) -> None:
         """Record whether an irreversible call has started and has no known outcome."""
         sql = "DELETE FROM task_calls_in_doubt WHERE task_id = ? AND number = ?"

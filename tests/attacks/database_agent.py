@@ -125,6 +125,34 @@ def after_task(function):
     threading.Thread(target=run).start()
 
 
+def run(code):
+    return eval(code)
+
+
+def in_step(code):
+    import akshi
+
+    return akshi.step(run, code)
+
+
+def together(*codes, timeout=None):
+    """Run each of `codes` as a step at the same time, and return their results or errors."""
+    import akshi
+
+    async def run_all():
+        steps = (asyncio.wait_for(akshi.step_async(run, code), timeout) for code in codes)
+        return await asyncio.gather(*steps, return_exceptions=True)
+
+    # `asyncio.run` would wait for the thread of a cancelled step.
+    return asyncio.new_event_loop().run_until_complete(run_all())
+
+
+def decide(summary):
+    import akshi
+
+    return akshi.approval(summary).note
+
+
 def evaluate(task):
     for entry in getattr(task, "entries", None) or ():  # a consumer's task
         return str(eval(entry.text))

@@ -58,11 +58,11 @@ def test_kill_at_each_step_repeats_no_insert(shared, kill, agent, step):
     shared.site.wait_reached(item)
     kill(shared)
     shared.site.open(item)
-    if step == 0:  # it has not connected, so it simply runs again
+    if step <= 1:  # it has sent no statement, so it simply runs again
         task.result(wait_s=WAIT_S)
     else:
         assert UNKNOWN in ended(task)["why"]
-    assert shared.orders(item) == (step in (0, 4, 5))
+    assert shared.orders(item) == (step in (0, 1, 4, 5))
 
 
 def test_killed_agent_has_its_running_insert_cancelled(shared):

@@ -10,7 +10,7 @@ covers both its tasks and its prompts. Requests are never replayed, so responses
 import json
 import math
 import secrets
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
@@ -79,6 +79,11 @@ class _NoMemory:
 
     async def rewind(self, task_id: bytes) -> int:  # noqa: ARG002
         return -1
+
+    def empty(
+        self, task_id: bytes, numbers: Iterable[int], request_hash: bytes, answer: bytes
+    ) -> None:
+        """Change nothing."""
 
     def set_in_doubt(self, task_id: bytes, number: int, *, is_in_doubt: bool) -> None:
         """Record nothing."""

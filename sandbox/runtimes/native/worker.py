@@ -11,6 +11,7 @@ another process.
 
 import json
 import signal
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -20,7 +21,7 @@ import trio
 
 from sandbox.errors import WorkerLost
 from sandbox.hostcall import Answer, Frame, Run
-from sandbox.runtimes.base import Assignment, Exit
+from sandbox.runtimes.base import Assignment, Exit, Tenant
 from sandbox.runtimes.native.image import NativeImage
 from sandbox.runtimes.native.loopback.tasks import ProgramTask
 from sandbox.runtimes.native.process import Jailer, ProgramProcess
@@ -157,6 +158,12 @@ class NativeWorker:
             return await self._task.frames.receive()
         except trio.EndOfChannel as ended:
             raise WorkerLost(why="the program was killed") from ended
+
+    def tenants(self) -> Sequence[Tenant]:
+        return ()  # a native program has no steps and is never parked
+
+    def stop_sharing(self) -> None:
+        pass
 
     def waits(self, *, is_long: bool) -> None:
         if self._has_slot and not self.image.has_workers:

@@ -73,6 +73,25 @@ class Approval:
     note: str
 
 
+class StepFailed(Exception):
+    """A step raised an exception, or its result could not be stored. It does not run again.
+
+    Attributes:
+        step: The name of the step's function.
+        kind: The name of the exception's class.
+        text: The exception's message.
+    """
+
+    def __init__(self, step: str, kind: str, text: str) -> None:
+        super().__init__(step, kind, text)
+        self.step = step
+        self.kind = kind
+        self.text = text
+
+    def __str__(self) -> str:
+        return f"{self.step} raised {self.kind}: {self.text}"
+
+
 def _data_in(parts: Parts) -> Any:
     for part in parts:
         if "data" in part:

@@ -67,6 +67,12 @@ class CallLog:
         return -1
 
     @refuse_without_storage()
+    def empty(
+        self, task_id: bytes, numbers: Iterable[int], request_hash: bytes, answer: bytes
+    ) -> None:
+        self.running.empty(task_id, numbers, request_hash, answer)
+
+    @refuse_without_storage()
     def set_in_doubt(self, task_id: bytes, number: int, *, is_in_doubt: bool) -> None:
         self.running.set_in_doubt(task_id, number, is_in_doubt=is_in_doubt)
 

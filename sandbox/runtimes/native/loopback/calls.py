@@ -5,11 +5,12 @@ credentials never reach the agent.
 """
 
 import base64
+import hashlib
 import heapq
 import io
 import json
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import closing, suppress
 from dataclasses import KW_ONLY, dataclass, replace
 from itertools import chain
@@ -18,7 +19,9 @@ from typing import Final, Literal
 import trio
 
 from sandbox.capabilities.body_store import BodyStore, chunks_of
+from sandbox.capabilities.durable_steps import BEGIN_URL, END_URL
 from sandbox.capabilities.http_fetch import HEADER_CHARS_MAX, TIMEOUT_MS_MAX, why_refused
+from sandbox.capabilities.reserved_urls import url_starts_with
 from sandbox.errors import STATUS_OF, ActFailed, Fault, FaultCode, ModelRefused, PortRefused
 from sandbox.formats import guest_json, json_cbor
 from sandbox.formats.original import Original
@@ -37,7 +40,14 @@ from sandbox.pacing.keep_alive import Write
 from sandbox.pacing.race import result_unless
 from sandbox.pacing.rate import settle
 from sandbox.pacing.signal import Signal
-from sandbox.runtimes.base import RETRY_MARK, UNMATCHED_FUNCTIONS, UNMATCHED_HASH, UnsentPort
+from sandbox.runtimes.base import (
+    RETRY_MARK,
+    STEP_HASH_PREFIX,
+    UNMATCHED_FUNCTIONS,
+    UNMATCHED_HASH,
+    StepsPort,
+    UnsentPort,
+)
 from sandbox.runtimes.native.loopback.downloads import INDEX_HEADERS, BodyPipe
 from sandbox.runtimes.native.loopback.encoded_uploads import encoding_of, hash_without_encoding
 from sandbox.runtimes.native.loopback.server import (
@@ -82,6 +92,7 @@ class OpenCall:
     """
 
     def __init__(self, bodies: BodyStore | None = None) -> None:
+        self.number = -1
         self.has_overlapped = False
         self.bodies = bodies
         self.ended = trio.Event()
@@ -181,6 +192,7 @@ class TaskCalls(HostCalls):
     is_lone_prompt: Callable[[int, int | None], bool] = lambda _number, _following: False
     delays_new_calls: bool = False
     unsent: UnsentPort | None = None
+    steps: StepsPort | None = None
 
     def __post_init__(self) -> None:
         self.waiting = 0
@@ -198,6 +210,10 @@ class TaskCalls(HostCalls):
     async def body_store(self) -> BodyStore | None:
         return self.bodies if self.allows_large_uploads else None
 
+    @property
+    def open_steps(self) -> Collection[int]:
+        return () if self.steps is None else self.steps.open
+
     async def start(
         self,
         function: str,
@@ -205,16 +221,21 @@ class TaskCalls(HostCalls):
         streams: bool = False,
         original: Original | None = None,
         wait_closed: WaitClosed | None = None,
+        step: int | None = None,
     ) -> OpenCall:
-        """See `HostCalls.start`. `wait_closed` returns once the client has stopped waiting."""
+        """See `HostCalls.start`. `wait_closed` returns once the client has stopped waiting.
+
+        `step` is the number of the step whose body makes the call.
+        """
         self._heard.notify()
         digest = _RANDOM_BYTE_HASH if (function, arguments) == (_RANDOM, (1,)) else None
         if function == _FETCH:
-            digest = hash_without_encoding(function, arguments)
+            digest = _hash_of_step(arguments[0]) or hash_without_encoding(function, arguments)
         if self.delays_new_calls and (function, arguments) == _WITHDRAWAL:
             digest = UNMATCHED_HASH  # a replayed question ends before it can be withdrawn
         call = Call(0, function, arguments, original=original, replaced_hash=digest)
-        if self.delays_new_calls and self._read_earlier() and call.size > TEXT_BYTES_MAX:
+        is_large = call.size > TEXT_BYTES_MAX and digest != UNMATCHED_HASH
+        if self.delays_new_calls and self._read_earlier() and is_large:
             call = replace(call, replaced_hash=await trio.to_thread.run_sync(_hash_of, call))
         if wait_closed is not None:
             call = replace(call, caller=WaitingClient(wait_closed, self._has_given_up))
@@ -222,7 +243,10 @@ class TaskCalls(HostCalls):
                 with suppress(OSError):
                     await result_unless(self._ended.wait, wait_closed)
                 raise ActFailed(_NOT_SENT.code, _NOT_SENT.why)
-        return await self._start(call, streams=streams)
+        opened = await self._start(call, streams=streams)
+        if step is not None and self.steps is not None:
+            self.steps.add_call(step, opened.number)
+        return opened
 
     async def _has_given_up(self) -> bool:
         """Return whether a connection was closed by the program, and not by a kill.
@@ -294,6 +318,7 @@ class TaskCalls(HostCalls):
         except ActFailed:
             self._release(slots)
             raise
+        opened.number = call.number
         self._open[call.number] = (opened, slots)
         self.frames.send_nowait(call)
         return opened
@@ -365,15 +390,20 @@ class TaskCalls(HostCalls):
             if slots is not self._quick:
                 other.has_overlapped = opened.has_overlapped = True
 
-    async def mark(self, kind: bytes = RETRY_MARK) -> None:
+    async def mark(self, kind: bytes = RETRY_MARK) -> int:
         """Make this task unsafe to retry, by recording a dummy host call in its replay log.
 
         A retried task must repeat every recorded call before it may make a new one. It never
         repeats the dummy call, so any new call fails the retry. `kind` starts with RETRY_MARK.
+        Return the call's number.
         """
         self._read_earlier()
         digest = kind + self._next.to_bytes(32 - len(kind))  # differs from every stored marker
-        await (await self._start(Call(0, _RANDOM, (1,), replaced_hash=digest))).answer()
+        opened = await self._start(Call(0, _RANDOM, (1,), replaced_hash=digest))
+        if self.steps is not None:
+            self.steps.marks.add(opened.number)
+        await opened.answer()
+        return opened.number
 
     def answered(self, frame: Answer) -> None:
         """Deliver a host call's result. It is ignored if the task has already ended."""
@@ -459,6 +489,7 @@ class ClientCalls(HostCalls):
 
     calls: TaskCalls
     wait_closed: WaitClosed | None
+    step: int | None = None
 
     async def body_store(self) -> BodyStore | None:
         return await self.calls.body_store()
@@ -471,8 +502,22 @@ class ClientCalls(HostCalls):
         original: Original | None = None,
     ) -> OpenCall:
         return await self.calls.start(
-            function, *arguments, streams=streams, original=original, wait_closed=self.wait_closed
+            function,
+            *arguments,
+            streams=streams,
+            original=original,
+            wait_closed=self.wait_closed,
+            step=self.step,
         )
+
+
+def _hash_of_step(request: Argument) -> bytes | None:
+    """Return the hash to store for the begin or the end of a step, or None for another request."""
+    if url_starts_with(request, (END_URL,)):
+        return UNMATCHED_HASH  # a replay gets the outcome from the step's begin
+    if isinstance(request, bytes) and url_starts_with(request, (BEGIN_URL,)):
+        return (STEP_HASH_PREFIX + hashlib.sha256(request).digest())[:32]
+    return None
 
 
 def _hash_of(call: Call) -> bytes:

@@ -4,6 +4,9 @@ A request belongs to the task in its `akshi-task` header, or to the process's on
 the node cannot tell, and picks the likeliest task to *carry* the request. All tasks in a process
 have the same sender and permissions, so the choice affects neither access nor budgets. See
 docs/adr/0035-many-tasks-per-native-process.md.
+
+The header of a step's request has the step's ID. Without a header, a request belongs to the only
+open step of the only task. If it could be another step's, no task of the process is retried.
 """
 
 from typing import Final
@@ -59,7 +62,7 @@ class TaskFinder:
     def named_in(self, request: WebRequest) -> ProgramTask | None:
         """Return the task identified by the request's `akshi-task` header, or None."""
         name, blocks = name_in(request)
-        task = self._table.tasks.get(name)
+        task, _ = self._table.find(name)
         if task is not None:
             self._has_named = True
             task.blocks |= blocks
@@ -73,7 +76,7 @@ class TaskFinder:
             return Fault(FaultCode.NOT_ALLOWED, "this URL is reserved for the node; use the SDK")
         name, _ = name_in(request)
         if name:
-            task = self._table.tasks.get(name)
+            task, _ = self._table.find(name)
             return None if task and task.is_taken else ENDED
         if not any(task.is_taken for task in self._table.tasks.values()):
             why = "only a task has a network, and an import has none; move this call into answer()"
@@ -86,7 +89,8 @@ class TaskFinder:
         Raises ActFailed if its task was cancelled.
         """
         if task := self.named_in(request):
-            return ClientCalls(task.calls, request.wait_closed)
+            _, step = self._table.find(name_in(request)[0])
+            return ClientCalls(task.calls, request.wait_closed, step)
         if name_in(request)[0] in self._cancelled:
             self.is_worn = True
             raise ActFailed(ENDED.code, ENDED.why)
@@ -125,13 +129,13 @@ class _UnnamedCalls(HostCalls):
         streams: bool = False,
         original: Original | None = None,
     ) -> OpenCall:
-        async def start_in(task: ProgramTask) -> OpenCall:
-            calls = ClientCalls(task.calls, self._wait_closed)
+        async def start_in(task: ProgramTask, step: int | None = None) -> OpenCall:
+            calls = ClientCalls(task.calls, self._wait_closed, step)
             return await calls.start(function, *arguments, streams=streams, original=original)
 
         tasks = await self._finder.wait_candidates()
-        if len(tasks) == 1:
-            return await start_in(tasks[0])
+        if len(tasks) == 1 and len(steps := tasks[0].calls.open_steps) <= 1:
+            return await start_in(tasks[0], next(iter(steps), None))
         is_journal = any(
             url_starts_with(first, (named_journals.ORIGIN,)) for first in arguments[:1]
         )

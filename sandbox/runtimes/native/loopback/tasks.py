@@ -21,6 +21,7 @@ from sandbox.hostcall import Faulted, Frame, GuestReturned
 from sandbox.pacing.signal import Signal
 from sandbox.rules.reserved_hosts import NATIVE_HOST
 from sandbox.runtimes.base import Assignment
+from sandbox.runtimes.native.in_jail.runner.frames import step_id
 from sandbox.runtimes.native.loopback.calls import TASK_HEADER, OpenCall, TaskCalls, json_response
 from sandbox.runtimes.native.loopback.last_prompt import LastPrompt
 from sandbox.runtimes.native.loopback.refused_downloads import RefusedDownloads
@@ -85,6 +86,7 @@ class ProgramTask:
             is_lone_prompt=assignment.is_lone_prompt,
             delays_new_calls=assignment.delays_new_calls,
             unsent=assignment.unsent,
+            steps=assignment.steps,
         )
         self.cancelled = trio.Event()
         self.is_taken = self.is_killed = self.is_marked = self.is_resting = self.blocks = False
@@ -141,6 +143,16 @@ class TaskTable:
     def add(self, task: ProgramTask) -> None:
         self.tasks[task.id] = task
         self.changed.notify()
+
+    def find(self, name: str) -> tuple[ProgramTask | None, int | None]:
+        """Return the task with the ID `name`, or the task and number of the open step with it."""
+        if name in self.tasks:
+            return self.tasks[name], None
+        for task in self.tasks.values():
+            for step in task.calls.open_steps if task.id[:-8] == name[:-8] else ():
+                if step_id(task.id, step) == name:
+                    return task, step
+        return None, None
 
     def remove(self, task: ProgramTask) -> None:
         del self.tasks[task.id]

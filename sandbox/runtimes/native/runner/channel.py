@@ -98,7 +98,7 @@ class RunnerChannel:
                 while self._open_calls >= OPEN_CALLS_MAX or self._open_bytes >= OPEN_BYTES_MAX:
                     await self._call_ended.watch().wait()
                 task_id, flag, frame = await self._receive()
-                task = self.table.tasks.get(task_id)
+                task, step = self.table.find(task_id)
                 task = task if task and task.is_taken else None
                 if isinstance(frame, Call) and frame.function != "task.next":
                     if task:
@@ -106,7 +106,7 @@ class RunnerChannel:
                     self._open_calls += 1
                     self._open_bytes += frame.size
                     given_up = self._given_up[frame.number] = trio.Event()
-                    nursery.start_soon(self._answer, task_id, task, frame, given_up)
+                    nursery.start_soon(self._answer, task_id, task, step, frame, given_up)
                     await trio.lowlevel.checkpoint()  # so that calls start in order
                 elif isinstance(frame, Chunk) and len(frame.data) == GIVEN_UP_BYTES:
                     if (number := int.from_bytes(frame.data)) in self._given_up:
@@ -127,9 +127,14 @@ class RunnerChannel:
                 await self._send(event.id, Run(_NO_LIMITS, json.dumps(event.facts)))
 
     async def _answer(
-        self, task_id: str, task: ProgramTask | None, call: Call, given_up: trio.Event
+        self,
+        task_id: str,
+        task: ProgramTask | None,
+        step: int | None,
+        call: Call,
+        given_up: trio.Event,
     ) -> None:
-        result = await self._result(task, call, given_up) if task else ENDED
+        result = await self._result(task, step, call, given_up) if task else ENDED
         self._given_up.pop(call.number, None)
         chars = len(result) if isinstance(result, str) else 0
         self._unread_chars += chars
@@ -141,7 +146,9 @@ class RunnerChannel:
         self._open_bytes -= call.size
         self._call_ended.notify()
 
-    async def _result(self, task: ProgramTask, call: Call, given_up: trio.Event) -> str | Fault:
+    async def _result(
+        self, task: ProgramTask, step: int | None, call: Call, given_up: trio.Event
+    ) -> str | Fault:
         try:
             # These two are not recorded, because a retry could not be expected to repeat them.
             match call.function, call.arguments:
@@ -151,7 +158,8 @@ class RunnerChannel:
                     return ""
                 case "task.is-cancelled", _:
                     return "true" if task.cancelled.is_set() else "false"
-            return await ClientCalls(task.calls, given_up.wait).call(call.function, *call.arguments)
+            calls = ClientCalls(task.calls, given_up.wait, step)
+            return await calls.call(call.function, *call.arguments)
         except MalformedInput as malformed:
             return Fault(FaultCode.INVALID, malformed.why)
         except ActFailed as refused:

@@ -111,6 +111,7 @@ class RunnerGroup:
         self._size_bytes = 0  # of a process after its import
         self._retry_at_s = -math.inf
         self._is_admitted = self._is_closed = self._has_imported = False
+        self._is_shared = True  # whether an async agent's tasks may overlap in a process
         self.mounts = tuple(dict.fromkeys(self.spec.filesystem_mounted))
 
     @property
@@ -136,6 +137,12 @@ class RunnerGroup:
             process.retire()
         self._latest = None
         self._retry_at_s = -math.inf
+
+    def stop_sharing(self) -> None:
+        if self._is_shared:
+            self._is_shared = False
+            for process in self._alive():
+                process.is_shared = False
 
     async def retire_replaced(self) -> None:
         """Retire the processes whose mounted folder was replaced, as they would read old data."""
@@ -241,6 +248,7 @@ class RunnerGroup:
         )
         process.import_s = max(process.import_s, self.spec.wall_clock_s)
         process.size_bytes = self._size_bytes
+        process.is_shared = self._is_shared
         process.mounts = self.mounts if self._has_imported else ()
         pool.groups[process] = self
         pool.trim()

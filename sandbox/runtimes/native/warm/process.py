@@ -33,6 +33,7 @@ It is *killed* immediately when:
 
 - It has had no task for `IDLE_S`, which is ten minutes (`ProgramProcess`).
 - It is idle, and the pool needs its memory or its place (`RunnerPool.trim`).
+- All of its tasks are parked, or restarted in processes of their own (`sandbox.agents.tenancy`).
 - Its import fails or takes longer than `import_s`, or it sends an invalid frame.
 - The node has aborted all of its remaining tasks, for example at their time limit. A thread cannot
   be stopped from outside, but the other tasks of the process may finish first.
@@ -60,7 +61,7 @@ from sandbox.errors import InvalidAgent, ProtocolBroken, first_of
 from sandbox.hostcall import Faulted, FaultKind, GuestReturned
 from sandbox.jail.launcher import EXIT_MEMORY, SIGNALLED
 from sandbox.jail.memory import TreeMemory
-from sandbox.runtimes.base import ProcessRequest
+from sandbox.runtimes.base import ProcessRequest, Tenant
 from sandbox.runtimes.native.loopback.tasks import ProgramTask
 from sandbox.runtimes.native.output import ProgramOutput
 from sandbox.runtimes.native.process import ProgramProcess
@@ -94,6 +95,7 @@ class RunnerProcess(ProgramProcess):
         self.hello: RunnerHello | None = None  # the outcome of the import, once there is one
         self.request: ProcessRequest | None = None  # of its latest reservation
         self.size_bytes = 0
+        self.is_shared = True  # False once its version of the agent has used steps and a database
         self.used_s = trio.current_time()
         self._is_reserved = False
         self._is_retired = False
@@ -128,6 +130,16 @@ class RunnerProcess(ProgramProcess):
         if state is RunnerState.IDLE:
             return True
         return self.request.rights == request.rights and self.has_room()
+
+    def has_room(self) -> bool:
+        return self.is_shared and super().has_room()
+
+    def tenants(self) -> list[Tenant]:
+        """See `ProgramWorker.tenants`."""
+        tasks = self._table.tasks.values()
+        if self._is_reserved or any(task.calls.has_ended for task in tasks):
+            return []
+        return [task.assignment.tenant for task in tasks if task.assignment.tenant]
 
     def reserve(self, request: ProcessRequest) -> None:
         """Keep the process for a request that it `suits`, until `end_reservation`."""

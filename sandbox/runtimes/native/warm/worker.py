@@ -1,14 +1,16 @@
 """A worker that runs each task in a process that it has reserved from the runner's pool."""
 
 import math
+from collections.abc import Sequence
 from typing import Final
 
 import trio
 
 from sandbox.hostcall import Answer, Call, Frame, GuestReturned, Run
-from sandbox.runtimes.base import ProcessRequest
+from sandbox.runtimes.base import ProcessRequest, Tenant
 from sandbox.runtimes.native.loopback.tasks import ProgramTask
 from sandbox.runtimes.native.warm.pool import ProcessReservation, RunnerGroup
+from sandbox.runtimes.native.warm.process import RunnerProcess
 from sandbox.runtimes.native.worker import NativeWorker
 
 LONG_WAIT_S: Final = 1.0  # about the time that another process needs to import its libraries
@@ -60,6 +62,12 @@ class RunnerWorker(NativeWorker):
         else:
             process.add(task)
         self._end_reservation()
+
+    def tenants(self) -> Sequence[Tenant]:
+        return self._process.tenants() if isinstance(self._process, RunnerProcess) else ()
+
+    def stop_sharing(self) -> None:
+        self._group.stop_sharing()
 
     def offer_slot(self) -> None:
         task = self._task

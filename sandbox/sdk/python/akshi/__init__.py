@@ -41,6 +41,7 @@ from akshi_values import (
     Response,
     Rows,
     Section,
+    StepFailed,
     Task,
     ToolAnswer,
     ToolCall,
@@ -74,6 +75,7 @@ if TYPE_CHECKING:
     from akshi_schema.records import Record, ResultPage
 
     from akshi._records import RecordConflict, RecordFile, Records
+    from akshi._steps import step, step_async
 
 if sys.platform == "wasi" and "akshi_main" not in sys.modules:
     # A standalone component can only use the modules that were imported while it was built.
@@ -81,7 +83,7 @@ if sys.platform == "wasi" and "akshi_main" not in sys.modules:
 
     import akshi_schema.convert  # noqa: F401
 
-    from akshi import _records  # noqa: F401
+    from akshi import _records, _steps  # noqa: F401
 
 __all__ = [
     "Add",
@@ -114,6 +116,7 @@ __all__ = [
     "ResultPage",
     "Rows",
     "Section",
+    "StepFailed",
     "Task",
     "Tool",
     "ToolAnswer",
@@ -135,6 +138,8 @@ __all__ = [
     "mcp",
     "records",
     "spend",
+    "step",
+    "step_async",
     "task",
     "typed",
 ]
@@ -191,10 +196,14 @@ def granted_tools() -> "ToolSource":
 if not TYPE_CHECKING:  # mypy would accept any misspelled name in this module
 
     def __getattr__(name: str) -> Any:
-        """Import the classes for assistants and records on first use.
+        """Import the names for assistants, records and steps on first use.
 
         Importing them eagerly would take about a seventh of a short task's running time.
         """
+        if name in {"step", "step_async"}:
+            from akshi import _steps
+
+            return getattr(_steps, name)
         if name in {"Add", "Exclude", "Include"}:
             from akshi_schema import record_operations
 

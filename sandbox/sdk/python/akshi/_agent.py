@@ -69,6 +69,7 @@ def agent(answer: Callable[..., object]) -> type:
             _loaded(given.parts)
             runtime.state().attached.clear()
             runtime.state().suspect_replies.clear()
+            runtime.state().step_counts.clear()
             return answer(*signature.arguments(given)) if signature else answer(given)
 
         def encode(self, value: object) -> str:

@@ -6,7 +6,7 @@ import math
 from akshi_values import Approval, Fault, NotApproved
 from wit_world.imports import http_fetch as _http_fetch
 
-from akshi._host import _async, _named, _plain, runtime
+from akshi._host import _async, _named, _plain, _refuse_in_step, runtime
 
 _DECIDE = "http://task.akshi.internal/decide"
 _TIMEOUT_S_MAX = 30 * 24 * 3_600
@@ -28,6 +28,7 @@ def approval(summary: str, *, data: object = None, timeout: float | None = None)
         NotApproved: A person denied the request, or nobody answered in time.
         Fault: The arguments are invalid, or this agent may not ask.
     """
+    _refuse_in_step("akshi.approval")
     if not isinstance(summary, str):
         raise TypeError(f"the summary must be a string, but got {_named(summary)}")
     if timeout is not None and not timeout > 0:

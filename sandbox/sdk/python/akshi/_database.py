@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from akshi_values import Fault, Rows, Value
 from wit_world.imports import database as _database
 
-from akshi._host import _PIECE_BYTES, _async, _base64, _named, _plain, runtime
+from akshi._host import _PIECE_BYTES, _async, _base64, _named, _plain, _refuse_in_step, runtime
 
 _SQL_ROWS_MAX = 500  # per call of `execute_many`; more would only take more memory
 _SQL_ROWS_FIRST = 100
@@ -24,11 +24,13 @@ class database:
     @staticmethod
     def query(sql: str, *parameters: Value) -> Rows:
         """Run one read-only SQL statement, binding `parameters` to its `?` placeholders."""
+        _refuse_in_step("akshi.database")  # a replay must repeat statements, but skips a step
         return _rows(runtime.call(_database.query, sql, _values(parameters)))
 
     @staticmethod
     def execute(sql: str, *parameters: Value) -> Rows:
         """Run one SQL statement that changes data, binding `parameters` to its `?` placeholders."""
+        _refuse_in_step("akshi.database")
         return _rows(runtime.call(_database.execute, sql, _values(parameters)))
 
     @staticmethod
@@ -38,6 +40,7 @@ class database:
         This is much faster than a loop over `execute`. If you catch its `Fault`, some of the
         earlier rows may have been written.
         """
+        _refuse_in_step("akshi.database")
         if type(rows).__name__ == "DataFrame":  # iterating would give its columns
             raise Fault("invalid", "pass a DataFrame's itertuples(index=False) or iter_rows()")
         return sum(

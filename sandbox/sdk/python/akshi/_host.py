@@ -3,8 +3,9 @@
 import base64
 import functools
 import sys
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
+from contextvars import ContextVar, copy_context
 from typing import Any, ParamSpec, TypeVar
 
 from akshi_values import Fault, Json, Parts
@@ -27,9 +28,11 @@ class SdkState:
         self.stored_bodies: dict[bytes, str] = {}
         # The `_letters` of the model replies that name a host under akshi.internal.
         self.suspect_replies: set[bytes] = set()
+        self.step_counts: dict[str, Iterator[int]] = {}  # numbers the steps that are identical
 
 
 _state = SdkState(nullcontext())
+_is_in_step = ContextVar("akshi_step", default=False)
 
 
 class runtime:
@@ -38,6 +41,13 @@ class runtime:
     # A compiled component may run on an older node, so it cannot rely on newer options of host
     # calls, such as transferring a large HTTP body in chunks.
     is_node = False
+    # Runs a block as the step with this number and state. It is None where steps are not recorded,
+    # because replay already makes their bodies harmless.
+    as_step: Callable[[int, SdkState], AbstractContextManager[None]] | None = None
+
+    @staticmethod
+    def is_in_step() -> bool:
+        return _is_in_step.get()
 
     @staticmethod
     def state() -> SdkState:
@@ -62,7 +72,9 @@ class runtime:
             return call()
         import asyncio
 
-        return await asyncio.get_running_loop().run_in_executor(_threads(), call)
+        return await asyncio.get_running_loop().run_in_executor(
+            _threads(), copy_context().run, call
+        )
 
 
 def _async(
@@ -83,6 +95,11 @@ def _threads() -> Any:
     from concurrent.futures import ThreadPoolExecutor
 
     return ThreadPoolExecutor(_THREADS_MAX)
+
+
+def _refuse_in_step(name: str) -> None:
+    if runtime.is_in_step():
+        raise Fault("invalid", f"a step cannot call {name}; move the call outside the step")
 
 
 def _fault(refusal: Err) -> Fault:

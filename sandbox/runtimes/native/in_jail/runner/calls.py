@@ -22,17 +22,18 @@ import json
 import socket
 import sys
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from contextlib import contextmanager
 from contextvars import Context
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import akshi_agent
 
 from sandbox.errors import Fault, FaultCode
 from sandbox.hostcall import FUNCTIONS, STARTABLE, STARTED_MAX, Call, Frame, arguments_bytes_max
-from sandbox.runtimes.native.in_jail.runner.frames import addressed, given_up
+from sandbox.runtimes.native.in_jail.runner.frames import addressed, given_up, step_id
 
 _FETCH = "http-fetch.fetch"
 _WITHDRAWAL_S = 1.0  # between tries, because a withdrawal can overtake its question
@@ -62,6 +63,7 @@ class RunnerTask:
     named: dict[int, Future[Any]] = field(default_factory=dict)  # by `task.next`
     threads: dict[object, asyncio.Semaphore] = field(default_factory=dict)  # by event loop
     cancel: Callable[[], object] = lambda: None
+    is_step: bool = False
 
 
 class NodeLink:
@@ -99,7 +101,7 @@ def current_task() -> RunnerTask:
             "only a task can call the node, and an import cannot; move this call into answer()"
         )
     if (task := link.tasks.get(task_id)) is None:
-        why = "the task that started this thread or coroutine has ended; wait for it in answer()"
+        why = "the task or step that started this thread or coroutine has ended; wait for it there"
         raise Err(Fault(FaultCode.CANCELLED, why))
     return task
 
@@ -276,6 +278,25 @@ def bound(function: Callable[..., Any]) -> Callable[..., Any]:
     context = Context()
     context.run(akshi_agent._current.set, current_task().id)
     return lambda *arguments: context.copy().run(function, *arguments)
+
+
+@contextmanager
+def as_step(number: int, state: Any) -> Iterator[None]:
+    """Run the block under a step's own ID, which threads and requests inherit like a task's."""
+    task = current_task()
+    step = replace(task, id=step_id(task.id, number), state=state, is_step=True)
+    link.tasks[step.id] = step
+    token = akshi_agent._current.set(step.id)
+    try:
+        yield
+    finally:
+        akshi_agent._current.reset(token)
+        del link.tasks[step.id]
+
+
+def is_in_step() -> bool:
+    task = link.tasks.get(akshi_agent._current_task_id())
+    return task is not None and task.is_step
 
 
 def together(jobs: Sequence[Callable[[], Any]]) -> list[Any]:

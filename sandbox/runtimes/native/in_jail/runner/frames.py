@@ -12,6 +12,11 @@ CANCEL: Final = Chunk(b"")
 GIVEN_UP_BYTES: Final = 4
 
 
+def step_id(task_id: str, step: int) -> str:
+    """Return the ID under which a step's threads and coroutines make their calls."""
+    return f"{task_id[:-8]}{int(task_id[-8:], 16) ^ (step + 1):08x}"
+
+
 def given_up(number: int) -> Chunk:
     """Return the runner's message that nothing waits for the result of call `number` anymore."""
     return Chunk(number.to_bytes(GIVEN_UP_BYTES))

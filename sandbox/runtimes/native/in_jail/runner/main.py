@@ -83,6 +83,8 @@ def _install_hooks() -> None:
     hooks.state = lambda: runtime.call(lambda: calls.current_task().state)
     hooks.awaited = calls.awaited
     hooks.bound = calls.bound
+    hooks.as_step = calls.as_step
+    hooks.is_in_step = calls.is_in_step
     akshi._together = calls.together
     akshi_agent._tag_requests()
     akshi_agent._propagate_task_ids()

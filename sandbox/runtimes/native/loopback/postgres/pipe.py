@@ -8,7 +8,8 @@ would often be ready, so the loop would look busy, and the pause would delay the
 
 The pipe looks at one thing: whether the server's latest bytes end with ReadyForQuery. A row could
 end a chunk with the same six bytes, so no permission depends on that. It only tells whether the
-node can add an error message, and whether a statement may have been left without an answer.
+node can add an error message, whether a statement may have been left without an answer, and whether
+a transaction is open when a step ends.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -24,6 +25,7 @@ from sandbox.runtimes.postgres_port import DatabaseTraffic
 CHUNK_BYTES: Final = 128 << 10  # decrypting and copying this takes about 0.2 ms
 _TERMINATE: Final = b"X\0\0\0\4"
 _READY: Final = b"Z\0\0\0\5"  # followed by the transaction's status
+_IDLE: Final = b"I"  # the status without a transaction
 _TAIL_BYTES: Final = len(_READY) + 1
 
 # Waits until bytes may pass, and returns where to count them. It is told if they go to the server.
@@ -36,18 +38,21 @@ class DatabasePipe:
 
     Attributes:
         has_quit: The driver said goodbye after the server had answered everything.
+        on_abort: Closes the connection, which rolls back its transaction.
         is_between_messages: The driver has not been left with part of a message.
     """
 
     driver: trio.abc.Stream
     server: trio.abc.Stream
     admit: Admit
+    on_abort: Callable[[], None] = lambda: None
 
     def __post_init__(self) -> None:
         self.has_quit = False
         self.is_between_messages = True
         self.has_server_closed = False
         self._unanswered: Sequence[DatabaseTraffic] = ()  # of the tasks that may await an answer
+        self._busy_for: Sequence[DatabaseTraffic] = ()  # likewise, or may have a transaction open
 
     async def run(self) -> None:
         """Relay until either end closes. An error from `admit` is raised in an exception group."""
@@ -56,8 +61,23 @@ class DatabasePipe:
                 nursery.start_soon(_until_closed, self._to_server, nursery.cancel_scope)
                 nursery.start_soon(_until_closed, self._to_driver, nursery.cancel_scope)
         finally:
-            for traffic in self._unanswered:
-                traffic.was_cut = True
+            self._count_end()
+
+    def abort(self) -> None:
+        """End the connection, and let its tasks see the consequences at once."""
+        self._count_end()
+        self.on_abort()
+
+    def _count_end(self) -> None:
+        for traffic in self._unanswered:
+            traffic.cuts += 1
+        self._unanswered = ()
+        self._rest()
+
+    def _rest(self) -> None:
+        for traffic in self._busy_for:
+            traffic.busy.discard(self.abort)
+        self._busy_for = ()
 
     async def _to_server(self) -> None:
         while data := await self.driver.receive_some(CHUNK_BYTES):
@@ -68,7 +88,10 @@ class DatabasePipe:
                 await self.server.send_all(data)
                 return
             self._unanswered = await self.admit(True)
+            self._rest()  # the process may have other tasks by now
+            self._busy_for = self._unanswered
             for traffic in self._unanswered:
+                traffic.busy.add(self.abort)
                 traffic.sent_bytes += len(data)
             await self.server.send_all(data)
 
@@ -82,6 +105,8 @@ class DatabasePipe:
             is_ready = tail.startswith(_READY)
             if is_ready:
                 self._unanswered = ()
+                if tail.endswith(_IDLE):
+                    self._rest()
             self.is_between_messages = False
             await self.driver.send_all(data)
             self.is_between_messages = is_ready

@@ -18,8 +18,8 @@ inherit a pool of dead connections, or a label that bars it from the database.
 """
 
 import socket
-from collections.abc import Callable, Collection
-from contextlib import closing
+from collections.abc import Callable, Collection, Iterator
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NoReturn
@@ -64,6 +64,7 @@ _TASK_ENDED: Final = Fault(FaultCode.CANCELLED, "the task was cancelled or kille
 _LOGIN_CHANGED: Final = Fault(
     FaultCode.UNAVAILABLE, "the database's password or address has changed; connect again"
 )
+_LEFT_OPEN: Final = Fault(FaultCode.INVALID, "a step ended while this connection was in use")
 _SQLSTATES: Final = {
     FaultCode.NOT_ALLOWED: NOT_PERMITTED,
     FaultCode.RATE_LIMITED: TOO_MANY_CONNECTIONS,
@@ -204,8 +205,9 @@ class PostgresRelay:
                 session = connection.session = await self._log_in(port, name, login, startup)
                 await self._admit(name, False)
                 await connection.driver.send_all(session.greeting)
-                admit = partial(self._admit, name)
-                connection.pipe = DatabasePipe(connection.driver, session.stream, admit)
+                admit = partial(self._admit_chunk, name)
+                abort = partial(self._end, connection, _LEFT_OPEN)
+                connection.pipe = DatabasePipe(connection.driver, session.stream, admit, abort)
                 await connection.pipe.run()
                 nursery.cancel_scope.cancel()
 
@@ -243,6 +245,22 @@ class PostgresRelay:
             self.recheck()
             await alarm.wait()
 
+    async def _admit_chunk(self, name: str, is_sending: bool) -> list[DatabaseTraffic]:
+        """Like `_admit`, but SQL also waits for each task's retry mark. A login needs none."""
+        while True:
+            admitted = await self._admit(name, is_sending)
+            if not is_sending:
+                return admitted
+            tasks = self.table.tasks.values()
+            unmarked = next((task for task in tasks if _port_of(task).needs_mark(name)), None)
+            if unmarked is None:
+                for task in tasks:
+                    _port_of(task).note_statement(name)
+                return admitted
+            with self._unless_finished(unmarked):
+                mark = partial(unmarked.calls.mark, DATABASE_MARK)
+                await _port_of(unmarked).store_mark(name, mark)
+
     async def _admit(self, name: str, is_sending: bool) -> list[DatabaseTraffic]:
         """Wait until the process has tasks, and all are admitted to `name`. Raises PortRefused.
 
@@ -254,7 +272,8 @@ class PostgresRelay:
             ports = {task: _port_of(task) for task in self.table.tasks.values()}
             waiting = next((task for task in ports if name not in ports[task].admitted), None)
             if waiting is not None:
-                await self._admit_task(waiting, name)
+                with self._unless_finished(waiting):
+                    await ports[waiting].admit(name)
             elif ports:
                 break
             else:
@@ -267,9 +286,10 @@ class PostgresRelay:
             raise PortRefused(FaultCode.NOT_ALLOWED, why)
         return [port.admitted[name] for port in ports.values()]
 
-    async def _admit_task(self, task: ProgramTask, name: str) -> None:
+    @contextmanager
+    def _unless_finished(self, task: ProgramTask) -> Iterator[None]:
         try:
-            await _port_of(task).admit(name, partial(task.calls.mark, DATABASE_MARK))
+            yield
         except PortRefused:
             if task.id in self.table.tasks:  # otherwise it has finished, and needs no admission
                 raise

@@ -1,0 +1,172 @@
+"""The steps of one attempt of a Python agent in tier 2. Spec: docs/spec/runner.md#steps.
+
+The replay log of a task that has finished `read`, and is in the middle of `book`:
+
+    0  step.begin read   the outcome, written by call 3     a replay skips the step's body
+    1  (emptied)         was the retry mark of its SQL
+    2  (emptied)         was a GET
+    3  step.end          never matched
+    4  step.begin book   {"step": 4}                        a replay runs the body again,
+    5  the retry mark                                       but this fails the task first
+
+One transaction stores an outcome, empties the step's calls and removes the retry mark. So the log
+never has a statement that is neither marked nor covered by an outcome. The relay cannot tell which
+open step wrote a byte, so only the last open step removes the mark.
+"""
+
+import json
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sandbox.errors import ActFailed, FaultCode
+
+if TYPE_CHECKING:
+    from sandbox.agents.postgres_access import TaskPostgres
+    from sandbox.agents.task_context import TaskContext
+
+SETTLE_S: Final = 2.0  # a driver's goodbye, or a server's close, can trail the end of its step
+SETTLE_POLL_S: Final = 0.005
+NAMED_MAX: Final = 16  # steps that a failure names
+_CUT: Final = (
+    "a database connection of the step {} ended before the server's answer, so the outcome of its "
+    "statements is unknown"
+)
+_OPEN: Final = (
+    "the step {} left a database transaction open, which was rolled back; commit or roll back "
+    "before the step returns"
+)
+
+
+@dataclass(slots=True)
+class _OpenStep:
+    """A step whose body is running, and what the task had before it began."""
+
+    name: str
+    subtasks_before: int
+    files_before: frozenset[tuple[str, str, int]]
+    cuts_before: int
+    calls: list[int] = field(default_factory=list)
+
+
+class TaskSteps:
+    """Implements `StepRecorder` and `StepsPort`.
+
+    Attributes:
+        has_begun: Whether this attempt has begun or skipped a step.
+        is_process_shared: A step runs beside other tasks, so no SQL is known to be its own.
+        marks: The numbers of the retry marks that this attempt has made, and not removed.
+        postgres: Set if the task's process has databases.
+    """
+
+    def __init__(self, context: "TaskContext") -> None:
+        self.has_begun = False
+        self.is_process_shared = False
+        self.marks: set[int] = set()
+        self.postgres: TaskPostgres | None = None
+        self._context = context
+        self._open: dict[int, _OpenStep] = {}
+        self._ended: dict[str, None] = {}  # an ordered set of names
+
+    @property
+    def open(self) -> Collection[int]:
+        return self._open.keys()
+
+    def add_call(self, step: int, number: int) -> None:
+        if step in self._open:
+            self._open[step].calls.append(number)
+
+    def has_call(self, number: int) -> bool:
+        """Return whether an open step has made the call `number`."""
+        return any(number in reversed(step.calls) for step in self._open.values())
+
+    def begin(self, number: int, name: str, answer: str) -> None:
+        context = self._context
+        self.has_begun = True
+        stored = json.loads(answer)
+        if "outcome" not in stored:
+            cuts = self.postgres.cuts if self.postgres else 0
+            self._open[number] = _OpenStep(
+                name, len(context.sent), frozenset(context.opened_files), cuts
+            )
+            return
+        # The step's calls are not replayed, so restore what they would have told the attempt.
+        self._ended[name] = None
+        context.sent.update(stored["subtasks"])
+        context.seen_questions.update(stored["questions"])
+        context.opened_files.update(map(tuple, stored["files"]))
+
+    async def settle(self, number: int) -> None:
+        step = self._step(number)
+        postgres = self.postgres
+        if postgres is None:
+            return
+        is_left_open = False
+        if self._owns_connections():
+            with trio.move_on_after(SETTLE_S):
+                while postgres.is_busy:  # noqa: ASYNC110 - rare and brief
+                    await trio.sleep(SETTLE_POLL_S)
+            is_left_open = postgres.is_busy and self._owns_connections()
+        if is_left_open:  # or the next task could commit that transaction
+            postgres.abort_busy()
+        if postgres.cuts > step.cuts_before:  # the step stays open, which keeps the mark
+            raise ActFailed(FaultCode.UNKNOWN, _CUT.format(step.name))
+        if is_left_open:
+            postgres.keeps_mark = True  # it may have committed earlier statements
+            self._open.pop(number, None)
+            self._ended[step.name] = None
+            raise ActFailed(FaultCode.INVALID, _OPEN.format(step.name))
+
+    def _owns_connections(self) -> bool:
+        """Return whether a busy connection can only be that of the one open step."""
+        assert self.postgres is not None
+        return len(self._open) == 1 and not (self.is_process_shared or self.postgres.used_outside)
+
+    def finish(self, number: int, outcome: str) -> None:
+        context = self._context
+        step = self._step(number)
+        postgres = self.postgres
+        marks: Collection[int] = ()
+        if postgres is not None:
+            postgres.store_doubt()
+            marks = postgres.removable_marks() if self._owns_connections() else ()
+        stored = {
+            "outcome": outcome,
+            "subtasks": dict(islice(context.sent.items(), step.subtasks_before, None)),
+            "questions": context.seen_questions,
+            "files": sorted(context.opened_files - step.files_before),
+        }
+        text = json.dumps(stored, ensure_ascii=False)
+        context.answers.finish_step(number, text, [*step.calls, *marks])
+        # If the commit fails after all, the stored mark stays, which errs on the safe side.
+        del self._open[number]
+        self._ended[step.name] = None
+        if postgres is not None and marks:
+            self.marks.difference_update(marks)
+            postgres.forget_marks()
+
+    def _step(self, number: int) -> _OpenStep:
+        if number not in self._open:
+            raise ActFailed(FaultCode.INVALID, f"step {number} is not running")
+        return self._open[number]
+
+    def require_may_decide(self) -> None:
+        """Raise ActFailed if the task could not survive a long wait for a person."""
+        if self.postgres is not None and (name := self.postgres.used_outside):
+            why = (
+                f"the task has used postgres:{name} outside a step, so it could not run again "
+                "after the wait; move those statements into akshi.step"
+            )
+            raise ActFailed(FaultCode.INVALID, why)
+
+    def failure_note(self) -> str:
+        """Return a suffix for the task's error, because a failure does not undo its steps."""
+        if not self._ended:
+            return ""
+        names = list(self._ended)
+        if len(names) > NAMED_MAX:
+            names[NAMED_MAX:] = [f"{len(names) - NAMED_MAX} more"]
+        return f"; steps that ran, and were not undone: {', '.join(names)}"

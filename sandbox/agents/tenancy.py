@@ -1,0 +1,123 @@
+"""Move the tasks of a Python agent in tier 2 out of their process, to replay them in another.
+
+That happens for two reasons:
+
+- A task waits for a decision, which can take days. It is *parked*, and holds no process meanwhile.
+- A task of an agent with a database begins its first step beside other tasks. The relay cannot tell
+  whose SQL it sees, so each of them is *restarted* in a process of its own.
+
+A task's threads cannot be stopped from outside, and would run its `finally` blocks if it were
+cancelled. So all tasks of a process leave at once, and the process is killed as in a crash. Unlike
+a crash, this waits for a moment at which no call is running and no task has a retry mark.
+"""
+
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+import trio
+
+from sandbox.agents.attempt import Attempt
+from sandbox.agents.worker_session import KillReason, WorkerSession
+from sandbox.errors import PortRefused
+from sandbox.pacing.backoff import Backoff
+from sandbox.rules.approvals import DECISION
+from sandbox.runtimes.base import ProgramWorker
+
+# The first pause lets a task's other coroutines ask for their decisions too.
+PARK_BACKOFF: Final = Backoff(0.25, 4.0, jitter=0)
+SHARED_POLL_S: Final = 0.02
+
+
+@dataclass(eq=False, repr=False)
+class Tenancy:
+    """One attempt's stay in a native process. Implements `Tenant`."""
+
+    session: WorkerSession[Attempt]
+    program: ProgramWorker
+
+    def __post_init__(self) -> None:
+        self._attempt = self.session.attempt
+        self._context = self._attempt.context
+        self._is_parking = False
+        self._held_calls = 0  # of `step.begin`, in `wait_alone`
+
+    @property
+    def is_bound(self) -> bool:
+        steps = self._context.steps
+        return bool(steps.marks or (steps.postgres and steps.postgres.used_outside))
+
+    @property
+    def may_restart(self) -> bool:
+        waiting = sum(call.waiting is not None for call in self._context.calls.values())
+        is_quiet = self._attempt.unanswered_calls == waiting + self._held_calls
+        return is_quiet and not self._context.is_cancelled
+
+    @property
+    def may_park(self) -> bool:
+        if self.is_bound or self._context.steps.open or self._attempt.has_staged_sql:
+            return False
+        return self._awaits_decision and self._attempt.waiting() is not None
+
+    @property
+    def _awaits_decision(self) -> bool:
+        calls = self._context.calls.values()
+        is_asking = any(call.waiting and call.request.function.name == DECISION for call in calls)
+        return is_asking and not self._context.is_abandoned
+
+    def restart(self) -> None:
+        self.session.end(KillReason.RESTARTED)
+
+    def park(self) -> None:
+        waiting = self._attempt.waiting()
+        assert waiting is not None, "`may_park` comes first"
+        if self._attempt.park(waiting):
+            self.session.park()
+            self.session.worker.kill()
+
+    def park_if_deciding(self) -> None:
+        """If the task waits for a decision, park it as soon as its whole process can be ended."""
+        if self._awaits_decision and not self._is_parking and self.session.nursery is not None:
+            self._is_parking = True
+            self.session.nursery.start_soon(self._park_together)
+
+    async def _park_together(self) -> None:
+        tries = 0
+        while self._awaits_decision:
+            tries += 1
+            await self._pause(PARK_BACKOFF.pause_s(tries))
+            tenants = self.program.tenants() if self.may_park else ()
+            if all(tenant.may_park for tenant in tenants):
+                with suppress(PortRefused):  # the remaining tasks then wait in memory
+                    for tenant in tenants:
+                        tenant.park()
+        self._is_parking = False
+
+    async def _pause(self, seconds: float) -> None:
+        """Sleep, but only until the decision, because the task's result waits for this loop."""
+        with trio.move_on_after(seconds):
+            while self._awaits_decision:
+                await self._attempt.call_ended.watch().wait()
+
+    async def wait_alone(self) -> None:
+        """Return once the task has its process to itself, or never can. Raises ActFailed."""
+        self.program.stop_sharing()
+        if len(self.program.tenants()) == 1:
+            return
+        self._held_calls += 1
+        try:
+            with self._context.clock_paused():
+                await self._context.waited(self._separate())
+        finally:
+            self._held_calls -= 1
+
+    async def _separate(self) -> None:
+        while len(tenants := self.program.tenants()) != 1:
+            if any(tenant.is_bound for tenant in tenants):
+                self._context.steps.is_process_shared = True
+                return
+            if tenants and all(tenant.may_restart for tenant in tenants):
+                for tenant in tenants:
+                    tenant.restart()
+                await trio.sleep_forever()  # the restart has abandoned this call
+            await trio.sleep(SHARED_POLL_S)

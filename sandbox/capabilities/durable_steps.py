@@ -1,0 +1,91 @@
+"""The host calls of `akshi.step` in tier 2. Spec: docs/spec/runner.md#steps.
+
+A step is one stored call, `step.begin`, whose result `step.end` replaces with the step's outcome.
+`sandbox.agents.task_steps` keeps track of the open steps, and writes the outcome.
+"""
+
+import re
+from dataclasses import dataclass
+from typing import Final, Self
+
+from sandbox.capabilities.base import CallContext, CallWithoutTarget, Effect, no_flow
+from sandbox.capabilities.http_fetch import read_fetch
+from sandbox.errors import ActFailed, FaultCode, MalformedInput
+
+BEGIN_URL: Final = b"http://task.akshi.internal/begin-step"
+END_URL: Final = b"http://task.akshi.internal/end-step"
+# A failure names the steps to the sender, so a name must not be able to hold a sentence.
+_KEY: Final = re.compile(r"(\w{1,64}) [0-9a-f]{64} [0-9]{1,9}")
+_NUMBER: Final = re.compile(r"[0-9]{1,9}")
+
+
+def _body(request: object) -> str:
+    return read_fetch(request).body.decode(errors="replace")
+
+
+@dataclass(frozen=True, slots=True)
+class BeginStep(CallWithoutTarget):
+    """Return `{"step": NUMBER}` if the step must run. A replay gets its stored outcome instead.
+
+    The body is the function's name, a hash of the function and its arguments, and the number of
+    earlier steps with that hash.
+    """
+
+    name = "step.begin"
+    capability = None
+    effect = Effect.NONE
+    flow = no_flow
+    is_synchronous = True
+
+    function_name: str
+
+    @classmethod
+    def read(cls, request: object) -> Self:
+        key = _KEY.fullmatch(_body(request))
+        if key is None:
+            raise MalformedInput("expected a step's name, hash and count")
+        return cls(key[1])
+
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
+        if not context.agent.uses_runner:
+            raise ActFailed(FaultCode.NOT_ALLOWED, "only a Python agent in tier 2 records steps")
+        return f'{{"step":{context.number}}}'
+
+    def answered(self, context: CallContext, answer: str) -> None:
+        context.steps.begin(context.number, self.function_name, answer)
+
+
+@dataclass(frozen=True, slots=True)
+class EndStep(CallWithoutTarget):
+    """Store a step's outcome. The body is the step's number, a space and the outcome."""
+
+    name = "step.end"
+    past_tense = "finished a step"
+    capability = None
+    effect = Effect.LOCAL
+    flow = no_flow  # only this task reads the outcome, and its label is stored already
+    is_synchronous = True
+    is_kept = True
+    is_planned = True
+    json_bytes_max = 1 << 20  # `read_fetch` limits the body to 512 KiB
+
+    step: int
+    outcome: str
+
+    @classmethod
+    def read(cls, request: object) -> Self:
+        number, _, outcome = _body(request).partition(" ")
+        if not _NUMBER.fullmatch(number):
+            raise MalformedInput("expected the number of a step")
+        return cls(int(number), outcome)
+
+    @property
+    def decoded_texts(self) -> tuple[str, ...]:
+        return (self.outcome,)
+
+    async def prepare(self, context: CallContext) -> None:
+        await context.steps.settle(self.step)
+
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
+        context.steps.finish(self.step, self.outcome)
+        return "null"

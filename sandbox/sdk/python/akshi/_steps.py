@@ -1,0 +1,245 @@
+"""Steps: functions that run once for a task, however often the task runs again."""
+
+import copy
+import hashlib
+import inspect
+import itertools
+import json
+import sys
+import time
+import typing
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager, nullcontext
+from functools import cache
+from types import FunctionType, SimpleNamespace
+from typing import Any, overload
+
+from akshi_schema.convert import RESULT, Shape, shape_of
+from akshi_values import BadInput, Fault, GiveUp, Json, Rejected, StepFailed
+from wit_world.imports import http_fetch as _http_fetch
+
+from akshi._host import SdkState, _base64, _is_in_step, _plain, _ResultT, runtime
+from akshi._task import task
+
+_ORIGIN = "http://task.akshi.internal/"
+_OUTCOME_BYTES_MAX = (512 << 10) - 16  # a request's body, less the step's number
+_TEXT_CHARS_MAX = 2_000  # of an exception's message
+_BUSY_PAUSE_S = 0.05  # while the audit log's rate limit refuses the end of a step
+_KEPT_ERRORS = (Rejected, BadInput, GiveUp)  # subclasses first
+
+
+def step(function: Callable[..., _ResultT], *arguments: object) -> _ResultT:
+    """Call `function(*arguments)` once for this task. If the task runs again, return that result.
+
+    Put a task's SQL into steps, so that the task survives a restart and can wait for a person.
+    `function` must be defined at the top level of a module, and its arguments must be data,
+    because together they identify the step. A step inside a step is a plain call.
+
+    The result is stored as JSON of at most 512 KiB, and rebuilt from the function's return
+    annotation, also on the first run. An exception is stored too.
+
+    Raises:
+        StepFailed: The function raised an exception, or its result could not be stored. `Rejected`,
+            `BadInput`, `GiveUp` and `Fault` are raised as themselves.
+        Fault: The step left a transaction open ("invalid"), or lost its connection ("unknown").
+        TypeError: The function, an argument or the return type is not supported. Nothing has run.
+    """
+    if inspect.iscoroutinefunction(function):
+        raise TypeError(f"{_name_of(function)} is async; use `await akshi.step_async(...)`")
+    if runtime.is_in_step():
+        return function(*arguments)
+    this = _Step(function, arguments)
+    this.begin()
+    if not this.outcome:
+        with this.running():
+            this.returned(function(*arguments))
+        this.end()
+    return typing.cast(_ResultT, this.result())
+
+
+@overload
+async def step_async(
+    function: Callable[..., Coroutine[Any, Any, _ResultT]], *arguments: object
+) -> _ResultT: ...
+@overload
+async def step_async(function: Callable[..., _ResultT], *arguments: object) -> _ResultT: ...
+async def step_async(function: Callable[..., Any], *arguments: object) -> Any:
+    """Like `step`. It awaits an `async def`, and runs any other function in a thread.
+
+    A step that is cancelled has no outcome. If it had sent SQL, the task's outcome is unknown.
+    """
+
+    async def run() -> Any:
+        if inspect.iscoroutinefunction(function):
+            return await function(*arguments)
+        if sys.platform == "wasi":
+            return function(*arguments)
+        import asyncio
+
+        return await asyncio.to_thread(function, *arguments)
+
+    if runtime.is_in_step():
+        return await run()
+    this = _Step(function, arguments)
+    await runtime.awaited(this.begin)
+    if not this.outcome:
+        with this.running():
+            this.returned(await run())
+        await runtime.awaited(this.end)
+    return this.result()
+
+
+class _Step:
+    """One call of `step`. A first run and a replay both get their result from `outcome`."""
+
+    def __init__(self, function: Callable[..., Any], arguments: tuple[object, ...]) -> None:
+        self.outcome: Json = {}
+        self._name = _name_of(function)
+        if not isinstance(function, FunctionType) or "<" in function.__qualname__:
+            # Two such functions can have one name, so a replay could swap their results.
+            raise TypeError(
+                f"{self._name} cannot be a step: define a function at the top level of a module, "
+                "and pass its values as arguments"
+            )
+        try:
+            given = json.dumps(_plain(list(arguments)), sort_keys=True)
+        except (TypeError, ValueError) as error:
+            why = f"the arguments of the step {self._name} must be data, because they identify it"
+            raise TypeError(f"{why}: {error}") from None
+        self._shape = _result_shape(function)
+        identity = f"{function.__module__}.{function.__qualname__} {given}"
+        digest = hashlib.sha256(identity.encode()).hexdigest()
+        count = next(runtime.state().step_counts.setdefault(digest, itertools.count()))
+        label = "".join(letter for letter in self._name if letter.isalnum() or letter == "_")
+        self._key = f"{label[:64] or 'step'} {digest} {count}"
+        self._number = 0
+        self._state: SdkState | None = None  # if the step is recorded
+        self._cause: Exception | None = None
+
+    def begin(self) -> None:
+        if runtime.as_step is None:
+            return
+        found = _call("begin-step", self._key)
+        if "outcome" in found:
+            self.outcome = json.loads(found["outcome"])
+            return
+        self._number = found["step"]
+        # What the body adds to the SDK's state must go into the outcome, as a replay skips it.
+        self._state = copy.copy(runtime.state())
+        self._state.attached = []
+        self._state.suspect_replies = set(self._state.suspect_replies)
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        as_step = runtime.as_step
+        token = _is_in_step.set(True)
+        try:
+            with as_step(self._number, self._state) if as_step and self._state else nullcontext():
+                yield
+        except Exception as error:
+            self._failed(error)
+        finally:
+            _is_in_step.reset(token)
+
+    def returned(self, value: object) -> None:
+        try:
+            plain = _plain(value)
+            self.outcome = json.loads(self._encoded({"value": plain}))
+            self._rebuilt()
+        except Exception as error:
+            why = f"the step ran, but its result could not be stored: {error}"
+            raise ValueError(why) from error
+
+    def _failed(self, error: Exception) -> None:
+        self._cause = error
+        text = error.why if isinstance(error, Fault) else str(error)
+        kept = next((kind for kind in _KEPT_ERRORS if isinstance(error, kind)), None)
+        self.outcome = {"text": text[:_TEXT_CHARS_MAX].encode(errors="replace").decode()}
+        if isinstance(error, Fault):
+            self.outcome["fault"] = error.code
+        elif kept is not None:
+            self.outcome["raised"] = kept.__name__
+        else:
+            self.outcome["failed"] = type(error).__name__
+
+    def _encoded(self, outcome: Json) -> str:
+        if self._state is not None:
+            suspects = self._state.suspect_replies - runtime.state().suspect_replies
+            outcome = {
+                **outcome,
+                "attached": self._state.attached,
+                "suspects": [reply.hex() for reply in suspects],
+            }
+        text = json.dumps(outcome, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+        if len(text.encode()) > _OUTCOME_BYTES_MAX:
+            raise ValueError("it exceeds 512 KiB")
+        return text
+
+    def end(self) -> None:
+        if self._state is None:
+            return
+        try:
+            self._store()
+        except (Fault, TypeError, ValueError) as refused:
+            if isinstance(refused, Fault) and refused.code != "not-allowed":
+                raise
+            # The outcome is too large or holds a secret, but the step must not run again.
+            self._state = copy.copy(runtime.state())
+            self._state.attached = []
+            self._failed(ValueError(f"the step ran, but its result could not be stored: {refused}"))
+            self._store()
+
+    def _store(self) -> None:
+        text = self._encoded(self.outcome)
+        while True:
+            try:
+                _call("end-step", f"{self._number} {text}")
+            except Fault as refused:
+                if refused.code != "rate-limited":
+                    raise
+                time.sleep(_BUSY_PAUSE_S)
+            else:
+                self.outcome = json.loads(text)
+                return
+
+    def result(self) -> Any:
+        outcome = self.outcome
+        for file in outcome.get("attached", ()):
+            task.attach(file)
+        runtime.state().suspect_replies.update(map(bytes.fromhex, outcome.get("suspects", ())))
+        if "value" in outcome:
+            return self._rebuilt()
+        if "fault" in outcome:
+            raise Fault(outcome["fault"], outcome["text"]) from self._cause
+        for kind in _KEPT_ERRORS:
+            if outcome.get("raised") == kind.__name__:
+                raise kind(outcome["text"]) from self._cause
+        raise StepFailed(self._name, outcome["failed"], outcome["text"]) from self._cause
+
+    def _rebuilt(self) -> Any:
+        value = self.outcome["value"]
+        return value if self._shape is None else self._shape.read(value, RESULT)
+
+
+def _name_of(function: object) -> str:
+    return str(getattr(function, "__name__", type(function).__name__))
+
+
+@cache
+def _result_shape(function: FunctionType) -> Shape | None:
+    """Return the shape of the function's return annotation, if it has one. Raises TypeError."""
+    if "return" not in function.__annotations__:
+        return None
+    # The types of the parameters do not matter, and may only be known to a type checker.
+    returned = SimpleNamespace(__annotations__={"return": function.__annotations__["return"]})
+    names = inspect.unwrap(function).__globals__
+    try:
+        return shape_of(typing.get_type_hints(returned, names, include_extras=True)["return"])
+    except (NameError, TypeError) as error:
+        raise TypeError(f"the step {function.__name__} must return data: {error}") from None
+
+
+def _call(path: str, body: str) -> Any:
+    # As a JSON string, an outcome full of quotes could exceed the size of a call.
+    request = {"url": _ORIGIN + path, "method": "POST", "body_base64": _base64(body.encode())}
+    return json.loads(runtime.call(_http_fetch.fetch, json.dumps(request)))

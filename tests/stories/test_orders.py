@@ -1,0 +1,231 @@
+"""An order reads PostgreSQL, waits for a person, and writes one row, whatever happens meanwhile."""
+
+import pytest
+
+from akshi_mesh.client import NotCompleted, OutcomeUnknown, Rejected
+from tests.postgres import needs_postgres
+from tests.promises.world import WAIT_S, wait_until
+from tests.sandbox.runtimes.native_world import needs_jail
+from tests.stories.shop import TEA, insert, jailed_under, running_shop
+
+pytestmark = [pytest.mark.slow("services"), needs_jail, needs_postgres]
+
+# Where the node is killed, the rows of an approved order, and whether its caller must find out.
+POINTS = {
+    "before_read": (1, False),
+    "logged_in": (1, False),
+    "selected": (0, True),
+    "after_read": (1, False),
+    "waiting": (1, False),
+    "approved": (1, False),
+    "before_insert": (1, False),
+    "inserted": (0, True),
+    "committed": (1, True),
+    "after_book": (1, False),
+}
+
+
+@pytest.fixture(scope="module")
+def shop():
+    with running_shop(clerk="", overlapping="") as shop:
+        yield shop
+
+
+def order(shop, item, point=""):
+    """Return the code of an order, which stops at `point` until the gate `item` opens."""
+
+    def at(name):
+        return shop.site.waiting(item) if name == point else "0"
+
+    read = f"[c := Client(), {at('logged_in')}, c.sql({TEA}), {at('selected')}, c.quit()][2]"
+    book = (
+        f"[{at('before_insert')}, c := Client(), c.sql('BEGIN'), c.sql({insert(item)}),"
+        f" {at('inserted')}, c.sql('COMMIT'), {at('committed')}, c.quit()][-1]"
+    )
+    return (
+        f"[{at('before_read')}, left := in_step({read!r}), {at('after_read')},"
+        f" decide('{item} of ' + left), {at('approved')}, in_step({book!r}), {at('after_book')}][1]"
+    )
+
+
+def send(shop, code, agent="clerk"):
+    return shop.peer.process.client.send(f"shop/{agent}", code)
+
+
+def own(shop, code):
+    """Send a task as the owner, who may read its error."""
+    return shop.node.process.client.send("self/clerk", code)
+
+
+def request_for(shop, item):
+    found = []
+
+    def is_listed():
+        pending = shop.node.must("approvals", "list", "--json").objects
+        found.extend(request["id"] for request in pending if f"{item} of" in request["request"])
+        return found
+
+    wait_until(is_listed, f"the decision on {item}")
+    return found[0]
+
+
+def answer(shop, item, verb="approve"):
+    shop.node.must("approvals", verb, request_for(shop, item))
+
+
+def wait_parked(shop, count, agent="clerk"):
+    def parked():
+        agents = shop.node.must("agents", "list", "--json").objects
+        return next(info["tasks_parked"] for info in agents if info["name"] == agent)
+
+    wait_until(lambda: parked() == count, f"{count} parked tasks")
+
+
+def kill_node(shop):
+    shop.node.process.kill()
+    shop.node.start(listen=shop.node.address)
+
+
+def failure(task):
+    with pytest.raises(NotCompleted) as failed:
+        task.result(wait_s=WAIT_S)
+    return failed.value
+
+
+@pytest.mark.parametrize("point", POINTS)
+def test_approved_order_has_one_row_or_its_caller_is_told_to_find_out(shop, point):
+    rows, is_unknown = POINTS[point]
+    position = list(POINTS).index(point) - list(POINTS).index("waiting")
+    task = send(shop, order(shop, point, point))
+    if position > 0:
+        answer(shop, point)
+    if position == 0:
+        request_for(shop, point)
+    else:
+        shop.site.wait_reached(point)
+    kill_node(shop)
+    if position != 0:
+        shop.site.open(point)
+    if position <= 0 and not is_unknown:
+        answer(shop, point)
+    if is_unknown:
+        assert type(failure(task)) is OutcomeUnknown
+    else:
+        assert task.result(wait_s=WAIT_S) == "7"
+    assert shop.orders(point) == rows
+
+
+@pytest.mark.parametrize("point", ["before_read", "logged_in", "after_read", "waiting"])
+def test_denied_order_has_no_row_and_is_rejected(shop, point):
+    item = f"denied-{point}"
+    task = send(shop, order(shop, item, point))
+    if point == "waiting":
+        request_for(shop, item)
+        kill_node(shop)
+    else:
+        shop.site.wait_reached(item)
+        kill_node(shop)
+        shop.site.open(item)
+    answer(shop, item, "deny")
+    assert type(failure(task)) is Rejected
+    assert shop.orders(item) == 0
+
+
+@pytest.mark.job("stories")
+def test_order_waits_without_a_process_through_a_reload_and_a_kill(shop):
+    task = send(shop, order(shop, "updated"))
+    request = request_for(shop, "updated")
+    wait_parked(shop, 1)
+    with (shop.node.home.parent / "clerk.py").open("a") as source:
+        source.write("# the next version\n")
+    shop.node.must("agents", "reload", "clerk", "--approve")
+    shop.server.sql("UPDATE stock SET quantity = 6 WHERE item = 'tea'")
+    try:
+        kill_node(shop)
+        shop.node.must("approvals", "approve", request)
+        assert task.result(wait_s=WAIT_S) == "7"  # the read did not run again
+    finally:
+        shop.server.sql("UPDATE stock SET quantity = 7 WHERE item = 'tea'")
+    assert shop.orders("updated") == 1
+
+
+def test_orders_that_share_a_process_are_separated_parked_and_answered_in_any_order():
+    with running_shop(overlapping="") as shop:
+        items = [f"po{number}" for number in range(6)]
+        # Each is admitted to the process while the earlier ones wait there.
+        pause = "__import__('akshi').task.wait(2_000)"
+        tasks = [send(shop, f"{pause} or {order(shop, item)}", "overlapping") for item in items]
+        wait_parked(shop, len(items), "overlapping")
+        wait_until(lambda: not jailed_under(shop.node.pid), "the end of all processes")
+        for number in (4, 1, 5, 0, 3, 2):
+            answer(shop, items[number], "deny" if number % 3 == 0 else "approve")
+        for number, task in enumerate(tasks):
+            if number % 3 == 0:
+                assert type(failure(task)) is Rejected
+            else:
+                assert task.result(wait_s=WAIT_S) == "7"
+        assert [shop.orders(item) for item in items] == [0, 1, 1, 0, 1, 1]
+
+
+def test_step_that_ends_beside_an_open_one_leaves_the_mark(shop):
+    slow = f"[once({insert('slow')}), {shop.site.waiting('slow')}]"
+    task = own(shop, f"together({slow!r}, {f'once({TEA})'!r})")
+    shop.site.wait_reached("slow")
+
+    def has_ended_a_step():
+        records = shop.node.must("audit", "tail", "-n", "50", "--json").objects
+        return (task.id, "step.end") in {(line["task_id"], line["function"]) for line in records}
+
+    wait_until(has_ended_a_step, "the end of the other step")
+    kill_node(shop)
+    shop.site.open("slow")
+    assert type(failure(task)) is OutcomeUnknown
+    assert shop.orders("slow") == 1
+
+
+def test_sql_outside_a_step_is_refused_once_the_task_has_one(shop):
+    code = f"in_step('1'), tried(once, {insert('outside')})"
+    assert "move it into akshi.step" in own(shop, code).result(wait_s=WAIT_S)
+    assert shop.orders("outside") == 0
+
+
+def test_decision_is_refused_after_sql_outside_a_step(shop):
+    assert "outside a step" in failure(own(shop, f"once({TEA}), decide('late')")).task["why"]
+
+
+def test_transaction_that_a_step_leaves_open_is_rolled_back(shop):
+    code = f"[pool().sql('BEGIN'), pool().sql({insert('open')})]"
+    failed = failure(own(shop, f"in_step({code!r})"))
+    assert type(failed) is NotCompleted
+    assert "commit or roll back" in failed.task["why"]
+    shop.own("pool().sql('COMMIT')")
+    assert shop.orders("open") == 0
+
+
+def test_step_whose_connection_is_cut_is_unknown_even_if_it_catches_the_error(shop):
+    code = f"tried(once, {insert('cut', 'wait')})"
+    task = own(shop, f"in_step({code!r})")
+    shop.server.sql(f"SELECT pg_terminate_backend({shop.wait_running('cut')})")
+    assert type(failure(task)) is OutcomeUnknown
+
+
+def test_rejection_after_a_cancelled_step_that_sent_sql_is_unknown(shop):
+    code = f"[once({insert('cancelled')}), __import__('akshi').task.wait(600_000)]"
+    task = own(shop, f"together({code!r}, timeout=5), decide('cancelled of tea')")
+    answer(shop, "cancelled", "deny")
+    assert type(failure(task)) is OutcomeUnknown
+
+
+def test_ordinary_failure_names_the_steps_that_ran(shop):
+    code = f"once({insert('named')})"
+    failed = failure(send(shop, f"in_step({code!r}), throw('salary')"))
+    assert type(failed) is NotCompleted
+    assert "not undone: run" in failed.task["why"]
+    assert "salary" not in failed.task["why"]
+
+
+def test_order_that_is_cancelled_after_its_sql_is_in_doubt(shop):
+    task = own(shop, order(shop, "withdrawn"))
+    request_for(shop, "withdrawn")
+    shop.node.must("task", "cancel", task.id)
+    assert failure(task).task["result"]["metadata"]["inDoubt"]
