@@ -1,4 +1,4 @@
-"""Run the supplier's PostgreSQL, S3 server and order system on loopback, until interrupted.
+"""Run the supplier's PostgreSQL and S3 server on loopback, until interrupted.
 
 The data is temporary. New credentials are written to `password.txt` and `key.txt`.
 """
@@ -16,17 +16,17 @@ import tempfile
 import time
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 POSTGRES_PORT = 5499
 S3_PORT = 8399
-ORDERS_PORT = 8099
 SHOP = """
 CREATE TABLE stock (item text PRIMARY KEY, quantity int);
 INSERT INTO stock VALUES ('tea', 7), ('coffee', 3);
+CREATE TABLE orders (id int GENERATED ALWAYS AS IDENTITY, item text, quantity int);
 CREATE ROLE quoter LOGIN PASSWORD '{password}';
-GRANT SELECT ON stock TO quoter;
+GRANT SELECT, UPDATE ON stock TO quoter;
+GRANT SELECT, INSERT ON orders TO quoter;
 """
 START_S = 120
 
@@ -112,21 +112,6 @@ def start_s3(stack, key_id, secret):
     wait_until(upload, process, folder / "log")
 
 
-class Orders(BaseHTTPRequestHandler):
-    count = 0
-
-    def do_POST(self):
-        order = self.rfile.read(int(self.headers["Content-Length"])).decode()
-        Orders.count += 1
-        print(f"order {Orders.count}: {order}", flush=True)
-        self.send_response(201)
-        self.end_headers()
-        self.wfile.write(f"order {Orders.count}".encode())
-
-    def log_message(self, *arguments):
-        pass
-
-
 def main():
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     os.umask(0o077)
@@ -135,11 +120,10 @@ def main():
     Path("password.txt").write_text(f"{password}\n")
     Path("key.txt").write_text(f"quoter\n{secret}\n")
     with suppress(KeyboardInterrupt), ExitStack() as stack:
-        orders = stack.enter_context(HTTPServer(("127.0.0.1", ORDERS_PORT), Orders))
         start_postgres(stack, password)
         start_s3(stack, "quoter", secret)
         print("ready", flush=True)
-        orders.serve_forever()
+        signal.pause()
 
 
 if __name__ == "__main__":
