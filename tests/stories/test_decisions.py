@@ -8,6 +8,7 @@ from akshi_mesh.client import NotCompleted, Rejected
 from akshi_mesh.features.approvals import operations as approvals
 from tests.promises import world
 from tests.promises.world import WAIT_S, wait_until
+from tests.sandbox.runtimes.native_world import needs_jail
 
 pytestmark = pytest.mark.slow
 
@@ -87,3 +88,20 @@ def test_packaged_agent_may_ask_once_its_owner_agrees(supplier):
         buyer.must("reload")
         buyer.process.client.send("self/orders", "PO-3")
         assert pending(buyer, 1)[0]["capability"] == "decision"
+
+
+@needs_jail
+def test_replay_with_another_summary_fails_and_asks_nobody(supplier):
+    path = supplier.home.parent / "stamped" / "stamped.py"
+    path.parent.mkdir()
+    path.write_text("import time\n" + ORDERS.replace("(task.text,", "(str(time.time_ns()),"))
+    supplier.must("agents", "add", str(path), "--tier", "2", "--no-trial")
+    task_id = supplier.process.client.send("self/stamped", "PO-4").id
+    (asked,) = pending(supplier, 1)
+    supplier.process.kill()
+    supplier.start()
+    supplier.type("approvals", "approve", asked["id"])  # the replay may have ended it already
+    with pytest.raises(NotCompleted) as failed:
+        supplier.process.client.task(task_id).result(wait_s=WAIT_S)
+    assert failed.value.task["result"]["metadata"]["code"] == "nondeterministic"
+    assert len(supplier.process.client.call(approvals.list_, state="all", agent="stamped")) == 1

@@ -53,6 +53,23 @@ def test_agents_test_uses_wasm_runtime_unless_plain(tmp_path: Path) -> None:
     assert plain.returncode == 5
 
 
+def test_jailed_agent_replays_its_clock_after_a_decision(tmp_path: Path) -> None:
+    (tmp_path / "orders.py").write_text(
+        "import time, uuid, akshi\n"
+        "def answer(task):\n"
+        "    return akshi.approval(f'{time.time()} {uuid.uuid4()}').by[0]\n"
+    )
+    (tmp_path / "test_orders.py").write_text(
+        "import akshi_testing\n"
+        "def test_it_is_approved():\n"
+        "    host = akshi_testing.host(approves=True)\n"
+        "    assert akshi_testing.ask('orders.py') == 'did:key:zTest'\n"
+        "    assert len(host.decisions) == 1\n"
+    )
+    done = run(tmp_path)
+    assert "1 passed" in done.stdout, done
+
+
 def test_jailed_agent_uses_the_mock_database_and_journals(tmp_path: Path) -> None:
     project = shutil.copytree(ROOT / "examples/field_stations", tmp_path / "project")
     done = run(project)

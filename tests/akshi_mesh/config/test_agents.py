@@ -37,6 +37,15 @@ def test_section_approval_timeout_is_default_for_rules() -> None:
     }
 
 
+@pytest.mark.parametrize(
+    ("text", "quorum"),
+    [("", None), ("decision = true", 1), ("decision = false", 0), ("decision.quorum = 2", 2)],
+)
+def test_decision_setting_gives_the_quorum(text: str, quorum: int | None) -> None:
+    (agent,) = read(f'[approval]\noperators = ["{ALICE}"]\n' + AGENT + CAPS + text).agents
+    assert agent.decision_quorum == quorum
+
+
 def test_approval_table_without_when_defaults_to_always() -> None:
     assert approval("http_fetch = { timeout_s = 9 }")[Capability.HTTP_FETCH].when == "always"
 
@@ -47,6 +56,7 @@ def test_approval_table_without_when_defaults_to_always() -> None:
         ('http_fetch = "yes"', "'http_fetch' expects true or false"),
         ("http_fetch = { when = 'sometimes' }", "'when' expects"),
         ("http_fetch = { quorum = 2 }", "expects 1 to 1: this node is the only approver"),
+        ("decision = { quorum = 2 }", "expects 1 to 1"),
         ("http_fetch = { quorum = 0 }", "expects 1 to 1"),
         ("http_fetch = { timeout_s = 0 }", "'timeout_s' expects 1 to 2592000"),
         ("http_fetch = { timeout_secs = 3 }", "write timeout_s here"),

@@ -35,6 +35,18 @@ def test_read_scope_rejects_capability_that_could_never_match(cap):
         read_scope([cap], None, STORE)
 
 
+def test_only_a_task_or_a_token_can_name_a_peer():
+    assert read_scope(["peer:bob"], None, STORE, is_for_task=True).caps == {CapRight("peer", DID)}
+    with raises_malformed("capability"):
+        read_scope(["peer:bob"], None, STORE)
+
+
+@pytest.mark.parametrize("cap", ["peer", "peer:", "peer:*", "peer:self", f"peer:{DID}/orders"])
+def test_peer_capability_names_exactly_one_node(cap):
+    with raises_malformed("capability"):
+        read_scope([cap], None, STORE, is_for_task=True)
+
+
 def test_api_client_is_limited_to_its_token_scope():
     given = [permissions_of_client("editor", read_scope(["journal"], None, STORE))]
     assert refusal(given, USES["journal"]) is None

@@ -4,12 +4,11 @@ import pytest
 
 from akshi_mesh.features.trust.manager import TrustManager
 from akshi_mesh.features.trust.permissions import WorkPermissions
-from identity.errors import Malformed
 from identity.files import create_node_key
 from identity.keys import SigningKey
-from identity.trust import CAPS_MAX, Capability, CapRight, DailySpend, Right, Scope, TrustStore
+from identity.trust import CAPS_MAX, Capability, CapRight, DailySpend, Right, Scope
 from sandbox.ports import TaskRun
-from sandbox.rules.permissions import Use, read_scope, refusal
+from sandbox.rules.permissions import Use, refusal
 from sync.messages import pack_hello, unpack_hello
 from sync.storage.database import Database
 from sync.support import SCHEMA, PeerSupport
@@ -118,16 +117,6 @@ def test_peer_cannot_pass_it_on_even_if_its_trust_entry_has_it(node):
     node.give("a", CapRight("peer", B))
     for sent in (None, scope(B), scope(ME)):
         assert CapRight("peer", B) not in node.passes_on(sent, *token_of(A)).caps
-
-
-def test_only_a_task_or_a_token_can_be_given_it():
-    store = TrustStore().add(KEYS["a"].public_key, petname="supplier")
-    assert read_scope(["peer:supplier"], None, store, is_for_task=True) == scope(A)
-    with pytest.raises(Malformed):
-        read_scope(["peer:supplier"], None, store)
-    for text in ("peer", "peer:", "peer:*", "peer:nobody", "peer:self", f"peer:{A}/orders"):
-        with pytest.raises(Malformed):
-            read_scope([text], None, store, is_for_task=True)
 
 
 @pytest.mark.parametrize(
