@@ -3,20 +3,22 @@
 The check hashes a log's entries in order, skipping gaps, and compares the Merkle root at each
 checkpoint with the signed root. It also verifies the author's stored fleet membership.
 
-`repair_journals` deletes the entries after the last valid checkpoint, and reconciliation fetches
-them again from peers. If a database page is unreadable, the entries before it are kept:
-`salvage_journals` copies them to a new database, because a corrupt file is never written to.
+`repair_journals` deletes the batches that fail, and reconciliation fetches them again from peers.
+If a database page is unreadable, `salvage_journals` copies the other batches to a new database,
+because a corrupt file is never written to.
 """
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Final
+from functools import partial
+from itertools import chain
+from typing import Final, TypeAlias
 
 from identity.errors import IdentityError
 from identity.keys import Did
 from identity.membership import Membership
-from sync.errors import DatabaseDamaged, JournalError
+from sync.errors import DatabaseDamaged, EntriesRemoved, JournalError
 from sync.journal.entry import (
     SIZE_MAX,
     TOMBSTONE_BYTES,
@@ -31,19 +33,20 @@ from sync.journal.entry import (
 from sync.journal.members import open_any_time
 from sync.journal.merge import Erasers, MayErase, merge_batch, without_erased
 from sync.journal.store import JournalStore
-from sync.journal.tables.entries import complete_subtrees
+from sync.journal.tables.entries import SUBTREE, complete_subtrees
 from sync.journal.tables.holes import COUNT_HOLES
 from sync.journal.tables.rows import Batch, Hole, Log
-from sync.journal.tables.set_aside import SET_ASIDE_SCHEMA
+from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.tables.tombstones import ENTRIES_AND_TOMBSTONES
 from sync.journal.unsynced import UnsyncedEntries
-from sync.merkle import Frontier
+from sync.merkle import Frontier, peak_ranges
 from sync.sql import SqlConnection
 
 # A row that is read without its checksum can have any value, of any type.
 UNREADABLE: Final = (DatabaseDamaged, JournalError, IdentityError, TypeError, ValueError)
 _BAD_MEMBERSHIP: Final = "the author's membership is corrupt"
 _CHUNK: Final = 1_024  # entries read at a time
+_Verified: TypeAlias = tuple[Frontier, Batch, Checkpoint]  # with the frontier before the batch
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,13 +123,13 @@ def check_journals(
 
 
 def repair_journals(database: SqlConnection, *, network: str) -> JournalCheck:
-    """Delete every log's unverifiable tail. Call this in a transaction.
+    """Delete every log's unverifiable entries. Call this in a transaction.
 
     Returns the check results from before the repair, in which `lost` counts the deleted entries.
     """
     if not database.has_table("journal_logs"):
         return JournalCheck(())
-    for statement in SET_ASIDE_SCHEMA:  # the node may not have started since an upgrade
+    for statement in JOURNALS_SCHEMA:  # the node may not have started since an upgrade
         database.execute(statement)
     store = JournalStore(database, network=network)
     checks = []
@@ -136,9 +139,12 @@ def repair_journals(database: SqlConnection, *, network: str) -> JournalCheck:
         if check.why == _BAD_MEMBERSHIP:  # the entries verify without the membership
             store.authors.forget_membership(store.authors.node_of(log.name.author))
         elif not check.is_sound:
-            _cut(database, log, store.holes.of(log), edge)
+            holes = store.holes.of(log)
+            later = list(_later_batches(store, log, edge, network))
+            _cut(database, log, holes, edge)
             store.arrivals.remove_from(log.row, edge.size)
             store.tombstones.refresh(log, edge.size, SIZE_MAX)
+            _add_batches(store, store.log(log.id) or log, log, holes, later)
             store.forget_received_bytes()  # peers must be able to send the lost entries again
     return JournalCheck(tuple(checks))
 
@@ -176,7 +182,7 @@ def salvage_journals(
         _copy_author(source, target, check)
         try:
             with fresh.transaction():
-                _copy_log(source, target, log, edge.size, network, erasers=erasers)
+                _copy_log(source, target, log, edge, network, erasers=erasers)
         except UNREADABLE as failure:
             check = replace(check, proven=0, why=str(failure))
         checks.append(check)
@@ -202,30 +208,27 @@ def _copy_log(
     source: JournalStore,
     target: JournalStore,
     log: Log,
-    size: int,
+    edge: Frontier,
     network: str,
     *,
     erasers: Erasers | None,
 ) -> None:
-    """Copy the first `size` entries of `log` to `target`, where they are missing.
+    """Copy the verifiable entries of `log` to `target`, where they are missing.
 
-    `erasers` is for `without_erased`, or None to ignore erasures.
+    `edge` ends its verified prefix. `erasers` is for `without_erased`, or None to ignore erasures.
     """
     damaged = source.database
     copy = target.log(log.id) or target.create(log.name, log.previous, None)
     old_size = copy.size
     if copy.frozen_at is not None or copy.previous != log.previous:
         raise JournalError("its author has signed conflicting histories")
-    holes = source.holes.of(log) if size else []
-    for base, batch, checkpoint in _batches(damaged, log, holes, size, network):
-        if not copy.size and 0 < log.removed <= base.size:
-            copy = target.skip(copy, holes[0].after, is_removed=True)
-        if copy.size < base.size:
-            copy = target.skip(copy, base)
-        wanted = without_erased(target, copy, batch, source, erasers) if erasers else batch
-        copy = merge_batch(target, copy, base, wanted, checkpoint)
-        if is_erasures(log.name.journal):
-            target.tombstones.index(copy, batch.start, batch.entries)
+    holes: list[Hole] = []
+    with suppress(*UNREADABLE):  # then no prefix has verified
+        holes = source.holes.of(log)
+    prefix = _batches(damaged, log, holes, edge.size, network) if edge.size else ()
+    batches = chain(prefix, _later_batches(source, log, edge, network))
+    select = partial(without_erased, target, old=source, erasers=erasers) if erasers else None
+    copy = _add_batches(target, copy, log, holes, batches, select=select)
     with suppress(*UNREADABLE):
         sql = "SELECT 1 FROM pragma_table_info('journal_logs') WHERE name = 'unsynced_from'"
         first = UnsyncedEntries(damaged).first_of(log) if damaged.value(sql) else copy.size
@@ -236,6 +239,27 @@ def _copy_log(
             target.freeze(copy, ForkProof.parse(proof, network=network))
 
 
+def _add_batches(
+    target: JournalStore,
+    copy: Log,
+    log: Log,
+    holes: Sequence[Hole],
+    batches: Iterable[_Verified],
+    *,
+    select: Callable[[Log, Batch], Batch] | None = None,
+) -> Log:
+    """Add `batches` of `log`, whose gaps are `holes`, to its `copy`, and return the new copy."""
+    for base, batch, checkpoint in batches:
+        if not copy.size and holes and 0 < log.removed <= base.size:
+            copy = target.skip(copy, holes[0].after, is_removed=True)
+        if copy.size < base.size:
+            copy = target.skip(copy, base)
+        copy = merge_batch(target, copy, base, select(copy, batch) if select else batch, checkpoint)
+        if is_erasures(log.name.journal):
+            target.tombstones.index(copy, batch.start, batch.entries)
+    return copy
+
+
 def kept_membership(database: SqlConnection, node: bytes, *, network: str) -> Membership | None:
     """Return the stored fleet membership of `node`, even if expired.
 
@@ -243,8 +267,8 @@ def kept_membership(database: SqlConnection, node: bytes, *, network: str) -> Me
     """
     if not database.has_table("journal_members"):  # older releases did not create it
         return None
-    chain = JournalStore(database, network=network).authors.membership(node)
-    return None if chain is None else open_any_time(chain, network=network, holder=node)
+    raw = JournalStore(database, network=network).authors.membership(node)
+    return None if raw is None else open_any_time(raw, network=network, holder=node)
 
 
 def _logs(database: SqlConnection, store: JournalStore) -> list[Log]:
@@ -287,13 +311,15 @@ def _check(
         - sum(seq < size for seq in tombstones)
         for size in (log.size, proven.size)
     )
+    for _, batch, _ in _later_batches(store, log, proven, network):
+        sound += sum(not is_tombstone(data) for data in batch.entries)
     check = LogCheck(log.id, name.journal, name.author, name.epoch, held, sound, why, membership)
     return check, proven
 
 
 def _batches(
     database: SqlConnection, log: Log, holes: Sequence[Hole], size: int, network: str
-) -> Iterator[tuple[Frontier, Batch, Checkpoint]]:
+) -> Iterator[_Verified]:
     """Verify the first `size` entries of `log`, in batches that each end at a signed checkpoint.
 
     Yield (Merkle frontier before the batch, batch, checkpoint). `holes` are the ranges of entries
@@ -310,20 +336,81 @@ def _batches(
     for end, raw in checkpoints:
         while edge.size in behind and edge.size < behind[edge.size].size <= end:
             edge = behind[edge.size]
-        entries = _entries(database, log, edge.size, end)
-        leaves = leaves_of(entries)
-        grown = edge.extended(leaves)
-        signed = Checkpoint.open(raw, network=network)
-        if (signed.log, signed.size, signed.previous) != (log.name, end, log.previous):
-            raise JournalError(
-                f"the signed checkpoint stored at entry {end} is for a different log or position"
-            )
-        if signed.root != grown.root:
-            raise JournalError(f"entries {edge.size} to {end - 1} do not match the signed root")
-        batch = Batch(times_of(entries), entries, leaves, grown)
-        _check_times(database, log, batch)
+        batch, signed = _verify(database, log, edge, end, raw, network=network)
         yield edge, batch, signed
-        edge = grown
+        edge = batch.frontier
+
+
+def _verify(
+    database: SqlConnection, log: Log, edge: Frontier, end: int, raw: bytes, *, network: str
+) -> tuple[Batch, Checkpoint]:
+    """Verify the entries from `edge` to `end` against the checkpoint `raw`. Raises JournalError."""
+    entries = _entries(database, log, edge.size, end)
+    leaves = leaves_of(entries)
+    grown = edge.extended(leaves)
+    signed = Checkpoint.open(raw, network=network)
+    if (signed.log, signed.size, signed.previous) != (log.name, end, log.previous):
+        raise JournalError(
+            f"the signed checkpoint stored at entry {end} is for a different log or position"
+        )
+    if signed.root != grown.root:
+        raise JournalError(f"entries {edge.size} to {end - 1} do not match the signed root")
+    batch = Batch(times_of(entries), entries, leaves, grown)
+    _check_times(database, log, batch)
+    return batch, signed
+
+
+def _later_batches(
+    store: JournalStore, log: Log, edge: Frontier, network: str
+) -> Iterator[_Verified]:
+    """Yield the batches that verify after the damage at which the prefix `edge` ends.
+
+    A batch needs the Merkle frontier before it. Past a lost entry, that comes from stored hashes,
+    which need no trust, because a wrong one cannot lead to a signed root.
+    """
+    if edge.size >= log.size or log.frozen_at is not None:
+        return
+    start = edge.size
+    for end, raw in _readable_checkpoints(store.database, log, start):
+        for base in _frontiers(store, log, edge, start, end):
+            try:
+                batch, signed = _verify(store.database, log, base, end, raw, network=network)
+            except UNREADABLE:
+                continue
+            yield base, batch, signed
+            edge = batch.frontier
+            break
+        start = end
+
+
+def _readable_checkpoints(database: SqlConnection, log: Log, after: int) -> list[tuple[int, bytes]]:
+    """Return (size, data) in order, reading from both ends to get past a corrupt page."""
+    sql = "SELECT size, data FROM journal_checkpoints WHERE log = ? AND size > ? AND size <= ?"
+    found = {}
+    for order in (" ORDER BY size", " ORDER BY size DESC"):
+        with suppress(*UNREADABLE):
+            for size, raw in database.execute(sql + order, (log.row, after, log.size)):
+                if isinstance(size, int) and after < size <= log.size:
+                    found[size] = raw
+            break
+    return sorted(found.items())
+
+
+def _frontiers(
+    store: JournalStore, log: Log, edge: Frontier, start: int, end: int
+) -> Iterator[Frontier]:
+    """Yield the known frontiers from which a batch could lead to `end`, earliest first."""
+    known = {}
+    with suppress(*UNREADABLE):
+        known = {hole.end: hole.after for hole in store.holes.of(log) if hole.end <= end}
+    for index, (first, count) in enumerate(peak_ranges(log.size), start=1):
+        if first + count < end:
+            known[first + count] = Frontier(first + count, log.frontier.peaks[:index])
+    known[edge.size] = edge
+    blocks = range(start - start % SUBTREE, end, SUBTREE)
+    for size in sorted(size for size in {start, *blocks, *known} if size >= start):
+        with suppress(EntriesRemoved, *UNREADABLE):
+            yield known.get(size) or store.entries.frontier(log, size)
 
 
 def _by_proof(

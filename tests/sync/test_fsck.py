@@ -6,6 +6,7 @@ from sync.journal.check import check_journals, repair_journals, salvage_journals
 from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
 from sync.storage.database import Database
+from tests.sync.journal.erasing import ErasingMesh
 from tests.sync.journal_mesh import NETWORK, Mesh, Node
 
 ENTRIES = 600
@@ -63,12 +64,12 @@ def test_damage_is_found_repaired_and_fetched_back(damage: str) -> None:
     assert check_journals(two.database, network=NETWORK).is_sound
 
 
-def test_check_reports_the_first_unverified_index() -> None:
+def test_check_counts_only_the_damaged_batch_as_lost() -> None:
     _, _, two = pair()
     with two.database.transaction():
         two.database.execute(DAMAGES[0])
     (found,) = check_journals(two.database, network=NETWORK).logs
-    assert 320 - 256 <= found.proven <= 320
+    assert found.lost == 512 - 250  # up to the first stored hash after the damage
     assert found.lost == ENTRIES - found.proven
     assert "do not match the signed root" in str(found.why)
 
@@ -107,3 +108,53 @@ def test_repair_copies_valid_data_to_a_new_file() -> None:
     assert report.lost == ENTRIES - report.entries > 0
     assert check_journals(fresh, network=NETWORK).is_sound
     assert JournalView(fresh).counts("notes")["entries"] == report.entries
+
+
+@pytest.mark.parametrize("seqs", [(0,), (320,), (10, 330), (515,)])
+@pytest.mark.parametrize("in_place", [False, True])
+def test_repair_keeps_the_batches_after_a_damaged_one(
+    seqs: tuple[int, ...], in_place: bool
+) -> None:
+    mesh, _, two = pair()
+    mesh.cut_all()
+    with two.database.transaction():
+        for seq in seqs:
+            two.database.execute("UPDATE journal_entries SET data = x'00' WHERE seq = ?", (seq,))
+    repaired = two.database if in_place else Database.open(":memory:", schemas=JOURNALS_SCHEMA)
+    with repaired.transaction():
+        if in_place:
+            report = repair_journals(repaired, network=NETWORK)
+        else:
+            report = salvage_journals(two.database, repaired, network=NETWORK)
+    kept = {seq for (seq,) in repaired.rows("SELECT seq FROM journal_entries")}
+    assert ENTRIES - 1 in kept
+    assert kept.isdisjoint(seqs)
+    assert report.entries == len(kept)
+    assert check_journals(repaired, network=NETWORK).is_sound
+    if in_place:
+        two.start(mesh.now)
+        mesh.connect_all()
+        mesh.settle(20)
+        assert two.texts(mesh.now) == [str(number) for number in range(ENTRIES)]
+        assert check_journals(repaired, network=NETWORK).is_sound
+
+
+def test_gap_that_a_repair_leaves_in_an_erasure_log_is_filled() -> None:
+    mesh = ErasingMesh(2)
+    ann, bob = mesh.nodes
+    places = mesh.append(ann)
+    mesh.link(ann, bob)
+    mesh.erase(ann, *places)
+    mesh.settle(20)
+    mesh.cut_all()
+    count = "SELECT count(*) FROM journal_entries"  # only erasures are left
+    assert bob.database.value(count) == 3
+    with bob.database.transaction():
+        bob.database.execute("DELETE FROM journal_entries WHERE seq = 0")
+        repair_journals(bob.database, network=NETWORK)
+    assert bob.database.value(count) == 1
+    bob.start(mesh.now)
+    mesh.link(ann, bob)
+    mesh.settle(20)
+    assert bob.database.value(count) == 3
+    mesh.assert_has(bob, [], erased=3)

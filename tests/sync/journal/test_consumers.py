@@ -134,7 +134,7 @@ def test_entries_that_arrive_again_are_not_handled_again(loss):
         else:
             base.trim(base.node)
             store.want_again(store.log(base.node.view.logs("notes")[0].log))
-    assert base.node.texts(base.mesh.now) == []
+    assert base.node.texts(base.mesh.now) == (["4"] if loss == "repair" else [])
     base.node.start(base.mesh.now)
     base.write(base.north, 1)
     base.link(base.node, base.north)
@@ -241,4 +241,4 @@ def test_repair_works_before_the_first_start_after_an_upgrade():
             database.execute(f"DROP TABLE {table}")
         database.execute("DELETE FROM journal_entries WHERE seq = 1")
         repair_journals(database, network=NETWORK)
-    assert base.node.texts(base.mesh.now) == []
+    assert base.node.texts(base.mesh.now) == ["2"]
