@@ -98,6 +98,12 @@ class DatabaseDamaged(StoreError):
     hint = "akshi-node fsck"
 
 
+class LogLost(DatabaseDamaged):
+    """Commits that were on disk are missing, because the WAL was deleted or emptied."""
+
+    hint = "put that file back, or accept the loss: akshi-node fsck --repair"
+
+
 MakeStoreError = Callable[[str, str], StoreError]  # from a path and a reason
 
 _too_many_files = partial(

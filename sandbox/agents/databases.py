@@ -25,7 +25,8 @@ With `workers` > 1, another task may write between a task's first query and its 
 execute is then refused once, so that no task overwrites changes it has not seen.
 
 `NAME.db` and `NAME.db-wal` hold the committed data. `NAME.kept` is an empty marker created at the
-first commit, which distinguishes a lost database from one that never existed.
+first commit, which distinguishes a lost database from one that never existed. `NAME.db-counter`
+reveals the loss of the WAL alone (`identity.log_counter`).
 
 A request takes at most STATEMENT_S_MAX. A process that ignores a cancellation for GRACE_S is
 killed.
@@ -34,7 +35,7 @@ killed.
 import os
 import shutil
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import KW_ONLY, dataclass, field
 from pathlib import Path
 from typing import Final
@@ -46,6 +47,7 @@ import trio
 from identity import cbor
 from identity.errors import Malformed
 from identity.files import replace_file
+from identity.log_counter import counter_path, read_counter, write_counter
 from sandbox.agent_spec import AgentSpec
 from sandbox.builtin.documents import fault_reasons
 from sandbox.errors import (
@@ -73,6 +75,7 @@ from sandbox.runtimes.wasm.zygote import WorkerProcess, Zygote
 from sandbox.worker.control import Purpose
 
 _HEADER_BYTES = 100  # https://www.sqlite.org/fileformat.html, section 1.3
+_COUNTER_MAX = 2**31 - 1
 _MAGIC = b"SQLite format 3\0"
 
 # A statement may use 5 s of CPU time, which takes longer on a busy machine. The guest's time limit
@@ -94,7 +97,8 @@ def agents_with_database(directory: Path) -> list[str]:
 
 def delete_database(directory: Path, agent: str) -> bool:
     """Delete the files of an agent's database; return True if it had any. Raises OSError."""
-    paths = [directory / f"{agent}{end}" for end in (".kept", ".db-wal", ".db-shm", ".db")]
+    ends = (".kept", ".db-counter", ".db-wal", ".db-shm", ".db")
+    paths = [directory / f"{agent}{end}" for end in ends]
     found = [path for path in paths if path.exists()]
     for path in found:
         path.unlink()
@@ -116,6 +120,11 @@ def is_lost(path: Path) -> bool:
 
 def _kept(path: Path) -> Path:
     return path.with_name(f"{path.stem}.kept")
+
+
+def _remove_counter(path: Path) -> None:
+    with suppress(OSError):
+        counter_path(str(path)).unlink()
 
 
 def _size(path: Path) -> int:
@@ -296,6 +305,7 @@ class _Database:
     error: str = ""  # the last problem reported to the operator
     is_checked: bool = False  # whether this process has checked for lost changes
     is_kept: bool = False  # whether the file `NAME.kept` exists
+    counter: int = 0  # the value in `NAME.db-counter`
     forgets: bool = False  # node.db already has the outcomes of all earlier tasks
     asking: "_Session | None" = None
     # Finished tasks that the process has not been notified of yet.
@@ -411,12 +421,13 @@ class Databases:
             else:
                 session.is_committing = True
                 try:
-                    await self._ask(session, Verb.COMMIT, result)
+                    counter = await self._ask(session, Verb.COMMIT, result)
                 except ProcessLost:  # the next iteration checks whether the commit succeeded
                     continue
                 except ActFailed:
                     session.is_committing = False
                     raise
+                self._save_counter(session.database, counter)
             session.is_committed = True
 
     def unlock(self, task_id: bytes) -> None:
@@ -628,13 +639,7 @@ class Databases:
                 database.is_checked = False
             try:
                 if not database.is_checked:
-                    if await process.ask(Verb.MISSES):
-                        self._report_problem(
-                            database,
-                            "its write-ahead log is corrupt, and its newest changes are lost",
-                        )
-                    else:
-                        database.error = ""
+                    await self._check_log(database, process)
                     database.is_checked = True
                 return await process.ask(verb, *arguments)
             except DatabaseClosed as closed:
@@ -647,6 +652,31 @@ class Databases:
                 if not lost.is_wanted:
                     log.warning("database.process_lost", agent=database.agent, why=str(lost))
                 raise
+
+    async def _check_log(self, database: _Database, process: DatabaseProcess) -> None:
+        """Report a corrupt WAL. Raise DatabaseClosed for a lost one, which may yet be put back."""
+        path = self._path(database.agent)
+        is_corrupt = await process.ask(Verb.MISSES)
+        counter = await process.ask(Verb.COUNTER)
+        if is_corrupt:
+            _remove_counter(path)
+            why = "its write-ahead log is corrupt, and its newest changes are lost"
+            self._report_problem(database, why)
+        database.counter = read_counter(str(path))
+        if isinstance(counter, int) and database.counter and counter < database.counter:
+            process.kill()  # the next process opens the files anew
+            raise _closed(
+                f"its latest changes are missing; put {path.name}-wal back, or accept the loss by "
+                f"deleting {counter_path(path.name)}"
+            )
+        if not is_corrupt:
+            database.error = ""
+        self._save_counter(database, counter)
+
+    def _save_counter(self, database: _Database, counter: object) -> None:
+        if isinstance(counter, int) and database.counter < counter <= _COUNTER_MAX:
+            database.counter = counter
+            write_counter(str(self._path(database.agent)), counter)
 
     def _report_problem(self, database: _Database, why: str) -> None:
         """Report a problem to the operator, once for each reason."""
@@ -681,6 +711,8 @@ class Databases:
             why = "its file is missing or empty, but tasks had written to it"
             self._report_problem(database, why)
             raise _closed(why)
+        if not _size(path):  # the owner has deleted the database, to start anew
+            _remove_counter(path)
         try:
             await trio.to_thread.run_sync(back_up_before_migration, path)
         except OSError as failure:

@@ -319,12 +319,13 @@ class Verb(IntEnum):
     OPEN = 1  # limits, durability, forgets, idle_s: the first message, once; no answer
     QUERY = 2  # task, sql, parameters
     EXECUTE = 3  # task, sql, parameters, rows
-    COMMIT = 4  # task, result
+    COMMIT = 4  # task, result; value: as for COUNTER
     LET_GO = 5  # task, whether node.db knows its outcome
     ENDED = 6  # value: pairs of task and result
     FORGET = 7  # tasks
     CHECK = 8  # value: the list of integrity problems
     MISSES = 9  # value: whether committed changes are unreadable
+    COUNTER = 10  # value: the database's counter; see `identity.log_counter`
 
 
 class SqlOutcome(IntEnum):

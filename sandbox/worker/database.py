@@ -50,10 +50,11 @@ def serve(parameters: ChildParameters) -> NoReturn:
         channel.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, timeout)
         limits = SqlLimits(*given)
         apsw.hard_heap_limit(limits.memory_bytes)
-        sessions = Sessions(limits, durability, forgets=forgets, log=parameters.payloads[1])
+        database, log = parameters.payloads
+        sessions = Sessions(limits, durability, forgets=forgets, database=database, log=log)
         signal.signal(signal.SIGPROF, lambda *_: sessions.stop(too_much("takes too long")))
         signal.signal(STOP, lambda *_: sessions.stop(_STOPPED))
-        file_bytes = max(limits.file_bytes, os.fstat(parameters.payloads[0]).st_size)
+        file_bytes = max(limits.file_bytes, os.fstat(database).st_size)
         files = confine.OpenFileLimits(
             bytes_max=FILE_FACTOR * file_bytes, descriptors_max=DESCRIPTORS_MAX
         )
@@ -131,6 +132,7 @@ class Sessions:
     durability: str
     _: KW_ONLY
     forgets: bool
+    database: int  # the database's descriptor
     log: int  # the WAL's descriptor
 
     def __post_init__(self) -> None:
@@ -173,8 +175,10 @@ class Sessions:
             case Verb.COMMIT, [task_id, result]:
                 session = self._session(task_id)
                 if session.sql.in_transaction:  # otherwise the earlier execute was refused
+                    counter = session.sql.count_commit(self.database)
                     session.sql.commit(task_id, result)
                     self._flush()
+                    return counter
             case Verb.LET_GO, [task_id, is_settled]:
                 self._let_go(task_id, is_settled=is_settled)
             case Verb.ENDED, []:
@@ -187,6 +191,8 @@ class Sessions:
             case Verb.MISSES, []:
                 self._flush()  # an earlier process may have ended between its commit and its flush
                 return self._outside().misses_changes(self.log)
+            case Verb.COUNTER, []:
+                return self._outside().counter
             case _:
                 raise AssertionError(
                     f"unexpected database request {verb!r} with {len(arguments)} arguments"

@@ -19,6 +19,7 @@ from typing import Any
 
 import apsw
 
+from identity.log_counter import COUNTER
 from sandbox.errors import ActFailed, ChangesLost, FaultCode, MalformedInput
 from sandbox.rules.sql import (
     ANSWER_BYTES_MAX,
@@ -30,13 +31,21 @@ from sandbox.rules.sql import (
     json_table,
     read_rows,
 )
-from sandbox.worker.sql_fence import CHECKPOINT_PAGES, PAGE_BYTES, READS, WRITES, Fence
+from sandbox.worker.sql_fence import (
+    CHECKPOINT_PAGES,
+    PAGE_BYTES,
+    READS,
+    WAL_BYTES_KEPT,
+    WRITES,
+    Fence,
+)
 from sandbox.worker.sql_vectors import with_small_chunks
 
 STEPS_ASKED = 100  # SQLite VM steps between checks for the signal
 _DISK_FULL = {errno.ENOSPC, errno.EDQUOT}
 FINDINGS_MAX = 5  # per integrity check; they may contain guest-chosen names
 FINDING_CHARACTERS_MAX = 200
+_COUNTER_OFFSET = 68  # https://www.sqlite.org/fileformat.html, section 1.3
 _LOG_HEADER_BYTES = 32
 _FRAME_BYTES = 24 + PAGE_BYTES
 OVERHEAD_BYTES = 128  # per result, besides column names and rows
@@ -248,13 +257,31 @@ class GuestSql:
         self._execute_own("BEGIN IMMEDIATE")
 
     def commit(self, task_id: bytes, result: bytes) -> None:
-        """Commit the changes of the task together with its result."""
+        """Commit the changes of the task together with its result.
+
+        Raises:
+            ActFailed: Unless it is `ChangesLost`, the changes are still staged.
+        """
+        if self._yield_to_backup() and self._is_log_full():
+            raise _unavailable("a backup is reading it")
         self._execute_own(_PUT, (task_id, result))
-        self._yield_to_backup()
         self._execute_own("COMMIT")
         if self._limits.wipes and not self._is_being_backed_up():
             with suppress(apsw.Error):  # then the next commit does it
                 self._db.wal_checkpoint("main", apsw.SQLITE_CHECKPOINT_TRUNCATE)
+
+    @property
+    def counter(self) -> int:
+        """See `identity.log_counter`."""
+        return int(self._execute_own(COUNTER)[0][0])
+
+    def count_commit(self, database: int) -> int:
+        """Give the transaction a counter that the file `database` lacks, and return it."""
+        counter = self.counter
+        if counter == int.from_bytes(os.pread(database, 4, _COUNTER_OFFSET), signed=True):
+            counter += 1
+            self._execute_own(f"{COUNTER} = {counter}")
+        return counter
 
     def ended(self) -> dict[bytes, bytes]:
         """Return the task results that were committed in the agent's database, by task ID.
@@ -275,14 +302,17 @@ class GuestSql:
         self._yield_to_backup()
         self._execute_own(_DROP, (task_id,))
 
-    def _yield_to_backup(self) -> None:
-        """Postpone checkpoints while a backup locks the WAL, so that the database holds still."""
-        if self._log is None:
-            return
-        pages = CHECKPOINT_PAGES
-        if self._is_being_backed_up():  # the WAL still needs room for the largest transaction
-            pages = max(pages, self._limits.file_bytes // PAGE_BYTES // 2)
-        self._db.wal_autocheckpoint(pages)
+    def _yield_to_backup(self) -> bool:
+        """Suspend checkpoints while a backup locks the WAL, and return whether one does."""
+        is_locked = self._is_being_backed_up()
+        self._db.wal_autocheckpoint(0 if is_locked else CHECKPOINT_PAGES)
+        return is_locked
+
+    def _is_log_full(self) -> bool:
+        """Return whether the WAL needs a checkpoint, to keep room for the largest transaction."""
+        assert self._log is not None
+        size_max = max(2 * WAL_BYTES_KEPT, self._limits.file_bytes // 2)
+        return os.lseek(self._log, 0, os.SEEK_END) > size_max
 
     def _is_being_backed_up(self) -> bool:
         if self._log is None:

@@ -28,11 +28,13 @@ from urllib.parse import quote
 import apsw
 import apsw.sqlite_extra
 
+from identity import log_counter
 from identity.file_format import check_format
 from identity.files import flush_to_disk
 from identity.urgent_writes import MakeRoom, room_maker
 from sync.errors import (
     DatabaseDamaged,
+    LogLost,
     MakeStoreError,
     StorageUnavailable,
     StoreError,
@@ -43,7 +45,7 @@ from sync.errors import (
     by_errno,
     store_error,
 )
-from sync.storage import log_counter, migrations
+from sync.storage import log_link, migrations
 
 Row = tuple[Any, ...]
 Durability = Literal["normal", "power"]
@@ -174,6 +176,7 @@ class Database:
             DatabaseDamaged: The file is not a checksummed database, or a table or the WAL is lost.
             StorageUnavailable, StoreUnreadable: The file cannot be written, locked or opened.
         """
+        log_link.restore_checksums(path)
         connection = _connect(path, writes=True)
         try:
             is_new = path == MEMORY or not Path(path).stat().st_size
@@ -182,6 +185,7 @@ class Database:
             database = cls(connection, path, durability)
             connection.set_busy_handler(database._busy_handler(timeout_s))
             database._check_log(is_new=is_new)
+            log_link.remove_if_stale(path)
             database._prepare(schemas, None if is_derived else database.back_up)
             database._open_log()
         except BaseException:
@@ -199,10 +203,11 @@ class Database:
                 log_counter.counter_path(self._path).unlink()
         elif self.value(log_counter.COUNTER) < saved:
             why = f"its latest changes were in {Path(self._path).name}-wal, which was lost"
-            raise log_counter.LogLost(self._path, why)
+            raise LogLost(self._path, why)
 
     def watch_log(self) -> None:
-        """Keep the counter with which `open` notices that this connection's WAL was lost."""
+        """Keep the counter and the link with which `open` handles the loss of this WAL."""
+        log_link.create(self._path)
         self._counter = self._counter_saved = self.value(log_counter.COUNTER)
         self._is_count_due = True
 
@@ -246,6 +251,7 @@ class Database:
             StoreUnreadable: The file does not exist.
             DatabaseDamaged: The file is not a checksummed database, or a table is missing.
         """
+        log_link.restore_checksums(path)
         connection = _connect(path, writes=False)
         try:
             found = _refuse_newer(connection, path)
@@ -584,15 +590,27 @@ class Database:
 
     def _without_writers(self, connection: apsw.Connection, mode: int) -> bool:
         """Run a checkpoint that blocks writers. Return False immediately if the WAL is in use."""
-        self._is_checkpointing = True
         try:
-            connection.wal_checkpoint("main", mode)
+            with self._blocking_writers():
+                connection.wal_checkpoint("main", mode)
         except apsw.BusyError:
             return False
+        return True
+
+    @contextlib.contextmanager
+    def _blocking_writers(self) -> Iterator[None]:
+        self._is_checkpointing = True
+        try:
+            yield
         finally:
             self._checkpoints_ended += 1
             self._is_checkpointing = False
-        return True
+
+    @contextlib.contextmanager
+    def lending_lock(self) -> Iterator[None]:
+        """Have writes wait for a helper's short transaction, as for a checkpoint. Use a thread."""
+        with self._checkpoint_lock, self._blocking_writers():
+            yield
 
     @property
     def log_bytes(self) -> int:
@@ -658,6 +676,7 @@ class Database:
         SQLite only does that for the last connection. Pages get their checksums as they leave the
         WAL, so any other program that inherited this job would write them without checksums.
         """
+        is_writer = self._log is not None
         if self._log is not None:
             with contextlib.suppress(apsw.Error):  # the commits are safe in the WAL
                 self._connection.set_busy_timeout(round(wait_s * 1_000))
@@ -669,6 +688,8 @@ class Database:
             os.close(self._log)
             self._log = None
         self._connection.close()
+        if is_writer and not self.log_bytes:
+            log_link.remove(self._path)
 
     def _busy_handler(self, timeout_s: float) -> Callable[[int], bool]:
         """Return SQLite's busy handler, which waits at most `timeout_s` for a lock."""

@@ -65,7 +65,7 @@ def test_repair_and_recovery_keep_every_entry_and_a_consumers_progress():
             node.process.kill()
         for file in node.home.rglob("*.db"):
             with closing(sqlite3.connect(file, timeout=60)) as database:
-                database.execute("SELECT * FROM sqlite_master").fetchall()
+                database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
         assert node.type("fsck").code == 5
 
         report = node.must("fsck", "--repair").out
@@ -103,3 +103,15 @@ def test_repair_and_recovery_keep_every_entry_and_a_consumers_progress():
         assert entries(node) == TEXTS
         continue_consumer(node, report)
         assert handled(node) == TEXTS
+
+
+def test_killed_node_starts_after_a_select_with_ordinary_sqlite():
+    with world.directory() as directory, world.running(node := world.node(directory, "n")):
+        append(node, TEXTS[:200])
+        node.process.kill()
+        with closing(sqlite3.connect(node.home / "node.db")) as database:
+            database.execute("SELECT * FROM sqlite_master").fetchall()
+        assert not (node.home / "node.db-wal").exists()
+        node.start()
+        assert entries(node) == TEXTS[:200]
+        node.must("fsck")

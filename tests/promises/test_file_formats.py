@@ -55,7 +55,7 @@ NUMBERED: dict[str, Callable[[Path], None]] = {
 # Standard, trivial or derived files, which `HOME/format` covers.
 COVERED_BY_HOME_FORMAT = (
     *(".gitignore", "runtime.toml", "reserve", "node.kept", "node.db-wal", "node.db-shm"),
-    "node.db-counter",
+    *("node.db-counter", "node.db-wal-link", "node.db-erased"),
     *("security/node_key.pem", "security/revocation.cbor", "security/api.token"),
     *("security/secrets.key", "run/lock", "run/config", "run/hang.txt", "cache/*"),
 )

@@ -32,10 +32,10 @@ from akshi_mesh.process.home import Home, did_of
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.storage.audit_log import SCHEMA, AuditLog
 from identity.files import flush_path, make_private_directory, move_away
+from identity.log_counter import counter_path
 from sandbox.audit import AuditEvent
 from sync.errors import DatabaseDamaged
 from sync.storage.database import Database
-from sync.storage.log_counter import counter_path
 from sync.tasks.running import RunningTasks
 from sync.tasks.schema import SCHEMA as TASKS
 

@@ -10,8 +10,7 @@ import os
 import struct
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
-from functools import partial
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -30,7 +29,8 @@ _LOCK_PAUSE_S: Final = 0.002
 def copy_database(entries: Sequence[BackupEntry], folder: Path, reserve_bytes: int = 0) -> bool:
     """Copy a database and those of its logs that exist to `folder`, under their entries' names.
 
-    Return False if the database, which is the first entry, is gone or kept changing.
+    Return False if the database, which is the first entry, is gone or kept changing. An agent's
+    process holds its database still, so only other programs can cause the latter.
 
     Raises:
         OSError: A file is unreadable, or less than `reserve_bytes` would stay free.
@@ -55,16 +55,20 @@ def copy_database(entries: Sequence[BackupEntry], folder: Path, reserve_bytes: i
 def _without_checkpoints(database: BackupEntry) -> Iterator[Callable[[], None]]:
     """Yield a function that takes a SQLite reader's lock, so that writers only extend the WAL.
 
-    An agent's database has no -shm file. Its process looks for a lock on the WAL instead.
+    An agent's database process uses no -shm file, and looks for a lock on the WAL instead.
     """
-    file = None
-    with suppress(OSError):
-        file = database.sibling("-shm").open() or database.sibling("-wal").open()
-    if file is None:
-        yield lambda: None
-        return
-    with file:
-        yield partial(_try_to_lock, file.fileno())
+    descriptors: list[int] = []
+
+    def lock() -> None:
+        for descriptor in descriptors:
+            _try_to_lock(descriptor)
+
+    with ExitStack() as files:
+        for suffix in ("-shm", "-wal"):
+            with suppress(OSError):
+                if file := database.sibling(suffix).open():
+                    descriptors.append(files.enter_context(file).fileno())
+        yield lock
 
 
 def _try_to_lock(descriptor: int) -> None:

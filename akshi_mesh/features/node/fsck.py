@@ -3,7 +3,7 @@
 `repair_store` has two strategies:
 
 - If pages are corrupt or a table is missing, `salvage.py` builds a new file.
-- If all pages are intact, it truncates each invalid journal log to its verified prefix.
+- If all pages are intact, it deletes the batches of journal entries that do not verify.
 
 The findings report how much was lost. Peers resend the journal entries and tasks that they still
 have.
@@ -27,11 +27,10 @@ from sandbox.agents.databases import Databases, agents_with_database
 from sandbox.errors import ActFailed, JailMissing
 from sandbox.runtimes.scan import Level, scan
 from sandbox.runtimes.wasm.zygote import Zygote
-from sync.errors import DatabaseDamaged, StoreError
+from sync.errors import DatabaseDamaged, LogLost, StoreError
 from sync.journal.check import LogCheck, check_journals, repair_journals
 from sync.search import forget_index
 from sync.storage.database import Database
-from sync.storage.log_counter import LogLost
 
 REPAIR = "akshi-node fsck --repair"
 PAGES_SHOWN_MAX = 5

@@ -19,16 +19,17 @@ from akshi_mesh.features.node.salvage import (
 from akshi_mesh.process.home import Home, did_of
 from akshi_mesh.storage.tables import TABLES
 from identity.files import load_trust
-from sync.journal.check import salvage_journals
+from sync.journal.check import kept_membership, salvage_journals
 from sync.journal.merge import MayErase
 from sync.journal.tables.tombstones import OWNER
 from sync.storage.database import Database
 
 
 def stored_erasers(home: Home, config: Config, database: Database) -> MayErase:
-    """Return a rule that bars revoked nodes, and devices that are no longer trusted.
+    """Return a rule that bars the nodes that are revoked, or no longer trusted.
 
-    A stopped node does not evaluate grants, so a missing trust entry bars no other node.
+    A stopped node does not evaluate grants. The erasures of their holders stay unapplied until the
+    running node judges them.
     """
     hooks = home_hooks()
     policy = hooks.trust.stored_policy(home, config, database)
@@ -36,9 +37,12 @@ def stored_erasers(home: Home, config: Config, database: Database) -> MayErase:
     trust = load_trust(home.path)
     devices = group.removed.union(group.names) - {did_of(home).public_key}
     barred = {key for key in devices if trust.get(key) is None}
-    return lambda journal, node: (
-        node not in barred and policy.may_erase(journal, node, is_member=True)
-    )
+
+    def may_erase(journal: str, node: bytes) -> bool:
+        is_member = kept_membership(database, node, network=config.mesh.network) is not None
+        return node not in barred and policy.may_erase(journal, node, is_member=is_member)
+
+    return may_erase
 
 
 def recover_entries(

@@ -3,15 +3,17 @@
 A wrong checksum need not mean wrong data: ordinary SQLite writes none when it copies a killed
 node's log into the file. So the damaged file is read without them. If its structure and its
 journals' signatures are intact, it is copied whole. Otherwise, it is copied row by row, and each
-journal log as far as it verifies.
+journal log as far as it verifies. If even its schema table is unreadable, `lost_schema.py` first
+gathers the rows in a temporary database.
 
 A table with a wrong checksum is *unverified*. Features take the same precautions for it as for one
 that lost rows.
 """
 # ruff: noqa: S608 - only the names of tables and columns are interpolated into SQL
 
-from collections.abc import Sequence
-from contextlib import closing, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from io import BytesIO
 from pathlib import Path
 from typing import Final
 
@@ -21,12 +23,15 @@ from akshi_mesh.api.findings import lost, passed, warned
 from akshi_mesh.api.shapes import Finding
 from akshi_mesh.context.home_hooks import home_hooks
 from identity.files import flush_path
+from identity.log_counter import counter_path
 from sync.errors import DatabaseDamaged
 from sync.journal.check import UNREADABLE, JournalCheck, LogCheck, check_journals, salvage_journals
 from sync.record_tables import discard_index
+from sync.storage import log_link
 from sync.storage.database import Database
-from sync.storage.log_counter import counter_path
-from sync.storage.migrations import OLD_HOME_FORMAT_MAX, mark_old_home
+from sync.storage.lost_schema import copy_tables
+from sync.storage.migrations import FORMAT, OLD_HOME_FORMAT_MAX, mark_old_home
+from sync.storage.raw_pages import RawPages
 
 GARBLED: Final = (*UNREADABLE, apsw.Error)  # disk failures are other `StoreError`s
 _SIGNED_TABLES: Final = ("journal_entries", "journal_checkpoints", "journal_subtrees")
@@ -75,7 +80,15 @@ def salvage(path: Path, *, network: str, now_ms: int, is_log_lost: bool = False)
             tables = [
                 name for name in tables if name in _PLAIN_TABLES or not name.startswith("journal_")
             ]
-            incomplete, journals = _copy_rows(path, fresh, tables, network)
+            if _has_schema(path):
+                incomplete, journals = _copy_rows(path, fresh, tables, network)
+            else:
+                with _gathered(path, TABLES) as (gathered, not_found):
+                    incomplete, journals = _copy_rows(gathered, fresh, tables, network)
+                incomplete |= not_found.intersection(tables)
+                unverified = set(tables)
+                if not_found.intersection(("journal_names", "journal_logs")):
+                    journals.append(lost("journals", "some may be lost; peers may have them"))
         discard_index(fresh)  # no signature covers it
         findings = [_describe(fresh, table, incomplete, unverified) for table in tables]
         findings += journals
@@ -90,6 +103,7 @@ def salvage(path: Path, *, network: str, now_ms: int, is_log_lost: bool = False)
             if old.exists():
                 old.rename(new)
     counter_path(str(path)).unlink(missing_ok=True)
+    log_link.remove(str(path))
     flush_path(path.parent)
     return [*findings, passed("damaged file", f"kept as {aside}")]
 
@@ -118,6 +132,38 @@ def _is_readable(database: Database, table: str) -> bool:
             pass
         return True
     return False
+
+
+def _has_schema(path: Path) -> bool:
+    with suppress(*GARBLED), closing(Database.unverified(str(path))) as damaged:
+        return _is_readable(damaged, "sqlite_schema")
+    return False
+
+
+@contextmanager
+def _gathered(path: Path, schemas: Sequence[str]) -> Iterator[tuple[Path, set[str]]]:
+    """Yield a database with the rows that `copy_tables` finds, and the incomplete tables."""
+    gathered = path.with_name(f"{path.name}.gathered")
+    log = _with_logs(path)[1]
+    _delete(gathered)
+    try:
+        with (
+            path.open("rb") as file,
+            log.open("rb") if log.exists() else BytesIO() as log_file,
+            closing(Database.open(str(gathered), schemas=schemas)) as target,
+        ):
+            target.execute("PRAGMA foreign_keys = OFF")
+            with target.transaction():
+                sql = "SELECT name FROM sqlite_schema WHERE type = 'trigger'"
+                for (trigger,) in target.rows(sql):  # the rows already include their effects
+                    target.execute(f'DROP TRIGGER "{trigger}"')
+                pages = RawPages(file, log_file)
+                incomplete = copy_tables(pages, target)
+                if found := pages.user_version():
+                    target.execute(f"PRAGMA user_version = {min(found, FORMAT)}")
+        yield gathered, incomplete
+    finally:
+        _delete(gathered)
 
 
 def _copy_whole(

@@ -1,9 +1,11 @@
 """Per-agent databases: each task's changes commit atomically, even across crashes."""
 
+import fcntl
 import math
 import stat
 import sys
 from collections.abc import AsyncIterator, Callable
+from contextlib import closing
 from pathlib import Path
 
 import apsw
@@ -367,6 +369,73 @@ async def test_changes_lost_in_corrupt_wal_are_reported_once(home: DatabaseHome,
     await home.restart_node()
     assert await home.query(B, "SELECT a FROM t") == []
     assert home.databases.errors() == {}
+
+
+@pytest.mark.parametrize("harm", [Path.unlink, lambda log: log.write_bytes(b"")])
+@pytest.mark.parametrize("first", ["SELECT 1", MORE_THAN_A_CACHE])  # which causes a checkpoint
+async def test_database_without_its_wal_is_refused_until_that_returns(
+    home: DatabaseHome, harm: Callable[[Path], None], first: str
+) -> None:
+    await home.execute(A, first)
+    await home.end(A)
+    await home.execute(B, "INSERT INTO t (b) VALUES ('latest')")
+    await home.end(B)
+    await home.stop_node()
+    log = home.directory / "ann.db-wal"
+    saved = log.read_bytes()
+    harm(log)
+    home.start_node()
+    for _ in range(2):
+        with pytest.raises(ActFailed, match=r"ann\.db-wal"):
+            await home.execute(C, "INSERT INTO t (b) VALUES ('next')")
+    assert "ann.db-wal" in home.databases.errors()["ann"]
+    log.unlink()
+    log.write_bytes(saved)
+    assert await home.query(C, "SELECT count(*) FROM t WHERE b = 'latest'") == [[1]]
+    assert home.databases.errors() == {}
+
+
+async def test_deleting_the_counter_accepts_the_loss_of_a_wal(home: DatabaseHome) -> None:
+    await home.stop_node()
+    for name in ("ann.db-wal", "ann.db-counter"):
+        (home.directory / name).unlink()
+    home.start_node()
+    assert await home.query(A, "SELECT 1") == [[1]]
+
+
+async def test_ordinary_sqlite_may_move_the_wal_into_the_database(home: DatabaseHome) -> None:
+    await home.stop_node()
+    with closing(apsw.Connection(str(home.directory / "ann.db"))) as database:
+        database.execute("VACUUM")
+    assert not (home.directory / "ann.db-wal").exists()
+    home.start_node()
+    assert await home.query(A, "SELECT a FROM t") == []
+
+
+async def test_commit_is_postponed_rather_than_disturb_a_backup(tmp_path: Path) -> None:
+    async with database_home(tmp_path, file_bytes=4 << 20) as home:
+        await home.execute(A, "CREATE TABLE t AS SELECT zeroblob(100000) AS b")
+        await home.end(A)
+        path = tmp_path / "ann.db"
+
+        async def rewrite() -> bytes | None:
+            for number in range(40):
+                task = bytes([number]) * 32
+                await home.execute(task, "UPDATE t SET b = zeroblob(100001 + ?)", number)
+                try:
+                    await home.end(task)
+                except ActFailed:
+                    return task
+            return None
+
+        with (tmp_path / "ann.db-wal").open("rb") as log:
+            fcntl.lockf(log, fcntl.LOCK_SH)  # as a backup does
+            before = path.read_bytes()
+            postponed = await rewrite()
+            is_unchanged = path.read_bytes() == before
+        assert is_unchanged
+        await home.databases.commit(postponed, b"[]")
+        assert postponed in await home.ended()
 
 
 async def test_killed_process_loses_no_committed_changes(home: DatabaseHome) -> None:

@@ -2,8 +2,8 @@
 
 import pytest
 
+from sync.errors import LogLost
 from sync.storage.database import Database
-from sync.storage.log_counter import LogLost
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("processes")

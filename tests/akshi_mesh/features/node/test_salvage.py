@@ -147,13 +147,77 @@ def test_garbled_table_definition_does_not_cost_the_journals(store):
     store.mesh.assert_has(store.node, TEXTS)
 
 
+def zero_pages(store, pages):
+    store.node.database.close()
+    with store.path.open("r+b") as file:
+        for page in pages:
+            file.seek((page - 1) * PAGE_BYTES)
+            file.write(bytes(PAGE_BYTES))
+
+
+def pages_of(store, table):
+    sql = "SELECT pageno FROM dbstat WHERE name = ? ORDER BY path"
+    return [page for (page,) in store.node.database.rows(sql, (table,))]
+
+
+def append_many(store):
+    texts = [f"{number} {'x' * (9_000 if number == 7 else 50)}" for number in range(900)]
+    for start in range(0, len(texts), 100):
+        store.mesh.append(store.node, texts[start : start + 100])
+    return [*TEXTS, *texts]
+
+
+def test_repair_keeps_the_entries_after_a_lost_page(store):
+    texts = append_many(store)
+    zero_pages(store, pages_of(store, "journal_entries")[6:7])
+    assert marked(store.repair(), "is_lost")
+    kept = store.node.texts(store.mesh.now)
+    assert kept[-300:] == texts[-300:]
+    assert set(kept) < set(texts)
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])  # which moves the tables
+@pytest.mark.parametrize("lost", [slice(1), slice(1, 2), slice(None)])
+def test_repair_finds_the_tables_without_the_schema(store, lost, is_compacted):
+    texts = append_many(store)
+    if is_compacted:
+        store.node.database.execute("VACUUM")
+    zero_pages(store, pages_of(store, "sqlite_schema")[lost])
+    findings = store.repair()
+    store.mesh.assert_has(store.node, texts)
+    label = LabelStore(store.node.database).of_store("notes", "journal")
+    if is_compacted and lost == slice(None):  # other tables have three columns of text too
+        assert (label, "table store_labels" in marked(findings, "is_lost")) == (None, True)
+    else:
+        assert label == PRIVATE
+    assert "spend resume" in str(findings)
+    assert [
+        path.name
+        for path in store.path.parent.glob("node.db.*[0-9a-z]")
+        if "damaged" not in path.name
+    ] == []
+
+
+def test_repair_without_the_schema_reads_the_wal_too(store):
+    store.node.database.empty_log()
+    texts = append_many(store)
+    schema = pages_of(store, "sqlite_schema")
+    files = {path: path.read_bytes() for path in (store.path, store.path.with_name("node.db-wal"))}
+    store.node.database.close()
+    for path, data in files.items():
+        path.write_bytes(data)
+    zero_pages(store, schema[1:])
+    store.repair()
+    store.mesh.assert_has(store.node, texts)
+
+
 def test_altered_entry_is_neither_repaired_nor_recovered(store):
     store.node.database.close()
     for path in (store.aside, store.path):
         path.write_bytes(store.path.read_bytes().replace(b"hunter2", b"hunter3"))
     for step in (store.repair, store.recover):
         assert marked(step(), "is_lost")
-        store.mesh.assert_has(store.node, [])
+        store.mesh.assert_has(store.node, ["after"], missing=2)
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -194,7 +258,7 @@ def test_recovery_ignores_an_erasure_by_another_node_than_the_authors(store):
     store.mesh.assert_has(store.node, TEXTS)
 
 
-def test_recovery_obeys_no_revoked_node_and_no_blocked_device(tmp_path):
+def test_recovery_obeys_only_nodes_that_are_still_trusted(tmp_path):
     home = Home(tmp_path)
     assert main(["--home", str(tmp_path), "init"]) == 0
     me = did_of(home).public_key
@@ -208,9 +272,9 @@ def test_recovery_obeys_no_revoked_node_and_no_blocked_device(tmp_path):
             sql = "INSERT INTO revoked_strangers (author, data) VALUES (?, x'')"
             database.execute(sql, (key("stranger"),))
         may_erase = stored_erasers(home, Config(), database)
-        for node in (me, key("server"), key("grantee")):
+        for node in (me, key("server")):
             assert may_erase("notes", node)
-        for name in ("revoked", "stranger", "blocked"):
+        for name in ("revoked", "stranger", "blocked", "removed"):
             assert not may_erase("notes", key(name)), name
 
 

@@ -4,22 +4,15 @@ The database's header has a counter, in the field `application_id`. The first co
 checkpoint increments it, so the new value is only in the WAL. Once that commit is on disk, the
 value is also written to a file beside the database. If the database is later found with a lower
 value than the file, its WAL was lost. The file is not flushed: an old value in it can only
-hide a loss.
+hide a loss. This applies to the node's database and to those of its agents.
 """
 
+import os
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from sync.errors import DatabaseDamaged
-
 COUNTER: Final = "PRAGMA application_id"
-
-
-class LogLost(DatabaseDamaged):
-    """Commits that were on disk are missing, because the WAL was deleted or emptied."""
-
-    hint = "put that file back, or accept the loss: akshi-node fsck --repair"
 
 
 def counter_path(database_path: str) -> Path:
@@ -36,5 +29,7 @@ def read_counter(database_path: str) -> int:
 
 def write_counter(database_path: str, value: int) -> None:
     with suppress(OSError):  # a full disk must not fail a commit that is already durable
-        counter_path(database_path).touch(mode=0o600)
-        counter_path(database_path).write_text(f"{value}\n")
+        # Truncating the file would make some file systems flush it, so the width is fixed instead.
+        descriptor = os.open(counter_path(database_path), os.O_WRONLY | os.O_CREAT, 0o600)
+        with os.fdopen(descriptor, "w") as file:
+            file.write(f"{value:10}\n")
