@@ -12,6 +12,7 @@ import trio
 
 from akshi_mesh.features.backups.live_databases import copy_database
 from akshi_mesh.features.backups.pieces import BackupEntry
+from identity.log_counter import read_counter, write_counter
 from sandbox.agents.databases import Databases
 from sandbox.errors import ActFailed, JailMissing
 from sandbox.runtimes.scan import Level, scan
@@ -21,7 +22,7 @@ from sandbox.runtimes.wasm.zygote import Zygote
 def damaged_databases(
     paths: Sequence[Path], scratch: Path, minimum: Level, reserve_bytes: int = 0
 ) -> list[str]:
-    """Return the agents whose databases at `paths` fail SQLite's integrity check.
+    """Return the agents whose databases at `paths` fail their check, or lost their WAL.
 
     Raises:
         JailMissing: This machine cannot sandbox the check at the level `minimum`.
@@ -47,6 +48,8 @@ async def _check_all(
             with TemporaryDirectory(dir=scratch) as folder:
                 database = BackupEntry(path.name, path)
                 group = [database, database.sibling("-wal")]
+                # The counter is read first, since a running agent raises it.
+                write_counter(str(Path(folder, path.name)), read_counter(str(path)))
                 is_copied = await trio.to_thread.run_sync(
                     copy_database, group, Path(folder), reserve_bytes
                 )

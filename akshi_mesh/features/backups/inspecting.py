@@ -9,7 +9,6 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.backups import manual, opening, placing, report
-from akshi_mesh.features.backups.agent_databases import damaged_databases
 from akshi_mesh.features.backups.choosing import ChosenCopy
 from akshi_mesh.features.backups.contents import FOLDERS, BackupContents
 from akshi_mesh.features.backups.damage import find_damage
@@ -21,7 +20,6 @@ from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import Home
 from identity.files import make_private_directory
 from identity.keys import Did, SigningKey
-from sandbox.errors import JailMissing
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +59,7 @@ def opened(
 def check(session: Session, source: ChosenCopy | Path) -> None:
     """Verify that `source` opens, and say what it lacks. Raise CommandFailed if it is damaged."""
     with opened(session, source) as backup:
-        damage = find_damage(backup.home) or _damage_of_agents(session, backup.home)
+        damage = find_damage(backup.home) or report.damage_of_agents(session, backup.home)
         inventory = Inventory.of(backup.home)
         files_missing = 0
         if isinstance(source, ChosenCopy) and backup.recovery:
@@ -91,18 +89,6 @@ def check(session: Session, source: ChosenCopy | Path) -> None:
         },
         text=[text, *(f"with the folder {folder}" for folder in folders)],
     )
-
-
-def _damage_of_agents(session: Session, unpacked: Home) -> str | None:
-    paths = sorted(unpacked.databases_path.glob("[!.]*.db"))
-    if not paths:
-        return None
-    try:
-        damaged = damaged_databases(paths, unpacked.path, session.last_config().sandbox.for_workers)
-    except JailMissing as missing:
-        output.note(f"the agents' databases were not checked: {missing}")
-        damaged = list(Inventory.of(unpacked).damaged)
-    return escape_text(f"the database of {', '.join(damaged)} is damaged") if damaged else None
 
 
 def extract_files(

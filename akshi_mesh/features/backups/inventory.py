@@ -24,6 +24,7 @@ FILE_NAME: Final = "inventory.cbor"  # in the home, and in a backup
 ACCEPT: Final = "akshi-node backup --accept-missing"
 DAMAGED: Final = "is damaged; for the remedy, run `akshi-node fsck`"
 FOLDER_PREFIX: Final = "the content of "  # a folder's item is named with this and its path
+DATABASE_PREFIX: Final = "the database of "
 _SAMPLE_SIZE: Final = 32
 # An agent may write into an empty mount point, so a folder need not be empty to be missing. These
 # are the largest shares of its earlier files with which it goes missing, and stays missing.
@@ -105,10 +106,16 @@ class Inventory(Record):
     @property
     def missing_folders(self) -> list[str]:
         """The paths of the folders among `missing`."""
+        return self._missing_with(FOLDER_PREFIX)
+
+    @property
+    def missing_databases(self) -> list[str]:
+        """The agents and messengers whose databases are only in earlier backups."""
+        return self._missing_with(DATABASE_PREFIX)
+
+    def _missing_with(self, prefix: str) -> list[str]:
         names = (item.name for item in self.items if item.is_missing)
-        return [
-            name.removeprefix(FOLDER_PREFIX) for name in names if name.startswith(FOLDER_PREFIX)
-        ]
+        return [name.removeprefix(prefix) for name in names if name.startswith(prefix)]
 
 
 def accepted_path(home: Home) -> Path:

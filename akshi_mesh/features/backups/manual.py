@@ -15,7 +15,13 @@ from akshi_mesh.features.backups.damage import check_security_files
 from akshi_mesh.features.backups.disk_space import SPARE_BYTES
 from akshi_mesh.features.backups.health import SEALED_KEY_NOTE, manual_backup_path
 from akshi_mesh.features.backups.inventory import ACCEPT, unaccepted_gaps
-from akshi_mesh.features.backups.report import fail_if_damaged, note_gaps, report_restore
+from akshi_mesh.features.backups.report import (
+    fail_for_loss,
+    fail_if_damaged,
+    loss_of_agents,
+    note_gaps,
+    report_restore,
+)
 from akshi_mesh.features.backups.settings import CopySettings
 from akshi_mesh.features.backups.withheld import WithheldKey
 from identity.errors import Malformed
@@ -104,6 +110,7 @@ def restore_node(
     report_restore(session, restored)
     output.note("never run the old home again: peers refuse two nodes with one key")
     fail_if_damaged(restored)
+    fail_for_loss(restored, loss_of_agents(session, restored))
     output.hint("akshi-node config check")
 
 

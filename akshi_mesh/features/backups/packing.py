@@ -20,11 +20,12 @@ from akshi_mesh.features.backups.agent_databases import damaged_databases
 from akshi_mesh.features.backups.contents import FOLDERS_MAX, BackupContents, SavedFolder
 from akshi_mesh.features.backups.disk_space import keep_reserve
 from akshi_mesh.features.backups.folder_grants import relative_grants
-from akshi_mesh.features.backups.inventory import FOLDER_PREFIX, next_items
+from akshi_mesh.features.backups.inventory import DATABASE_PREFIX, FOLDER_PREFIX, next_items
 from akshi_mesh.features.backups.pieces import BackupEntry
 from akshi_mesh.features.backups.snapshot import HomeSnapshot, MovingEntry
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
+from identity.log_counter import read_counter, write_counter
 from sandbox.errors import InvalidAgent, JailMissing
 from sync.storage.database import Database
 
@@ -105,7 +106,7 @@ def _record_databases(home: Home, config: "Config", snapshot: HomeSnapshot) -> N
     added = {entry.name for entry in snapshot.entries}
     for agent in config.agents:
         name = f"agents/{agent.name}.db"
-        snapshot.found[f"the database of {agent.name}"] = [name] if name in added else []
+        snapshot.found[DATABASE_PREFIX + agent.name] = [name] if name in added else []
 
 
 def _list_entry_files(home: Home, snapshot: HomeSnapshot) -> None:
@@ -201,7 +202,7 @@ def _add_deltachat_accounts(home: Home, snapshot: HomeSnapshot) -> None:
             is_added = snapshot.add_database(database)
         except PermissionError:  # the process controls the permissions of its files
             is_added = False
-        snapshot.found[f"the database of {name}"] = [path.name] if is_added else []
+        snapshot.found[DATABASE_PREFIX + name] = [path.name] if is_added else []
         if not is_added:
             snapshot.leave_out(f"the backup leaves out {folder}: its database kept changing")
 
@@ -234,8 +235,10 @@ def _add_agent_databases(home: Home, snapshot: HomeSnapshot) -> None:
     markers = sorted(home.databases_path.glob("*.kept"))
     for path in sorted(home.databases_path.glob("[!.]*.db")):
         database = BackupEntry(f"agents/{path.name}", path)
+        counter = read_counter(str(path))  # first, since a running agent raises it
         if not snapshot.add_database(database):
             snapshot.without_database.append(path.stem)
+        write_counter(str(snapshot.scratch / database.name), counter)  # for the check of a copy
     for marker in markers:
         # A marker without its database would be reported as data loss.
         if marker.stem not in snapshot.without_database:
@@ -244,7 +247,10 @@ def _add_agent_databases(home: Home, snapshot: HomeSnapshot) -> None:
 
 def _check_agent_databases(config: "Config", snapshot: HomeSnapshot, checked_ms: int) -> None:
     def has_changed(entry: BackupEntry) -> bool:
-        files = [path for path in (entry.path, entry.sibling("-wal").path) if path.exists()]
+        log = entry.sibling("-wal").path
+        if not log.exists() and read_counter(str(entry.path)):
+            return True
+        files = [path for path in (entry.path, log) if path.exists()]
         return any(folders.may_be_newer(path.stat().st_ctime_ns, checked_ms) for path in files)
 
     paths = [

@@ -9,6 +9,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import CommandFailed, OperatorError, UsageError
+from akshi_mesh.features.backups.agent_databases import damaged_databases
 from akshi_mesh.features.backups.choosing import ChosenCopy, point_to_better
 from akshi_mesh.features.backups.health import SEALED_KEY_NOTE
 from akshi_mesh.features.backups.installing import Restored, RestoredFolder
@@ -22,10 +23,13 @@ from akshi_mesh.features.grant import operations as grant_operations
 from akshi_mesh.features.spend import operations as spend_operations
 from akshi_mesh.features.trust import operations as trust_operations
 from akshi_mesh.presentation.escape import escape_text
+from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.errors import AkshiError
 from identity.files import is_key_sealed
 from identity.keys import SigningKey
+from sandbox.agents.databases import agents_with_database, is_lost
+from sandbox.errors import JailMissing
 
 
 def report_restore(session: Session, restored: Restored) -> None:
@@ -66,6 +70,40 @@ def fail_if_damaged(restored: Restored) -> None:
         raise CommandFailed(
             f"unpacked the backup into {restored.home}, but {restored.damage}",
             hint="restore an earlier one, or keep what is intact: akshi-node fsck --repair",
+        )
+
+
+def damage_of_agents(session: Session, unpacked: Home) -> str | None:
+    """Check the agents' databases in an unpacked backup, and say which are damaged, if any."""
+    paths = sorted(unpacked.databases_path.glob("[!.]*.db"))
+    if not paths:
+        return None
+    damaged = set(Inventory.of(unpacked).damaged)  # this includes those that had lost their WAL
+    try:
+        level = session.last_config().sandbox.for_workers
+        damaged.update(damaged_databases(paths, unpacked.path, level))
+    except (JailMissing, UsageError, OSError) as failure:
+        output.note(f"the agents' databases were not checked: {failure}")
+    names = ", ".join(sorted(damaged))
+    return escape_text(f"the database of {names} is damaged") if damaged else None
+
+
+def loss_of_agents(session: Session, restored: Restored) -> str | None:
+    """Say which agents' databases are damaged or missing in the restored home of `session`."""
+    inventory = Inventory.of(session.home)
+    folder = session.home.databases_path
+    lost = {agent for agent in agents_with_database(folder) if is_lost(folder / f"{agent}.db")}
+    missing = sorted(lost.union(restored.without_database, inventory.missing_databases))
+    absence = escape_text(f"the database of {', '.join(missing)} is missing") if missing else None
+    return " and ".join(filter(None, (damage_of_agents(session, session.home), absence))) or None
+
+
+def fail_for_loss(restored: Restored, loss: str | None) -> None:
+    """Raise CommandFailed for a result of `loss_of_agents`."""
+    if loss:
+        raise CommandFailed(
+            f"restored the node into {restored.home}, but {loss}",
+            hint="the node can run; take that database from an earlier backup, or restore that one",
         )
 
 

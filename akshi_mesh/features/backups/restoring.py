@@ -31,7 +31,9 @@ from akshi_mesh.features.backups.inventory import Inventory
 from akshi_mesh.features.backups.lost_tasks import confirm_pause
 from akshi_mesh.features.backups.opening import ask_for_code, open_copy
 from akshi_mesh.features.backups.report import (
+    fail_for_loss,
     fail_if_damaged,
+    loss_of_agents,
     note_gaps,
     point_to_good_copy,
     report_restore,
@@ -61,7 +63,7 @@ def restore_device(
     Raises:
         Refused: The home is in use, or the device is still running, was removed or was stolen.
         UsageError: The copy is invalid, or there is neither a terminal nor `yes`.
-        CommandFailed: The copy was unpacked, but is damaged.
+        CommandFailed: The copy was unpacked, but is damaged or lacks a database.
         Unreachable: The node was restored, but did not start.
     """
     home = _second_home(session.home, copy.device) if is_second_home else session.home
@@ -103,11 +105,13 @@ def restore_device(
     _introduce(restored, neighbors)
     report_restore(restored, replace(result, notes=(*port_notes, *result.notes)))
     _note_old_machine(home)
-    if result.damage or result.missing or result.without_database:
+    loss = loss_of_agents(restored, result)
+    if result.damage or result.missing or loss:
         point_to_good_copy(session, copy, recovery)
     fail_if_damaged(result)
     if not yes:
         confirm_pause(home)
+    fail_for_loss(result, loss)
     _offer_start(restored, yes=yes)
 
 

@@ -173,7 +173,7 @@ def test_constantly_changing_database_does_not_spoil_rest_of_backup(
     monkeypatch.setattr(live_databases, "ATTEMPTS_MAX", 0)
     assert run("old", "backup", f"{file}2") != 0
     assert " agents stop clerk" in capsys.readouterr().err
-    assert run("new", "restore", f"{file}2") == 0
+    assert run("new", "restore", f"{file}2") == 5
     assert "no database for agent clerk" in capsys.readouterr().err
     assert (tmp_path / "new" / "tasks.py").read_text() == AGENT
     assert not list(Home(tmp_path / "new").databases_path.glob("clerk.*"))
