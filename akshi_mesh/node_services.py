@@ -8,6 +8,7 @@ other, the first receives a callback that looks up the second later.
 import secrets
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from random import Random
 from typing import Any
 
@@ -165,7 +166,8 @@ class NodeServices(NodeContext):
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
         service = self._services[operation.feature]
-        result: ResultT = await operation.run(service, OWNER, operation.bind(*args, **kwargs))
+        with self.erasure.operation() if operation.erases else nullcontext():
+            result: ResultT = await operation.run(service, OWNER, operation.bind(*args, **kwargs))
         if operation.erases:
             await self.erasure.finish()
         return result

@@ -20,9 +20,11 @@ def extend_shutdown_timeout() -> None:
     with lean_imports("rich", "h2"):
         from akshi_mesh.features.node import service
         from akshi_mesh.node import ShutdownWatchdog
+        from akshi_mesh.storage import page_upkeep
 
     ShutdownWatchdog.__init__.__kwdefaults__["grace_s"] = END_S
     service.STOPPED_S = END_S
+    page_upkeep.FIRST_CHECK_S = 3_600.0  # it would race with tests that damage a running node
 
 
 def main() -> int:

@@ -120,6 +120,7 @@ WAYS = {
         " ~service/commands.py ~service/lingering.py ~task/repository.py ~backups/opening.py"
         " akshi_mesh/process/restart.py sandbox/kernel/processes.py sandbox/microvm/image.py"
         " sandbox/runtimes/python/build.py sandbox/wasi/build.py akshi_mesh/cli/node_process.py"
+        " sync/storage/scrub.py"
     ),
 }
 PATTERNS = " ".join(WAYS.values()).replace("~", "akshi_mesh/features/").split()

@@ -128,12 +128,20 @@ def call_offline(
         if upgrade and operation.changes and is_old_home(database):
             upgrade(home, database, read_config)
         service = StoppedNode(home, read_config, database).service(operation.feature)
-        result: ResultT = trio.run(operation.run, service, OWNER, arguments)
-        if operation.erases:
-            from akshi_mesh.storage.upgrade_copies import delete_upgrade_copies
-
-            delete_upgrade_copies(database, older_than_s=None)
+        with _erasing(database) if operation.erases else nullcontext():
+            result: ResultT = trio.run(operation.run, service, OWNER, arguments)
         return result
+
+
+@contextmanager
+def _erasing(database: "Database") -> Iterator[None]:
+    """Delete the copy from an upgrade after the block. The node's next start does the rest."""
+    from akshi_mesh.storage.erasure import Erasure
+    from akshi_mesh.storage.upgrade_copies import delete_upgrade_copies
+
+    with Erasure(database).operation():
+        yield
+    delete_upgrade_copies(database, older_than_s=None)
 
 
 @contextmanager

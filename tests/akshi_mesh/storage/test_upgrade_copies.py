@@ -9,6 +9,7 @@ import trio
 
 from akshi_mesh.program.main import main
 from akshi_mesh.storage.erasure import Erasure
+from akshi_mesh.storage.erasure_mark import ErasureMark
 from akshi_mesh.storage.upgrade_copies import delete_upgrade_copies
 from sync.errors import DatabaseDamaged
 from tests.sync.storage.old_formats import made
@@ -72,3 +73,24 @@ def test_erasure_on_a_stopped_node_deletes_the_upgrade_copy(tmp_path):
     assert upgrade_copies(tmp_path) == ["format-32"]
     assert run("memory", "clear", "echo") == 0
     assert upgrade_copies(tmp_path) == []
+
+
+async def test_upgrade_copy_goes_after_a_crash_that_follows_an_erasure(database, tmp_path, nursery):
+    (tmp_path / "node.db.format-32").touch()
+    Erasure(database).note_erasure()  # this node never gets to its round
+    service = await started(database, nursery)
+    with trio.fail_after(10):
+        while not service.requested_rounds:
+            await trio.sleep(0.01)
+    assert upgrade_copies(tmp_path) == []
+
+
+def test_running_operation_is_marked_for_a_crash_and_a_failed_one_is_not(database):
+    def fail():
+        with Erasure(database).operation():
+            assert ErasureMark(database).is_set
+            raise LookupError
+
+    with pytest.raises(LookupError):
+        fail()
+    assert not ErasureMark(database).is_set
