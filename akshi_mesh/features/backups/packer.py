@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from akshi_mesh.config.load import load_config
+from akshi_mesh.config.model import TelemetryConfig
 from akshi_mesh.errors import OperatorError, Refused
 from akshi_mesh.features.backups import difference, folders, packing, sealed
 from akshi_mesh.features.backups.damage import check_pinned_file, check_security_files
@@ -22,6 +23,7 @@ from akshi_mesh.features.backups.progress import PART_FILE
 from akshi_mesh.features.backups.sealed_files import file_list
 from akshi_mesh.features.backups.snapshot import HomeSnapshot
 from akshi_mesh.process.home import Home
+from akshi_mesh.process.logs import configure_logs
 from identity.errors import AkshiError, Malformed
 from sync.errors import DatabaseDamaged
 from sync.support import RELEASE
@@ -105,6 +107,7 @@ def main() -> None:
     """Run one order. After a failure, the last line on standard error is the reason."""
     os.nice(NICENESS)
     os.umask(0o077)
+    configure_logs(TelemetryConfig())  # by default, a log line would go into the result
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that the scratch files are deleted
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])  # the node blocks it
     try:
