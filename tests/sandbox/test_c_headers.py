@@ -122,6 +122,7 @@ LAYOUTS = {
     "=Ii": ("__user_cap_header_struct", "version pid"),
     "@ll": ("timeval", "tv_sec tv_usec"),
     "ii": ("linger", "l_onoff l_linger"),
+    "hhqqi4x": ("flock", "l_type l_whence l_start l_len l_pid"),
     "3i": ("ucred", "pid uid gid"),
     "=QqiI": ("seccomp_notif_resp", "id val error flags"),
     "=QIIiIQ6Q": (
