@@ -48,7 +48,8 @@ def test_work_for_an_old_peer_waits_until_its_upgrade(tmp_path):
             wait_for(lambda: upgraded.texts("notes") == ["waits"])
             wait_for(lambda: peer_of(ours)["comparison"] == "same")
             peer = peer_of(ours)
-            assert (peer["release"], peer["cause"], peer["upgrade"]) == ("0.11.0", "", "")
+            assert (peer["release"], peer["cause"]) == ("0.11.0", "")
+            assert "copy-files" in peer["lacks"]  # so an upgrade is still advised
 
 
 def test_dials_to_an_old_peer_slow_down(tmp_path):
