@@ -43,7 +43,7 @@ if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     from akshi_schema.plain import Mismatch
     from akshi_schema.record_defaults import generated_notes
     from akshi_schema.record_limits import Overrun, overrun_of
-    from akshi_schema.record_queries import GroupBy, TypedQuery
+    from akshi_schema.record_queries import TypedQuery
     from akshi_schema.record_updates import RecordEdit, user_key
     from akshi_schema.records import (
         Record,
@@ -59,7 +59,7 @@ else:
     from sandbox.sdk.python.akshi_schema.plain import Mismatch
     from sandbox.sdk.python.akshi_schema.record_defaults import generated_notes
     from sandbox.sdk.python.akshi_schema.record_limits import Overrun, overrun_of
-    from sandbox.sdk.python.akshi_schema.record_queries import GroupBy, TypedQuery
+    from sandbox.sdk.python.akshi_schema.record_queries import TypedQuery
     from sandbox.sdk.python.akshi_schema.record_updates import RecordEdit, user_key
     from sandbox.sdk.python.akshi_schema.records import (
         Record,
@@ -231,9 +231,11 @@ class AsyncRecords(Generic[T]):
     @overload
     async def count(self, *conditions: tuple[str, str, Any], by: None = None) -> int: ...
     @overload
-    async def count(self, *conditions: tuple[str, str, Any], by: GroupBy) -> dict[Any, int]: ...
     async def count(
-        self, *conditions: tuple[str, str, Any], by: GroupBy | None = None
+        self, *conditions: tuple[str, str, Any], by: str | tuple[str, ...]
+    ) -> dict[Any, int]: ...
+    async def count(
+        self, *conditions: tuple[str, str, Any], by: str | tuple[str, ...] | None = None
     ) -> int | dict[Any, int]:
         """Count the records that meet all conditions, even if they do not fit the class.
 
@@ -248,7 +250,7 @@ class AsyncRecords(Generic[T]):
         return int(found["count"]) if by is None else query.groups(by, found["groups"])
 
     async def sum(
-        self, field: str, *conditions: tuple[str, str, Any], by: GroupBy | None = None
+        self, field: str, *conditions: tuple[str, str, Any], by: str | tuple[str, ...] | None = None
     ) -> Any:
         """Return the exact sum of a field over the records that meet all conditions.
 
@@ -624,14 +626,18 @@ class Records(Generic[T]):
     @overload
     def count(self, *conditions: tuple[str, str, Any], by: None = None) -> int: ...
     @overload
-    def count(self, *conditions: tuple[str, str, Any], by: GroupBy) -> dict[Any, int]: ...
     def count(
-        self, *conditions: tuple[str, str, Any], by: GroupBy | None = None
+        self, *conditions: tuple[str, str, Any], by: str | tuple[str, ...]
+    ) -> dict[Any, int]: ...
+    def count(
+        self, *conditions: tuple[str, str, Any], by: str | tuple[str, ...] | None = None
     ) -> int | dict[Any, int]:
         """Count the records that meet all conditions. See `AsyncRecords.count`."""
         return cast("int | dict[Any, int]", run_blocking(self._records.count(*conditions, by=by)))
 
-    def sum(self, field: str, *conditions: tuple[str, str, Any], by: GroupBy | None = None) -> Any:
+    def sum(
+        self, field: str, *conditions: tuple[str, str, Any], by: str | tuple[str, ...] | None = None
+    ) -> Any:
         """Return the exact sum of a field over the matching records. See `AsyncRecords.sum`."""
         return run_blocking(self._records.sum(field, *conditions, by=by))
 

@@ -174,6 +174,12 @@ class JournalProvider(Protocol):
     def redaction_for_others(self) -> Redaction:
         """Return what tokens and agents are shown of journals."""
 
+    def may_have_records(self, journal: str) -> bool:
+        """Return whether `journal` has records, or has no entries that would rule them out."""
+
+    async def wait_returned(self, journals: list[str]) -> str:
+        """Sync briefly. Return why a peer may still have entries that a restore lost, or ""."""
+
     def may_share(self, journal: str) -> bool:
         """Return whether `journal` can be shared with a new peer immediately."""
 

@@ -11,17 +11,12 @@ from akshi_mesh.features.consumers.reports import ConsumerReports
 from akshi_mesh.features.consumers.runner import ConsumerRunner
 from akshi_mesh.features.consumers.set_aside import SetAsideEntries
 from akshi_mesh.features.consumers.sizing import Supply
-from akshi_mesh.features.journal.service import JournalService
-from akshi_mesh.features.schedule.config import agent_of
 from akshi_mesh.features.schedule.service import ScheduleService
 from sandbox.call_report import MONEY
 from sandbox.rules.budget import DAY_MS, Account, room
-from sync.journal.consumers import Consumer
 
 
 def add_consumers(node: NodeContext, schedule: ScheduleService) -> None:
-    journals = partial(node.extended, JournalService)
-    additions = EarlierAdditions(node.mesh, journals, partial(_writable_by, node))
     runner = ConsumerRunner(
         schedule.listing.configured,
         ConsumerReports(schedule.listing),
@@ -31,7 +26,7 @@ def add_consumers(node: NodeContext, schedule: ScheduleService) -> None:
         fetch_file=lambda row: node.files.fetch(row),
         code_of=lambda agent: node.agent_host.code_of(agent),
         exists=schedule.stored.is_taken,
-        recover_additions=additions.recover,
+        recover_additions=EarlierAdditions(node).recover,
     )
     schedule.consumers = runner
     schedule.reports = runner.reports
@@ -43,13 +38,6 @@ def add_consumers(node: NodeContext, schedule: ScheduleService) -> None:
     node.trust.listen(lambda _before, _after: runner.wake())
     node.hooks.on_journal_removed.append(partial(note_erasure, node))
     node.runs += partial(catch_up, node), runner.run
-
-
-def _writable_by(node: NodeContext, consumer: Consumer) -> set[str]:
-    if (spec := node.agents.get(agent_of(consumer.schedule))) is None:
-        return set()
-    own = {spec.name} if spec.owns_journal(spec.name) else set()
-    return own.union(spec.journals_writable)
 
 
 def _supplies_of(node: NodeContext, agent: str) -> dict[str, Supply]:

@@ -464,6 +464,16 @@ class JournalService:
             return []
         return [{"text": f"entries may be missing: {error}", "hint": error.hint or ""}]
 
+    def may_have_records(self, journal: str) -> bool:
+        is_empty = not JournalView(self.database).counts(journal)["entries"]
+        return is_empty or holds_records(self.database, journal)
+
+    async def wait_returned(self, journals: list[str]) -> str:
+        from akshi_mesh.features.journal.returning import ReturningEntries  # loads the engines
+
+        assert self.mesh is not None, "the node runs"
+        return await ReturningEntries(self, self.mesh).wait(journals)
+
     def shared_notes(self, journal: str, *, is_empty: bool) -> list[Note]:
         """Explain why entries are missing, based on the state of connected peers."""
         if self.mesh is None:

@@ -11,7 +11,7 @@ from akshi_schema.files import is_file
 from akshi_schema.plain import Mismatch
 from akshi_schema.record_defaults import generated_notes
 from akshi_schema.record_limits import overrun_of
-from akshi_schema.record_queries import FieldCondition, GroupBy, TypedQuery
+from akshi_schema.record_queries import FieldCondition, TypedQuery
 from akshi_schema.record_updates import RecordEdit, user_key
 from akshi_schema.records import (
     Record,
@@ -156,8 +156,10 @@ class Records(Generic[T]):
     @overload
     def count(self, *conditions: FieldCondition, by: None = None) -> int: ...
     @overload
-    def count(self, *conditions: FieldCondition, by: GroupBy) -> dict[Any, int]: ...
-    def count(self, *conditions: FieldCondition, by: GroupBy | None = None) -> int | dict[Any, int]:
+    def count(self, *conditions: FieldCondition, by: str | tuple[str, ...]) -> dict[Any, int]: ...
+    def count(
+        self, *conditions: FieldCondition, by: str | tuple[str, ...] | None = None
+    ) -> int | dict[Any, int]:
         """Count the records that meet all conditions, even if they do not fit the class.
 
         With `by`, return a dict from each value of that field to its count, in the order of `find`.
@@ -168,7 +170,9 @@ class Records(Generic[T]):
         found = self._ask("count", **request, **query.options())
         return int(found["count"]) if by is None else query.groups(by, found["groups"])
 
-    def sum(self, field: str, *conditions: FieldCondition, by: GroupBy | None = None) -> Any:
+    def sum(
+        self, field: str, *conditions: FieldCondition, by: str | tuple[str, ...] | None = None
+    ) -> Any:
         """Return the exact sum of a field over the records that meet all conditions.
 
         The result has the field's type. Without a class, decimal text gives a `Decimal`. With
