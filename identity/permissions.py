@@ -434,6 +434,10 @@ class Scope(Record):
         """Create a scope, adding the spend capability if a budget is given."""
         return cls(frozenset(caps) | ({SPEND} if spend else frozenset()), spend)
 
+    @property
+    def names_peers(self) -> bool:
+        return any(cap.names_peer for cap in self.caps)
+
     def covers(self, other: "Scope") -> bool:
         """Return whether this scope includes everything in `other`."""
         if not all(any(mine.covers(theirs) for mine in self.caps) for theirs in other.caps):

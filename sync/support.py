@@ -146,15 +146,13 @@ class PeerSupport:
             release = self.release_of(peer) or UNNAMED_RELEASE
             raise PeerTooOld(name, release=release, ability=feature.ability, wanted=RELEASE)
 
-    def scope_for(
-        self, peer: bytes, scope: Scope | None, chain: Sequence[str], *, is_pool: bool
-    ) -> Scope | None:
+    def scope_for(self, peer: bytes, scope: Scope, chain: Sequence[str], *, is_pool: bool) -> Scope:
         """Return `scope` as it is sent to the node or pool `peer`, in a task that has `chain`.
 
         An older node would reject `peer:DID`, and a pool may have one. Any other node only gets
         those that name it or a node in the chain, so a supplier does not learn of the others.
         """
-        if scope is None or peer == self._me or not any(cap.names_peer for cap in scope.caps):
+        if peer == self._me:
             return scope
         nodes: set[str] = set()
         if not (is_pool or self.lacks(peer, Feature.PEER_CAPS)):

@@ -240,11 +240,8 @@ def read_scope(
         raise Malformed("capability", f"at most {CAPS_MAX} capabilities are allowed", text="caps")
     amount = None if spend is None else DailySpend.parse(_per_day(spend))
     scope = Scope.of([_cap(text, store) for text in caps], amount)
-    for cap in scope.caps:
-        if cap.names_peer and not is_for_task:
-            raise Malformed(
-                "capability", "only a token can have it; see `client add`", text=str(cap)
-            )
+    if scope.names_peers and not is_for_task:
+        raise Malformed("capability", "only a token can have it; see `client add`", text="peer")
     return scope
 
 

@@ -225,7 +225,8 @@ class TaskService:
         if not (is_draft and peer == self._me):  # a draft needs no approved code
             self._require_available(peer, agent)
         chain = () if caller.client is None else self._client_chain(caller.client)
-        bounds = self.mesh.support.scope_for(peer, bounds, chain, is_pool=bool(tag_of(peer)))
+        if bounds is not None and bounds.names_peers:
+            bounds = self.mesh.support.scope_for(peer, bounds, chain, is_pool=bool(tag_of(peer)))
         return NewTask(
             peer=peer,
             agent=agent,

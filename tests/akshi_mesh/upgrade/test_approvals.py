@@ -62,7 +62,7 @@ def test_stored_approvals_get_their_fields(tmp_path):
     old = OldHome(tmp_path, "")
     row = approval(why=OLD_LEAK)
     old.insert("approvals", row.id, b"task", 1, "reader", "mcp", "pending", 1, 9, 1, row.encode())
-    old.insert("approvals_seen", b"peer", row.id, 1, 9, row.encode(), "", None, None)
+    old.insert("approvals_seen", b"peer", row.id, 1, 9, row.encode(), "", None, None, 0)
     old.start()
     for table in ("approvals", "approvals_seen"):
         ((record,),) = old.rows(f"SELECT record FROM {table}")

@@ -79,6 +79,8 @@ class TaskAdapter:
         try:
             peer = key_of(address.node)
             scope = self._scope_of(task_id)
+            if scope is not None and scope.names_peers:
+                scope = self.mesh.support.scope_for(peer, scope, chain, is_pool=bool(tag_of(peer)))
             with self.tracer.span(f"send {address.agent}", SpanKind.PRODUCER, peer=address.node):
                 subtask = NewTask(
                     peer=peer,
@@ -88,9 +90,7 @@ class TaskAdapter:
                     origin=Origin(task_id, number),
                     context_id=context_id,
                     expires_ms=expires_ms,
-                    scope=self.mesh.support.scope_for(
-                        peer, scope, chain, is_pool=bool(tag_of(peer))
-                    ),
+                    scope=scope,
                     traceparent=current_traceparent(),
                     label=self.label_bits(task_id),
                     builtin=builtin,
