@@ -100,7 +100,12 @@ def add(
             f"for this client's tasks, {needs.agents} may not use {', '.join(missing)}; to "
             f"allow that, repeat this command with {' '.join(options)}"
         )
-    for peer in () if cap else made.peers:
+    if not cap:
+        _suggest_peer_caps(made.peers)
+
+
+def _suggest_peer_caps(peers: Sequence[str]) -> None:
+    for peer in peers:
         output.note(
             f"agents on {peer} may use no capability for this client's tasks; to allow whatever "
             f"{peer} has given this node, repeat this command with --cap peer:{peer}"

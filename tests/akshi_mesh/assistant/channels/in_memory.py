@@ -172,7 +172,7 @@ class RecordingNode:
     def _approvals_list(self):
         return [request for request in self.requests.values() if request["state"] == "pending"]
 
-    def _answer(self, references, hashes, *, approves, note, **_):
+    async def _answer(self, references, hashes, *, approves, note, **_):
         for reference, shown in zip(references, hashes, strict=True):
             self._answer_one(reference, shown, approves, note)
 

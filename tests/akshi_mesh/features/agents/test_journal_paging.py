@@ -13,6 +13,7 @@ from akshi_mesh.features.agents.running.journal_adapter import JournalAdapter, r
 from akshi_mesh.features.agents.running.subtasks import TaskAdapter
 from akshi_mesh.features.journal.search import JournalSearch
 from identity.keys import Did, SigningKey
+from identity.trust import CapRight, Scope
 from sandbox.agents.attempt import CALLS_PER_TASK_MAX
 from sandbox.hostcall import TEXT_BYTES_MAX
 from sandbox.ports import EndedTask
@@ -225,7 +226,7 @@ def test_subtask_inherits_scope_of_device_that_started_conversation():
         return b"\x02", []
 
     def scope_of(_agent, originator, chain, _scope):
-        return {originator, *chain}
+        return Scope.of(CapRight("a2a", f"{node}/*") for node in (originator, *chain))
 
     mesh = SimpleNamespace(me=AUTHOR, tasks=SimpleNamespace(submit=submit), after_commit=id)
     tables = SimpleNamespace(received={task.id: task})
@@ -238,7 +239,7 @@ def test_subtask_inherits_scope_of_device_that_started_conversation():
         parts_json="[]",
         expires_ms=1,
     )
-    assert sent[0].scope == {str(Did(AUTHOR)), str(Did(laptop))}
+    assert {cap.scope for cap in sent[0].scope.caps} == {f"{Did(AUTHOR)}/*", f"{Did(laptop)}/*"}
 
 
 def test_waiting_task_with_the_lock_blocks_all_workers_of_its_agent() -> None:
