@@ -76,9 +76,10 @@ def test_errors_lead_the_readme_agent_to_pydantic_and_numpy(folder):
         assert "17.5" in must(send)
 
         source.write_text(WITH_LIBRARIES)
-        code, _, errors = run(reload)  # a reload in tier 1 accepts a broken import
-        assert code == 0
+        code, _, errors = run(reload)
+        assert code == 2
         assert errors.endswith("agents reload shipping --approve --tier 2\n")
+        assert "17.5" in must(send)  # the old code keeps running
         dev = f"{readme_command('agents dev shipping.py')} --name draft --home alice"
         assert "6.0" in follow_hint(run(dev)[2])[1]
         code, _, errors = run(reload)

@@ -135,7 +135,8 @@ def served() -> Iterator[Served]:
         (parent / "native").mkdir()
         (parent / "native" / "agent.py").write_text(NATIVE_AGENT)
         config = "[clients]\nport = 0\n" + route("small", url)
-        viewer = partial(world.agent, component=parent / "viewer.py", limits="wall_clock_s = 120")
+        limits = "wall_clock_s = 120\nmemory_mb = 64"  # enough for a photo, but not for three
+        viewer = partial(world.agent, component=parent / "viewer.py", limits=limits)
         config += viewer("viewer", capabilities=["inference"])
         config += viewer("asker", capabilities=["inference"])
         config += "[agents.approval]\ninference = true\n"
