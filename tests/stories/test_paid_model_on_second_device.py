@@ -44,7 +44,7 @@ def test_documents_dialog_offers_the_model_and_its_last_hint_completes_the_setup
             check_join_creates_no_node_unasked(invitation.strip(), directory / "fresh")
             assert "models add 'server/*'" in desktop.join(invitation, "--accept").err
             assert add_documents("", "") == 2  # Enter accepts the model, but sends it no documents
-            assert add_documents("y", "") == 0
+            assert add_documents("y", "2.00", "y") == 0
             command = capsys.readouterr().err.rpartition("on server, run: akshi-node ")[2]
             assert "needs no approval" in server.must(*command.split()).err
             world.wait_until(lambda: trusted_by(desktop)["server"]["spend"], "the server's budget")
