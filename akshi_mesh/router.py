@@ -123,6 +123,8 @@ class MessageRouter:
             the router has been connected to the engine.
         on_message: the handler for each message type in the sync lane. A handler is called with the
             peer and the message body, and may raise an IdentityError.
+        farewell_types: the types in `on_message` that are also handled without a link, because a
+            peer that no longer trusts this node sends them without a hello.
     """
 
     def __init__(self, *, me: bytes) -> None:
@@ -148,6 +150,7 @@ class MessageRouter:
         self.on_fork: Hook[[ForkFound], None] = Hook(lambda _: None)
         self.generations: GenerationCheck | None = None
         self.on_message: dict[int, Callable[[bytes, bytes], None]] = {}
+        self.farewell_types: set[int] = set()
 
     def connect(self, engine: SyncEngine, links: Links, attempts: TaskRunner) -> None:
         """Attach the sync engine, the peer links and the task runner. Call once, before `run`."""
@@ -262,7 +265,14 @@ class MessageRouter:
                 why = str(failure)
             return HelloVerdict(why) if why else verdict
 
-        return HelloScreen(partial(self._engine.hello_for, peer), judge)
+        def on_farewell(messages: Messages) -> None:
+            if other:  # without a hello, the sender may be a superseded machine
+                return
+            for message_type, body in messages:
+                if message_type in self.farewell_types:
+                    self._pass_on(peer, message_type, body)
+
+        return HelloScreen(partial(self._engine.hello_for, peer), judge, on_farewell)
 
     def _refuse_release(self, peer: bytes, hello: Hello) -> str | None:
         """If the release in `hello` is too old, store it for `peers` and return the refusal."""

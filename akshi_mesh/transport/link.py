@@ -315,6 +315,10 @@ class Link:
             self.close(f"the peer sent no HELLO within {HELLO_S:.0f} s")
         return first_lane[0][1] if self.is_open else None
 
+    def undelivered_sync(self) -> list[tuple[int, bytes]]:
+        """Return the messages that wait in the sync lane. Its window limits their size."""
+        return list(self._inbox.queues[SYNC_LANE])
+
     async def run(self) -> str:
         """Run the link until it ends, and return the reason. Errors of `deliver` propagate."""
         try:

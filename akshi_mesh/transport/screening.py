@@ -28,6 +28,8 @@ class HelloScreen:
     # Returns this node's HELLO. It is sent first, because the peer may be screening this node too.
     hello: Callable[[], bytes]
     judge: Callable[[bytes], HelloVerdict]  # checks the peer's HELLO
+    # Gets the sync messages of a connection that has ended without a HELLO (`farewell.py`).
+    on_farewell: Callable[[Messages], None] = lambda _messages: None
 
 
 async def screen_link(
@@ -35,10 +37,12 @@ async def screen_link(
 ) -> str | None:
     """Return None if `link` may be run. Otherwise, end it and return why.
 
-    `other_refusal` returns any other reason to refuse a peer whose HELLO has passed.
+    `other_refusal` returns any reason to refuse the peer that does not depend on its HELLO.
     """
     hello = await link.exchange_hellos(screen.hello())
     if hello is None:
+        if (farewell := link.undelivered_sync()) and not other_refusal():
+            screen.on_farewell(farewell)
         return await link.run()  # the link has ended, so this only closes it and returns why
     verdict = screen.judge(hello)
     why = verdict.refusal or other_refusal()

@@ -12,7 +12,8 @@ import pytest
 import structlog
 import trio
 
-from akshi_mesh.router import LINES_BURST, TURN_S, MessageRouter, TaskRunner
+from akshi_mesh.features.devices.exchange import DEVICES
+from akshi_mesh.router import LINES_BURST, TURN_S, GenerationCheck, MessageRouter, TaskRunner
 from akshi_mesh.transport.errors import BUG
 from akshi_mesh.transport.links import Links
 from akshi_mesh.transport.wire import BLOB, ENVELOPE
@@ -93,6 +94,23 @@ async def test_router_serves_one_blob_request_per_loop_turn() -> None:
     router.on_message[BLOB] = lambda _, body: served.append(body)
     assert await router.messages(PEER, [(BLOB, b"1"), (BLOB, b"2")]) == [(BLOB, b"2")]
     assert served == [b"1"]
+
+
+@pytest.mark.parametrize(("is_restored", "expected"), [(False, [b"roster"]), (True, [])])
+async def test_farewell_is_limited_to_its_types_and_to_peers_without_a_generation(
+    is_restored: bool, expected: list[bytes]
+) -> None:
+    router, handled = MessageRouter(me=ME), list[bytes]()
+    engine = SimpleNamespace(support=SimpleNamespace(is_recent=lambda _: False), hello_for=bytes)
+    router.connect(cast(SyncEngine, engine), cast(Links, None), cast(TaskRunner, None))
+    if is_restored:
+        router.generations = cast(GenerationCheck, SimpleNamespace(screen_for=lambda _: object()))
+    router.on_message[BLOB] = router.on_message[DEVICES] = lambda _, body: handled.append(body)
+    router.farewell_types.add(DEVICES)
+    screen = router.screen_connection(PEER)
+    assert screen is not None
+    screen.on_farewell([(BLOB, b"request"), (DEVICES, b"roster")])
+    assert handled == expected
 
 
 async def test_envelopes_go_to_the_handler_of_their_kind() -> None:

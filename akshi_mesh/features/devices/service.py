@@ -408,6 +408,7 @@ def build(node: NodeContext) -> DevicesService:
     """Create the device group service, and register its handlers, hooks and tasks with `node`."""
     service = DevicesService(node)
     node.router.on_message[DEVICES] = service.receive
+    node.router.farewell_types.add(DEVICES)
     node.observers.append(service.exchange)
     node.trust.add_check(service.entries.refuse_removed)
     node.trust.listen(service.trust_changed)

@@ -1,5 +1,6 @@
 """A screened connection is not used until its HELLO has passed."""
 
+import pytest
 import trio
 
 from akshi_mesh.transport.link import HELLO_S
@@ -8,11 +9,11 @@ from akshi_mesh.transport.wire import ENVELOPE, HELLO, SYNC
 from tests.akshi_mesh.transport.world import start_virtual, trusting
 
 
-async def screening_pair(nursery, judge, *first_messages):
+async def screening_pair(nursery, judge, *first_messages, **options):
     """Start a node that screens its peer, and a peer that sends `first_messages` on each link."""
     screener, peer = trusting(1, 2)
     await start_virtual(nursery, [screener, peer])
-    screener.links.screen_for.fill(lambda _key: HelloScreen(lambda: b"my hello", judge))
+    screener.links.screen_for.fill(lambda _key: HelloScreen(lambda: b"my hello", judge, **options))
     peer.sink.on_up = lambda key: [peer.links.send(key, *message) for message in first_messages]
     return screener, peer
 
@@ -67,3 +68,21 @@ async def test_peer_that_loses_its_trust_during_screening_gets_no_link(autojump_
     peer.dial(screener)
     await trio.sleep(1)
     assert not screener.sink.events
+
+
+@pytest.mark.parametrize("is_trusted", [True, False])
+async def test_farewell_arrives_without_a_link_only_from_a_trusted_peer(
+    autojump_clock, nursery, is_trusted
+):
+    received = []
+    screener, peer = await screening_pair(
+        nursery, lambda _hello: HelloVerdict(None), (SYNC, b"roster"), on_farewell=received.extend
+    )
+    peer.dial(screener)
+    await trio.sleep(1)
+    if not is_trusted:
+        screener.trusted.clear()
+    await trio.sleep(HELLO_S)
+    assert received == ([(SYNC, b"roster")] if is_trusted else [])
+    assert not screener.sink.events
+    assert not screener.sink.received
