@@ -137,7 +137,7 @@ test-services: $(DEV) postgres seaweedfs ## run unchanged database and S3 client
 test-whisper: $(DEV) whisper ## set a reminder by voice, with a speech synthesizer and a real Whisper server
 	$(BIN)/python -m pytest --slow whisper
 
-test-libreoffice: $(DEV) libreoffice ## pass an export of records through a real LibreOffice, and import it again
+test-libreoffice: $(DEV) libreoffice ## pass exports and workbooks through a real LibreOffice, and import them
 	$(BIN)/python -m pytest --slow libreoffice
 
 test-microvm: $(DEV) $(IMAGE) ## run the tests that boot a microVM

@@ -6,12 +6,26 @@ import tempfile
 from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
-from typing import IO
+from typing import IO, Final
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.shortened import same_command
 from akshi_mesh.client.batch.inputs import InputFile
 from akshi_mesh.errors import UsageError
+
+# The reader explains that it cannot read the last two.
+WORKBOOK_FORMATS: Final = dict.fromkeys((".xlsx", ".xlsm", ".xls", ".ods"), "xlsx")
+
+
+def is_workbook(file: InputFile, sheet: str | None) -> bool:
+    """Return whether `file` is a workbook, whatever its name. Only then may a `sheet` be named."""
+    is_zip = file.file.read(4) == b"PK\3\4"
+    file.file.seek(0)
+    if file.format == "xlsx" or is_zip:
+        return True
+    if sheet is not None:
+        raise UsageError(f"--sheet does not apply to {file.name}, which is not a workbook")
+    return False
 
 
 def open_input_file(

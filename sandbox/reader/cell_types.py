@@ -2,7 +2,7 @@
 
 import re
 import unicodedata
-from typing import Final, Self
+from typing import Any, Final, Self, TypeVar
 
 _CURRENCY_CHARS_MAX: Final = 9  # the file controls this text, which is repeated in every row
 _FORMULA_CHARS_MAX: Final = 1_000  # bounds the regex work; real sums are much shorter
@@ -16,12 +16,14 @@ _FORMAT_PART: Final = re.compile(
 )
 # Currency codes, and the abbreviations that Unicode does not classify as currency symbols.
 _CODE: Final = re.compile(r"[A-Z]{3}|kr\.?|zł|Kč|Fr\.?|Ft|円|元")
+_AMOUNT_SIGNS: Final = frozenset("#?.,%Ee[")  # in a number format, outside its literals
 _REFERENCE_SYNTAX: Final = re.compile(r"^of:=|\$|\[\.|(?<=:)\.")  # `$`, and OpenDocument's notation
 _NOT_A_SUM: Final = re.compile(r"[*/!]|^-|\.[A-Z]{1,3}\d")  # other arithmetic, or another sheet
 _RANGE_COLUMNS: Final = re.compile(r"\b([A-Z]{1,3})\d{0,7}:([A-Z]{1,3})\d{0,7}\b")  # C2:C9 or C:C
 _CELL_REFERENCE: Final = re.compile(r"\b([A-Z]{1,3})(\d{1,7})\b")
 # The formula in the total row of an Excel table, such as SUBTOTAL(109,Costs[Amount]).
 _TABLE_TOTAL: Final = re.compile(r"SUBTOTAL\(\d{1,3},\w{0,255}\[[^@#]{1,255}\]\)")
+CellT = TypeVar("CellT")
 
 
 class Number(str):
@@ -44,26 +46,49 @@ class Merges:
 
     def __init__(self) -> None:
         self._starts: dict[int, list[tuple[int, int]]] = {}  # (column, last row), by first row
-        self._open: dict[int, tuple[str, int]] = {}  # (text, last row), by column
+        self._open: dict[int, tuple[Any, int]] = {}  # (cell, last row), by column
 
     def add(self, column: int, first_row: int, last_row: int) -> None:
         """Record a merged range by its top left cell and its last row."""
         if last_row > first_row:
             self._starts.setdefault(first_row, []).append((column, last_row))
 
-    def filled(self, row: int, cells: dict[int, str]) -> dict[int, str]:
-        """Return the row's `cells`, plus the merged cells that cover it. Pass rows in order."""
+    def covering(self, row: int, cells: dict[int, CellT]) -> dict[int, CellT]:
+        """Return the merged cells from above that cover a row of `cells`. Pass rows in order."""
         self._open = {
-            column: (text, last_row)
-            for column, (text, last_row) in self._open.items()
+            column: (cell, last_row)
+            for column, (cell, last_row) in self._open.items()
             if last_row >= row
         }
-        cells = cells | {column: text for column, (text, _) in self._open.items()}
+        covering = {column: cell for column, (cell, _) in self._open.items()}
         for column, last_row in self._starts.pop(row, ()):
-            # A repeated amount would be counted twice.
-            if column in cells and not isinstance(cells[column], Number):
+            if column in cells:
                 self._open[column] = (cells[column], last_row)
-        return cells
+        return covering
+
+    def filled(self, row: int, cells: dict[int, str]) -> dict[int, str]:
+        """Return `cells` with the texts that cover them. A repeated amount would count twice."""
+        covering = self.covering(row, cells).items()
+        return cells | {column: text for column, text in covering if not isinstance(text, Number)}
+
+
+def padded(number: str, number_format: str) -> str:
+    """Return a whole number as a format of zeros and literals shows it, or else "".
+
+    Such a format makes a code of a number. One with a single zero only adds a unit.
+
+    >>> padded("21341234", "00000-0000"), padded("42", '"INV-"0000'), padded("5", '0 "kg"')
+    ('02134-1234', 'INV-0042', '')
+    """
+    parts = _FORMAT_PART.findall(number_format.partition(";")[0])
+    chars = [char for _, _, char in parts]
+    is_amount = not _AMOUNT_SIGNS.isdisjoint(re.sub(r'\\.|"[^"]{0,255}"', "", number_format))
+    if chars.count("0") < 2 or is_amount or not number.isdigit() or _has_symbol(number_format):
+        return ""
+    digits = number.zfill(chars.count("0"))
+    extra = len(digits) - chars.count("0")  # the first zero shows all digits that are left over
+    places = iter([digits[: extra + 1], *digits[extra + 1 :]])
+    return "".join(next(places) if char == "0" else quoted + char for _, quoted, char in parts)
 
 
 def currency_in(number_format: str) -> str:
@@ -81,8 +106,11 @@ def currency_in(number_format: str) -> str:
 def currency_around(number: str) -> str:
     """Return the currency before or after a formatted number, or ""."""
     shown = number.strip("0123456789#?,.'()+-\u2212 \xa0\u202f")
-    has_symbol = any(unicodedata.category(char) == "Sc" for char in shown)
-    return shown if has_symbol or _CODE.fullmatch(shown) else ""
+    return shown if _has_symbol(shown) or _CODE.fullmatch(shown) else ""
+
+
+def _has_symbol(text: str) -> bool:
+    return any(unicodedata.category(char) == "Sc" for char in text)
 
 
 def is_column_sum(formula: str, column: str) -> bool:

@@ -5,18 +5,28 @@ text, and drop row numbers. Here, each section is JSON. docs/spec/reader.md has 
 """
 
 import json
-import re
 from collections.abc import Iterator
-from typing import IO, Final
+from typing import IO, Final, NamedTuple
 
-from sandbox.reader.cell_types import Number
+from sandbox.reader.cell_types import padded
 from sandbox.reader.excel import Workbook, column_index, unescaped
-from sandbox.reader.markup import Element, attribute
+from sandbox.reader.markup import Element
 from sandbox.reader.office import Archive, relationship_of
 from sandbox.reader.outline import Finding, NotReadable, TextSection
 
 COLUMNS_MAX: Final = 16_384  # Excel's limit
-_PADDED: Final = re.compile(r"0{2,20}")  # the number format of a postal code or an article number
+_CODE_CHARS_MAX: Final = 60  # of a format that pads; the file controls it, and each cell repeats it
+
+
+class _Cell(NamedTuple):
+    """`kind` is a letter. `detail` is a number's currency, or a padded code's bare number."""
+
+    text: str
+    kind: str = "t"
+    detail: str = ""
+
+
+_EMPTY: Final = _Cell("")
 
 
 def values_in(file: IO[bytes], kind: str, table_form: str) -> Iterator[Finding]:
@@ -35,8 +45,7 @@ def values_in(file: IO[bytes], kind: str, table_form: str) -> Iterator[Finding]:
                 is_hidden = sheet.get("state", "visible") != "visible"
                 yield _section([index, sheet.get("name", ""), is_hidden])
         return
-    is_1904 = attribute(root.find("{*}workbookPr"), "date1904") in ("1", "true")
-    book = _ValueWorkbook(archive, dict(parts.values()), is_1904=is_1904)
+    book = _ValueWorkbook(archive, root, dict(parts.values()))
     _, part = parts[relationship_of(sheets[int(table_form.removeprefix("sheet "))])]
     yield from map(_section, book.value_rows(part))
     yield from archive.remarks()
@@ -54,61 +63,87 @@ def _plain_text(parent: Element) -> str:
 
 
 class _ValueWorkbook(Workbook):
-    def __init__(self, archive: Archive, parts: dict[str, str], *, is_1904: bool) -> None:
-        super().__init__(archive, is_1904=is_1904, is_typed=True)
-        self._widths: dict[str, int] = {}  # of numbers that are padded with zeros, by style index
+    def __init__(self, archive: Archive, root: Element, parts: dict[str, str]) -> None:
+        super().__init__(archive, root, is_typed=True)
+        self._codes: dict[str, str] = {}  # the formats that may pad with zeros, by style index
         if (part := parts.get("sharedStrings", "xl/sharedStrings.xml")) in archive:
             self._texts += map(_plain_text, archive.elements(part, "si"))
         if (part := parts.get("styles", "xl/styles.xml")) in archive:
             list(self.learn_formats(part))
-            root = archive.tree(part)
+            styles = archive.tree(part)
             codes = {
                 own.get("numFmtId"): own.get("formatCode", "")
-                for own in root.iterfind("{*}numFmts/{*}numFmt")
+                for own in styles.iterfind("{*}numFmts/{*}numFmt")
             }
-            for index, style in enumerate(root.iterfind("{*}cellXfs/{*}xf")):
-                if _PADDED.fullmatch(code := codes.get(style.get("numFmtId"), "")):
-                    self._widths[str(index)] = len(code)
+            for index, style in enumerate(styles.iterfind("{*}cellXfs/{*}xf")):
+                code = codes.get(style.get("numFmtId"), "")
+                if len(code) <= _CODE_CHARS_MAX and padded("0", code):
+                    self._codes[str(index)] = code
 
-    def value_rows(self, part: str) -> Iterator[tuple[int, list[str], str]]:
-        """Yield the number, the cells and the cells' kinds of each row that is not empty."""
+    def value_rows(self, part: str) -> Iterator[tuple[int, list[str], str, dict[str, str]]]:
+        """Yield each row that is not empty: its number, and its cells' texts, kinds and details."""
         merges = self._merges(part)
         number = 0
         for row in self._archive.elements(part, "row"):
             number = int(row.get("r", number + 1))
-            cells: dict[int, str] = {}
-            kinds: dict[int, str] = {}
+            cells: dict[int, _Cell] = {}
             column = -1
-            for cell in row.iterchildren("{*}c"):
-                column = max(column + 1, column_index(cell.get("r", "").rstrip("0123456789")))
-                text, kind = self._typed_value(cell, column) if len(cell) else ("", "t")
-                if (text or kind == "f") and column < COLUMNS_MAX:
-                    cells[column] = Number(text) if kind in "ns" else text
-                    kinds[column] = kind
+            for element in row.iterchildren("{*}c"):
+                column = max(column + 1, column_index(element.get("r", "").rstrip("0123456789")))
+                cell = self._typed_value(element, column) if len(element) else _EMPTY
+                if cell != _EMPTY and column < COLUMNS_MAX:
+                    cells[column] = cell
             if cells:
-                cells = merges.filled(number, cells)
-                columns = range(max(cells) + 1)
-                letters = "".join(kinds.get(column, "t") for column in columns)
-                yield number, [cells.get(column, "") for column in columns], letters
+                cells |= _repeated(merges.covering(number, cells), cells)
+                ordered = [cells.get(column, _EMPTY) for column in range(max(cells) + 1)]
+                kinds = "".join(cell.kind for cell in ordered)
+                details = {
+                    str(column): cell.detail for column, cell in cells.items() if cell.detail
+                }
+                yield number, [cell.text for cell in ordered], kinds, details
 
-    def _typed_value(self, cell: Element, column: int) -> tuple[str, str]:
+    def _typed_value(self, cell: Element, column: int) -> _Cell:
         stored = cell.get("t", "n")
         if (inline := cell.find("{*}is")) is not None:
-            return _plain_text(inline), "t"
+            return _Cell(_plain_text(inline))
         value = cell.findtext("{*}v", "")
         formula = cell.find("{*}f")
+        is_sum = self._is_sum(formula, column)
+        if formula is not None and self._lacks_result(value, stored):
+            return _Cell("", "u" if is_sum else "f")
         if not value:
-            return "", "f" if formula is not None and stored != "str" else "t"
+            return _EMPTY
         if stored == "s":
-            return self._texts[int(value)], "t"
+            return _Cell(self._texts[int(value)])
         if stored == "b":
-            return "false" if value == "0" else "true", "b"
+            return _Cell("false" if value == "0" else "true", "b")
         if stored != "n":
-            return self._value(cell), stored if stored in ("d", "e") else "t"
+            return _Cell(self._value(cell), stored if stored in ("d", "e") else "t")
         style = cell.get("s", "0")
         text = self._number(value, self._formats.get(style, ""))
-        if ":" in text or text[4:5] == "-" == text[7:8]:
-            return text, "d" if "-" in text else "t"
-        if style in self._widths and text.isdigit():
-            return text.zfill(self._widths[style]), "t"
-        return text, "s" if self._is_sum(formula, column) else "n"
+        if text[4:5] == "-" == text[7:8]:
+            return _Cell(text, "d")
+        if ":" in text:
+            return _Cell(text)
+        if style in self._codes and not is_sum and (code := padded(text, self._codes[style])):
+            return _Cell(code, "p", text)
+        return _Cell(text, "s" if is_sum else "n", self._currencies.get(style, ""))
+
+
+def _repeated(covering: dict[int, _Cell], own: dict[int, _Cell]) -> dict[int, _Cell]:
+    """Return the merged cells that cover a row, with the kinds of their repetitions.
+
+    A plain whole number to the left of all the row's `own` cells labels a group of rows, as the
+    outer index of pandas does. Any other number may be an amount, which must count only once.
+    """
+    first_own = min(own.keys() - covering.keys(), default=0)
+    repeated = {}
+    for column, cell in covering.items():
+        is_label = column < first_own and cell.text.isdigit() and not cell.detail
+        if cell.kind == "t":
+            repeated[column] = cell._replace(kind="r")
+        elif cell.kind in "ns" and not is_label:
+            repeated[column] = cell._replace(kind="m")
+        else:
+            repeated[column] = cell
+    return repeated

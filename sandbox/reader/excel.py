@@ -44,14 +44,15 @@ from sandbox.reader.sheets import (
 )
 
 # Built-in number format IDs, from ECMA-376 part 1, 18.8.30.
-_DATES: Final = frozenset(map(str, [*range(14, 23), *range(27, 37), 45, 47, *range(50, 59)]))
+_DATES: Final = frozenset(map(str, [*range(14, 23), *range(27, 37), *range(50, 59)]))
+_TIMES: Final = ("18", "19", "20", "21", "45", "47")
 _DURATION: Final = "46"
 _DOLLARS: Final = ("5", "6", "7", "8", "42", "44")  # other currencies have their own definition
 _RANGE: Final = re.compile(r"([A-Z]{1,3})(\d{1,7}):[A-Z]{1,3}(\d{1,7})")
 _LITERAL: Final = re.compile(r'"[^"]{0,255}"|[\\_*].|\[(?![hms]{1,2}\])[^\]]{0,40}\]|general')
 _ESCAPE: Final = re.compile(r"_x([0-9A-Fa-f]{4})_")
 _MARGIN_CODE: Final = re.compile(r'&(?:"[^"]{0,100}"|K[0-9A-Fa-f+-]{6}|\d{1,3}|.)')
-_DAY_S: Final = 86_400
+_DAY_MS: Final = 86_400_000
 _FEW_ROWS: Final = 3  # with fewer rows, a sheet's content is probably in its images
 # Skip chart series, whose values duplicate the cells.
 _DRAWING: Final = replace(OOXML, skipped=OOXML.skipped | {"ser"})
@@ -65,8 +66,7 @@ def xlsx_blocks(archive: Archive, *, is_typed: bool = False) -> Iterator[Block]:
     main = archive.main("xl/workbook.xml")
     root = archive.tree(main)
     parts = archive.related(main)
-    is_1904 = attribute(root.find("{*}workbookPr"), "date1904") in ("1", "true")
-    book = Workbook(archive, is_1904=is_1904, is_typed=is_typed)
+    book = Workbook(archive, root, is_typed=is_typed)
     named = dict(parts.values())
     for kind, title, learn in (
         ("sharedStrings", "texts", book.learn_texts),
@@ -84,12 +84,14 @@ def xlsx_blocks(archive: Archive, *, is_typed: bool = False) -> Iterator[Block]:
 class Workbook:
     """Reads sheets, using the workbook's shared strings and styles."""
 
-    def __init__(self, archive: Archive, *, is_1904: bool, is_typed: bool) -> None:
+    def __init__(self, archive: Archive, root: Element, *, is_typed: bool) -> None:
         self._archive = archive
-        self._is_1904 = is_1904
+        self._is_1904 = attribute(root.find("{*}workbookPr"), "date1904") in ("1", "true")
+        # A library that cannot calculate stores 0 for each formula, and sets this flag.
+        self._is_uncalculated = attribute(root.find("{*}calcPr"), "fullCalcOnLoad") in ("1", "true")
         self._is_typed = is_typed
         self._texts: list[str] = []
-        self._formats: dict[str, str] = {}  # "date" or "duration", by style index
+        self._formats: dict[str, str] = {}  # "date", "time" or "duration", by style index
         self._currencies: dict[str, str] = {}  # by style index
         self._shared_sums: dict[str, bool] = {}  # by the index of a shared formula
         self._struck: set[str] = set()
@@ -109,7 +111,8 @@ class Workbook:
         This yields nothing. It is a generator so that `guarded` can turn its errors into warnings.
         """
         root = self._archive.tree(part)
-        kinds = {**dict.fromkeys(_DATES, "date"), _DURATION: "duration"}
+        kinds = dict.fromkeys(_DATES, "date") | dict.fromkeys(_TIMES, "time")
+        kinds[_DURATION] = "duration"
         currencies = dict.fromkeys(_DOLLARS, "$")
         for own in root.iterfind("{*}numFmts/{*}numFmt"):
             kinds[own.get("numFmtId")] = _kind_of(own.get("formatCode", ""))
@@ -196,8 +199,10 @@ class Workbook:
                 return _rich_text(child)
             value = child.text or "" if name == "v" else value
             has_formula = has_formula or name == "f"
+        if has_formula and self._lacks_result(value, kind):
+            self._lacks_results = True
+            return ""
         if not value:
-            self._lacks_results |= has_formula and kind != "str"  # a string result may be empty
             return ""
         if kind == "n":
             return self._number(value, self._formats.get(cell.get("s", "0"), ""))
@@ -210,20 +215,34 @@ class Workbook:
             return value.replace("T", " ").removesuffix(" 00:00:00")
         return str(value != "0") if kind == "b" else unescaped(value)
 
+    def _lacks_result(self, value: str, kind: str) -> bool:
+        """Return whether the `value` of a formula's cell is not its result."""
+        if kind == "str":  # a string result may be empty
+            return False
+        return not value or (self._is_uncalculated and kind == "n" and value == "0")
+
     def _number(self, value: str, kind: str) -> str:
         """Format a numeric cell, as a date or duration if its style says so and the value fits."""
         if kind:
             with suppress(ValueError, OverflowError):
-                if (seconds := round(float(value) * _DAY_S)) >= 0:
-                    return self._time(seconds, kind)
+                # A spreadsheet shows milliseconds at most. Any further digits are float noise.
+                time_ms = round(float(value) * _DAY_MS)
+                if time_ms >= 0:
+                    return self._time(time_ms, kind)
+                if kind != "date":
+                    return f"-{self._time(-time_ms, 'duration')}"
         return number_text(value)
 
-    def _time(self, seconds: int, kind: str) -> str:
-        if kind == "duration" or seconds < _DAY_S:
-            return f"{seconds // 3_600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}"
+    def _time(self, time_ms: int, kind: str) -> str:
+        seconds, rest_ms = divmod(time_ms, 1_000)
+        fraction = f".{rest_ms:03}" if rest_ms else ""
+        if kind == "duration" or time_ms < _DAY_MS:
+            return f"{seconds // 3_600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}{fraction}"
         # Excel wrongly treats 1900 as a leap year, with February 29 as day 60.
-        start = (1904, 1, 1) if self._is_1904 else (1899, 12, 30 + (seconds < 60 * _DAY_S))
-        return str(datetime(*start) + timedelta(seconds=seconds)).removesuffix(" 00:00:00")
+        start = (1904, 1, 1) if self._is_1904 else (1899, 12, 30 + (time_ms < 60 * _DAY_MS))
+        return f"{datetime(*start) + timedelta(seconds=seconds)}{fraction}".removesuffix(
+            " 00:00:00"
+        )
 
     def _beside(self, part: str, *, is_bare: bool) -> Iterator[Block]:
         """Yield the comments, text boxes and charts of the sheet in the ZIP member `part`.
@@ -258,13 +277,17 @@ def column_index(letters: str) -> int:
 
 
 def _kind_of(code: str) -> str:
-    """Classify an Excel number format as "date", "duration" or "".
+    """Classify an Excel number format as "date", "time", "duration" or "".
 
     >>> [_kind_of(code) for code in ("dd.mm.yy", "[h]:mm", '[Red]0.0 "days"', "General")]
     ['date', 'duration', '', '']
     """
     signs = _LITERAL.sub("", code.lower()).partition(";")[0]
-    return "duration" if "[" in signs else "date" if re.search("[dmyhs]", signs) else ""
+    if "[" in signs:
+        return "duration"
+    if re.search("[hs]", signs) and not re.search("[dy]", signs):
+        return "time"
+    return "date" if re.search("[dmy]", signs) else ""
 
 
 def _rich_text(parent: Element) -> str:

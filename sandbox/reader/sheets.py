@@ -18,6 +18,8 @@ NO_RESULTS: Final = Remark(
     "open it in a spreadsheet program, and save it",
 )
 _PAGE_WORDS: Final = frozenset({"page", "of", "seite", "von", "página", "pagina", "de", "sur"})
+_LONG_INTEGER: Final = re.compile(r"-?[1-9][0-9]{15,18}")
+_EXACT_MAX: Final = 2**53  # a float holds every integer up to this
 _ROWS_AHEAD: Final = 1_000  # rows to inspect to find a table's first column
 # A TxO record of an xls ([MS-XLS] 2.4.329), and the parts of an xlsb.
 _BESIDE_THE_CELLS: Final = (b"\xb6\x01\x12\x00", b"xl/comments", b"xl/drawings/")
@@ -63,11 +65,18 @@ def column_name(column: int) -> str:
 
 
 def number_text(value: str | float) -> str:
-    """Format a number with 15 significant digits. Non-numbers are returned unchanged."""
+    """Format a number with 15 significant digits, or an integer with all that were stored.
+
+    Non-numbers are returned unchanged.
+    """
+    if isinstance(value, str) and _LONG_INTEGER.fullmatch(value):
+        return value
     try:
-        return f"{float(value):.15g}"
+        number = float(value)
     except ValueError:
         return str(value)
+    is_exact = number.is_integer() and abs(number) <= _EXACT_MAX
+    return str(int(number)) if is_exact else f"{number:.15g}"
 
 
 def binary_blocks(file: IO[bytes], *, is_typed: bool = False) -> Iterator[Block]:

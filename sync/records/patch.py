@@ -17,6 +17,7 @@ RESET: Final = "_reset"  # the plain writes whose writer had an operation of tha
 BY: Final = "_by"  # the application's user, as the writing node claims
 KEY: Final = "_key"  # identifies the caller's idempotency key
 BATCH: Final = "_batch"  # the entries for which a consumer made its additions
+IMPORT: Final = "_import"  # the values are a file's, so a later import may replace them
 AHEAD_MS: Final = 5 * 60_000  # a rank this far beyond its entry's time comes from another clock
 RANK_MAX: Final = 2**53 - 1  # the largest integer that every JSON parser keeps exact
 DEPTH_MAX: Final = 30  # of a value; parsers differ in the depth at which they give up

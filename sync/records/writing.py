@@ -9,7 +9,7 @@ from sync.journal.redaction import NO_REDACTION, Redaction
 from sync.records.changes import NO_OPERATIONS, FieldValues, make_patches, plan_delete, plan_update
 from sync.records.index import RecordIndex, RecordRow, Steps
 from sync.records.merge import MergedRecord
-from sync.records.patch import BY, Patch
+from sync.records.patch import BY, IMPORT, Patch
 from sync.records.totals import only_excludes
 
 BATCH_BYTES_MAX: Final = 16 << 20  # of the records that one batch holds in memory
@@ -35,6 +35,7 @@ class ChangeRequest(NamedTuple):
     initial: FieldValues = MappingProxyType({})
     derived: FieldValues = MappingProxyType({})
     is_repeat: bool = False
+    is_import: bool = False
     by: str | None = None
 
 
@@ -106,6 +107,8 @@ def plan_writes(
                 )
             if request.by is not None:  # it fits into the space that a patch leaves in its entry
                 patches = [patch.noting(BY, request.by) for patch in patches]
+            if request.is_import:
+                patches = [patch.noting(IMPORT, "1") for patch in patches]
             planned[record_id] = PlannedWrite(record_id, patches, record, row)
             sizes[record_id] = record.memory_bytes
             if sum(sizes.values()) > BATCH_BYTES_MAX:

@@ -144,7 +144,13 @@ def test_bad_input_names_the_field_and_the_expected_type(akshi, run, part, messa
         (float, "1,234", ",", None),
         (float, "nan", ",", None),
         (Decimal, "1.234", ";", None),
-        (Decimal, "1,234.50", ",", None),
+        (Decimal, "1,234.50", ",", "1234.50"),
+        (float, "1.234,50", ";", 1234.5),
+        (int, "1 200", ",", 1200),
+        (float, "$5", ",", None),
+        (bool, "WAHR", ";", True),
+        (date, "4 Mar 2027", ",", "2027-03-04"),
+        (date, "4 Mar 27", ",", None),
         (date, "03/04/2026", ",", None),
         (bool, "2", ",", None),
     ],
@@ -155,6 +161,27 @@ def test_csv_cell_is_converted_unless_ambiguous(akshi, run, kind, cell, delimite
     if expected is None:
         assert result.startswith(f"{BAD_INPUT_PREFIX}cell: ")
         assert cell in result
+    else:
+        assert repr(result) == repr([{"data": {"cell": expected}}])
+
+
+@pytest.mark.parametrize(
+    ("kind", "cell", "reading", "expected"),
+    [
+        (int, "1.200", "1200", 1200),
+        (float, "$5", "5", 5.0),
+        (str, "$5", "5", "$5"),
+        (date, "04/03/2027", "2027-03-04", "2027-03-04"),
+        (float, "1.200", None, None),
+        (float, "1.200", "7", None),
+    ],
+)
+def test_csv_cell_gets_the_reading_of_its_column(akshi, run, kind, cell, reading, expected):
+    part = row({"Cell": cell})
+    part["metadata"]["akshi"]["readings"] = {"Cell": reading}
+    result = run(echo(akshi, make_dataclass("Row", [("cell", kind)])), part)
+    if expected is None:
+        assert "ambiguous" in result
     else:
         assert repr(result) == repr([{"data": {"cell": expected}}])
 

@@ -1,15 +1,25 @@
-"""Read the lines or rows of a text file, and encode each as the JSON of a message part."""
+"""Read the lines or rows of a file, and encode each as the JSON of a message part."""
 
 import csv
 import io
 import json
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain, islice
 from typing import IO, TYPE_CHECKING, Any, Final
 
+from akshi_mesh.client.batch.row_parts import check_cells, row_parts
+from akshi_mesh.client.batch.tables import (
+    SAMPLE_LINES,
+    TableRow,
+    TableSource,
+    has_name,
+    header_by_name,
+    header_by_shape,
+)
 from akshi_mesh.errors import UsageError
 from identity.blobs import BLOB_BYTES_MAX
 from sandbox.errors import MalformedInput
@@ -17,15 +27,16 @@ from sandbox.formats import guest_json
 from sandbox.reader.text import csv_delimiter, encoding_of, is_text
 
 SAMPLE_BYTES: Final = 32 << 10  # for detecting the encoding
-SAMPLE_LINES: Final = 50  # for detecting the delimiter
+_ANY_DELIMITER: Final = re.compile(r'[,;\t|"]')
 _TOO_LARGE: Final = f"an input is limited to {BLOB_BYTES_MAX >> 20} MiB"
 _AS_UTF8: Final = "save the file as UTF-8, or name its encoding, as in --encoding cp1252"
 _KEEP_QUOTES: Final = "if the quotes are part of the text, add --keep-quotes"
 _HINTS: Final = {
     "lines": "put one input on each line",
     "jsonl": "put one JSON value on each line; to convert an array: jq -c '.[]' FILE",
-    "csv": "start with one row of column names, remove titles and totals, and put double quotes "
-    "around a cell that contains the delimiter",
+    "csv": "name the line of the header with --header-line, remove any footnotes, and put double "
+    "quotes around a cell that contains the delimiter",
+    "xlsx": "name the row of the header with --header-line, and give each column a name",
 }
 
 
@@ -64,15 +75,17 @@ class InputFile:
     input_schema: Callable[[], Mapping[str, Any] | None] = dict
     keep_quotes: bool = False
     rerun_flags: str = " --restart"  # the flags needed to read the file differently
+    header_line: int | None = None
+    sheet_rows: Iterator[TableRow] | None = None  # of a workbook, which `read_sheet` has read
     line: int = 0  # the line on which the current input starts
     delimiter: str = ""  # of CSV, once it has been detected
     _has_noted_quotes: bool = False
     _skipped: int = 0
 
     def __iter__(self) -> Iterator[bytes]:
-        parse = self._rows if self.format == "csv" else self._values
+        is_table = self.format in {"csv", "xlsx"}
         with self._reporting():
-            parts = map(encode_part, parse(self._lines()))
+            parts = map(encode_part, self._rows() if is_table else self._values(self._lines()))
             first = next(parts, None)
             if first is None:  # usually a failed export, which must not replace a batch
                 raise self._error(1, "the file has no inputs", _HINTS[self.format])
@@ -91,9 +104,11 @@ class InputFile:
             raise self._error(self.line, why, hint) from None
         if self._skipped:
             self.note(f"{self.name}: blank lines are not inputs; skipped {self._skipped:,}")
+            self._skipped = 0
 
     def _error(self, line: int, why: str, hint: str) -> UsageError:
-        return UsageError(f"{self.name}, line {line}: {why}; nothing was sent", hint=hint)
+        unit = "row" if self.format == "xlsx" else "line"
+        return UsageError(f"{self.name}, {unit} {line}: {why}; nothing was sent", hint=hint)
 
     def _detect_encoding(self) -> str:
         start = self.file.read(SAMPLE_BYTES)
@@ -160,7 +175,14 @@ class InputFile:
             agent = "a typed agent" if schema is None else "the agent"
             self._note_quotes(f"{agent} removes a line's quotes, and decodes its JSON escapes")
 
-    def _note_spanning_cell(self, names: list[str], cells: list[str]) -> None:
+    def _check_spanning_cell(self, names: list[str], cells: list[str]) -> None:
+        lines = "\t".join(cells).rstrip("\r\n").replace("\r\n", "\n").split("\n")
+        if len(lines) > 1 < len(cells) and all(
+            line.count("\t") + 1 == len(cells) for line in lines
+        ):
+            why = f"a quoted cell spans {len(lines)} lines, each of which could also be a row"
+            hint = f"{_KEEP_QUOTES}; otherwise save the file with commas"
+            raise self._error(self.line, why, hint)
         for name, cell in zip(names or cells, cells, strict=False):
             if (breaks := cell.count("\n") or cell.count("\r")) and not self._has_noted_quotes:
                 self._has_noted_quotes = True
@@ -171,27 +193,75 @@ class InputFile:
     def _note_quotes(self, effect: str) -> None:
         self.note(f"{self.name}, line {self.line}: {effect}; {_KEEP_QUOTES}{self.rerun_flags}")
 
-    def _rows(self, lines: Iterator[str]) -> Iterator[dict[str, Any]]:
-        names: list[str] = []
-        for cells in self._cell_rows(lines):
-            if names:
-                yield {"data": _row(names, cells), "metadata": {"akshi": {"csv": self.delimiter}}}
-            else:
-                names = _column_names(cells)
-                self.note(f"{self.name} has the columns {', '.join(names)[:200]}")
-                if unmatched := _unmatched(names, self.input_schema() or {}):
-                    self.note(unmatched)
+    def _rows(self) -> Iterator[dict[str, Any]]:
+        table = self.table()
+        self.line = table.header.line
+        names = _column_names(table.header.cells)
+        self.note(f"{self.name} has the columns {', '.join(names)[:200]}")
+        if unmatched := _unmatched(names, self.input_schema() or {}):
+            self.note(unmatched)
+        for line, part in row_parts(names, self._full_rows(table, names), table.delimiter or ","):
+            self.line = line
+            yield part
 
-    def cell_rows(self, lines_above: Callable[[list[str]], int]) -> Iterator[list[str]]:
-        """Yield the cells of a CSV file's header and of each row that is not blank, unchecked.
+    def _full_rows(self, table: TableSource, names: list[str]) -> Iterator[TableRow]:
+        has_repeated = False
+        for row in table.rows:
+            self.line = row.line
+            if not table.delimiter:
+                row.cells.extend([""] * (len(names) - len(row.cells)))
+                check_cells(self.name, names, row)
+            if len(names) == 1 or row.cells[: len(names)] != names:
+                _check_row(names, row.cells)
+                yield row
+            elif not has_repeated:
+                has_repeated = True
+                self.note(f"{self.name}: skipped each repetition of the header")
 
-        `lines_above` gets the first lines, and returns how many of them precede the header.
+    def table(self, id_names: Sequence[str] = ()) -> TableSource:
+        """Find the header of a CSV file or a sheet. The rows are those that are not blank.
+
+        `id_names` are the possible names of a column that the header must have, if any is known.
         """
+        rows = self._csv_rows(id_names) if self.sheet_rows is None else self._sheet(id_names)
+        header = next(rows, None)
+        if header is None:
+            raise self._error(1, "the file has no inputs", "give it a header and rows")
+        return TableSource(self.name, header, rows, self.delimiter)
+
+    def _sheet(self, id_names: Sequence[str]) -> Iterator[TableRow]:
+        rows = (
+            row
+            for row in self.sheet_rows or ()
+            if row.line >= (self.header_line or 0)
+            and ("".join(row.cells).strip() or "f" in row.kinds)
+        )
+        start = list(islice(rows, SAMPLE_LINES))
+        if not self.header_line:
+            width = max((len(row.cells) for row in start), default=0)
+            cells = [row.cells + [""] * (width - len(row.cells)) for row in start]
+            if index := header_by_name(cells, id_names) if id_names else header_by_shape(cells):
+                self._note_title(f"row {start[index].line}")
+                del start[:index]
+        # A cell of the header that is merged downwards makes the next rows a part of the header.
+        while len(start) > 1 and "r" in start[1].kinds:
+            self.note(f"{self.name}: skipped row {start.pop(1).line}, which continues the header")
+        for row in chain(start, rows):
+            yield row._replace(kinds=row.kinds.replace("r", "t"))
+
+    def _csv_rows(self, id_names: Sequence[str]) -> Iterator[TableRow]:
         with self._reporting():
             lines = self._lines()
             start = list(islice(lines, SAMPLE_LINES))
-            skipped = lines_above(start)
-            yield from self._cell_rows(islice(chain(start, lines), skipped, None), skipped)
+            skipped = self.header_line - 1 if self.header_line else _lines_above(start, id_names)
+            if not self.header_line and any(line.strip(",;\t|\r\n ") for line in start[:skipped]):
+                self._note_title(f"line {skipped + 1}")
+            for cells in self._cell_rows(islice(chain(start, lines), skipped, None), skipped):
+                yield TableRow(self.line, cells)
+
+    def _note_title(self, place: str) -> None:
+        why = f"skipped the text above the header in {place}; --header-line overrides this"
+        self.note(f"{self.name}: {why}")
 
     def _cell_rows(self, lines: Iterator[str], skipped: int = 0) -> Iterator[list[str]]:
         csv.field_size_limit(BLOB_BYTES_MAX)
@@ -217,13 +287,45 @@ class InputFile:
         for cells in reader:
             # Many programs write TSV or a single column without quoting, so a quote may be text.
             if delimiter == "\t" or len(cells) == 1:
-                self._note_spanning_cell(names, cells)
+                self._check_spanning_cell(names, cells)
             if any(map(str.strip, cells)):
                 names = names or [cell.strip() for cell in cells]
                 yield cells
             else:
                 self._skipped += 1
             self.line = first_line + reader.line_num
+
+
+def _lines_above(lines: list[str], id_names: Sequence[str]) -> int:
+    """Return how many of a CSV file's first lines precede its header."""
+    texts = (at for at, line in enumerate(lines) if line.strip() and line[:4].lower() != "sep=")
+    first = next(texts, None)
+    # The first line is split at any delimiter, so that a wrong guess cannot hide its ID.
+    if first is None or has_name(_ANY_DELIMITER.split(lines[first]), id_names):
+        return 0
+    if not id_names and _is_table(_rows_from(lines, first)):
+        return 0
+    rows = [next(_rows_from(lines, index), []) for index in range(len(lines))]
+    return header_by_name(rows, id_names) if id_names else header_by_shape(rows)
+
+
+def _rows_from(lines: list[str], index: int) -> Iterator[list[str]]:
+    """Yield the rows of a table, if it started at this line."""
+    if lines[index][:4].lower() != "sep=":
+        with suppress(csv.Error):
+            delimiter = delimiter_of(lines[index], lines[index:])
+            yield from csv.reader(lines[index:], delimiter=delimiter, skipinitialspace=True)
+
+
+def _is_table(rows: Iterator[list[str]]) -> bool:
+    """Return whether the first row is a header that fits the others."""
+    filled = [cells for cells in rows if "".join(cells).strip()]
+    with suppress(MalformedInput, IndexError):
+        names = _column_names(filled[0])
+        for cells in filled[1 : max(2, len(filled) - 1)]:  # the sample may end within a cell
+            _check_row(names, cells)
+        return True
+    return False
 
 
 def _alternatives(schema: Mapping[str, Any]) -> list[dict[str, Any]]:
@@ -285,20 +387,19 @@ def delimiter_of(header: str, lines: list[str]) -> str:
 
 def _column_names(cells: list[str]) -> list[str]:
     names = [cell.strip() for cell in cells]
-    while not names[-1]:
+    while names and not names[-1]:
         names.pop()
-    if "" in names[1:]:  # pandas and R leave the first column without a name
-        raise MalformedInput(f"column {names.index('', 1) + 1} of the header has no name")
-    if len(set(names)) < len(names):
-        raise MalformedInput(f"the header repeats the name {max(names, key=names.count)[:40]!r}")
+    given = list(filter(None, names))
+    if len(set(given)) < len(given):
+        raise MalformedInput(f"the header repeats the name {max(given, key=given.count)[:40]!r}")
     return names
 
 
-def _row(names: list[str], cells: list[str]) -> dict[str, str]:
+def _check_row(names: list[str], cells: list[str]) -> None:
     if len(cells) < len(names) or any(map(str.strip, cells[len(names) :])):
         raise MalformedInput(
             f"the number of cells is {len(cells)}, but the header has {len(names)}"
         )
-    if len(names) > 1 and cells[: len(names)] == names:
-        raise MalformedInput("the header occurs a second time")
-    return dict(zip(names, cells, strict=False))
+    for at, name in enumerate(names):
+        if at and not name and cells[at].strip():  # pandas and R do not name the first column
+            raise MalformedInput(f"column {at + 1} has a cell, but no name in the header")

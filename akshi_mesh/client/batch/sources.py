@@ -115,7 +115,8 @@ def _comparable(encoded: bytes) -> str:
     match part:
         case {"text": text}:  # without the mark of `literal_part`
             part = {"text": text}
-        case {"data": row, "metadata": {"akshi": {"csv": _}}}:
+        case {"data": row, "metadata": {"akshi": {"csv": delimiter}}}:
+            part["metadata"] = {"akshi": {"csv": delimiter}}  # `readings` depend on other rows
             part["data"] = {_with_lf(name): _with_lf(cell) for name, cell in row.items()}
     return json.dumps(part, sort_keys=True).replace('"NaT"', "null")  # a missing time in pandas
 

@@ -7,8 +7,7 @@ memory. The output is written once all reading has succeeded.
 Records are read in the order of their IDs. In any other order, an edit during the export could
 move a record, which would then be missing or appear twice.
 
-Peers choose the text, and a spreadsheet runs a cell that looks like a formula. Such text gets a
-leading apostrophe. So does text that already starts with one, which makes the rule reversible.
+Peers choose the text, and a spreadsheet runs a cell that looks like a formula: see `escaping.py`.
 """
 
 import json
@@ -25,6 +24,7 @@ from typing import IO, Any, Final
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.cli.output import PROGRAM, plural
 from akshi_mesh.features.records import operations
+from akshi_mesh.features.records.escaping import escaped
 from akshi_mesh.features.records.operations import PAGE_MAX, RecordInfo
 from sandbox.errors import MalformedInput
 from sandbox.formats import guest_json
@@ -35,9 +35,6 @@ COLUMNS_MAX: Final = 16_384
 ROWS_MAX: Final = 1_048_576
 CELL_CHARS_MAX: Final = 32_767
 STEP_ROWS: Final = 1_000  # between two reports of progress
-# A spreadsheet may skip leading whitespace, and may read the fullwidth signs as the ASCII ones.
-_NEEDS_APOSTROPHE: Final = re.compile(r"[\s'=+@\ufeff\uff1d\uff0b\uff0d\uff20-]")
-_NEGATIVE_DECIMAL: Final = re.compile(r"-[0-9]+(?:\.[0-9]+)?")  # a `Decimal`, and never a formula
 _DATE: Final = re.compile(r"[1-9][0-9]{3}-[0-9]{2}-[0-9]{2}")
 _LIKE_THOUSANDS: Final = re.compile(r"-?[1-9][0-9]{0,2},[0-9]{3}")
 _MANY_DIGITS: Final = re.compile(r"[0-9]{19}")
@@ -53,14 +50,6 @@ class ExportFormat(Enum):
     @property
     def extension(self) -> str:
         return "jsonl" if self is ExportFormat.JSON_LINES else "csv"
-
-
-# Quotes count only at the start of a cell. So a spreadsheet that expects the other delimiter
-# ignores most of them, and starts a cell at that delimiter or at a line break within a value.
-_INNER_FORMULA: Final = {
-    ExportFormat.CSV: re.compile(r'[;\r\n]"*[=+@-]'),
-    ExportFormat.SEMICOLONS: re.compile(r'[,\r\n]"*[=+@-]'),
-}
 
 
 class CellType(StrEnum):
@@ -189,13 +178,10 @@ class RecordExport:
 
     def _text_cell(self, text: str) -> str:
         """Quote all text, because a spreadsheet may split at more than one delimiter."""
-        if _NEEDS_APOSTROPHE.match(text) and not _NEGATIVE_DECIMAL.fullmatch(text):
-            text = f"'{text}"
+        text = escaped(text)
         if "\0" in text:
             self._losses["nul"] += 1
             text = text.replace("\0", "\ufffd")
-        if _INNER_FORMULA[self.format].search(text):
-            self._losses["formulas"] += 1
         if len(text) > CELL_CHARS_MAX:
             self._losses["long"] += 1
         return '"' + text.replace('"', '""') + '"'
@@ -223,12 +209,6 @@ class RecordExport:
         if (count := losses["integers"]) and not self.is_history:
             values = plural(count, "JSON value")
             notes.append(f"an import will refuse {values} with an integer of more than 64 bits")
-        if count := losses["formulas"]:
-            delimiter = "semicolons" if self.format is ExportFormat.SEMICOLONS else "commas"
-            notes.append(
-                f"open the file only with {delimiter} as the delimiter, because another "
-                f"could expose a formula in {plural(count, 'cell')}"
-            )
         return notes
 
     def import_options(self) -> list[str]:

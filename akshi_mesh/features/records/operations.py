@@ -232,20 +232,24 @@ class JournalSurvey(TypedDict):
     Attributes:
         fields: on the first page, the types of each field in the 2,000 records that changed last.
         unclean_ids: the IDs that `--clean-ids` would change, and whether the result is an ID too.
+        padded_widths: on the first page, the lengths of the IDs that are zero-padded numbers.
     """
 
     fields: dict[str, list[str]]
     unclean_ids: list[tuple[str, bool]]
+    padded_widths: list[int]
     after: str | None
 
 
 class ImportObstacle(TypedDict):
-    """A record that a plain update cannot simply overwrite.
+    """A record that a row of an import would update.
 
     Attributes:
         state: `deleted`, `erased`, `conflict` if a delete is in conflict, or empty.
         totals: the value of each field that has operations.
         contested: the winning value of each other field in conflict, or of all if a delete is.
+        files: the fields of `value` that are files.
+        imported: what an import last wrote in each field that has another value now.
     """
 
     id: str
@@ -253,6 +257,9 @@ class ImportObstacle(TypedDict):
     version: str
     totals: dict[str, Any]
     contested: dict[str, Any]
+    value: dict[str, Any]
+    files: list[str]
+    imported: dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
@@ -448,12 +455,16 @@ async def survey(records: "RecordService", journal: str, *, after: str = "") -> 
 
 @operations.reads(timeout_s=PATIENT_S)
 async def obstacles(
-    records: "RecordService", journal: str, record_ids: Sequence[str]
+    records: "RecordService", journal: str, record_ids: Sequence[str], *, with_imports: bool = False
 ) -> list[ImportObstacle]:
-    """Return which of up to 1,000 records are deleted, or have conflicts, counters or sets."""
+    """Return those of up to 1,000 records that exist or were deleted, for an import.
+
+    The list ends early at about 1 MiB, so ask again for the IDs after its last. Only `with_imports`
+    fills `imported`.
+    """
     from akshi_mesh.features.records.survey import find_obstacles
 
-    return await find_obstacles(records, journal, record_ids)
+    return await find_obstacles(records, journal, record_ids, with_imports=with_imports)
 
 
 # It is only for the owner, because the order of the stored IDs could reveal a secret.
@@ -543,10 +554,16 @@ async def update_many(
     updates: Sequence[RecordUpdate],
     *,
     idempotency_key: str | None = None,
+    is_import: bool = False,
 ) -> list[WriteInfo]:
-    """Update up to 500 records in one transaction: either all are written, or none."""
+    """Update up to 500 records in one transaction: either all are written, or none.
+
+    `is_import` marks the patches, so that a later import can tell them from edits.
+    """
     caller.check_journal_write(journal)
-    return await records.writer.update(caller, journal, updates, idempotency_key)
+    return await records.writer.update(
+        caller, journal, updates, idempotency_key, is_import=is_import
+    )
 
 
 @operations.changes(for_clients=True, timeout_s=PATIENT_S)

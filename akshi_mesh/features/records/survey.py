@@ -13,7 +13,8 @@ from akshi_mesh.features.records.clean_ids import clean_id
 from akshi_mesh.features.records.operations import PAGE_MAX, ImportObstacle, JournalSurvey
 from akshi_mesh.features.records.writing import KEEPER_S
 from sync.records.index import RecordIndex, Steps
-from sync.records.patch import DELETED
+from sync.records.merge import MergedRecord
+from sync.records.patch import DELETED, IMPORT, FieldValue
 from sync.sql import SqlConnection
 
 if TYPE_CHECKING:
@@ -21,12 +22,15 @@ if TYPE_CHECKING:
 
 SAMPLE_RECORDS: Final = 2_000  # a small import into a large journal must stay quick
 FIELD_TYPES_MAX: Final = 5_000  # pairs of a field and a type; a peer chooses the fields
+ANSWER_BYTES_MAX: Final = 1 << 20  # plus one record; an answer is serialized on the event loop
 _FIELD_TYPES: Final = """
     SELECT DISTINCT key, CASE
         WHEN type IN ('true', 'false') THEN 'boolean'
         WHEN type = 'real' THEN 'number'
         WHEN type = 'text' AND atom GLOB ?3 THEN 'date'
         WHEN type = 'text' AND atom GLOB ?3 || 'T[0-9][0-9]:*' THEN 'datetime'
+        WHEN type = 'text' AND atom GLOB '*[0-9]' AND NOT ltrim(atom, '-') GLOB '*[^0-9.]*'
+            AND NOT atom GLOB '*.*.*' THEN iif(atom GLOB '*[0-9].*', 'decimal', 'digits')
         ELSE type END
     FROM (SELECT value AS fields FROM journal_records WHERE journal = ?1 AND value IS NOT NULL
         ORDER BY change DESC LIMIT ?2), json_each(fields) LIMIT ?4"""
@@ -36,6 +40,18 @@ _ODD_IDS: Final = """
     SELECT id FROM journal_records WHERE journal = ? AND id > ?
     AND (id GLOB '*[^ -~]*' OR id != trim(id) OR id GLOB '*.0') AND value IS NOT NULL
     ORDER BY id LIMIT ?"""
+_PADDED_WIDTHS: Final = """
+    SELECT DISTINCT length(id) FROM journal_records WHERE journal = ? AND id > '0' AND id < '1'
+    AND length(id) <= 20 AND NOT id GLOB '*[^0-9]*' AND value IS NOT NULL"""
+_KNOWN: Final = """
+    SELECT wanted.value FROM json_each(?1) wanted
+    WHERE EXISTS (SELECT 1 FROM journal_records WHERE journal = ?2 AND id = wanted.value)
+    OR EXISTS (SELECT 1 FROM retired_records WHERE journal = ?2 AND record = wanted.value)
+    ORDER BY wanted.key"""
+# A visible record with a single plain patch has no state, and nobody has edited it.
+_PLAIN: Final = """
+    SELECT value, version FROM journal_records WHERE journal = ? AND id = ?
+    AND value IS NOT NULL AND state IS NULL AND NOT (stale OR has_files)"""
 _IS_STORED: Final = (
     "SELECT 1 FROM journal_records WHERE journal = ? AND id = ? AND value IS NOT NULL"
 )
@@ -58,6 +74,10 @@ def _survey_page(journal: str, after: str, database: SqlConnection) -> JournalSu
     sample = (journal, 0 if after else SAMPLE_RECORDS, _DATE, FIELD_TYPES_MAX)
     for name, kind in sorted(database.rows(_FIELD_TYPES, sample)):
         fields.setdefault(name, []).extend({kind} - {"null"})
+    for name, kinds in fields.items():  # "20" is a price beside "19.50", and otherwise any text
+        whole = "decimal" if "decimal" in kinds else "text"
+        fields[name] = sorted({whole if kind == "digits" else kind for kind in kinds})
+    widths = [] if after else [width for (width,) in database.rows(_PADDED_WIDTHS, (journal,))]
     odd = [record_id for (record_id,) in database.rows(_ODD_IDS, (journal, after, PAGE_MAX))]
     unclean_ids = [
         (record_id, bool(database.value(_IS_STORED, (journal, clean_id(record_id)))))
@@ -65,48 +85,81 @@ def _survey_page(journal: str, after: str, database: SqlConnection) -> JournalSu
         if clean_id(record_id) != record_id
     ]
     cursor = odd[-1] if len(odd) == PAGE_MAX else None
-    return JournalSurvey(fields=fields, unclean_ids=unclean_ids, after=cursor)
+    return JournalSurvey(fields=fields, unclean_ids=unclean_ids, padded_widths=widths, after=cursor)
 
 
 async def find_obstacles(
-    records: "RecordService", journal: str, record_ids: Sequence[str]
+    records: "RecordService", journal: str, record_ids: Sequence[str], *, with_imports: bool
 ) -> list[ImportObstacle]:
     if len(record_ids) > PAGE_MAX:
         raise BadRequest(f"at most {PAGE_MAX:,} IDs are allowed")
-    found = await records.drive(journal, _obstacles(records, records.index(journal), record_ids))
+    steps = _obstacles(records, records.index(journal), record_ids, with_imports=with_imports)
+    found = await records.drive(journal, steps)
     shown: list[ImportObstacle] = records.journals.redaction_for(OWNER).data(found)
+    for obstacle, original in zip(shown, found, strict=True):
+        obstacle["id"] = original["id"]  # the caller has named it, and continues after it
     return shown
 
 
 def _obstacles(
-    records: "RecordService", index: RecordIndex, record_ids: Sequence[str]
+    records: "RecordService", index: RecordIndex, record_ids: Sequence[str], *, with_imports: bool
 ) -> Steps[list[ImportObstacle]]:
     mesh = records.journals.mesh
     assert mesh is not None, "the node runs"
     yield from index.refresh(record_ids)
-    # A visible record with a single plain patch has no state, and is never in the way.
-    merged = index.database.rows(
-        "SELECT r.id FROM json_each(?) wanted CROSS JOIN journal_records r"
-        " ON journal = ? AND r.id = wanted.value WHERE r.value IS NULL OR state IS NOT NULL",
-        (json.dumps(record_ids), index.journal),
-    )
-    candidates = {record_id for (record_id,) in merged}
+    candidates = index.database.rows(_KNOWN, (json.dumps(record_ids), index.journal))
     found = []
-    for record_id in record_ids:
+    size_bytes = 0
+    for (record_id,) in candidates:
         yield
-        obstacle = ImportObstacle(id=record_id, state="", version="", totals={}, contested={})
+        obstacle = ImportObstacle(
+            id=record_id,
+            state="",
+            version="",
+            totals={},
+            contested={},
+            value={},
+            files=[],
+            imported={},
+        )
         if mesh.journals.patches.is_retired(index.journal, record_id):
             obstacle["state"] = "erased"
-        elif record_id in candidates:
-            yield from index.refresh([record_id])
-            _describe(index, obstacle)
-        if obstacle["state"] or obstacle["totals"] or obstacle["contested"]:
+        else:
+            yield from _fill(index, obstacle, with_imports=with_imports)
+        if obstacle["state"] or obstacle["version"]:
             found.append(obstacle)
+            size_bytes += len(json.dumps(obstacle))
+        if size_bytes >= ANSWER_BYTES_MAX:
+            break
     return found
 
 
-def _describe(index: RecordIndex, obstacle: ImportObstacle) -> None:
-    record = index.merged(obstacle["id"])
+def _fill(index: RecordIndex, obstacle: ImportObstacle, *, with_imports: bool) -> Steps[None]:
+    record_id = obstacle["id"]
+    plain = index.database.row(_PLAIN, (index.journal, record_id))
+    if plain:
+        obstacle["value"] = json.loads(plain[0])
+        obstacle["version"] = plain[1]
+        return
+    imported: dict[str, tuple[int, FieldValue]] = {}
+    for page in index.pages(record_id) if with_imports else ():
+        for _, _, patch in page:
+            for name, value in patch.values.items() if IMPORT in patch.seen else ():
+                imported[name] = max((patch.rank, value), imported.get(name, (0, value)))
+        if len(imported) > FIELD_TYPES_MAX:  # more than any record can have
+            break
+        yield
+    yield from index.refresh([record_id])
+    record = index.merged(record_id)
+    _describe(record, obstacle)
+    obstacle["imported"] = {
+        name: json.loads(value.text)
+        for name, (_, value) in imported.items()
+        if name in obstacle["value"] and value != record.winner(name)
+    }
+
+
+def _describe(record: MergedRecord, obstacle: ImportObstacle) -> None:
     conflicts = record.conflicts()
     obstacle["version"] = record.version
     if record.fields and not record.is_visible:
@@ -114,6 +167,9 @@ def _describe(index: RecordIndex, obstacle: ImportObstacle) -> None:
     elif DELETED in conflicts:
         obstacle["state"] = "conflict"
     for name, winner in record.winners().items():
+        if record.is_visible:
+            obstacle["value"][name] = json.loads(winner.value.text)
+            obstacle["files"] += [name] if winner.value.is_file else []
         if record.operations(name):
             obstacle["totals"][name] = json.loads(winner.value.text)
         elif conflicts.keys() & {name, DELETED}:

@@ -60,7 +60,13 @@ class RecordWrites:
         self._writes = self.records.journals.writes
 
     async def update(
-        self, caller: Caller, journal: str, updates: Sequence[RecordUpdate], key: str | None
+        self,
+        caller: Caller,
+        journal: str,
+        updates: Sequence[RecordUpdate],
+        key: str | None,
+        *,
+        is_import: bool = False,
     ) -> list[WriteInfo]:
         if len(updates) > UPDATES_MAX:
             raise BadRequest(
@@ -70,6 +76,8 @@ class RecordWrites:
         files = PatchFiles(self.records, caller, journal)
         for update in updates:
             request = files.add(_request(update), update.get("files") or {})
+            if is_import:
+                request = request._replace(is_import=True)
             if requests.setdefault(request.id, request) is not request:
                 raise BadRequest(f"the batch updates record {request.id!r} twice; combine them")
         writes = await self._write(caller, journal, list(requests.values()), key, files)
@@ -258,8 +266,19 @@ def _results(journal: str, planned: Sequence[PlannedWrite], written: Written) ->
     writes = []
     for plan in planned:
         places = list(islice(all_places, len(plan.patches)))
-        for place, patch in zip(places, plan.patches, strict=True):
-            plan.record.add(PlacedPatch(place.log.hex(), place.seq, patch))
+        placed = [
+            PlacedPatch(place.log.hex(), place.seq, patch)
+            for place, patch in zip(places, plan.patches, strict=True)
+        ]
+        if len(placed) == 1 and not plan.record.fields and not placed[0].patch.applied:
+            # A new record has nothing to merge with.
+            info = _info(journal, plan.id, plan.record, [str(places[0])], written)
+            info["version"] = placed[0].version
+            info["fields"] = sorted(placed[0].patch.values)
+            writes.append(info)
+            continue
+        for patch in placed:
+            plan.record.add(patch)
         writes.append(_info(journal, plan.id, plan.record, list(map(str, places)), written))
     return writes
 

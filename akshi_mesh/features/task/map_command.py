@@ -45,17 +45,19 @@ BAR_COLUMNS: Final = 20
 
 Target = Annotated[str, Argument("TARGET", help="name/agent, self/agent, or a pool: @tag/agent.")]
 File = Annotated[
-    Path, Argument("FILE", help="A .txt, .jsonl or .csv file, a folder, or - for standard input.")
+    Path, Argument("FILE", help="A .txt, .jsonl, .csv or .xlsx file, a folder, or - for stdin.")
 ]
 Output = Annotated[
     Path, Option("-o", "--output", metavar="PATH", help="Write the results here, as JSON Lines.")
 ]
 Format = Annotated[
-    Literal["lines", "jsonl", "csv"] | None,
+    Literal["lines", "jsonl", "csv", "xlsx"] | None,
     Option("--format", help="Format of FILE. Default: by its extension."),
 ]
 Encoding = Annotated[str | None, Option(metavar="NAME", help="Encoding of FILE, such as cp1252.")]
 KeepQuotes = Annotated[bool, Option(help="Treat double quotes in lines and cells as text.")]
+Sheet = Annotated[str | None, Option(metavar="NAME", help="The sheet of a workbook.")]
+HeaderLine = Annotated[int | None, Option(min=1, help="The line or row with the column names.")]
 Jobs = Annotated[int, Option(min=1, max=JOBS_MAX, help="Maximum number of open tasks.")]
 Retries = Annotated[int, Option(min=0, help="Repeat a failed task, unless its input was invalid.")]
 AtLeastOnce = Annotated[
@@ -78,6 +80,8 @@ def map_inputs(
     file_format: Format = None,
     encoding: Encoding = None,
     keep_quotes: KeepQuotes = False,
+    sheet: Sheet = None,
+    header_line: HeaderLine = None,
     jobs: Jobs = JOBS,
     retries: Retries = 0,
     at_least_once: AtLeastOnce = False,
@@ -89,9 +93,9 @@ def map_inputs(
     restart: Annotated[bool, Option(help="Discard the results, and run all inputs again.")] = False,
     cancel: Annotated[bool, Option(help="Cancel the open tasks, and send nothing.")] = False,
 ) -> None:
-    """Run an agent on each line, CSV row or file of a folder.
+    """Run an agent on each line, table row or file of a folder.
 
-    The agent gets a line of text in `task.text`, and a CSV row or a JSON line in `task.data`, or as
+    The agent gets a line of text in `task.text`, and a row or a JSON line in `task.data`, or as
     its argument if it has `@akshi.typed`. It gets a folder's file in `task.files`.
 
     The output has one line per input, in order and numbered from 0. Repeat the command to resume
@@ -110,8 +114,7 @@ def map_inputs(
             report = stack.enter_context(_reporting(path))
             open_inputs = partial(_open_inputs, stack, file, path, file_format, encoding)
             inputs = [] if cancel else open_inputs(keep_quotes=keep_quotes)
-            if not isinstance(inputs, list):
-                inputs.input_schema = partial(_input_schema, session, target)
+            _prepare(stack, session, target, inputs, sheet=sheet, header_line=header_line)
             results = stack.enter_context(connect(home=session.home.path)).map(
                 target,
                 inputs,
@@ -132,8 +135,7 @@ def map_inputs(
             for result in stack.enter_context(closing(results)):
                 report.write(result)
     except (KeyboardInterrupt, Unreachable):
-        if report.progress:
-            _note_interruption()
+        _note_interruption(report)
         raise
     except (BatchStopped, UsageError) as error:
         error.hint = _with_flags(error.hint)
@@ -144,9 +146,10 @@ def map_inputs(
         raise report.error(at_least_once=at_least_once)
 
 
-def _note_interruption() -> None:
-    output.note("the open tasks continue, unless you repeat the command with --cancel")
-    output.hint(f"to resume: {same_command(restart=None, cancel=None, retry_failed=None)}")
+def _note_interruption(report: "_Report") -> None:
+    if report.progress:
+        output.note("the open tasks continue, unless you repeat the command with --cancel")
+        output.hint(f"to resume: {same_command(restart=None, cancel=None, retry_failed=None)}")
 
 
 def _with_flags(hint: str) -> str:
@@ -231,7 +234,7 @@ def _open_inputs(
     *,
     keep_quotes: bool,
 ) -> "InputFile | list[Path]":
-    from akshi_mesh.cli.input_files import open_input_file
+    from akshi_mesh.cli.input_files import WORKBOOK_FORMATS, open_input_file
 
     if str(file) != "-" and file.is_dir():
         if file_format or encoding or keep_quotes:
@@ -239,9 +242,36 @@ def _open_inputs(
             hint = same_command(file_format=None, encoding=None, keep_quotes=None)
             raise UsageError(why, hint=hint)
         return _files_in(file, results)
+    formats = FORMATS | WORKBOOK_FORMATS
     return open_input_file(
-        stack, file, FORMATS, file_format, encoding, keep_quotes=keep_quotes, scratch=results.parent
+        stack, file, formats, file_format, encoding, keep_quotes=keep_quotes, scratch=results.parent
     )
+
+
+def _prepare(
+    stack: ExitStack,
+    session: Session,
+    target: str,
+    inputs: "InputFile | list[Path]",
+    *,
+    sheet: str | None,
+    header_line: int | None,
+) -> None:
+    """Tell a file of inputs where its table is, and which agent will read it."""
+    from akshi_mesh.cli.input_files import is_workbook
+
+    if not isinstance(inputs, list):
+        inputs.input_schema = partial(_input_schema, session, target)
+        inputs.header_line = header_line
+        if is_workbook(inputs, sheet):
+            from akshi_mesh.cli.workbooks import read_sheet
+
+            read_sheet(stack, inputs, sheet, session.home.path)
+        if inputs.format in {"csv", "xlsx"}:
+            return
+    if inputs and (sheet or header_line):
+        why = "--sheet and --header-line apply only to a table"
+        raise UsageError(why, hint=same_command(sheet=None, header_line=None))
 
 
 class _Report:

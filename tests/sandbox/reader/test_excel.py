@@ -40,6 +40,9 @@ def test_header_is_found_below_title_and_uncomputed_formulas_are_noted() -> None
         ('s="1"', "1e9", "1000000000"),
         ('s="1"', "-1", "-1"),
         ('s="2"', "1.5", "36:00:00"),
+        ('s="2"', "-0.0625", "-01:30:00"),
+        ('s="1"', "46450.99999652778", "2027-03-04 23:59:59.700"),
+        ("", "1798761600123457", "1798761600123457"),
         ('s="3"', "14", "14"),
         ('s="4"', "900", "~~900~~"),
         ('s="99"', "7", "7"),
@@ -54,6 +57,13 @@ def test_header_is_found_below_title_and_uncomputed_formulas_are_noted() -> None
 def test_cell_values_are_formatted_as_displayed(attributes, value, shown) -> None:
     data = xlsx(f"<row><c {attributes}><v>{value}</v></c></row>")
     assert read(data, "a.xlsx") == ([("Rents", "", shown)], [])
+
+
+def test_zero_is_no_result_in_a_workbook_that_asks_to_be_calculated() -> None:
+    rows = "<row><c><v>0</v></c><c><f>2*3</f><v>0</v></c><c><f>2*3</f><v>6</v></c></row>"
+    assert read(xlsx(rows), "a.xlsx")[1] == []
+    ((_, _, why),) = read(xlsx(rows, book='<calcPr fullCalcOnLoad="1"/>'), "a.xlsx")[1]
+    assert why.startswith("some of its formulas have no stored result")
 
 
 def test_dates_honor_the_1904_date_system() -> None:

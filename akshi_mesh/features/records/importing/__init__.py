@@ -1,7 +1,9 @@
 """`records update-many`: import a spreadsheet or a JSON file. Start with `checking.py`.
 
     sources.py ── rows ──▶ checking.py ── updates ──▶ writing.py ──▶ the node
-    (workbooks, json_arrays)   (columns, numbers, dates, ids, totals)
+    (json_arrays)             (tables, objects, totals, ids, columns, numbers, dates)
 
-Some readings of a file need an option. Without it, the import prints a note that names the option.
+A file with two readings is refused before the first write, with the cell and the deciding option.
+Each row is read beside its stored record (`stored.py`), so that a cell which only shows the stored
+value in another form changes nothing (`saved_forms.py`).
 """

@@ -1,38 +1,68 @@
 """Decide which field a column fills, and how its cells are read."""
 
+import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from akshi_mesh.client.batch.tables import RECALCULATE_HINT
+from akshi_mesh.features.records.escaping import unescaped
 from akshi_mesh.features.records.importing.dates import DateColumn, is_written_date
 from akshi_mesh.features.records.importing.findings import BadCell, ImportFindings, Noting, quoted
 from akshi_mesh.features.records.importing.numbers import EMPTY_HINT, NumberColumn
 from akshi_mesh.features.records.importing.options import ImportOptions
+from akshi_mesh.features.records.importing.saved_forms import is_exported_form, is_saved_form
+from akshi_mesh.features.records.importing.stored import is_same_value
 from sandbox.errors import MalformedInput
 from sandbox.formats import guest_json
 from sync.records.patch import DELETED
 
 if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
+    from akshi_schema.cell_readings import amount_readings
     from akshi_schema.cells import cell_to_json
     from akshi_schema.convert import Mismatch, folded
 else:
+    from sandbox.sdk.python.akshi_schema.cell_readings import amount_readings
     from sandbox.sdk.python.akshi_schema.cells import cell_to_json
     from sandbox.sdk.python.akshi_schema.convert import Mismatch, folded
 
-_NUMBER_KINDS: Final = ("integer", "number", "amount", "numeric")  # see `NumberColumn`
+_NUMBER_KINDS: Final = ("integer", "number", "amount", "numeric", "decimal")  # see `NumberColumn`
 _CLASSES: Final = {"boolean": bool, "array": list, "object": dict}
-# How to read cells, by the types that a field has in the journal. Any other field is text.
+# How to read cells, by the types that a field has in the journal. See `kind_like`.
 _STORED_KINDS: Final[Mapping[tuple[str, ...], str]] = {
     ("integer",): "amount",
     ("integer", "number"): "numeric",
+    ("date", "datetime"): "text",
+    ("decimal",): "decimal text",
     **{(kind,): kind for kind in ("number", "date", "datetime", *_CLASSES)},
 }
-_NATIVE_KINDS: Final = {"n": "numeric", "s": "numeric", "ns": "numeric", "b": "boolean"}
+_TEXT_TYPES: Final = frozenset({"text", "decimal", "date", "datetime"})
 _JSON_TYPES: Final = {
-    **dict.fromkeys(("", "date", "datetime"), "text"),
     **dict.fromkeys(_NUMBER_KINDS, "number"),
+    **dict.fromkeys(("", "decimal text", *_TEXT_TYPES), "text"),
 }
+_NUMBER_LETTERS: Final = "nsm"  # see docs/spec/reader.md
 _ESCAPED: Final = ("'=", "'+", "'-", "'@", "''")
+# What a spreadsheet saves for a formula that has failed, in several languages.
+_ERROR: Final = re.compile(
+    r"#(?:N/[AD]|NV|[¡¿]?(?:DIV/0|NULL|NUM|REF|VALUE|NAME|SPILL|CALC|WERT|BEZUG|ZAHL|VALEUR|NOM"
+    r"|NOMBRE|VALOR)[!?])|Err:5[0-9]{2}"
+)
+
+
+class TableCell(NamedTuple):
+    """A cell, with the letter and the detail that docs/spec/reader.md defines for a workbook."""
+
+    text: str
+    letter: str = "t"
+    detail: str = ""
+
+
+class StoredValue(NamedTuple):
+    """What a cell's field has in the journal."""
+
+    value: Any
+    is_file: bool = False
 
 
 def find_name(wanted: str, names: Sequence[str]) -> int | None:
@@ -79,7 +109,9 @@ class FieldNames:
 class TableColumn:
     """A column that is imported. Pass all cells to `observe`, call `settle`, and then `read`.
 
-    `kind` is empty until an option, the journal or the cells of a workbook have decided it.
+    `kind` is empty until an option, the journal or the cells of a workbook have decided it. Besides
+    the values of `--type`, it may be "mixed", for which each cell has its own type, or "decimal
+    text", which is like "decimal" but keeps what is not a number. `is_declared` is for `--type`.
     """
 
     index: int
@@ -88,52 +120,62 @@ class TableColumn:
     options: ImportOptions
     delimiter: str
     is_id: bool = False
-    _reader: NumberColumn | DateColumn | None = None
+    is_declared: bool = False
+    allows_merged: bool = False
     _letters: set[str] = field(default_factory=set)  # the kinds of a workbook's cells
     _has_times: bool = False
+    _has_codes: bool = False
     _is_iso: bool = True  # if the cells are dates
     _candidates: list[str] = field(default_factory=lambda: ["integer", "number", "boolean", "date"])
 
     def __post_init__(self) -> None:
         self.is_guessed = not self.kind
-        self._choose_reader()
-
-    def _choose_reader(self) -> None:
-        if self.kind in _NUMBER_KINDS:
-            is_strict = self.options.refuses_mixed_marks
-            mark = self.options.decimal_mark
-            self._reader = NumberColumn(self.kind, self.delimiter, mark, is_strict=is_strict)
-        elif self.kind in {"date", "datetime"}:
-            self._reader = DateColumn(self.kind, self.options.date_order)
+        kind = self.kind.removesuffix(" text")
+        number_kind = kind if kind in _NUMBER_KINDS else "numeric"
+        self._numbers = NumberColumn(number_kind, self.delimiter, self.options.decimal_mark)
+        self._dates = DateColumn(self.kind, self.options.date_order)
 
     def _text(self, cell: str) -> str | None:
         stripped = cell.strip()
-        if not stripped or (stripped in self.options.empty_texts and not self.is_id):
+        options = self.options
+        if not stripped or (stripped in options.empty_texts and not self.is_id):
             return None
-        return cell.removeprefix("'") or None if self.options.unescape else cell
+        if "'" in cell and (options.unescape or options.is_tidy):
+            return unescaped(cell, is_export=options.unescape) or None
+        return cell
 
-    def observe(self, cell: str, letter: str) -> None:
-        text = self._text(cell)
+    def observe(self, cell: TableCell) -> None:
+        text = self._text(cell.text)
         if text is None:
             return
-        self._letters.add(letter)
-        self._has_times |= letter == "d" and ":" in text
-        if self._reader and letter == "t":
-            self._reader.observe(text)
-        elif self._candidates and not self.kind:
+        self._letters.add(cell.letter)
+        if cell.letter in _NUMBER_LETTERS:
+            self._numbers.observe(text, native=cell.detail)
+        elif cell.letter == "d":
+            self._has_times |= ":" in text
+        elif self.kind in {"date", "datetime"}:
+            self._dates.observe(text)
+        elif self.kind in {*_NUMBER_KINDS, "mixed", "decimal text"}:
+            self._numbers.observe(text)
+        self._has_codes |= cell.letter == "p" or (text[0] == "0" and text[1:].isdigit())
+        if self._candidates and not (self.kind or self.is_id):
             self._candidates = [kind for kind in self._candidates if _looks_like(kind, text)]
             self._is_iso &= len(text) == 10 and text[4] == "-"
 
     def settle(self) -> None:
         """Take the type from a workbook's cells, if the column has none yet.
 
-        An export names the type of every column but text, so its postal codes stay text.
+        Numbers beside a code such as 01234 are codes too. An export names the type of every column
+        but text, so its postal codes also stay text.
         """
-        letters = "".join(sorted(self._letters))
-        if not (self.kind or self.is_id or self.options.unescape):
-            dates = "datetime" if self._has_times else "date"
-            self.kind = dates if letters == "d" else _NATIVE_KINDS.get(letters, "")
-            self._choose_reader()
+        dates = "datetime" if self._has_times else "date"
+        if not (self.kind or self.is_id or self.options.unescape or self._has_codes):
+            if self._letters and self._letters.issubset(_NUMBER_LETTERS):
+                self.kind = "numeric"
+            elif self._letters - {"t"}:
+                self.kind = {"d": dates, "b": "boolean"}.get("".join(self._letters), "mixed")
+        if self.is_guessed or self.kind == "mixed":
+            self._dates = DateColumn(dates)
 
     @property
     def has_cells(self) -> bool:
@@ -146,47 +188,117 @@ class TableColumn:
         kind = next(iter(self._candidates), "") if is_open else ""
         return "" if kind == "date" and self._is_iso else kind
 
-    def read(self, cell: str, letter: str, line: int, findings: ImportFindings) -> Any:
-        """Return the value of a cell. A bad cell gives None, and adds a problem to `findings`."""
+    def read(
+        self,
+        cell: TableCell,
+        line: int,
+        findings: ImportFindings,
+        stored: StoredValue | None = None,
+    ) -> Any:
+        """Return the value of a cell. A bad cell gives None, and adds a problem to `findings`.
+
+        If the cell only shows the `stored` value in another form, the result is that value.
+        """
 
         def note(subject: str, text: str) -> None:
             findings.add_note(line, f"{subject} {self.name}", f"column {quoted(self.name)}: {text}")
 
+        text = self._text(cell.text)
+        if stored and cell.letter not in "fuem":
+            if text is None:  # an export has no other form for these
+                return stored.value if stored.is_file or stored.value == "" else None
+            is_shown = cell.text == stored.value or is_exported_form(text, stored.value)
+            if is_shown and not self.is_declared:
+                return stored.value
+        else:
+            stored = None
+        value = failure = None
         try:
-            return self._value(cell, letter, note)
+            value = self._value(cell, text, note)
         except BadCell as bad:
-            findings.add_problem(line, f"column {quoted(self.name)}: {bad}", bad.hint)
-            return None
+            failure = bad
+        if stored and text and self._is_saved_form(text, value, stored.value):
+            # A spreadsheet has one type of number, so it is not worth a note that 4.0 is now 4.
+            if value != stored.value:
+                shown = quoted(str(stored.value))
+                why = f"{quoted(text)} is a spreadsheet's form of {shown}, which stays"
+                findings.list_cell(line, f"column {quoted(self.name)}: {why}; --exact writes it")
+            return stored.value
+        if failure:
+            findings.add_problem(line, f"column {quoted(self.name)}: {failure}", failure.hint)
+        return value
 
-    def _value(self, cell: str, letter: str, note: Noting) -> Any:
-        if letter == "f":
-            hint = "open the file in a spreadsheet program, and save it"
-            raise BadCell("the formula has no stored result", hint=hint)
-        text = self._text(cell)
+    def _is_saved_form(self, text: str, value: Any, stored: Any) -> bool:
+        """`value` is what the cell was read as, or None if it was refused."""
+        if stored is None or is_same_value(value, stored):
+            return False
+        if self.is_declared and (text == stored or type(value) not in {type(stored), type(None)}):
+            return False  # the user asks for a conversion
+        if self.kind in {"date", "datetime"} and value and value[:10] != str(stored)[:10]:
+            return False  # the column has settled the order of day and month
+        is_equal = value == stored and not isinstance(value, bool) and not isinstance(stored, bool)
+        return is_equal or is_saved_form(text, stored)
+
+    def _value(self, cell: TableCell, text: str | None, note: Noting) -> Any:
+        if cell.letter in "fu":
+            raise BadCell("the formula has no stored result", hint=RECALCULATE_HINT)
         if text is None:
             return None
-        if letter == "e":
-            raise BadCell(f"the formula failed with {quoted(text)}", hint=EMPTY_HINT)
-        if isinstance(self._reader, NumberColumn) and text.strip():
-            return self._reader.read(text, note, is_native=letter in "ns")
-        if isinstance(self._reader, DateColumn):
-            return self._reader.read(text, note)
-        if self.kind in {"", "text"}:
-            if not self.options.unescape and text.startswith(_ESCAPED):
-                note("escaped", f"{quoted(text)} keeps its apostrophe; --unescape removes it")
-            return text
-        return _structured(self.kind, text)
+        may_be_error = self.options.is_tidy and not (self.is_declared and self.kind == "text")
+        if cell.letter == "e" or (may_be_error and self.delimiter and _ERROR.fullmatch(text)):
+            hint = f"correct it, or read it as an empty cell with --empty {quoted(text)}"
+            raise BadCell(f"the formula failed with {quoted(text)}", hint=hint)
+        if cell.letter == "m" and not (self.is_declared or self.allows_merged):
+            why = (
+                f"{quoted(text)} is merged over several rows, and may be an amount that counts once"
+            )
+            raise BadCell(why, hint="unmerge it, or name the column with --type to repeat it")
+        kind = self._kind_of(cell, text)
+        if kind in _NUMBER_KINDS and text.strip():
+            if cell.letter == "p":
+                return self._numbers.read(cell.detail, note, native="")
+            native = cell.detail if cell.letter in _NUMBER_LETTERS else None
+            return self._numbers.read(text, note, native=native)
+        if kind in {"date", "datetime"}:
+            return self._dates.read(text, note)
+        if kind not in {"", "text"}:
+            return _structured(kind, text)
+        if not self.options.unescape and text != cell.text:
+            note("escaped", f"{quoted(cell.text)} is read as {quoted(text)}; --exact keeps it")
+        elif not self.options.unescape and text.startswith(_ESCAPED):
+            note("escaped", f"{quoted(text)} keeps its apostrophe; --unescape removes it")
+        return text
+
+    def _kind_of(self, cell: TableCell, text: str) -> str:
+        """Return the type of one cell, which is its column's unless that allows several."""
+        if self.kind not in {"mixed", "decimal text"}:
+            return self.kind
+        is_code = text[0] in "0+" and text[1:2].isdigit()
+        if self.kind == "decimal text":
+            return "decimal" if not is_code and amount_readings(text.strip())[0] else "text"
+        if not self.delimiter:
+            kinds = dict.fromkeys(_NUMBER_LETTERS, "numeric") | {"b": "boolean", "d": "date"}
+            return kinds.get(cell.letter, "text")
+        if not is_code and amount_readings(text.strip())[0]:
+            return "numeric"
+        try:  # an export writes JSON in such a column
+            _structured("json", text)
+        except BadCell:
+            return "text"
+        return "json"
 
 
 def kind_like(stored: Mapping[str, Sequence[str]], name: str) -> str:
     """Return how to read cells so that they match the journal's field, or "" if it has none."""
-    return _STORED_KINDS.get(tuple(stored[name]), "text") if stored.get(name) else ""
+    if not (types := stored.get(name)):
+        return ""
+    return _STORED_KINDS.get(tuple(types), "text" if _TEXT_TYPES.issuperset(types) else "mixed")
 
 
 def type_note(stored: Mapping[str, Sequence[str]], name: str, kind: str) -> str:
     """Return a note if values of this `kind` get another JSON type than the journal's field has."""
     wanted = kind_like(stored, name)
-    if not wanted or _JSON_TYPES.get(wanted, wanted) == _JSON_TYPES.get(kind, kind):
+    if wanted in {"", "mixed"} or _JSON_TYPES.get(wanted, wanted) == _JSON_TYPES.get(kind, kind):
         return ""
     return (
         f"the journal has {' and '.join(stored[name])} values in {quoted(name)}, but this file's "
@@ -226,6 +338,8 @@ def _looks_like(kind: str, cell: str) -> bool:
         return is_written_date(text) and ":" not in text
     if text.isascii() and text.isdigit() and kind != "boolean":
         return True
+    if kind == "number":
+        return bool(amount_readings(text)[0])
     try:
         return not isinstance(cell_to_json(text, {"type": kind}), str)
     except Mismatch:  # an ambiguous number

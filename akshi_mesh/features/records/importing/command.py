@@ -1,12 +1,10 @@
 """The command `records update-many`."""
 
-import warnings
 from contextlib import closing
 from pathlib import Path
 from typing import Annotated, Final, Literal
 
 from akshi_mesh.cli import output
-from akshi_mesh.cli.note_printer import NotePrinter
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
@@ -22,7 +20,10 @@ _MARKS: Final = {None: "", "point": ".", "comma": ","}
 Table = Annotated[
     Path, Argument("FILE", help="A .csv, .xlsx, .json or .jsonl file, or - for standard input.")
 ]
-IdColumn = Annotated[str, Option("--id", metavar="NAME", help="The column with the IDs.")]
+IdColumns = Annotated[
+    list[str] | None,
+    Option("--id", metavar="NAME", help="The column with the IDs. Repeatable. Default: id."),
+]
 Types = Annotated[
     list[str] | None, Option("--type", metavar="COLUMN=TYPE", help=f"{', '.join(TYPES)}.")
 ]
@@ -52,8 +53,17 @@ DateOrder = Annotated[
     Literal["dmy", "mdy", "ymd"] | None, Option(help="Default: as the cells show.")
 ]
 Tidy = Annotated[
-    bool, Option(help="Turn on the next four options, and refuse mixed decimal marks.")
+    bool | None,
+    Option(
+        "--tidy/--exact",
+        help="Turn on the next four options, or store a table as it is written. Default: tidy a "
+        "table, but refuse a doubtful total.",
+    ),
 ]
+Overwrite = Annotated[bool, Option(help="Write a changed cell over a later edit of its field.")]
+Sheet = Annotated[str | None, Option(metavar="NAME", help="The sheet of a workbook.")]
+Force = Annotated[bool, Option(help="Write every field, to resolve a conflict or undo a delete.")]
+Key = Annotated[str | None, Option(metavar="KEY", help="Write only once, if this is repeated.")]
 
 
 def update_many(
@@ -61,12 +71,14 @@ def update_many(
     journal: Annotated[str, Argument("JOURNAL")],
     file: Table,
     *,
-    id_field: IdColumn = "id",
-    tidy: Tidy = False,
+    id_fields: IdColumns = None,
+    overwrite: Overwrite = False,
+    tidy: Tidy = None,
     clean_ids: Annotated[bool, Option(help="Ignore stray spaces and a final .0 in IDs.")] = False,
     match_fields: Annotated[bool, Option(help="Use the journal's field names and types.")] = False,
-    skip_totals: Annotated[bool, Option(help="Leave out total rows and footnotes.")] = False,
+    skip_totals: Annotated[bool, Option(help="Leave out all rows called Total.")] = False,
     skip_files: Annotated[bool, Option(help="Leave out the descriptions of files.")] = False,
+    skip_repeats: Annotated[bool, Option(help="Leave out exact repetitions of a row.")] = False,
     types: Types = None,
     renames: Renames = None,
     skipped: Skipped = None,
@@ -74,28 +86,24 @@ def update_many(
     decimal_mark: DecimalMark = None,
     date_order: DateOrder = None,
     file_format: FileFormat = None,
-    sheet: Annotated[str | None, Option(metavar="NAME", help="The sheet of a workbook.")] = None,
+    sheet: Sheet = None,
     header_line: HeaderLine = None,
     encoding: Annotated[str | None, Option(metavar="NAME", help="Such as cp1252.")] = None,
     keep_quotes: Annotated[bool, Option(help="Treat double quotes in cells as text.")] = False,
-    unescape: Annotated[bool, Option(help="Remove the apostrophes that `export` adds.")] = False,
+    unescape: Annotated[bool, Option(help="The file is from `export`; keep its IDs.")] = False,
     skip_deleted: Annotated[bool, Option(help="Leave out the rows of deleted records.")] = False,
     stock_takes: StockTakes = None,
-    force: Annotated[
-        bool, Option(help="Write every field, to resolve a conflict or undo a delete.")
-    ] = False,
+    force: Force = False,
     by: Annotated[str | None, Option(metavar="NAME", help="The user to show in histories.")] = None,
-    idempotency_key: Annotated[
-        str | None, Option(metavar="KEY", help="Write only once, if this is repeated.")
-    ] = None,
+    idempotency_key: Key = None,
 ) -> None:
     """Write one record for each row of a spreadsheet or JSON file.
 
-    CSV cells are text unless --type names their column, and an empty cell clears its field. The
-    whole file is checked first, and then written in order, up to 500 records per transaction.
-    Importing again overwrites newer edits, except in counters and sets.
+    A CSV cell gets the type that --type names, or else that of its field, or else is text. An empty
+    cell clears its field. The whole file is checked first, and then written in order, up to 500
+    records per transaction. Importing again keeps the edits that were made since.
 
-    Example: akshi-node records update-many orders orders.csv --tidy --type hours=number
+    Example: akshi-node records update-many orders orders.csv --type hours=number
     """
     options = ImportOptions(
         file=file,
@@ -104,7 +112,7 @@ def update_many(
         keep_quotes=keep_quotes,
         sheet=sheet,
         header_line=header_line,
-        id_column=id_field,
+        id_columns=id_fields or ("id",),
         types=parse_types(types or ()),
         renames=parse_renames(renames or ()),
         skipped_columns=skipped or (),
@@ -116,7 +124,9 @@ def update_many(
         match_fields=tidy or match_fields,
         skip_totals=tidy or skip_totals,
         skip_files=tidy or skip_files,
-        refuses_mixed_marks=tidy,
+        skip_repeats=skip_repeats,
+        exact=tidy is False,
+        overwrite=overwrite,
         skip_deleted=skip_deleted,
         stock_takes=stock_takes or (),
         force=force,
@@ -133,11 +143,7 @@ def _import(session: Session, journal: str, options: ImportOptions) -> None:
     from akshi_mesh.features.records.importing.staging import Staging
     from akshi_mesh.features.records.importing.writing import ImportWriter
 
-    with (
-        closing(Staging()) as staging,
-        warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as warned,
-        NotePrinter().printing_logged(),
-    ):
+    with closing(Staging()) as staging:
         try:
             checked = check_file(session, journal, options, staging)
         except (apsw.FullError, apsw.IOError, apsw.CantOpenError, OSError) as failure:
@@ -149,6 +155,5 @@ def _import(session: Session, journal: str, options: ImportOptions) -> None:
     written = output.plural(writer.written, "record")
     counts = {"journal": journal, "written": writer.written, "unchanged": writer.unchanged}
     session.answer(counts, text=f"{journal}: {written} written, {writer.unchanged} unchanged")
-    node_notes = dict.fromkeys(str(warning.message) for warning in warned)
-    for note in (*node_notes, *checked.findings.notes(), *checked.type_notes):
+    for note in (*checked.findings.notes(), *checked.type_notes):
         output.note(note)

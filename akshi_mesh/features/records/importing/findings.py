@@ -37,6 +37,7 @@ class ImportFindings:
         self._hints: dict[str, None] = {}
         self._notes: dict[str, str] = {}
         self._note_counts = Counter[str]()
+        self._listed = 0
 
     def place(self, line: int) -> str:
         return f"{self.unit} {line}"
@@ -55,6 +56,11 @@ class ImportFindings:
             where = f"{self.name}, {self.place(line)}" if line else self.name
             self._notes.setdefault(subject, f"{where}: {text}")
         self._note_counts[subject] += 1
+
+    def list_cell(self, line: int, text: str) -> None:
+        """Add a note that is shown for each of the first cells, and not only for one."""
+        self._listed = min(self._listed + 1, PROBLEMS_SHOWN)
+        self.add_note(line, f"cell {self._listed}", text)
 
     def notes(self) -> Iterator[str]:
         for subject, text in self._notes.items():

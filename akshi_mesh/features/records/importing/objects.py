@@ -7,6 +7,7 @@ from typing import Any, Final
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.records.importing.columns import (
     FieldNames,
+    TableCell,
     TableColumn,
     find_name,
     kind_like,
@@ -15,6 +16,7 @@ from akshi_mesh.features.records.importing.columns import (
 from akshi_mesh.features.records.importing.findings import ImportFindings, quoted
 from akshi_mesh.features.records.importing.options import ImportOptions
 from akshi_mesh.features.records.importing.sources import JsonSource
+from akshi_mesh.features.records.operations import ImportObstacle
 
 _LISTED_KEYS: Final = frozenset({"journal", "version", "conflicts"})
 
@@ -44,30 +46,38 @@ class ObjectReader:
             *(("--stock-take", name) for name in options.stock_takes),
         }
 
-    def observed_rows(self) -> Iterator[tuple[int, Any, object]]:
-        """Yield the line, the ID and the fields of each object."""
+    def observed_rows(self) -> Iterator[tuple[int, Sequence[object], object]]:
+        """Yield the line, the ID's parts and the JSON data of each object."""
         for line, item in self._source.items:
             if isinstance(item, dict):
-                record_id, fields = self._split(line, item)
+                parts, fields = self._split(line, item)
                 named = self._named(line, fields)
-                yield line, record_id, [record_id, named, self._observed_cells(line, named)]
+                yield line, parts, [parts, named, self._observed_cells(line, named)]
             else:
                 self._findings.add_problem(line, "expected a JSON object")
         self._findings.check()
         for option, name in sorted(self._unused):
             raise UsageError(f"{option} names {quoted(name)}, which no object of the file has")
 
-    def _split(self, line: int, item: dict[str, Any]) -> tuple[object, dict[str, Any]]:
-        options = self._options
-        renamed = [old for old, new in options.renames.items() if new == options.id_column]
-        self._unused -= {("--rename", old) for old in renamed}
-        keys = list(item)
-        index = find_name(next(iter(renamed), options.id_column), keys)
-        record_id = None if index is None else item.pop(keys[index])
-        if item.keys() >= _LISTED_KEYS and isinstance(item.get("value"), dict):
-            return record_id, self._listed_fields(line, item)
+    def _split(self, line: int, item: dict[str, Any]) -> tuple[list[object], dict[str, Any]]:
+        is_listed = item.keys() >= _LISTED_KEYS and isinstance(item.get("value"), dict)
+        keys = [self._id_key(wanted, list(item)) for wanted in self._options.id_columns]
+        parts = [None if key is None else item[key] for key in keys]
+        if is_listed:
+            return parts, self._listed_fields(line, item)
+        if len(keys) == 1:  # the parts of an ID are also stored as fields
+            item.pop(keys[0] or "", None)
         item.pop("", None)  # pandas and R write their row numbers in a column without a name
-        return record_id, item
+        return parts, item
+
+    def _id_key(self, wanted: str, keys: list[str]) -> str | None:
+        renamed = [old for old, new in self._options.renames.items() if new == wanted]
+        self._unused -= {("--rename", old) for old in renamed}
+        # This is how an export names the ID if a field is called id.
+        if wanted == "id" and keys[:1] == ["_id"] and "id" in map(str.lower, self._stored):
+            return "_id"
+        index = find_name(next(iter(renamed), wanted), keys)
+        return None if index is None else keys[index]
 
     def _listed_fields(self, line: int, listed: dict[str, Any]) -> dict[str, Any]:
         fields: dict[str, Any] = listed["value"]
@@ -108,7 +118,7 @@ class ObjectReader:
         self._unused.discard((option, wanted))
         return keys[index]
 
-    def _observed_cells(self, line: int, fields: dict[str, Any]) -> dict[str, tuple[str, str]]:
+    def _observed_cells(self, line: int, fields: dict[str, Any]) -> dict[str, TableCell]:
         """Return the values to convert, as the cell and the kind that a workbook would have."""
         options = self._options
         keys = list(fields)
@@ -119,23 +129,27 @@ class ObjectReader:
             kind = types.get(name, "")
             if is_text and not kind and self._stored:
                 if options.match_fields:
-                    kind = kind_like(self._stored, name).removesuffix("text")
+                    like = kind_like(self._stored, name)
+                    kind = "" if like in {"text", "decimal text", "mixed"} else like
                 elif note := type_note(self._stored, name, "text"):
                     self._findings.add_note(line, f"type {name}", note)
             if kind and value is not None:
                 if name not in self._columns:
                     self._columns[name] = TableColumn(0, name, kind, options, ",")
                 letter = "n" if type(value) in {int, float} else "t"
-                cells[name] = (value if is_text else json.dumps(value), letter)
-                self._columns[name].observe(*cells[name])
+                cells[name] = TableCell(value if is_text else json.dumps(value), letter)
+                self._columns[name].observe(cells[name])
         return cells
 
-    def read(self, line: int, data: Any) -> tuple[object, dict[str, Any]]:
-        """Return the ID and the fields of an object."""
-        record_id, fields, cells = data
-        for name, (cell, letter) in cells.items():
-            fields[name] = self._columns[name].read(cell, letter, line, self._findings)
-        return record_id, fields
+    def read_id(self, _line: int, data: Any) -> tuple[list[object], str]:
+        return data[0], ""
+
+    def read(self, line: int, data: Any, _record: ImportObstacle | None) -> dict[str, Any]:
+        """Return the fields of an object."""
+        fields: dict[str, Any] = data[1]
+        for name, cell in data[2].items():
+            fields[name] = self._columns[name].read(TableCell(*cell), line, self._findings)
+        return fields
 
     def type_notes(self) -> Iterator[str]:
         return iter(())

@@ -1,9 +1,9 @@
 """The user's options for reading an imported file."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Final
+from typing import Final, Self
 
 from akshi_mesh.errors import UsageError
 
@@ -12,6 +12,7 @@ TYPES: Final = (
     "integer",
     "number",
     "numeric",
+    "decimal",
     "boolean",
     "date",
     "datetime",
@@ -23,7 +24,10 @@ TYPES: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ImportOptions:
-    """The options of `records update-many`, with those that `--tidy` implies."""
+    """The options of `records update-many`, with those that `--tidy` implies.
+
+    `is_tidy` means that the file is a table which a person or a spreadsheet may have edited.
+    """
 
     file: Path
     file_format: str | None = None
@@ -31,7 +35,7 @@ class ImportOptions:
     keep_quotes: bool = False
     sheet: str | None = None
     header_line: int | None = None
-    id_column: str = "id"
+    id_columns: Sequence[str] = ("id",)
     types: Mapping[str, str] = field(default_factory=dict)
     renames: Mapping[str, str] = field(default_factory=dict)
     skipped_columns: Sequence[str] = ()
@@ -43,12 +47,22 @@ class ImportOptions:
     match_fields: bool = False
     skip_totals: bool = False
     skip_files: bool = False
-    refuses_mixed_marks: bool = False
+    skip_repeats: bool = False
+    exact: bool = False
+    is_tidy: bool = False
+    overwrite: bool = False
     skip_deleted: bool = False
     stock_takes: Sequence[str] = ()
     force: bool = False
     by: str | None = None
     idempotency_key: str | None = None
+
+    def for_table(self) -> Self:
+        """Return the options with the defaults of CSV and workbooks. An export's IDs are exact."""
+        if self.exact:
+            return self
+        clean_ids = self.clean_ids or not self.unescape
+        return replace(self, is_tidy=True, match_fields=True, clean_ids=clean_ids)
 
 
 def parse_types(words: Sequence[str]) -> dict[str, str]:

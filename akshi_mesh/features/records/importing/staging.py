@@ -14,8 +14,8 @@ _SCHEMA: Final = """
     PRAGMA cache_size = -8000;
     BEGIN;
     CREATE TABLE rows (line INTEGER, data TEXT);
-    CREATE TABLE updates (line INTEGER, id TEXT, fields TEXT);
-    CREATE TABLE seen (key TEXT, id TEXT, line INTEGER, PRIMARY KEY (key, id)) WITHOUT ROWID;
+    CREATE TABLE updates (line INTEGER, id TEXT, fields TEXT, is_stored INTEGER);
+    CREATE TABLE seen (key TEXT, id TEXT, row INTEGER, PRIMARY KEY (key, id)) WITHOUT ROWID;
     CREATE TABLE unclean (key TEXT, id TEXT, has_twin INTEGER, PRIMARY KEY (key, id)) WITHOUT ROWID
 """
 _ALIKE_MAX: Final = 100  # spellings of one ID that are compared
@@ -27,6 +27,7 @@ class Staging:
     def __init__(self) -> None:
         self.row_count = 0
         self.update_count = 0
+        self._has_unclean = False
         self._db = apsw.Connection("")
         self._db.execute(_SCHEMA).fetchall()
 
@@ -37,35 +38,50 @@ class Staging:
         self._db.execute("INSERT INTO rows VALUES (?, ?)", (line, json.dumps(data)))
         self.row_count += 1
 
-    def rows(self) -> Iterator[tuple[int, Any]]:
-        for line, data in self._select("SELECT line, data FROM rows ORDER BY rowid"):
-            yield line, json.loads(data)
+    def rows(self) -> Iterator[tuple[int, int, Any]]:
+        """Yield the number, the line and the data of each row."""
+        for number, line, data in self._select("SELECT rowid, * FROM rows ORDER BY rowid"):
+            yield number, line, json.loads(data)
 
-    def add_update(self, line: int, record_id: str, fields: dict[str, Any]) -> None:
-        row = (line, record_id, json.dumps(fields))
-        self._db.execute("INSERT INTO updates VALUES (?, ?, ?)", row)
+    def compare_rows(self, first: int, second: int) -> tuple[int, bool]:
+        """Return the line of the first row, and whether the second has the same data."""
+        sql = "SELECT a.line, a.data = b.data FROM rows a, rows b WHERE a.rowid = ? AND b.rowid = ?"
+        line, is_same = next(self._select(sql, first, second))
+        return line, bool(is_same)
+
+    def add_update(self, line: int, record_id: str, fields_json: str, *, is_stored: bool) -> None:
+        row = (line, record_id, fields_json, is_stored)
+        self._db.execute("INSERT INTO updates VALUES (?, ?, ?, ?)", row)
         self.update_count += 1
 
-    def updates(self) -> Iterator[tuple[int, str, dict[str, Any]]]:
-        for line, record_id, fields in self._select("SELECT * FROM updates ORDER BY rowid"):
+    def updates(self, *, only_stored: bool = False) -> Iterator[tuple[int, str, dict[str, Any]]]:
+        sql = "SELECT line, id, fields FROM updates WHERE is_stored >= ? ORDER BY rowid"
+        for line, record_id, fields in self._select(sql, only_stored):
             yield line, record_id, json.loads(fields)
 
-    def see_id(self, key: str, record_id: str, line: int) -> dict[str, int]:
-        """Add an ID of the file, and return the earlier ones with its key, and their lines."""
-        sql = "SELECT id, line FROM seen WHERE key = ? ORDER BY id != ? LIMIT ?"
-        earlier = dict(self._select(sql, key, record_id, _ALIKE_MAX))
-        self._db.execute("INSERT OR IGNORE INTO seen VALUES (?, ?, ?)", (key, record_id, line))
-        return earlier
+    def see_id(self, key: str, record_id: str, row: int) -> int | None:
+        """Add an ID of the file, and return the number of an earlier row that has it."""
+        self._db.execute("INSERT OR IGNORE INTO seen VALUES (?, ?, ?)", (key, record_id, row))
+        if self._db.changes():
+            return None
+        sql = "SELECT row FROM seen WHERE key = ? AND id = ?"
+        return int(next(self._select(sql, key, record_id))[0])
+
+    def seen_alike(self, key: str, record_id: str) -> str | None:
+        """Return another ID of the file that has this key."""
+        sql = "SELECT id FROM seen WHERE key = ? AND id != ? LIMIT 1"
+        return next((other for (other,) in self._select(sql, key, record_id)), None)
 
     def add_unclean(self, key: str, record_id: str, *, has_twin: bool) -> None:
         """Add an ID of the journal. `has_twin` means that `key` itself is also an ID there."""
+        self._has_unclean = True
         row = (key, record_id, has_twin)
         self._db.execute("INSERT OR IGNORE INTO unclean VALUES (?, ?, ?)", row)
 
     def unclean(self, key: str, record_id: str) -> dict[str, bool]:
         """Return the journal's unclean IDs with this key, and whether they have a twin."""
         sql = "SELECT id, has_twin FROM unclean WHERE key = ? ORDER BY id != ? LIMIT ?"
-        return dict(self._select(sql, key, record_id, _ALIKE_MAX))
+        return dict(self._select(sql, key, record_id, _ALIKE_MAX)) if self._has_unclean else {}
 
     def _select(self, sql: str, *values: str | int) -> Iterator[Any]:
         return iter(self._db.execute(sql, values))

@@ -1,15 +1,18 @@
 """Turn the rows of a CSV file or a sheet into IDs and fields."""
 
-import re
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
 from akshi_mesh.cli import output
+from akshi_mesh.client.batch.tables import TableRow, TableSource
 from akshi_mesh.errors import UsageError
+from akshi_mesh.features.records.escaping import unescaped
 from akshi_mesh.features.records.importing.columns import (
     FieldNames,
+    StoredValue,
+    TableCell,
     TableColumn,
     find_name,
     kind_like,
@@ -17,21 +20,22 @@ from akshi_mesh.features.records.importing.columns import (
 )
 from akshi_mesh.features.records.importing.findings import ImportFindings, quoted, quoted_all
 from akshi_mesh.features.records.importing.options import ImportOptions
-from akshi_mesh.features.records.importing.sources import TableRow, TableSource
+from akshi_mesh.features.records.importing.totals import (
+    Suspicion,
+    Verdicts,
+    judge,
+    label_of,
+    suspicion_of,
+)
+from akshi_mesh.features.records.operations import ImportObstacle
 from sync.records.patch import is_field_name
 
-_ID_HINT: Final = "name the column that identifies each record with --id"
-_TOTAL_WORDS: Final = frozenset(
-    {"total", "totals", "subtotal", "subtotals", "sum", "totale", "totaal", "итого", "合计", "合計"}
-    | {"summe", "zwischensumme", "gesamtsumme", "gesamt", "gesamtergebnis"}
-)
-_WORD: Final = re.compile(r"\w+")
-_LABEL_CHARS_MAX: Final = 60
-_FOOTNOTE_WORDS_MIN: Final = 5  # a name or a product has fewer
+_ID_HINT: Final = "name each column that identifies a record with its own --id"
+TOTAL_HINT: Final = "to leave it out, add --skip-totals; to import it as a record, add --exact"
 
 
 class TableReader:
-    """Pass all rows through `observed_rows`, and then each of its results to `read`."""
+    """Pass all rows through `observed_rows`, and then its results to the other methods."""
 
     def __init__(
         self,
@@ -49,14 +53,17 @@ class TableReader:
             self._headers.pop()
         self._unnamed: set[int] = set()  # columns that must stay empty
         self._skipped = {self._index("--skip-column", name) for name in options.skipped_columns}
-        self._id, self._columns = self._planned_columns()
+        self._has_suspects = False
+        self._verdicts = Verdicts()
+        self._ids, self._columns = self._planned_columns()
         findings.check()
         output.note(f"{source.name} has the columns {', '.join(self._headers)[:200]}")
 
     def _header_name(self, cell: str) -> str:
         if self._options.unescape and cell.strip():  # the names of an export are exact
-            return cell.removeprefix("'")
-        return cell.strip()
+            return unescaped(cell, is_export=True)
+        name = unescaped(cell) if self._options.is_tidy else cell
+        return name if name in self._stored else name.strip()
 
     def _index(self, option: str, wanted: str, names: Sequence[str] = ()) -> int:
         """Return the column that an option names, by its header, its field or its number."""
@@ -71,19 +78,21 @@ class TableReader:
             raise UsageError(f"{why}; its columns are {quoted_all(self._headers)}")
         return index
 
-    def _planned_columns(self) -> tuple[TableColumn, list[TableColumn]]:
+    def _planned_columns(self) -> tuple[list[TableColumn], list[TableColumn]]:
         options = self._options
         renames = {self._index("--rename", old): new for old, new in options.renames.items()}
         names = [renames.get(index, header) for index, header in enumerate(self._headers)]
-        id_index = self._id_index(names)
+        id_indexes = [self._id_index(wanted, names) for wanted in options.id_columns]
+        # The parts of an ID are also stored as fields, so that a query can use them.
+        id_only = id_indexes if len(id_indexes) == 1 else []
         types = {self._index("--type", name, names): kind for name, kind in options.types.items()}
         counted = {self._index("--stock-take", name, names) for name in options.stock_takes}
         fields = FieldNames(self._stored, options, self._findings)
         make = partial(TableColumn, options=options, delimiter=self._source.delimiter)
-        taken = {names[id_index]} if id_index not in renames else set()
+        taken = {names[index] for index in id_only if index not in renames}
         columns = []
         for index, given in enumerate(names):
-            if index == id_index or index in self._skipped:
+            if index in id_only or index in self._skipped:
                 continue
             if not given:
                 # pandas and R write their row numbers in a first column without a name.
@@ -94,12 +103,15 @@ class TableReader:
                 self._check_name(index, name, taken)
                 is_matched = options.match_fields or index in counted
                 kind = types.get(index) or (kind_like(self._stored, name) if is_matched else "")
-                columns.append(make(index, name, kind))
-        id_name = names[id_index]
-        return make(id_index, id_name, types.get(id_index, ""), is_id=True), columns
+                columns.append(make(index, name, kind, is_declared=index in types))
+                columns[-1].allows_merged = index in id_indexes
+        make_id = partial(make, is_id=True, allows_merged=True)
+        return [make_id(index, names[index], types.get(index, "")) for index in id_indexes], columns
 
-    def _id_index(self, names: list[str]) -> int:
-        wanted = self._options.id_column
+    def _id_index(self, wanted: str, names: list[str]) -> int:
+        # This is how an export names the ID if a field is called id.
+        if wanted == "id" and names[0] == "_id" and "id" in map(str.lower, self._stored):
+            return 0
         index = find_name(wanted, names)
         if index is None:
             index = find_name(wanted, self._headers)
@@ -122,39 +134,43 @@ class TableReader:
         hint = f"add --rename {index + 1}=NAME or --skip-column {index + 1}"
         self._findings.add_problem(self._source.header.line, f"column {index + 1} {why}", hint)
 
-    def observed_rows(self) -> Iterator[tuple[int, Any, object]]:
-        """Yield the line, the ID's cell and the JSON data of each row that stands for a record."""
+    def observed_rows(self) -> Iterator[tuple[int, Sequence[object], object]]:
+        """Yield the line, the ID's cells and the JSON data of each row that may be a record."""
         rows = self._source.rows
+        width = len(self._headers)
+        columns = [*self._ids, *self._columns]
         row = next(rows, None)
         while row is not None:
             following = next(rows, None)
-            if self._is_record(row, is_last=following is None):
-                cells = row.cells + [""] * (len(self._headers) - len(row.cells))
-                kinds = row.kinds.ljust(len(cells), "t")
-                for column in (self._id, *self._columns):
-                    column.observe(cells[column.index], kinds[column.index])
-                yield row.line, cells[self._id.index], [cells, kinds]
+            suspicion = suspicion_of(row, self._id_cell(row), width, is_last=following is None)
+            if self._is_wanted(row, suspicion):
+                self._has_suspects |= bool(suspicion)
+                cells = row.cells + [""] * (width - len(row.cells))
+                data = [cells, row.kinds.ljust(len(cells), "t"), row.details or {}, suspicion]
+                if suspicion <= Suspicion.WORD or self._options.exact:
+                    for column in columns:
+                        column.observe(_cell(data, column.index))
+                yield row.line, [cells[column.index] for column in self._ids], data
             row = following
         for column in self._columns:
             column.settle()
 
-    def _is_record(self, row: TableRow, *, is_last: bool) -> bool:
-        findings = self._findings
+    def _is_wanted(self, row: TableRow, suspicion: Suspicion) -> bool:
         width = len(self._headers)
         is_short = len(row.cells) < width and bool(self._source.delimiter)
         if width > 1 and row.cells[:width] == self._headers and not self._options.unescape:
-            findings.add_note(row.line, "header", "skipped a repetition of the header")
+            self._findings.add_note(row.line, "header", "skipped a repetition of the header")
             return False
-        if summary := self._summary(row, is_last=is_last):
-            if self._options.skip_totals:
-                findings.add_note(row.line, "total", f"skipped {summary}")
-            elif is_short or not self._id_cell(row):
-                findings.add_problem(row.line, f"{summary} is not a record", "add --skip-totals")
-            else:
-                text = f"{summary} becomes a record; to leave it out, add --skip-totals"
-                findings.add_note(row.line, "total", text)
-                return self._fits(row, is_short=False)
-            return False
+        if suspicion > Suspicion.WORD and (is_short or not self._id_cell(row)):
+            # It cannot be a record.
+            if self._options.exact and not self._options.skip_totals:
+                why = f"{_described(row, suspicion)} is not a record"
+                self._findings.add_problem(row.line, why, "add --skip-totals")
+                return False
+            if suspicion is Suspicion.REMARK:
+                self._findings.add_note(row.line, "total", f"skipped {_described(row, suspicion)}")
+                return False
+            return True
         return self._fits(row, is_short=is_short)
 
     def _fits(self, row: TableRow, *, is_short: bool) -> bool:
@@ -171,39 +187,74 @@ class TableReader:
         return False
 
     def _id_cell(self, row: TableRow) -> str:
-        return "".join(row.cells[self._id.index : self._id.index + 1]).strip()
+        index = self._ids[0].index
+        return row.cells[index].strip() if index < len(row.cells) else ""
 
-    def _summary(self, row: TableRow, *, is_last: bool) -> str:
-        """Describe a row that is a total or a footnote, or else return ""."""
-        id_cell = self._id_cell(row)
-        if "s" not in row.kinds and not is_last and id_cell[-1:].isdigit() and " " not in id_cell:
-            return ""  # most rows
-        label, *others = [text for cell in row.cells if (text := cell.strip())] or [""]
-        if "s" in row.kinds and (is_last or not id_cell):
-            return f"the total {quoted(label)}"
-        if id_cell not in {"", label}:
+    def find_totals(self, staged: Callable[[], Iterator[tuple[int, int, Any]]]) -> None:
+        """Compare the rows that may be totals with the others. Call this before `is_skipped`."""
+        if self._has_suspects:
+            self._verdicts = judge(
+                lambda: ((TableRow(line, *data[:3]), data[3]) for _, line, data in staged())
+            )
+
+    def is_skipped(self, line: int, data: Any) -> bool:
+        """Return whether a row is certainly a total or a footnote, and note that."""
+        if not data[3]:
+            return False
+        suspicion = Suspicion(data[3])
+        options = self._options
+        is_sum = line in self._verdicts.sums
+        if options.skip_totals:
+            is_skipped = is_sum or suspicion is not Suspicion.WORD
+        elif suspicion is Suspicion.REMARK:
+            is_skipped = options.is_tidy and not options.unescape
+            is_skipped &= 0 < self._verdicts.last_record < line
+        else:
+            is_certain = suspicion is Suspicion.FORMULA or (is_sum and suspicion is Suspicion.LABEL)
+            is_skipped = options.is_tidy and is_certain
+        described = _described(TableRow(line, data[0]), suspicion)
+        if is_skipped:
+            self._findings.add_note(line, "total", f"skipped {described}")
+        elif options.exact and suspicion is not Suspicion.WORD:
+            text = f"{described} becomes a record; to leave it out, add --skip-totals"
+            self._findings.add_note(line, "total", text)
+        return is_skipped
+
+    def doubt(self, line: int, data: Any) -> str:
+        """Return why a row that is not skipped may still not be a record, or else ""."""
+        if not data[3] or not self._options.is_tidy:
             return ""
-        words = set(_WORD.findall(label.casefold()[:_LABEL_CHARS_MAX])) - {"grand", "sub"}
-        has_only_amounts = all(any(map(str.isdigit, text)) or text == "-" for text in others)
-        has_gaps = len(others) + 1 < len(self._headers)
-        is_loose = not id_cell or (is_last and has_gaps)
-        is_named = words & _TOTAL_WORDS and (len(words) == 1 or (is_loose and " " in label))
-        if is_named and has_only_amounts:
-            return f"the total {quoted(label)}"
-        is_prose = len(label.split()) >= _FOOTNOTE_WORDS_MIN or ": " in label or label[:1] == "*"
-        has_gaps &= len(self._headers) > 2  # a list of sentences may lack its only other cell
-        return f"the remark {quoted(label)}" if is_prose and has_gaps and not others else ""
+        row = TableRow(line, data[0])
+        label = quoted(label_of(row))
+        if self._options.unescape and self._id_cell(row):  # an export has only records
+            return ""
+        if data[3] == Suspicion.WORD:
+            is_sum = line in self._verdicts.sums
+            return f"{label} may be a total, because it has the sum of other rows" if is_sum else ""
+        if data[3] == Suspicion.REMARK:
+            return f"{label} may be a remark, because the rest of its row is empty"
+        return f"{label} is named like a total, but does not have the sum of the other rows"
 
-    def read(self, line: int, data: Any) -> tuple[object, dict[str, Any]]:
-        """Return the ID and the fields of a row."""
-        cells, kinds = data
-        record_id, *values = (
-            column.read(cells[column.index], kinds[column.index], line, self._findings)
-            for column in (self._id, *self._columns)
-        )
-        return record_id, {
-            column.name: value for column, value in zip(self._columns, values, strict=True)
-        }
+    def read_id(self, line: int, data: Any) -> tuple[list[object], str]:
+        """Return the parts of a row's ID, and the bare number if it is a workbook's padded code."""
+        cells = [_cell(data, column.index) for column in self._ids]
+        parts = [
+            column.read(cell, line, self._findings)
+            for column, cell in zip(self._ids, cells, strict=True)
+        ]
+        return parts, cells[0].detail if len(cells) == 1 and cells[0].letter == "p" else ""
+
+    def read(self, line: int, data: Any, record: ImportObstacle | None) -> dict[str, Any]:
+        """Return the fields of a row. `record` is the one that it updates."""
+        fields = {}
+        values = record["value"] if record and self._options.is_tidy else {}
+        for column in self._columns:
+            name = column.name
+            stored = None
+            if record and name in values:
+                stored = StoredValue(values[name], name in record["files"])
+            fields[name] = column.read(_cell(data, column.index), line, self._findings, stored)
+        return fields
 
     def type_notes(self) -> Iterator[str]:
         """Yield notes on the columns whose types the user may not have meant."""
@@ -221,3 +272,12 @@ class TableReader:
         if other_flags:
             repeat = shlex.join(other_flags)
             yield f"cells are stored as text; for numbers and booleans, repeat with {repeat}"
+
+
+def _cell(data: Any, index: int) -> TableCell:
+    cells, kinds, details, _ = data
+    return TableCell(cells[index], kinds[index], details.get(str(index), "") if details else "")
+
+
+def _described(row: TableRow, suspicion: Suspicion) -> str:
+    return f"the {'remark' if suspicion is Suspicion.REMARK else 'total'} {quoted(label_of(row))}"

@@ -3,9 +3,11 @@
 The same comparison runs twice. The first time, it only looks for rows that the node would refuse,
 so that they cannot stop an import halfway. The second time, it precedes each batch, so that a
 counter that came into use in the meantime is still left alone.
+
+A cell that differs from its field is compared with what the last import wrote there, as in a
+three-way merge. If only the field has changed since, the edit stays. If both have, it is refused.
 """
 
-import json
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -14,9 +16,10 @@ from itertools import islice
 from typing import Any, Final, cast
 
 from akshi_mesh.api.errors import BadRequest, RecordConflict
+from akshi_mesh.cli.note_printer import NotePrinter
 from akshi_mesh.client import Client
 from akshi_mesh.client.errors import PartlyWritten
-from akshi_mesh.client.record_batches import REQUEST_BYTES_MAX, batch_key, batches_of
+from akshi_mesh.client.record_batches import batch_key, batches_of
 from akshi_mesh.errors import Error
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.importing.checking import CheckedFile, counting
@@ -24,10 +27,11 @@ from akshi_mesh.features.records.importing.columns import find_name
 from akshi_mesh.features.records.importing.findings import ImportFindings, quoted
 from akshi_mesh.features.records.importing.options import ImportOptions
 from akshi_mesh.features.records.importing.staging import Staging
+from akshi_mesh.features.records.importing.stored import is_same_value, stored_records
 from akshi_mesh.features.records.operations import UPDATES_MAX, ImportObstacle, RecordUpdate
 from sync.records.patch import FieldValue
 
-_LONG_IDS_MAX: Final = 50  # per request, which then fits whatever their length
+_OVERWRITE_HINT: Final = "give the cell the record's value, or add --overwrite to write the cell"
 HINTS: Final = {
     "deleted": "to leave deleted records alone, add --skip-deleted; --force restores them",
     "erased": "remove its row from the file, or add --skip-deleted",
@@ -56,31 +60,25 @@ class ImportWriter:
 
     def check(self) -> None:
         """Raise RecordConflict if the node would refuse any row."""
-        # A repeat of an import with a key succeeds although its records have been deleted since.
-        if self.options.idempotency_key is not None:
-            return
         findings = ImportFindings(self.file.findings.name, self.file.findings.unit)
-        for _ in self._updates("comparing", findings):
+        for _ in self._updates("comparing", findings, only_stored=True):
             pass
-        if (report := findings.report()) and self._refusal:
+        if (problems := findings.report()) and self._refusal:
             reason, record_id, fields = self._refusal
-            message, hint = report
+            message, hint = problems
             raise RecordConflict(
                 message, hint=hint, reason=reason, record_id=record_id, fields=fields
             )
 
     def write(self) -> None:
         """Write all rows, and add notes on what was skipped to the file's findings."""
-        records = self.node.records(self.journal)
+        self.unchanged = self.file.unchanged
+        printer = NotePrinter()
         for number, batch in enumerate(batches_of(self._updates("writing", self.file.findings))):
-            versions = {update["id"]: update["version"] for update in batch}
-            try:
-                writes = records.update_many(
-                    {update["id"]: update["fields"] for update in batch},
-                    versions={key: version for key, version in versions.items() if version},
-                    force=self.options.force,
-                    by=self.options.by,
-                    idempotency_key=batch_key(self.options.idempotency_key, number),
+            key = batch_key(self.options.idempotency_key, number)
+            try:  # the rows are JSON already, so they do not pass through the client's codec
+                writes = self.node.call(
+                    operations.update_many, self.journal, batch, idempotency_key=key, is_import=True
                 )
             except Error as error:
                 error.hint = HINTS.get(getattr(error, "reason", ""), error.hint)
@@ -91,45 +89,49 @@ class ImportWriter:
                     raise
                 earlier = range(self.written + self.unchanged)  # only their number is kept
                 raise PartlyWritten(cast("Any", earlier), len(batch), error) from error
-            written = sum(1 for write in writes if write.places and not write.is_repeat)
+            printer.print(writes[0])  # the others repeat its notes
+            written = sum(1 for write in writes if write["places"] and not write["is_repeat"])
             self.written += written
             self.unchanged += len(writes) - written
 
-    def _updates(self, activity: str, findings: ImportFindings) -> Iterator[RecordUpdate]:
-        rows = self.staging.updates()
+    def _updates(
+        self, activity: str, findings: ImportFindings, *, only_stored: bool = False
+    ) -> Iterator[RecordUpdate]:
+        rows = self.staging.updates(only_stored=only_stored)
         done = 0
         with counting(activity, self.staging.update_count) as count:
             while chunk := list(islice(rows, UPDATES_MAX)):
-                obstacles = self._obstacles([record_id for _, record_id, _ in chunk])
+                record_ids = [record_id for _, record_id, _ in chunk]
+                obstacles = stored_records(self.node, self.journal, record_ids, with_imports=True)
                 for line, record_id, fields in chunk:
-                    force = self.options.force
-                    update = RecordUpdate(id=record_id, fields=fields, version=None, force=force)
+                    update = RecordUpdate(id=record_id, fields=fields)
+                    if self.options.force:
+                        update["force"] = True
+                    if self.options.by is not None:
+                        update["by"] = self.options.by
                     obstacle = obstacles.get(record_id)
                     if obstacle is None or self._adapt(line, update, obstacle, findings):
                         yield update
                 done += len(chunk)
                 count(done)
 
-    def _obstacles(self, record_ids: list[str]) -> dict[str, ImportObstacle]:
-        found: list[ImportObstacle] = []
-        is_long = len(json.dumps(record_ids)) > REQUEST_BYTES_MAX
-        step = _LONG_IDS_MAX if is_long else UPDATES_MAX
-        for start in range(0, len(record_ids), step):
-            found += self.node.call(operations.obstacles, self.journal, record_ids[start:][:step])
-        return {obstacle["id"]: obstacle for obstacle in found}
-
     def _adapt(
         self, line: int, update: RecordUpdate, obstacle: ImportObstacle, findings: ImportFindings
     ) -> bool:
         """Change `update` to suit its record, and return whether to send it."""
-        self._has_adapted = True
+        self._has_adapted |= bool(obstacle["state"] or obstacle["totals"])
         name = quoted(update["id"])
         state = obstacle["state"]
         if state in {"deleted", "erased"} and self.options.skip_deleted:
             findings.add_note(line, "deleted", f"skipped the record {name}, which was {state}")
             return False
-        edited = _contested_edits(update["fields"], obstacle)
-        if state == "erased" or (state == "deleted" and not self.options.force):
+        if kept := self._kept_edits(line, update["fields"], obstacle, findings):
+            update["unchanged"] = kept  # unlike the fields, this may differ in a repeat with a key
+        written = {field: value for field, value in update["fields"].items() if field not in kept}
+        edited = _contested_edits(written, obstacle)
+        if self.options.idempotency_key is not None:
+            pass  # a repeat succeeds although its records have been deleted since
+        elif state == "erased" or (state == "deleted" and not self.options.force):
             findings.add_problem(line, f"the record {name} was {state}", HINTS[state])
             self._refusal = self._refusal or (state, update["id"], ())
         elif edited and not self.options.force:
@@ -138,6 +140,36 @@ class ImportWriter:
             self._refusal = self._refusal or ("conflict", update["id"], tuple(edited))
         self._adapt_totals(line, update, obstacle, findings)
         return True
+
+    def _kept_edits(
+        self, line: int, fields: dict[str, Any], obstacle: ImportObstacle, findings: ImportFindings
+    ) -> list[str]:
+        """Return the fields that were edited since an import wrote them, and must stay."""
+        kept = []
+        for field in sorted(
+            fields.keys() & obstacle["imported"].keys() - obstacle["totals"].keys()
+        ):
+            cell = fields[field]
+            stored = obstacle["value"].get(field)
+            if is_same_value(cell, stored):
+                continue
+            imported = obstacle["imported"][field]
+            # An edit can change the field's type, and with it the type that the cell is read as.
+            is_retyped = type(cell) is not type(imported) and _is_same(cell, imported)
+            is_changed = not (is_same_value(cell, imported) or is_retyped)
+            edit = (
+                f"{quoted(field)} of {quoted(obstacle['id'])} was edited to {quoted(str(stored))}"
+            )
+            if self.options.force or (is_changed and self.options.overwrite):
+                findings.add_note(line, "overwritten", f"{edit}, which is now overwritten")
+                continue
+            kept.append(field)
+            findings.add_note(line, "kept edit", f"{edit} after the last import, and stays so")
+            if is_changed:
+                why = f"{edit} after the last import, and its cell has changed too"
+                findings.add_problem(line, why, _OVERWRITE_HINT)
+                self._refusal = self._refusal or ("stale", obstacle["id"], (field,))
+        return kept
 
     def _adapt_totals(
         self, line: int, update: RecordUpdate, obstacle: ImportObstacle, findings: ImportFindings

@@ -5,21 +5,40 @@ A cell that cannot be converted stays text, so that validation reports it.
 
 import re
 from contextlib import suppress
+from datetime import date, datetime
 from typing import Any
 
-from .convert import RESULT, Shape, folded
+from .cell_columns import Conventions
+from .cell_readings import BOOLEANS, amount_readings, date_readings
+from .convert import RESULT, TEXT_PATTERNS, Shape, folded
 from .hints import model_in
 from .plain import DECIMAL, Json, Literals, Mismatch, Row, data_in
 
-_BOOLEANS = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
 # pandas writes 2026 as 2026.0. An exponent is refused, because a spreadsheet rounds such a number.
-_INTEGER = re.compile(r"([+-]?[0-9]{1,300})(?:[.,]00?)?")
-_NUMBER = re.compile(r"[+-]?(?:[0-9]{1,200}(?:[.,][0-9]+)?|[.,][0-9]+)(?:[eE][+-]?[0-9]{1,2})?")
-_MAYBE_THOUSANDS = re.compile(r"[+-]?[1-9][0-9]{0,2}[.,][0-9]{3}")
+_INTEGER = re.compile(r"(-?[0-9]{1,300})(?:\.00?)?")
+_NUMBER_CHARS_MAX = 200  # with any exponent, such a number is a finite float
+_BARE_CHARS = "0123456789.,eE+-"
+_DATE_PATTERN = f"^{TEXT_PATTERNS[date]}$"
+_TIME_PATTERN = f"^{TEXT_PATTERNS[datetime]}$"
 
 
-def read_row(cells: Json, shape: Shape, delimiter: str) -> Any:
-    """Return a row as a value of `shape`, or raise `Mismatch`."""
+class _Settled(str):
+    """A cell with the `reading` that its column supports, which is None if it supports none."""
+
+    __slots__ = ("reading",)
+    reading: str | None
+
+
+def read_row(cells: Json, shape: Shape, delimiter: str, readings: object = None) -> Any:
+    """Return a row as a value of `shape`, or raise `Mismatch`.
+
+    Only the sender sees whole columns, so it gives `readings` for the cells that depend on theirs.
+    """
+    cells = dict(cells)
+    for name, reading in readings.items() if isinstance(readings, dict) else ():
+        if isinstance(cells.get(name), str) and isinstance(reading, str | None):
+            cells[name] = _Settled(cells[name])
+            cells[name].reading = reading
     mode = RESULT.fresh()
 
     def filled(schema: Json) -> Json:
@@ -77,7 +96,7 @@ def cell_to_json(cell: str, schema: Json) -> Any:
     kinds = [option.get("type") for option in options]
     if cell == "on" and "boolean" in kinds and "string" not in kinds:
         return True
-    return _value(cell, options, ",", None)
+    return _value(cell, options, "", None)
 
 
 def _renamed(row: Json, names: set[str]) -> Json:
@@ -103,7 +122,10 @@ def _options(schema: Json) -> list[Json]:
 
 
 def _value(cell: str, options: list[Json], delimiter: str, literals: Literals | None) -> Any:
-    """Return `cell` as the first of the types in `options` that it can stand for."""
+    """Return `cell` as the first of the types in `options` that it can stand for.
+
+    A form's field has no `delimiter`, and takes only plain numbers and ISO dates.
+    """
     text = cell.strip()
     for option in options:
         match option:
@@ -111,26 +133,64 @@ def _value(cell: str, options: list[Json], delimiter: str, literals: Literals | 
                 for choice in choices:
                     if text in (str(choice), f"{choice}.0" if type(choice) is int else None):
                         return choice
-            case {"type": "boolean"} if text.lower() in _BOOLEANS:
-                return _BOOLEANS[text.lower()]
-            case {"type": "integer"} if whole := _INTEGER.fullmatch(text):
-                return int(whole[1])
-            case {"type": "number"} if _NUMBER.fullmatch(text):
-                return float(_with_point(text, delimiter))
-            case {"pattern": pattern} if pattern == f"^{DECIMAL}$" and _NUMBER.fullmatch(text):
-                return _with_point(text, delimiter)  # as text, a Decimal keeps every digit
+            case {"type": "boolean"} if text.lower() in BOOLEANS:
+                return BOOLEANS[text.lower()]
+            case {"type": "integer"}:
+                with suppress(Mismatch):
+                    if whole := _INTEGER.fullmatch(_number(cell, delimiter)):
+                        return int(whole[1])
+            case {"type": "number"} if number := _number(cell, delimiter):
+                return float(number)
+            case {"pattern": pattern} if pattern == f"^{DECIMAL}$":
+                if number := _number(cell, delimiter):
+                    return number  # as text, a Decimal keeps every digit
+            case {"format": "date"} if delimiter and (iso := _iso(cell, _DATE_PATTERN)):
+                return iso
+            case {"pattern": pattern} if delimiter and pattern == _TIME_PATTERN:
+                if iso := _iso(cell, pattern):
+                    return iso
             case {"type": "array" | "object"} | {"$ref": _}:
                 with suppress(Mismatch):
                     return data_in([{"text": text}], literals)
             case {"type": "string"} if not option.keys() & {"format", "pattern"}:
-                return cell
+                return str(cell)
     return text
 
 
-def _with_point(number: str, delimiter: str) -> str:
-    # Files with semicolons come from locales in which a point can separate thousands.
-    if _MAYBE_THOUSANDS.fullmatch(number) and ("," in number or delimiter == ";"):
-        whole = number[:-4] + number[-3:]
-        raise Mismatch(("", f'the number "{number}" is ambiguous; write {whole} or {number}0'))
-    plain = number.removeprefix("+").replace(",", ".")
-    return plain.replace(".", "0.") if plain.startswith((".", "-.")) else plain
+def _number(cell: str, delimiter: str) -> str:
+    """Return a cell's number in plain form, or "". Raises `Mismatch` if it has two readings."""
+    text = cell.strip()
+    is_bare = not text.strip(_BARE_CHARS) and text.count(".") + text.count(",") <= 1
+    if not (delimiter or (is_bare and text[-1:].isdigit())):
+        return ""
+    readings, currency = amount_readings(text)
+    if not readings or len(next(iter(readings.values())).partition(".")[0]) > _NUMBER_CHARS_MAX:
+        return ""
+    if isinstance(cell, _Settled):
+        number = cell.reading if cell.reading in readings.values() else None
+    else:  # the cells of other rows may have another currency
+        number = None if currency else Conventions(delimiter).amount(text, readings)
+    if number is None and len(set(readings.values())) > 1:
+        whole, fraction = sorted(readings.values(), key=len)
+        raise Mismatch(("", f'the number "{text}" is ambiguous; write {whole} or {fraction}0'))
+    if number is None:
+        raise Mismatch(("", f'"{text}" would lose its currency; give that a column of its own'))
+    return number
+
+
+def _iso(cell: str, pattern: str) -> str:
+    """Return a date or a time that is not in ISO form yet in that form, or else ""."""
+    text = cell.strip()
+    if re.match(pattern, text):
+        return ""
+    days, clock = date_readings(text)
+    possible = {day.isoformat() for day in days.values() if str(day.year) in text}
+    if isinstance(cell, _Settled) and cell.reading in possible:
+        possible = {cell.reading}
+    if len(possible) > 1:
+        choices = " or ".join(sorted(possible))
+        raise Mismatch(("", f'the date "{text}" is ambiguous; write {choices}'))
+    if not possible or (pattern == _DATE_PATTERN and clock.strip("0:")):
+        return ""
+    day = possible.pop()
+    return day if pattern == _DATE_PATTERN else f"{day}T{clock or '00:00:00'}"

@@ -63,8 +63,8 @@ class TypedSignature:
     def _read(self, task: Task) -> Any:
         for part in task.parts:
             match part:
-                case {"data": dict(row), "metadata": {"akshi": {"csv": str(delimiter)}}}:
-                    return read_row(row, self._input, delimiter)
+                case {"data": dict(row), "metadata": {"akshi": {"csv": str(delimiter), **more}}}:
+                    return read_row(row, self._input, delimiter, more.get("readings"))
                 case {"data": value} if value == {} and task.text.strip():
                     # Some models fill in every argument of a tool, and put the input in the text.
                     with suppress(Mismatch):

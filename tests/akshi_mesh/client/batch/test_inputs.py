@@ -34,6 +34,8 @@ def values(*args, **options):
         "sep=;\n" + CSV.replace(",", ";"),
         f"\n{CSV}\x1a",
         CSV.rstrip(),
+        *(title + CSV for title in ("Report\n\n", "Report,\n", "Report\n")),
+        CSV + "id,text\n",
     ],
     ids=lambda _: "",
 )
@@ -44,6 +46,22 @@ def test_saved_csv_gives_the_clean_rows(content):
 def test_row_is_marked_with_its_delimiter_and_its_cells_are_not_converted():
     row = {"data": {"a": "1,5", "b": "007"}, "metadata": {"akshi": {"csv": ";"}}}
     assert parts("a;b\n1,5;007\n") == [row]
+
+
+@pytest.mark.parametrize(
+    ("cells", "reading"),
+    [
+        (["1.200", "1.234,50"], "1200"),
+        (["1.200", "2,50"], None),
+        (["$5", "$6"], "5"),
+        (["$5", "€6"], None),
+        (["04/03/2027", "31/03/2027"], "2027-03-04"),
+    ],
+)
+def test_cell_that_depends_on_its_column_is_sent_with_its_reading(cells, reading):
+    first, _ = parts("id,n\n" + "".join(f'1,"{cell}"\n' for cell in cells))
+    assert first["data"]["n"] == cells[0]
+    assert first["metadata"]["akshi"]["readings"] == {"n": reading}
 
 
 def test_punctuation_in_a_single_column_is_not_a_delimiter():
@@ -78,14 +96,14 @@ def test_encoding_is_detected_far_into_the_file_or_can_be_named():
         ("csv", 'a,b\n"1\n1",2\n3,4,5\n', "line 4: the number of cells is 3"),
         ("csv", "sep=;\na;b\n1\n", "line 3: the number of cells is 1"),
         ("csv", 'a,b\n1,"2\n3,4\n', "line 2: bad quoting"),
-        ("csv", "Report\n\na;b\n1;2\n", "line 3: the number of cells"),
+        ("csv", "text\nhello, world\nfoo, bar\n", "line 2: the number of cells"),
+        ("csv", 'a\tb\n1\t"5 in\n2\t3"\n', "line 2: a quoted cell spans 2 lines"),
         ("csv", "Report,\na,b\n", "line 2: the number of cells"),
         ("csv", "Report, May\na;b\n1;2\n", "line 2: the number of cells"),
         ("csv", "a,b,b\n", "line 1: the header repeats the name 'b'"),
         ("csv", "a,b\n", "no inputs"),
         ("lines", "", "no inputs"),
-        ("csv", "a,,b\n", "line 1: column 2"),
-        ("csv", "a,b\n1,2\na,b\n", "line 3: the header occurs"),
+        ("csv", "a,,b\n1,2,3\n", "line 2: column 2"),
         ("csv", b"PK\3\4\x14\0\0\0\0\0", "line 1: the file is not text"),
         ("jsonl", '1\n\n{"a": 1},\n', "line 3: not JSON"),
         ("jsonl", '{"a": NaN}', "line 1: NaN"),
@@ -112,7 +130,10 @@ def test_any_written_table_is_read_back():
             for _ in range(3)
         ]
         text = io.StringIO()
-        writer = csv.DictWriter(text, names, delimiter=chance.choice(",;\t|"))
+        delimiter = chance.choice(",;\t|")
+        if delimiter == "\t":  # with both, a cell can look like several rows
+            rows = [{name: cell.replace("\t", "") for name, cell in row.items()} for row in rows]
+        writer = csv.DictWriter(text, names, delimiter=delimiter)
         writer.writeheader()
         writer.writerows(rows)
         assert values(text.getvalue()) == rows
@@ -163,10 +184,9 @@ def test_misnamed_column_of_a_unions_alternative_is_reported():
     assert "ignores the columns Worth, and gets no column for value" in notes[-1]
 
 
-@pytest.mark.parametrize("before", ["x\t", ""], ids=["two columns", "one column"])
-def test_tsv_cell_that_spans_lines_is_noted_and_quoting_can_be_turned_off(before):
+def test_only_cell_that_spans_lines_is_noted_and_quoting_can_be_turned_off():
     cells = ['"Great screen', "bad", 'It measures 27"']
-    table = "".join(f"{before}{cell}\n" for cell in ["review", *cells])
+    table = "".join(f"{cell}\n" for cell in ["review", *cells])
     notes = []
     assert len(values(table, note=notes.append)) == 1
     assert notes[-1].startswith("in, line 2: the quoted cell in column 'review' spans 3 lines")

@@ -19,6 +19,7 @@ from akshi_mesh.features.client import operations as clients
 from akshi_mesh.features.task import map_command
 from akshi_mesh.features.task import operations as tasks
 from tests import machines
+from tests.akshi_mesh.features.records.importer import workbook
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("processes")
@@ -45,6 +46,18 @@ import akshi
 def answer(text: str) -> str:
     return text
 """
+LEDGER = """
+import akshi, dataclasses, datetime
+
+@dataclasses.dataclass
+class Entry:
+    amount: float
+    due: datetime.date
+
+@akshi.typed
+def answer(entry: Entry) -> Entry:
+    return entry
+"""
 QUOTED = r'"C:\new\table.txt"'
 ON_WINDOWS = """
 import pathlib, akshi_mesh.api.listeners
@@ -63,6 +76,8 @@ def node():
         config += world.agent("triage", world.ROOT / "examples/tickets/triage.py")
         (directory / "echo.py").write_text(ECHO)
         config += world.agent("echo", directory / "echo.py")
+        (directory / "ledger.py").write_text(LEDGER)
+        config += world.agent("ledger", directory / "ledger.py")
         ann = world.node(directory, "ann", config)
         with world.running(ann):
             yield ann
@@ -125,7 +140,7 @@ def test_output_without_its_state_needs_a_restart(node):
         ("in.txt", "in.txt", "is the input file"),
         ("in.txt", ".", "expected a file"),
         ("in.txt", "absent/out", "existing directory"),
-        ("in.xlsx", "out", "--format"),
+        ("in.pdf", "out", "--format"),
         ("absent.txt", "out", "could not read"),
     ],
 )
@@ -146,6 +161,25 @@ def test_large_csv_row_keeps_its_mark(node):
     large, ambiguous = written()
     assert large["data"] == {"team": "billing", "urgent": True}
     assert ambiguous["code"] == "invalid-input"
+
+
+def test_table_is_read_as_an_import_reads_it(node):
+    table = "Costs\n\namount;due\n1.234,50;4 Mar 2027\n1.200;04/03/2027\n3;31/03/2027\n"
+    assert run(node, table, "--format", "csv", target="self/ledger").code == 0
+    entries = [(1234.5, "2027-03-04"), (1200, "2027-03-04"), (3, "2027-03-31")]
+    assert [tuple(result["data"].values()) for result in written()] == entries
+    run(node, table, "--format", "csv", "--restart")
+    assert written()[0]["data"] == {"got": {"amount": "1.234,50", "due": "4 Mar 2027"}}
+
+
+def test_workbook_is_read_unless_a_formula_has_no_result(node):
+    rows = [["Costs"], ["amount", "due"], [1.234, (date(2027, 3, 4), "d.m.yy")]]
+    command = ("task", "map", "self/ledger", "a.xlsx", "--output=out")
+    Path("a.xlsx").write_bytes(workbook(*rows, ["=2*3", "2027-03-04"]))
+    assert "row 4: column 'amount'" in node.type(*command).err
+    Path("a.xlsx").write_bytes(workbook(*rows))
+    node.must(*command)
+    assert json.loads(Path("out").read_text())["data"] == {"amount": 1.234, "due": "2027-03-04"}
 
 
 def test_ignored_column_is_reported_if_a_field_gets_its_default(node):

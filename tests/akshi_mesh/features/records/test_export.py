@@ -3,11 +3,13 @@
 import csv
 import io
 import json
+import random
 
 import pytest
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.features.records import export
+from akshi_mesh.features.records.escaping import escaped, unescaped
 from akshi_mesh.features.records.export import ExportFormat, RecordExport
 
 
@@ -51,11 +53,16 @@ def test_other_text_is_unchanged(text):
 @pytest.mark.parametrize(
     ("file_format", "other"), [(ExportFormat.CSV, ";"), (ExportFormat.SEMICOLONS, ",")]
 )
-def test_formula_that_the_other_delimiter_would_expose_gets_a_note(file_format, other, text):
-    result, data = exported({"a": {"x": text.format(other)}}, file_format)
-    assert any(cell.startswith(("=", "@")) for row in rows_of(data, other) for cell in row)
-    assert "formula in 1 cell" in result.notes()[-1]
-    assert len(exported({"a": {"x": f"a{other} b=1\nc"}}, file_format)[0].notes()) == 1
+def test_other_delimiter_exposes_no_formula(file_format, other, text):
+    _, data = exported({"a": {"x": text.format(other)}}, file_format)
+    assert not any(cell.startswith(("=", "@")) for row in rows_of(data, other) for cell in row)
+
+
+def test_any_escaped_text_is_restored():
+    draw = random.Random(1)
+    for _ in range(5_000):
+        text = "".join(draw.choices("=-',;\"\n a1", k=draw.randrange(7)))
+        assert unescaped(escaped(text)) == unescaped(escaped(text), is_export=True) == text
 
 
 def test_import_options_name_the_type_of_each_column_that_is_not_text():

@@ -2,7 +2,6 @@
 
 import json
 from contextlib import nullcontext
-from uuid import uuid4
 
 import pytest
 
@@ -10,45 +9,14 @@ from akshi_mesh.cli import output
 from akshi_mesh.client import Add, File, Include
 from akshi_mesh.features.records.importing import checking
 from akshi_mesh.features.records.operations import UPDATES_MAX
-from tests.promises import world
+from tests.akshi_mesh.features.records import importer
+from tests.akshi_mesh.features.records.importer import column, values
 from tests.sandbox.reader.excel_files import xlsx
 
 pytestmark = pytest.mark.slow("processes")
-
-
-@pytest.fixture(scope="module")
-def node():
-    with world.directory() as directory:
-        node = world.node(directory, "office")
-        with world.running(node):
-            yield node
-
-
-@pytest.fixture
-def records(node):
-    return node.process.client.records(f"j{uuid4().hex[:12]}")
-
-
-@pytest.fixture
-def load(node, records, tmp_path):
-    def load(content, *options, name="rows.csv", code=0):
-        file = tmp_path / name
-        file.write_bytes(content.encode() if isinstance(content, str) else content)
-        before = values(records)
-        done = node.type("records", "update-many", records.journal, str(file), *options)
-        assert done.code == code, done.err
-        assert code == 0 or values(records) == before
-        return done
-
-    return load
-
-
-def values(records):
-    return {record.id: record.value for record in records.list()}
-
-
-def column(records, name):
-    return [fields.get(name) for fields in values(records).values()]
+node = importer.node
+records = importer.records
+load = importer.load
 
 
 def sheet_rows(*rows, first=1):
@@ -68,10 +36,10 @@ def sheet_rows(*rows, first=1):
 
 
 @pytest.mark.parametrize("twin", ["Zoë ", " Zoë", "Zoë\xa0", "Zoe\u0308", "\u200bZoë"])
-def test_ids_that_look_equal_are_one_id_with_the_option(load, records, twin):
+def test_ids_that_look_equal_are_one_id_unless_exact(load, records, twin):
     rows = f"id,n\nZoë,1\n{twin},2\n"
-    assert "second time" in load(rows, "--clean-ids", code=2).err
-    assert "--clean-ids" in load(rows).err
+    assert "second time" in load(rows, code=2).err
+    assert "--clean-ids" in load(rows, "--exact").err
     assert set(values(records)) == {"Zoë", twin}
 
 
@@ -80,7 +48,7 @@ def test_clean_id_matches_the_record_in_the_journal(load, records, stored, given
     records.update(stored, {"n": "old"})
     load(f"id,n\n{given},new\n", "--tidy")
     assert values(records) == {stored: {"n": "new"}}
-    assert "--clean-ids" in load(f"id,n\n{given},new\n").err
+    assert "--clean-ids" in load(f"id,n\n{given},new\n", "--exact").err
 
 
 def test_id_prefers_its_exact_record(load, records):
@@ -101,10 +69,10 @@ def test_columns_take_the_names_and_types_of_the_journals_fields(load, records):
     fields = {"name": "old", "hours": 1.5, "unit_count": 1, "due": "2027-01-01", "paid": False}
     records.update("1", fields)
     rows = "id,Name,hours,Unit Count,due,paid\n1,new,2.0,3.0,13/03/2027,yes\n"
-    load(rows, "--match-fields")
+    load(rows)
     fields = {"due": "2027-03-13", "hours": 2.0, "name": "new", "paid": True, "unit_count": 3}
     assert json.dumps(values(records)) == json.dumps({"1": fields})
-    said = load(rows).err
+    said = load(rows, "--exact").err
     assert all(word in said for word in ("--match-fields", "'Name'", "'hours'"))
     assert values(records)["1"].items() >= {"Name": "new", "hours": "2.0"}.items()
 
@@ -113,10 +81,10 @@ def test_total_row_is_named_and_skipped_with_the_option(load, records):
     rows = "id,name,n\nTotal Care,a,5\nTotal,,5\n"
     assert "line 3" in load(rows, "--skip-totals").err
     assert list(values(records)) == ["Total Care"]
-    assert "line 3" in (said := load(rows).err)
+    assert "line 3" in (said := load(rows, "--exact").err)
     assert "--skip-totals" in said
     assert "Total" in values(records)
-    assert "--skip-totals" in load("id,name,n\n1,a,5\n,Sum:,5\n", code=2).err
+    assert "--skip-totals" in load("id,name,n\n1,a,5\n,Sum:,5\n", "--exact", code=2).err
 
 
 def test_only_rows_that_are_not_records_are_skipped_as_totals(load, records):
@@ -128,8 +96,6 @@ def test_only_rows_that_are_not_records_are_skipped_as_totals(load, records):
 def test_mixed_decimal_marks_are_named_as_ambiguous(load, records):
     rows = 'id,n\n1,1.500\n2,"12,5"\n'
     assert "ambiguous" in load(rows, "--type=n=number", "--tidy", code=2).err
-    assert "--decimal-mark" in load(rows, "--type=n=number").err
-    assert column(records, "n") == [1.5, 12.5]
     load(rows, "--type=n=number", "--decimal-mark=comma")
     assert column(records, "n") == [1500, 12.5]
 
@@ -146,7 +112,7 @@ def test_dates_are_stored_as_iso_text(load, records):
     assert column(records, "due") == ["2027-03-04"] * 3
     load(rows + "4,12/31/2027\n", "--type=due=datetime")
     assert column(records, "due")[0] == "2027-04-03T00:00:00"
-    assert "--type due=date" in load("id,due\n1,04/03/2027\n").err
+    assert "--type due=date" in load("id,due\n1,04/03/2027\n", "--exact").err
 
 
 def test_listed_file_is_left_out_with_the_option(node, load, records):
@@ -295,7 +261,7 @@ def test_unescape_removes_one_apostrophe(load, records):
     rows = "id,'=a,b\n'-1,'=1+1,''tis\n"
     load(rows, "--unescape")
     assert values(records) == {"-1": {"=a": "=1+1", "b": "'tis"}}
-    assert "--unescape" in load(rows).err
+    assert "--unescape" in load(rows, "--exact").err
 
 
 def test_import_with_a_key_is_repeated_after_a_delete(load, records):
@@ -341,6 +307,7 @@ def test_each_pass_shows_its_progress(load, monkeypatch):
         output, "progress", lambda what: nullcontext(lambda text: shown.update({what: text}))
     )
     load("id\na\nb\n")
+    load("id,n\na,1\nb,1\n")
     counted = dict.fromkeys(("checking", "comparing", "writing"), "2 of 2 rows")
     assert shown == {"reading": "2 rows", **counted}
 

@@ -68,7 +68,9 @@ def test_column_that_task_map_reads_keeps_its_values():
         schema = {"type": "object", "properties": {"n": {"type": kind}}}
         with suppress(Mismatch):
             expected = [row_to_json({"n": cell}, schema, delimiter)["n"] for cell in cells]
-            if not any(isinstance(value, str) for value in expected):
+            # Without its column, a cell cannot know that another one has the other mark.
+            is_mixed = {".", ","} <= set("".join(cells))
+            if not (is_mixed or any(isinstance(value, str) for value in expected)):
                 assert repr(found) == repr(expected), cells
                 compared += 1
     assert compared > 500

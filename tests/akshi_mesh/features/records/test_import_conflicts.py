@@ -19,11 +19,11 @@ from tests.akshi_mesh.features.records.desk import Desk
 
 
 def is_accepted(obstacles, fields, *, force):
-    node = SimpleNamespace(call=lambda *_: obstacles)
+    node = SimpleNamespace(call=lambda *_, **__: obstacles)
     options = ImportOptions(file=Path("a.csv"), force=force)
     checked = CheckedFile(ImportFindings("a.csv"), [])
     with closing(Staging()) as staging, suppress(RecordConflict):
-        staging.add_update(2, "17", fields)
+        staging.add_update(2, "17", json.dumps(fields), is_stored=True)
         ImportWriter(node, "notes", options, staging, checked).check()
         return True
     return False

@@ -1,4 +1,4 @@
-"""A real LibreOffice opens an export and saves it, and the result is imported again."""
+"""A real LibreOffice opens an export or a generated workbook and saves it, to be imported."""
 
 import csv
 import shlex
@@ -6,6 +6,7 @@ import subprocess
 
 import pytest
 
+from tests.akshi_mesh.features.records import generated_tables as tables
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("libreoffice")
@@ -33,6 +34,35 @@ def node():
             yield node
 
 
+def saved_again(path, extension, *options):
+    folder = path.parent
+    subprocess.run(
+        [
+            *("soffice", f"-env:UserInstallation={(folder / 'profile').as_uri()}", "--headless"),
+            *(*options, "--convert-to", SAVING[extension], "--outdir", folder / "saved", path),
+        ],
+        check=True,
+        capture_output=True,
+    )
+    return folder / "saved" / f"{path.stem}.{extension}"
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_generated_workbook_that_libreoffice_calculated_is_imported(node, tmp_path, seed):
+    rows = tables.generated(seed)
+    path = tmp_path / "a.xlsx"
+    path.write_bytes(tables.with_openpyxl([row | {"sum": "=3*4"} for row in rows]))
+    journal = f"generated{seed}"
+    assert "no stored result" in node.type("records", "update-many", journal, str(path)).err
+    node.must("records", "update-many", journal, str(saved_again(path, "xlsx")))
+    found = {record.id: record.value for record in node.process.client.records(journal).list()}
+    assert found == tables.as_stored([row | {"sum": 12} for row in rows])
+    exported = tmp_path / "b.csv"
+    node.must("records", "export", journal, f"--output={exported}")
+    saved = saved_again(exported, "csv", f"--infilter={OPENING[False]}")
+    assert "0 records written" in node.must("records", "update-many", journal, str(saved)).out
+
+
 @pytest.mark.parametrize("has_semicolons", [False, True])
 @pytest.mark.parametrize("extension", SAVING)
 def test_export_that_libreoffice_saved_is_imported_again(node, tmp_path, extension, has_semicolons):
@@ -40,16 +70,8 @@ def test_export_that_libreoffice_saved_is_imported_again(node, tmp_path, extensi
     flags = ["--semicolons"] if has_semicolons else []
     done = node.must("records", "export", "items", "--output", str(exported), "--json", *flags)
     options = shlex.split(done.objects[0]["import_command"])[5:]
-    subprocess.run(
-        [
-            *("soffice", f"-env:UserInstallation={(tmp_path / 'profile').as_uri()}", "--headless"),
-            f"--infilter={OPENING[has_semicolons]}",
-            *("--convert-to", SAVING[extension], "--outdir", tmp_path / "saved", exported),
-        ],
-        check=True,
-        capture_output=True,
-    )
-    saved = tmp_path / "saved" / f"items.{extension}"
+    saved = saved_again(exported, extension, f"--infilter={OPENING[has_semicolons]}")
+    assert "0 records written" in node.must("records", "update-many", "items", str(saved)).out
     if extension == "csv":
         assert len(next(csv.reader(saved.read_text().splitlines(), delimiter=";"))) == 9
     journal = f"{extension}-{has_semicolons}".lower()

@@ -2,8 +2,9 @@
 
 import json
 import os
-from collections.abc import AsyncGenerator, Callable
-from contextlib import aclosing
+import tempfile
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import ExitStack, aclosing
 from pathlib import Path
 from typing import IO, Any, Final
 
@@ -11,18 +12,48 @@ import structlog
 import trio
 
 from akshi_mesh.cli import output
-from akshi_mesh.client.batch.inputs import SAMPLE_LINES
+from akshi_mesh.client.batch.inputs import InputFile
+from akshi_mesh.client.batch.tables import SAMPLE_LINES, TableRow, has_name
 from akshi_mesh.errors import Error, UsageError
-from akshi_mesh.features.records.importing.findings import quoted, quoted_all
 from sandbox.agents.readers import Readers
 from sandbox.capabilities.filesystem import FilePiece
 from sandbox.capabilities.reader import DocumentSource
 from sandbox.errors import ActFailed
 
 _SEARCHED_MAX: Final = 20  # sheets; opening each one reads all the workbook's strings
+_TITLES_CHARS_MAX: Final = 600  # in a message
 
 
-def copy_sheet(
+def read_sheet(
+    stack: ExitStack,
+    file: InputFile,
+    sheet: str | None,
+    home: Path,
+    *,
+    id_names: Sequence[str] = (),
+    on_row: Callable[[int], object] = lambda _: None,
+) -> None:
+    """Make a sheet the content of `file`. `on_row` gets the number of rows so far."""
+    spool = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - on `stack`
+    count = 0
+
+    def add(row: str) -> None:
+        nonlocal count
+        spool.write(f"{row}\n".encode())
+        count += 1
+        on_row(count)
+
+    def is_header(row: str) -> bool:
+        return has_name(TableRow(*json.loads(row)).cells, id_names)
+
+    title = _copy_sheet(file.file, file.name, sheet, home, add=add, is_header=is_header)
+    spool.seek(0)
+    file.name = f"{file.name}, sheet {title[:60]!r}"
+    file.format = "xlsx"
+    file.sheet_rows = (TableRow(*json.loads(line)) for line in spool)
+
+
+def _copy_sheet(
     file: IO[bytes],
     name: str,
     sheet: str | None,
@@ -106,15 +137,15 @@ def _candidates(sheets: list[Any], wanted: str | None) -> list[tuple[int, str]]:
 def _only(
     name: str, found: list[tuple[int, str]], sheets: list[Any], wanted: str | None
 ) -> tuple[int, str]:
-    titles = quoted_all(title for _, title, _ in sheets)
+    titles = ", ".join(repr(title) for _, title, _ in sheets)[:_TITLES_CHARS_MAX]
     if len(found) != 1:
-        why = "could not tell which sheet has the records"
+        why = "could not tell which sheet has the table"
         if wanted is not None:
-            why = f"there is no sheet {quoted(wanted)} with cells"
+            why = f"there is no sheet {wanted[:60]!r} with cells"
         hint = "choose one with --sheet NAME"
         raise UsageError(f"{name}: {why}; its sheets are {titles}", hint=hint)
     if wanted is None and len(sheets) > 1:
         output.note(
-            f"{name}: reading only {quoted(found[0][1])} of {titles}; --sheet overrides this"
+            f"{name}: reading only {found[0][1][:60]!r} of {titles}; --sheet overrides this"
         )
     return found[0]

@@ -1,0 +1,34 @@
+"""Ask the node for the records that the rows of a file would update."""
+
+import json
+from typing import Final
+
+from akshi_mesh.client import Client
+from akshi_mesh.client.record_batches import REQUEST_BYTES_MAX
+from akshi_mesh.features.records import operations
+from akshi_mesh.features.records.operations import PAGE_MAX, ImportObstacle
+from sync.records.patch import FieldValue
+
+_LONG_IDS_MAX: Final = 50  # per request, which then fits whatever their length
+
+
+def stored_records(
+    node: Client, journal: str, record_ids: list[str], *, with_imports: bool = False
+) -> dict[str, ImportObstacle]:
+    """Return those of the records that the journal has or had."""
+    found: dict[str, ImportObstacle] = {}
+    pending = list(dict.fromkeys(record_ids))
+    step = _LONG_IDS_MAX if len(json.dumps(pending)) > REQUEST_BYTES_MAX else PAGE_MAX
+    while asked := pending[:step]:
+        page = node.call(operations.obstacles, journal, asked, with_imports=with_imports)
+        found |= {record["id"]: record for record in page}
+        # An answer ends early if its records are large.
+        del pending[: asked.index(page[-1]["id"]) + 1 if page else step]
+    return found
+
+
+def is_same_value(value: object, other: object) -> bool:
+    """Compare as the node does, for which 1, 1.0 and true differ."""
+    if value != other or type(value) is not type(other):
+        return False
+    return not isinstance(value, list | dict) or FieldValue.of(value) == FieldValue.of(other)
