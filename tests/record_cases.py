@@ -86,6 +86,31 @@ CASES = {
         (find(["qty", "<", 5]), ["b"]),
         (count(["tags", "has", "cold"]), 1),
     ],
+    "dates": [
+        *_stored(
+            {
+                "a": {"at": "2027-03-31 09:00:00+00"},
+                "b": {"at": "2027-03-31 23:59:59.999 UTC"},
+                "c": {"at": "2027-04-01T01:30:00+02:00[Europe/Paris]"},
+                "d": {"at": "2027-04-01"},
+            }
+        ),
+        (find(["at", ">=", "2027-03-01"], order_by="at"), ["a", "c", "b", "d"]),
+        (find(["at", "<=", "2027-03-31"]), ["a", "b", "c"]),
+        (find(["at", ">", "2027-03-31"]), ["d"]),
+        (count(["at", "<=", "2027-03-31T00:00"]), 0),
+        (find(["at", ">=", "2027-03"]), INVALID),
+        (count(["at", "<", 2028]), INVALID),
+        (count(["at", "prefix", "2027-03"]), 2),
+    ],
+    "letters": [
+        *_stored({"a": {"n": "Zoë"}, "b": {"n": "Œuf"}, "c": {"n": "Æble"}}),
+        *_stored({"d": {"n": "Йод"}, "e": {"n": "Иван"}}),
+        (find(order_by="n"), ["c", "b", "a", "e", "d"]),
+        (find(["n", "prefix", "Й"]), ["d"]),
+        (find(["n", "prefix", "и"]), ["e"]),
+        (find(["n", "prefix", "oe"]), ["b"]),
+    ],
     "counters": [
         (update("a", {"qty": 10, "name": "tent"}), ["name", "qty"]),
         (add("a", "qty", -2), ["qty"]),

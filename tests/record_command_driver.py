@@ -11,10 +11,12 @@ REASONS = {
 }
 
 
-def run_step(node, journal, step):
+def run_step(node, journal, step, notes=None):
     """Run one step on a node of `tests.promises.world`, and return its result as JSON."""
     command, options, arguments = _command_line(step)
     done = node.type("records", command, "--json", *options, "--", journal, *arguments)
+    if notes is not None:
+        notes.append(done.err)
     if done.code and command == "get" and "has no record" in done.err:
         return None
     if done.code:

@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -151,6 +152,8 @@ class MockRecords:
             answer = sum_in(infos, query, options["field"], options["by"])
         else:
             answer = find_in(infos, query, limit=options["limit"], after=options["after"])
+        for note in answer["notes"]:  # a node writes these to the agent's log
+            sys.stderr.write(f"warning: {'; '.join(filter(None, note.values()))}\n")
         return {key: value for key, value in answer.items() if key not in ("notes", "position")}
 
     def _visible(self, journal: str, index: _MockIndex) -> Iterator[Json]:

@@ -14,6 +14,7 @@ from sync.records.amounts import Amount, Total
 from sync.records.conditions import FindCursor, Query, SortPlace, check_field
 from sync.records.groups import Group, Grouping
 from sync.records.order import number_of
+from sync.records.uncompared import Uncompared
 
 FOUND_MAX: Final = 1_000  # records on a page
 _SUM_DIGITS_MAX: Final = 4_300  # Python neither writes nor parses a longer integer in JSON
@@ -66,6 +67,12 @@ def matches_after(
 def first_matches(query: Query, matches: Iterable[Match], count: int) -> list[Match]:
     choose = heapq.nlargest if query.is_descending else heapq.nsmallest
     return choose(count, matches, key=itemgetter(0))
+
+
+def watch_ranges(uncompared: Uncompared, records: Iterable[ShownRecord]) -> Iterator[ShownRecord]:
+    for record in records:
+        uncompared.add(record.fields)
+        yield record
 
 
 class UnknownFields:
@@ -179,13 +186,17 @@ def find_in(
     by_id = {info["id"]: info for info in infos}
     unknown = UnknownFields(query)
     records = unknown.watch(map(ShownRecord.of, by_id.values()))
+    uncompared = Uncompared(query)
+    if start is None:
+        records = watch_ranges(uncompared, records)
     matches = first_matches(query, matches_after(query, records, start), limit + 1)
+    uncompared.check()
     has_more = len(matches) > limit
     return {
         "records": [by_id[match.id] for match in matches[:limit]],
         "after": query.cursor_text(FindCursor("", matches[limit - 1].place)) if has_more else None,
         "position": "",
-        "notes": unknown.notes(),
+        "notes": unknown.notes() + uncompared.notes(),
     }
 
 
@@ -203,8 +214,10 @@ def sum_in(
 
 def _total_in(infos: Iterable[Mapping[str, Any]], totals: Totals) -> Json:
     unknown = UnknownFields(totals.query)
-    totals.add(unknown.watch(map(ShownRecord.of, infos)))
-    return totals.answer() | {"notes": unknown.notes() + totals.notes()}
+    uncompared = Uncompared(totals.query)
+    totals.add(watch_ranges(uncompared, unknown.watch(map(ShownRecord.of, infos))))
+    uncompared.check()
+    return totals.answer() | {"notes": unknown.notes() + uncompared.notes() + totals.notes()}
 
 
 def _amount_of(total: Total) -> Amount:

@@ -6,7 +6,6 @@
 import base64
 import hashlib
 import json
-import operator
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -15,7 +14,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from sync.errors import JournalError
 from sync.journal.content import canonical_json
-from sync.records.order import KEY_CHARS, NULL, fold, order_key
+from sync.records.order import KEY_CHARS, NULL, RANGES, fold, order_key, range_bounds
 from sync.records.patch import FieldValue, is_field_name
 
 CONDITIONS_MAX: Final = 32  # each is tested on every candidate
@@ -24,7 +23,6 @@ QUERY_CHARS_MAX: Final = 256 << 10  # of a query's JSON, which is folded on the 
 DEFAULT_BYTES_MAX: Final = 512  # of JSON; it is folded and indexed for each record that lacks it
 CACHED_KEYS: Final = 1_024  # at most 2 MB for each query
 _NUMBERS: Final = (int, float)
-RANGES: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 OPERATORS: Final = ("==", *RANGES, "in", "prefix", "has")
 
 
@@ -60,6 +58,7 @@ class Query:
         defaults: The values that stand for missing or null fields.
         nullable: The fields in which null stays null, although they have a default.
         digest: Identifies the query in its cursors.
+        key_of: `order_key`, with a cache that lasts as long as the query.
         conflicts: Selects only the records with a conflict.
         ranges: The JSON {LOG: [[START, STOP]]}, to select only records with a patch in these.
     """
@@ -71,6 +70,7 @@ class Query:
     defaults: Mapping[str, Any]
     nullable: frozenset[str]
     digest: str
+    key_of: Callable[[Any], bytes]
     conflicts: bool = False
     ranges: str | None = None
 
@@ -114,7 +114,7 @@ class Query:
         key_of = _cached_order_key()
         tests = tuple(FieldCondition(*triple, _test_of(*triple[1:], key_of)) for triple in triples)
         digest = hashlib.sha256(text.encode()).hexdigest()[:16]
-        return cls(journal, tests, field, is_descending, checked, keeps_null, digest)
+        return cls(journal, tests, field, is_descending, checked, keeps_null, digest, key_of)
 
     @property
     def fields(self) -> set[str]:
@@ -234,14 +234,8 @@ def _cached_order_key() -> Callable[[Any], bytes]:
 
 def _test_of(name: str, operand: Any, key_of: Callable[[Any], bytes]) -> Callable[[Any], bool]:
     if name in RANGES:
-        compare = RANGES[name]
-        bound = order_key(operand)
-
-        def is_in_range(value: Any) -> bool:
-            key = key_of(value)
-            return key[0] == bound[0] and compare(key, bound)
-
-        return is_in_range
+        low, high = range_bounds(name, operand)
+        return lambda value: low <= key_of(value) < high
     if name == "prefix":
         start = fold(operand)
         return lambda value: isinstance(value, str) and fold(value).startswith(start)

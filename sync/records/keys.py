@@ -7,14 +7,23 @@ keys lose information, but it never omits a match.
 import dataclasses
 import hashlib
 import unicodedata
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 from sync.journal.content import canonical_json
 from sync.records.conditions import FieldCondition, Query
-from sync.records.order import NULL, order_key, text_key
+from sync.records.order import (
+    BOOLEAN,
+    NULL,
+    ORDER_VERSION,
+    RANGES,
+    class_bounds,
+    order_key,
+    range_bounds,
+    text_key,
+)
 
 ITEMS_MAX: Final = 100  # keys of one list; this bounds a record's rows, and the time to write them
 # Three keys do not stand for a value. A trigger in `schema.py` writes the first.
@@ -60,7 +69,8 @@ class FieldIndex:
         default = query.defaults.get(name)
         keeps_null = default is not None and name in query.nullable
         # A newer Python may fold a character that this one does not know.
-        text = canonical_json([name, view, default, keeps_null, unicodedata.unidata_version])
+        versions = [ORDER_VERSION, unicodedata.unidata_version]
+        text = canonical_json([name, view, default, keeps_null, *versions])
         return cls(name, view, hashlib.sha256(text.encode()).digest()[:16], query)
 
     def keys_of(self, fields: Mapping[str, Any]) -> set[bytes]:
@@ -109,6 +119,14 @@ def indexes_of(query: Query, *, is_ordered: bool) -> list[FieldIndex]:
     return list(dict.fromkeys([*indexes, order_index(query)] if is_ordered else indexes))
 
 
+def incomparable_spans(classes: Collection[bytes]) -> list[KeySpan]:
+    """Return the keys, other than null, that ranges with operands of `classes` cannot compare."""
+    if len(classes) > 1:
+        return [KeySpan(BOOLEAN, MANY_ITEMS)]
+    start, end = class_bounds(*classes)
+    return [KeySpan(BOOLEAN, start), KeySpan(end, MANY_ITEMS)]
+
+
 def _spans_of(condition: FieldCondition) -> tuple[FieldView, list[KeySpan]]:
     operand = condition.operand
     if condition.operator == "prefix":
@@ -116,19 +134,12 @@ def _spans_of(condition: FieldCondition) -> tuple[FieldView, list[KeySpan]]:
         return FieldView.TEXT, [KeySpan(start, start + b"\xff")]  # UTF-8 never has this byte
     if condition.operator == "in":
         return FieldView.VALUE, [KeySpan.only(key) for key in sorted(set(map(order_key, operand)))]
-    key, beyond = only = KeySpan.only(order_key(operand))
+    if condition.operator in RANGES:
+        return FieldView.VALUE, [KeySpan(*range_bounds(condition.operator, operand))]
+    only = KeySpan.only(order_key(operand))
     if condition.operator == "has":
         return FieldView.ITEMS, [only, KeySpan.only(MANY_ITEMS)]
-    class_start = key[:1]
-    class_end = bytes([key[0] + 1])
-    spans = {
-        "==": only,
-        "<": KeySpan(class_start, key),
-        "<=": KeySpan(class_start, beyond),
-        ">": KeySpan(beyond, class_end),
-        ">=": KeySpan(key, class_end),
-    }
-    return FieldView.VALUE, [spans[condition.operator]]
+    return FieldView.VALUE, [only]
 
 
 def _intersection(first: list[KeySpan], second: list[KeySpan]) -> list[KeySpan]:

@@ -16,6 +16,8 @@ from typing import Final
 
 from sync.journal.content import canonical_json
 
+ORDER_VERSION: Final = 2  # raise it when any value gets another key, so that indexes are rebuilt
+RANGES: Final = ("<", "<=", ">", ">=")
 KEY_CHARS: Final = 200  # an index and a cursor hold the key, so only the start of a text counts
 
 NULL: Final = b"\x01"
@@ -30,14 +32,25 @@ _DECIMAL: Final = re.compile(r"-?[0-9]+(?:\.[0-9]+)?(?:[eE][+-][0-9]{1,4})?")
 _INSTANT: Final = re.compile(
     r"[0-9]{4}-[0-9]{2}-[0-9]{2}"
     r"(?:[T ]([01][0-9]|2[0-3]):([0-5][0-9])(?::([0-5][0-9])(?:\.([0-9]{1,9}))?)?"
-    r"(?:Z|([+-])([01][0-9]|2[0-3]):?([0-5][0-9]))?)?"
+    # PostgreSQL writes "+00", BigQuery " UTC", and Go " +0000 UTC". Java names the zone after the
+    # offset, as in RFC 9557.
+    r"(?:(?: \+0000)? UTC"
+    r"|(?:Z| ?([+-])([01][0-9]|2[0-3])(?::?([0-5][0-9])(?::([0-5][0-9]))?)?)"
+    r"(?:\[[!A-Za-z0-9_/+:=.-]{1,64}\]){0,2})?)?"
 )
 _DATE_CHARS: Final = len("2030-01-31")
+_DAY: Final = 86_400 << 32  # in an instant's key, whose last 4 bytes are nanoseconds
 _EXPONENT_BIAS: Final = 1 << 15
 _INVERTED: Final = bytes(range(255, -1, -1))
 # Other combining marks are vowels or change a consonant, as in Hindi and Japanese, so they stay.
-# Unicode does not decompose a letter with a stroke.
-_UNACCENTED: Final = dict.fromkeys(range(0x300, 0x370)) | str.maketrans("øłđħ\u0131", "oldhi")
+# Unicode does not decompose a letter with a stroke, or these ligatures.
+_UNACCENTED: Final = (
+    dict.fromkeys(range(0x300, 0x370))
+    | str.maketrans("øłđðħ\u0131", "olddhi")
+    | {ord("æ"): "ae", ord("œ"): "oe", ord("þ"): "th"}
+)
+# Unicode decomposes these, but they are letters of their own in every alphabet that has them.
+_OWN_LETTERS: Final = {unicodedata.normalize("NFD", letter): letter for letter in "йї"}
 
 
 def order_key(value: object) -> bytes:
@@ -59,6 +72,25 @@ def order_key(value: object) -> bytes:
     return CONTAINER + canonical_json(value)[:KEY_CHARS].encode()
 
 
+def class_bounds(key: bytes) -> tuple[bytes, bytes]:
+    """Return the first key of the class of `key`, and the first key beyond that class."""
+    return key[:1], bytes([key[0] + 1])
+
+
+def range_bounds(operator: str, operand: object) -> tuple[bytes, bytes]:
+    """Return the first key for which a range holds, and the first key beyond those.
+
+    A date without a time stands for its whole day in UTC.
+    """
+    key = order_key(operand)
+    beyond = key + b"\0"
+    if key.startswith(INSTANT) and len(str(operand)) == _DATE_CHARS:
+        beyond = (int.from_bytes(key) + _DAY).to_bytes(len(key))
+    start, end = class_bounds(key)
+    bounds = {"<": (start, key), "<=": (start, beyond), ">": (beyond, end), ">=": (key, end)}
+    return bounds[operator]
+
+
 def text_key(text: str) -> bytes:
     """Return the key that `text` has as text, even if it spells a number or a date."""
     return TEXT + fold(text)[:KEY_CHARS].encode()
@@ -69,7 +101,10 @@ def fold(text: str) -> str:
     if text.isascii():
         return text.lower()
     caseless = unicodedata.normalize("NFKD", text).casefold()
-    return unicodedata.normalize("NFKD", caseless).translate(_UNACCENTED)
+    decomposed = unicodedata.normalize("NFKD", caseless)
+    for parts, letter in _OWN_LETTERS.items():
+        decomposed = decomposed.replace(parts, letter)
+    return decomposed.translate(_UNACCENTED)
 
 
 def number_of(value: object) -> Decimal | None:
@@ -104,8 +139,10 @@ def _instant_key(text: str) -> bytes | None:
         return None
     if len(text) == _DATE_CHARS:
         return INSTANT + (utc_s << 32).to_bytes(9)
-    hour, minute, second, fraction, sign, offset_hours, offset_minutes = match.groups("0")
+    hour, minute, second, fraction, sign, offset_hour, offset_minute, offset_second = match.groups(
+        "0"
+    )
     utc_s += 3_600 * int(hour) + 60 * int(minute) + int(second)
-    offset_s = 3_600 * int(offset_hours) + 60 * int(offset_minutes)
+    offset_s = 3_600 * int(offset_hour) + 60 * int(offset_minute) + int(offset_second)
     utc_s += offset_s if sign == "-" else -offset_s
     return INSTANT + utc_s.to_bytes(5) + int(fraction.ljust(9, "0")).to_bytes(4)

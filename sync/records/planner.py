@@ -26,6 +26,7 @@ from sync.records.answers import (
     UnknownFields,
     first_matches,
     matches_after,
+    watch_ranges,
 )
 from sync.records.conditions import Query, SortPlace
 from sync.records.index import RecordIndex
@@ -34,14 +35,17 @@ from sync.records.keys import (
     ALL_VALUES,
     OUTDATED,
     FieldIndex,
+    FieldView,
     KeySpan,
     Selection,
+    incomparable_spans,
     indexes_of,
     order_index,
     selections_of,
 )
-from sync.records.order import NULL
+from sync.records.order import INSTANT, NULL, NUMBER, class_bounds
 from sync.records.shown import COLUMNS, shown_id, shown_rows
+from sync.records.uncompared import Uncompared
 from sync.sql import SqlConnection
 
 FEW_KEYS: Final = 2_000  # sorting this many takes about as long as the rest of a page
@@ -79,11 +83,13 @@ class QueryPlanner:
         self.overlay = overlay
         self.records = RecordIndex(database, query.journal)
         self.unknown = UnknownFields(query)
+        self.uncompared = Uncompared(query)
 
     def first(self, after: SortPlace | None, count: int, *, ahead: int = 0) -> list[Match]:
         """Return the first `count` matches that follow `after`.
 
         If that takes a scan of the whole journal, return up to `ahead`, which costs little more.
+        Only the first page counts the `uncompared` records, because the count covers all pages.
         """
         query = self._query
         indexed: list[Match] = []
@@ -94,7 +100,8 @@ class QueryPlanner:
             return list(islice(matches_after(query, self._shown(self._by_id(after)), after), count))
         else:
             count = max(count, ahead)
-        scanned = matches_after(query, self._scanned(), after)
+        records = self._scanned() if after else self._checking_ranges(self._scanned())
+        scanned = matches_after(query, records, after)
         matches = first_matches(query, chain(indexed, scanned), count)
         if query.selects_rows:
             self._find_unknown_fields()
@@ -113,8 +120,8 @@ class QueryPlanner:
             )
             return totals
         if self._open(indexes_of(query, is_ordered=False)):
-            totals.add(self._shown(self._indexed(self._in_any_order()), with_conflicts=True))
-        totals.add(self._scanned(with_conflicts=True))
+            totals.add(self._candidates(selections_of(query), with_conflicts=True))
+        totals.add(self._checking_ranges(self._scanned(with_conflicts=True)))
         return totals
 
     def has_records(self) -> bool:
@@ -213,6 +220,38 @@ class QueryPlanner:
         stored = self._shown(rows, with_conflicts=with_conflicts)
         return self.unknown.watch(chain(stored, self._staged()))
 
+    def _checking_ranges(self, scanned: Iterable[ShownRecord]) -> Iterator[ShownRecord]:
+        """Yield `scanned`, and count the `uncompared` among all records. Raises JournalError."""
+        uncompared = self.uncompared
+        if not uncompared.classes:
+            yield from scanned
+            return
+        yield from watch_ranges(uncompared, scanned)
+        if self._numbers:
+            self._count_indexed_uncompared()
+        uncompared.check()
+
+    def _count_indexed_uncompared(self) -> None:
+        """Read only the keys outside each range's class, of which a uniform field has none."""
+        uncompared = self.uncompared
+        selections = selections_of(self._query)
+        others = [other for other in selections if other.source.field not in uncompared.classes]
+        for name, classes in uncompared.classes.items():
+            index = FieldIndex.of(self._query, name, FieldView.VALUE)
+            for span in incomparable_spans(classes):
+                for record in self._candidates([Selection(index, [span]), *others]):
+                    uncompared.add_field(record.fields, name)
+            for value_class in (NUMBER, INSTANT) if name in uncompared.partial_dates else ():
+                selection = Selection(index, [KeySpan(*class_bounds(value_class))])
+                for record in islice(self._candidates([selection]), 1):
+                    uncompared.note_class(record.fields, name)
+
+    def _candidates(
+        self, selections: list[Selection], *, with_conflicts: bool = False
+    ) -> Iterator[ShownRecord]:
+        rows = self._indexed(self._in_any_order(selections))
+        return self._shown(rows, with_conflicts=with_conflicts)
+
     def _in_order(self, after: SortPlace | None) -> _Rows:
         """Yield the candidates that follow `after`."""
         order = order_index(self._query)
@@ -259,17 +298,16 @@ class QueryPlanner:
             sql = f"SELECT {COLUMNS} FROM journal_records r WHERE number = ?"  # noqa: S608
             yield from self._db.rows(sql, (number,))
 
-    def _in_any_order(self) -> _Rows:
-        """Return all candidates, in a time that is proportional to the narrowest selection."""
-        selections = selections_of(self._query)
+    def _in_any_order(self, selections: list[Selection]) -> _Rows:
+        """Return the rows in all `selections`, in a time that is proportional to the narrowest."""
         start = selections[0] if len(selections) == 1 else None
         limit = FEW_KEYS
         while start is None:
             start = self._narrowest(selections, limit)
             limit *= 8
-        selections.remove(start)
+        others = [selection for selection in selections if selection is not start]
         selected, parameters = self._records_in(start)
-        tests, test_parameters = self._tests("s", selections)
+        tests, test_parameters = self._tests("s", others)
         return self._db.execute(
             f"SELECT {COLUMNS} FROM ({selected}) s CROSS JOIN journal_records r"  # noqa: S608
             f" WHERE r.number = s.record{tests}",

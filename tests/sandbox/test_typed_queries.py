@@ -13,7 +13,7 @@ from typing import Annotated, Literal, TypedDict
 import pytest
 from pydantic import BaseModel, Field, field_serializer, field_validator, model_validator
 
-from tests import record_cases
+from tests import generated_queries, record_cases
 from tests.sandbox.sdk_guest import guest  # noqa: F401 - a fixture
 
 COMPARE = {"==": operator.eq, "<": operator.lt, "<=": operator.le, ">": operator.gt}
@@ -77,6 +77,11 @@ def run_task(akshi, testing, code):
     names = {}
     testing.ask(akshi.agent(lambda _: exec(code, names) or "done"))
     return names.get("out")
+
+
+def test_mock_host_agrees_with_plain_python_on_ranges(akshi, testing, capsys):
+    out = run_task(akshi, testing, record_cases.agent_code("mixed", generated_queries.STEPS))
+    generated_queries.check(json.loads(out), capsys.readouterr().err)
 
 
 @pytest.mark.parametrize("is_staged", [False, True])

@@ -6,6 +6,7 @@
 import asyncio
 import json
 import secrets
+import warnings
 from dataclasses import dataclass
 from decimal import Decimal
 from types import SimpleNamespace
@@ -17,7 +18,7 @@ import akshi_mesh.client as api
 from akshi_mesh.client import Add, BadRequest, InvalidRecord, NoNode, NotCompleted, RecordConflict
 from akshi_mesh.client.requests import RequestSender
 from akshi_mesh.features.records import operations
-from tests import record_cases, record_command_driver
+from tests import generated_queries, record_cases, record_command_driver
 from tests.promises import world
 from tests.promises.world import wait_until
 from tests.record_cases import CASES, TYPED
@@ -43,7 +44,7 @@ tier = {tier}
 limits.memory_mb = 256
 journals = {{ allowed = {journals}, writable = {journals} }}
 """
-SPARE_JOURNALS = 32  # for agents, which must be granted each journal by its name
+SPARE_JOURNALS = 36  # for agents, which must be granted each journal by its name
 
 
 @pytest.fixture(scope="module")
@@ -79,8 +80,13 @@ def tier(node, request):
     return Tier(getattr(request, "param", 2), node, SimpleNamespace(server_port=0), None)
 
 
-def through_http(node, journal, step):
-    call = node.process.client.call
+def through_http(node, journal, step, notes=None):
+    def call(*arguments, **named):
+        answer = node.process.client.call(*arguments, **named)
+        if notes is not None:
+            notes.extend(note["text"] for note in answer.get("notes", ()))
+        return answer
+
     options = {key: value for key, value in step.items() if key not in ("verb", "id")}
     try:
         match step["verb"]:
@@ -157,6 +163,35 @@ def test_agents(tier, journal, case, is_staged):
     for steps in record_cases.in_tasks(record_cases.steps_of(case), is_staged=is_staged):
         results += json.loads(tier.run(record_cases.agent_code(journal, steps)))
     record_cases.check(case, results)
+
+
+@pytest.mark.parametrize("run", [through_http, record_command_driver.run_step])
+def test_generated_ranges_through_the_api_and_commands(node, records, run):
+    notes = []
+    results = [run(node, records.journal, step, notes) for step in generated_queries.STEPS]
+    generated_queries.check(results, "\n".join(notes))
+
+
+def test_generated_ranges_in_clients(open_records):
+    names = {}
+    exec(record_cases.RUNNER, names)
+    with warnings.catch_warnings(record=True, action="always") as caught:
+        results = names["run"](api, open_records(None), json.dumps(generated_queries.STEPS))
+    generated_queries.check(json.loads(results), "\n".join(str(note.message) for note in caught))
+
+
+@pytest.mark.parametrize("is_staged", [False, True])
+@pytest.mark.parametrize("tier", [1, 2], indirect=True)
+def test_generated_ranges_in_agents(tier, journal, is_staged):
+    def log():
+        return tier.node.must("agents", "logs", f"plain{tier.number}").out
+
+    before = log()
+    results = []
+    for steps in record_cases.in_tasks(generated_queries.STEPS, is_staged=is_staged):
+        results += json.loads(tier.run(record_cases.agent_code(journal, steps)))
+    after = log()
+    generated_queries.check(results, after[after.index(before) + len(before) :])
 
 
 @pytest.mark.parametrize("program", TYPED)

@@ -164,15 +164,16 @@ class RecordQueries:
         indexes = indexes_of(query, is_ordered=is_ordered)
 
         def read_with_notes(planner: QueryPlanner) -> tuple[AnswerT, list[Note]]:
-            return read(planner), cast("list[Note]", planner.unknown.notes())
+            answer = read(planner)
+            return answer, cast("list[Note]", planner.unknown.notes() + planner.uncompared.notes())
 
         removals = None
         while removals != index.removals():
             position = await self._reader.refresh(index)
             removals = index.removals()
-            answer, unknown = await self.ask(query, redaction, read_with_notes, indexes, overlay)
+            answer, of_fields = await self.ask(query, redaction, read_with_notes, indexes, overlay)
             await self._reader.flushed()
-        return answer, str(position), notes + read_notes(self.records, query.journal) + unknown
+        return answer, str(position), notes + read_notes(self.records, query.journal) + of_fields
 
     async def ask(
         self,

@@ -47,6 +47,22 @@ def test_instants_sort_as_datetimes_do():
     assert_same_order(values, datetime.fromisoformat)
 
 
+def test_times_as_databases_write_them_sort_by_their_instant():
+    zones = ("+00", " UTC", " +0000", " +0000 UTC", "Z[UTC]", "+00:00[Europe/London][u-ca=iso8601]")
+    others = ("2027-03-01 04:00:00-05", "2027-03-01 09:09:21+00:09:21", "2027-03-01 14:30+05:30")
+    for text in (*(f"2027-03-01 09:00:00{zone}" for zone in zones), *others):
+        assert order_key(text) == order_key("2027-03-01T09:00Z"), text
+    for zone in "[Europe/Paris]", " CET", "+01 UTC", "+1", "+01:":
+        text = f"2027-03-01 09:00:00{zone}"
+        assert order_key(text) == text_key(text)
+
+
+def test_letters_of_their_own_are_not_folded_in_either_normal_form():
+    assert text_key("И\u0306") == text_key("й") != text_key("и")
+    assert text_key("Ї") != text_key("\u0456")
+    assert text_key("Þórður") == text_key("thordur")
+
+
 def test_any_condition_or_cursor_is_accepted_or_refused():
     draw = random.Random(3)
     query = Query.of("notes")

@@ -18,11 +18,27 @@ from sync.records.conditions import Query
 from tests.akshi_mesh.features.journal.redacting import OTHER_SECRET, PASSWORD, SECRET, set_secrets
 from tests.akshi_mesh.features.journal.world import APP
 from tests.akshi_mesh.features.records.desk import Desk
-from tests.akshi_mesh.features.records.query_oracle import Oracle
+from tests.akshi_mesh.features.records.query_oracle import Oracle, uncompared_in
 
 NUMBERS = [0, 1, 1.0, -2.5, -2.55, 0.1, 0.2, 25, "9.50", 9.5, "-0", "1E+2", 2**63 + 5, 2**63 + 6]
 DATES = ["2030-01-31", "2030-01-31T00:00:00Z", "2030-01-31T01:30:00+02:00", "2030-01-30 23:45"]
-TEXTS = ["", "adam", "Adam", "Émile", "emil", "Zed", "a\0b", "2030-13-01", "x" * 201]
+DATES += ["2030-01-31 09:00:00+00", "2030-01-31 23:59:59.5 UTC", "2030-01-30", "2030-02-01"]
+DATES += ["2030-02-01T00:30+01:00[Europe/Paris]"]
+TEXTS = [
+    "Æble",
+    "Œuf",
+    "Йод",
+    "Иван",
+    "",
+    "adam",
+    "Adam",
+    "Émile",
+    "emil",
+    "Zed",
+    "a\0b",
+    "2030-13-01",
+    "x" * 201,
+]
 TEXTS += ["x" * 200 + "a", "[redacted]", SECRET, f"a {SECRET}", PASSWORD]
 SCALARS = [True, False, *NUMBERS, *DATES, *TEXTS]
 LISTS = [[], [1, "adam"], [1.0, 1, True], ["Adam", None, SECRET], [[1], 25, "Zed", 0]]
@@ -115,6 +131,10 @@ async def check_query(desk, caller, draw, records):
     counted = await call(desk, caller, "count", conditions, **options)
     assert counted["count"] == len(found), why
     assert counted == count_in(records, query), why
+    first = await call(desk, caller, "find", conditions, order_by=order_by, limit=1, **options)
+    assert first["notes"] == find_in(records, ordered, limit=1)["notes"], why
+    for answer in first, counted:
+        assert uncompared_in(answer["notes"]) == oracle.uncompared(), why
     summed = await call(desk, caller, "sum_", "a", conditions, **options)
     total, kind = oracle.sum("a")
     assert type(summed["sum"]) is kind, why
@@ -163,6 +183,56 @@ async def test_queries_agree_with_plain_python(desk, monkeypatch, nursery, seed,
     assert matches > 100
     has_keys = bool(desk.database.value("SELECT 1 FROM journal_record_keys"))
     assert has_keys == (how != "scanning")
+
+
+@pytest.mark.parametrize("how", ["scanning", "starting", "partial"])
+async def test_ranges_count_what_they_could_not_compare(desk, monkeypatch, how):
+    draw = random.Random(how)
+    use_indexes(monkeypatch, draw, how)
+    writers = Writers(desk, draw, "r")
+    omitted = 0
+    for _ in range(25):
+        for _ in range(5):
+            await writers.act()
+        conditions = [
+            [draw.choice("ab"), draw.choice(["<", "<=", ">", ">="]), draw.choice(SCALARS)]
+            for _ in range(draw.randint(1, 3))
+        ]
+        conditions += draw.choice([[], [["c", "in", draw.sample(VALUES, 30)]]])
+        expected = Oracle(await all_pages(desk, OWNER, "list_"), conditions).uncompared()
+        for answer in await desk.find(conditions, limit=1), await desk.sum_("c", conditions):
+            assert uncompared_in(answer["notes"]) == expected, conditions
+        omitted += sum(expected.values())
+    assert omitted > 50
+
+
+@pytest.mark.parametrize("how", ["scanning", "starting"])
+@pytest.mark.parametrize("operand", ["2027-03", "2027-03-31T09", "2027", 2027])
+async def test_partial_date_is_refused_while_the_field_has_dates(desk, monkeypatch, how, operand):
+    use_indexes(monkeypatch, None, how)
+    conditions = [["at", ">=", operand], ["n", "==", 1]]
+    await desk.update("a", {"at": "2027-03-31T09:00:00Z"})
+    for query in desk.find, desk.count:
+        with pytest.raises(JournalError, match="not a full date"):
+            await query(conditions)
+    monkeypatch.setattr(querying, "_room_bytes", lambda _: 0)  # the index keeps the old key
+    await desk.update("a", {"at": operand, "n": 1})
+    assert (await desk.count(conditions))["count"] == 1
+
+
+async def test_stray_date_among_numbers_does_not_make_a_bound_a_year(desk):
+    await desk.update_many([{"id": str(n), "fields": {"n": n}} for n in (5, "2027-03-01")])
+    counted = await desk.count([["n", "<", 2000]])
+    assert (counted["count"], uncompared_in(counted["notes"])) == (1, {"n": 1})
+
+
+async def test_index_of_an_earlier_order_is_not_used(desk, monkeypatch):
+    await desk.update("a", {"at": "2027-03-01 09:00:00+00"})
+    with monkeypatch.context() as earlier:
+        earlier.setattr(keys, "ORDER_VERSION", 1)
+        earlier.setattr(keys, "order_key", keys.text_key)
+        assert (await desk.count([["at", ">=", "2027-03-01"]]))["count"] == 0
+    assert (await desk.count([["at", ">=", "2027-03-01"]]))["count"] == 1
 
 
 async def test_unchanged_records_appear_once_while_others_write(desk, monkeypatch):
