@@ -229,7 +229,10 @@ def _pause_of(info: TaskInfo, *, is_trusted: bool) -> str:
 def _failure_of(info: TaskInfo) -> str:
     if info["state"] == TaskState.CANCELED:
         return "Stopped."
-    return f"The task {info['id'][:8]} did not complete: {_reason_of(info)}"
+    text = f"The task {info['id'][:8]} did not complete: {_reason_of(info)}"
+    if info.get("outcome") == "unknown":
+        text += "\nIts outcome is unknown. Find out before you send it again."
+    return text
 
 
 def _safe_name(name: str) -> str:

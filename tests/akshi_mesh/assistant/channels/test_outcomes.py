@@ -2,6 +2,7 @@
 
 import pytest
 
+from akshi_mesh.assistant.channels.outbound import _failure_of
 from akshi_mesh.assistant.channels.outbox import ChatOutbox
 from akshi_mesh.assistant.channels.outcomes import ChatOutcomes
 from akshi_mesh.assistant.channels.store import ChannelStore
@@ -104,3 +105,9 @@ async def test_request_that_was_deleted_during_a_restart_is_closed_once(paired, 
         await restarted.close_ended()
         _, content = store.next_unsent()
         assert (store.count_unsent(), content["text"]) == (1, "⚙️ That request is no longer open.")
+
+
+@pytest.mark.parametrize("outcome", ["failed", "unknown"])
+def test_failure_says_if_its_outcome_is_unknown(outcome):
+    task = {"id": "ab", "state": "TASK_STATE_FAILED", "why": "lost", "hint": "", "outcome": outcome}
+    assert ("Find out before" in _failure_of(task)) == (outcome == "unknown")
