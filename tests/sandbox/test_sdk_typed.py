@@ -151,6 +151,8 @@ def test_bad_input_names_the_field_and_the_expected_type(akshi, run, part, messa
         (bool, "WAHR", ";", True),
         (date, "4 Mar 2027", ",", "2027-03-04"),
         (date, "4 Mar 27", ",", None),
+        (date, "46450", ",", "2027-03-04"),
+        (date | int, "46450", ",", 46450),
         (date, "03/04/2026", ",", None),
         (bool, "2", ",", None),
     ],
@@ -169,6 +171,9 @@ def test_csv_cell_is_converted_unless_ambiguous(akshi, run, kind, cell, delimite
     ("kind", "cell", "reading", "expected"),
     [
         (int, "1.200", "1200", 1200),
+        (int, "1,200", ["1200", "1.200"], 1200),
+        (int | float, "1.200", ["1.200", "1200"], 1.2),
+        (float, "1,200", ["1200", "1.200"], None),
         (float, "$5", "5", 5.0),
         (str, "$5", "5", "$5"),
         (date, "04/03/2027", "2027-03-04", "2027-03-04"),

@@ -226,7 +226,7 @@ class InputFile:
         rows = self._csv_rows(id_names) if self.sheet_rows is None else self._sheet(id_names)
         header = next(rows, None)
         if header is None:
-            raise self._error(1, "the file has no inputs", "give it a header and rows")
+            raise self._error(1, "the file is empty", "give it a header and rows")
         return TableSource(self.name, header, rows, self.delimiter)
 
     def _sheet(self, id_names: Sequence[str]) -> Iterator[TableRow]:

@@ -72,7 +72,7 @@ def _part(
     names: list[str], columns: dict[int, Conventions], row: TableRow, delimiter: str
 ) -> dict[str, Any]:
     cells = {}
-    readings: dict[str, str | None] = {}
+    readings: dict[str, object] = {}
     for at, column in columns.items():
         cell = row.cells[at]
         if not _is_number(row, at):
@@ -85,13 +85,15 @@ def _part(
     return {"data": cells, "metadata": {"akshi": metadata}}
 
 
-def _reading(column: Conventions, text: str) -> Iterator[str | None]:
+def _reading(column: Conventions, text: str) -> Iterator[str | list[str] | None]:
     """Yield what the column makes of a cell, if the cell alone does not tell. None is "nothing"."""
     if text.isdigit() or not _DIGIT.search(text):
         return
     amounts, currency = amount_readings(text)
     if currency and column.has_several_currencies:
         yield None
+    elif len(set(amounts.values())) > 1 and not column.examples:
+        yield list(amounts.values())
     elif currency or len(set(amounts.values())) > 1:
         yield column.amount(text, amounts)
     elif len(days := date_readings(text)[0]) > 1 and len(possible := column.days(days)) == 1:

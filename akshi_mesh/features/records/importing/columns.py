@@ -155,7 +155,9 @@ class TableColumn:
             self._has_times |= ":" in text
         elif self.kind in {"date", "datetime"}:
             self._dates.observe(text)
-        elif self.kind in {*_NUMBER_KINDS, "mixed", "decimal text"}:
+        elif self.kind in {*_NUMBER_KINDS, "mixed", "decimal text"} or not (
+            self.kind or self.delimiter
+        ):
             self._numbers.observe(text)
         self._has_codes |= cell.letter == "p" or (text[0] == "0" and text[1:].isdigit())
         if self._candidates and not (self.kind or self.is_id):
@@ -278,7 +280,12 @@ class TableColumn:
             return "decimal" if not is_code and amount_readings(text.strip())[0] else "text"
         if not self.delimiter:
             kinds = dict.fromkeys(_NUMBER_LETTERS, "numeric") | {"b": "boolean", "d": "date"}
-            return kinds.get(cell.letter, "text")
+            if cell.letter in kinds:
+                return kinds[cell.letter]
+            # A number or a date that was typed or pasted as text means the same as its neighbors.
+            if "n" in self._letters and not is_code and amount_readings(text.strip())[0]:
+                return "numeric"
+            return "date" if "d" in self._letters and is_written_date(text) else "text"
         if not is_code and amount_readings(text.strip())[0]:
             return "numeric"
         try:  # an export writes JSON in such a column

@@ -98,9 +98,9 @@ class NumberColumn:
     def _readings(self, text: str) -> tuple[dict[str, str], str]:
         readings, currency = cell_readings.amount_readings(text)
         if self._kind == "integer" and len(readings) > 1:
-            readings = {mark: plain for mark, plain in readings.items() if _is_whole(plain)}
+            readings = {
+                mark: plain
+                for mark, plain in readings.items()
+                if cell_readings.is_whole_amount(plain)
+            }
         return readings, currency
-
-
-def _is_whole(plain: str) -> bool:
-    return not plain.partition(".")[2].strip("0")

@@ -9,7 +9,7 @@ A cell such as "1,234" or "03/04/2026" is ambiguous. The parser does not guess, 
 
 import re
 from contextlib import suppress
-from datetime import date, datetime
+from datetime import date, datetime, timedelta
 from functools import lru_cache
 
 _AMOUNT_CHARS_MAX = 400  # a float has up to 309 digits
@@ -74,6 +74,9 @@ MONTHS = {
 }
 _WEEKDAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 _CENTURY_START = 1969  # of two-digit years, as in POSIX
+_SERIAL_START = datetime(1899, 12, 30)
+# Five digits cover 1927 to 2173. Fewer are more likely a year or a count.
+SERIAL = re.compile(r"[1-9][0-9]{4}(?:[.,][0-9]{1,20})?")
 _CLOCK = re.compile(
     r"[T ]([0-9]{1,2}):([0-9]{2})(?::([0-9]{2})([.,][0-9]{1,9})?)?"
     r"(?: ?([ap])\.?m\.?)?(?: ?(Z|UTC|GMT|[+-][0-9]{2}(?::?[0-9]{2})?))?\Z",
@@ -123,6 +126,10 @@ def amount_readings(cell: str, *, has_bank_signs: bool = False) -> tuple[dict[st
     return readings, currency(found["unit"] or found["late_unit"] or "")
 
 
+def is_whole_amount(reading: str) -> bool:
+    return not reading.partition(".")[2].strip("0")
+
+
 def _is_label(amount: re.Match[str]) -> bool:
     """Return whether a match of `_AMOUNT` is really a label, such as "INV-1001" or "2026 JAN".
 
@@ -155,11 +162,16 @@ def is_value(cell: str) -> bool:
     return not is_year and bool(is_amount or date_readings(cell)[0])
 
 
-def date_readings(cell: str) -> tuple[dict[str, date], str]:
+def date_readings(cell: str, *, has_serials: bool = False) -> tuple[dict[str, date], str]:
     """Return a cell's possible days, and its time of day as ISO text or "".
 
-    The days are keyed by their order, such as "dmy", or by "" if that is evident.
+    The days are keyed by their order, such as "dmy", or by "" if that is evident. `has_serials`
+    also reads a spreadsheet's count of days, which suits only a cell that must be a date.
     """
+    if has_serials and SERIAL.fullmatch(cell.strip()):
+        seconds = round(float(cell.replace(",", ".")) * 86_400)
+        time = _SERIAL_START + timedelta(seconds=seconds)
+        return {"": time.date()}, time.time().isoformat()
     if len(cell) > _DATE_CHARS_MAX:
         return {}, ""
     text = " ".join(cell.translate(_PLAIN).split())

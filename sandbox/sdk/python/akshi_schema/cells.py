@@ -9,7 +9,7 @@ from datetime import date, datetime
 from typing import Any
 
 from .cell_columns import Conventions
-from .cell_readings import BOOLEANS, amount_readings, date_readings
+from .cell_readings import BOOLEANS, SERIAL, amount_readings, date_readings, is_whole_amount
 from .convert import RESULT, TEXT_PATTERNS, Shape, folded
 from .hints import model_in
 from .plain import DECIMAL, Json, Literals, Mismatch, Row, data_in
@@ -23,10 +23,13 @@ _TIME_PATTERN = f"^{TEXT_PATTERNS[datetime]}$"
 
 
 class _Settled(str):
-    """A cell with the `reading` that its column supports, which is None if it supports none."""
+    """A cell with the `reading` that its column supports, which is None if it supports none.
+
+    A list means that the column says nothing, so that the field's type may decide.
+    """
 
     __slots__ = ("reading",)
-    reading: str | None
+    reading: str | list[str] | None
 
 
 def read_row(cells: Json, shape: Shape, delimiter: str, readings: object = None) -> Any:
@@ -36,7 +39,7 @@ def read_row(cells: Json, shape: Shape, delimiter: str, readings: object = None)
     """
     cells = dict(cells)
     for name, reading in readings.items() if isinstance(readings, dict) else ():
-        if isinstance(cells.get(name), str) and isinstance(reading, str | None):
+        if isinstance(cells.get(name), str) and isinstance(reading, str | list | None):
             cells[name] = _Settled(cells[name])
             cells[name].reading = reading
     mode = RESULT.fresh()
@@ -127,6 +130,7 @@ def _value(cell: str, options: list[Json], delimiter: str, literals: Literals | 
     A form's field has no `delimiter`, and takes only plain numbers and ISO dates.
     """
     text = cell.strip()
+    is_only_type = sum(option.get("type") != "null" for option in options) == 1
     for option in options:
         match option:
             case {"enum": choices}:
@@ -137,17 +141,15 @@ def _value(cell: str, options: list[Json], delimiter: str, literals: Literals | 
                 return BOOLEANS[text.lower()]
             case {"type": "integer"}:
                 with suppress(Mismatch):
-                    if whole := _INTEGER.fullmatch(_number(cell, delimiter)):
+                    if whole := _INTEGER.fullmatch(_number(cell, delimiter, is_whole=is_only_type)):
                         return int(whole[1])
             case {"type": "number"} if number := _number(cell, delimiter):
                 return float(number)
             case {"pattern": pattern} if pattern == f"^{DECIMAL}$":
                 if number := _number(cell, delimiter):
                     return number  # as text, a Decimal keeps every digit
-            case {"format": "date"} if delimiter and (iso := _iso(cell, _DATE_PATTERN)):
-                return iso
-            case {"pattern": pattern} if delimiter and pattern == _TIME_PATTERN:
-                if iso := _iso(cell, pattern):
+            case {"format": "date"} | {"pattern": _} if delimiter:
+                if iso := _iso(cell, option, has_serials=is_only_type):
                     return iso
             case {"type": "array" | "object"} | {"$ref": _}:
                 with suppress(Mismatch):
@@ -157,7 +159,7 @@ def _value(cell: str, options: list[Json], delimiter: str, literals: Literals | 
     return text
 
 
-def _number(cell: str, delimiter: str) -> str:
+def _number(cell: str, delimiter: str, *, is_whole: bool = False) -> str:
     """Return a cell's number in plain form, or "". Raises `Mismatch` if it has two readings."""
     text = cell.strip()
     is_bare = not text.strip(_BARE_CHARS) and text.count(".") + text.count(",") <= 1
@@ -166,8 +168,12 @@ def _number(cell: str, delimiter: str) -> str:
     readings, currency = amount_readings(text)
     if not readings or len(next(iter(readings.values())).partition(".")[0]) > _NUMBER_CHARS_MAX:
         return ""
-    if isinstance(cell, _Settled):
-        number = cell.reading if cell.reading in readings.values() else None
+    if isinstance(cell, _Settled) and isinstance(cell.reading, list):
+        wholes = [plain for plain in readings.values() if is_whole_amount(plain)]
+        is_certain = is_whole and len(wholes) == 1
+        number = wholes[0] if is_certain else Conventions(delimiter).amount(text, readings)
+    elif isinstance(cell, _Settled):
+        number = next((plain for plain in readings.values() if plain == cell.reading), None)
     else:  # the cells of other rows may have another currency
         number = None if currency else Conventions(delimiter).amount(text, readings)
     if number is None and len(set(readings.values())) > 1:
@@ -178,15 +184,17 @@ def _number(cell: str, delimiter: str) -> str:
     return number
 
 
-def _iso(cell: str, pattern: str) -> str:
+def _iso(cell: str, schema: Json, *, has_serials: bool) -> str:
     """Return a date or a time that is not in ISO form yet in that form, or else ""."""
     text = cell.strip()
-    if re.match(pattern, text):
+    pattern = _DATE_PATTERN if schema.get("format") == "date" else schema["pattern"]
+    if pattern not in (_DATE_PATTERN, _TIME_PATTERN) or re.match(pattern, text):
         return ""
-    days, clock = date_readings(text)
-    possible = {day.isoformat() for day in days.values() if str(day.year) in text}
-    if isinstance(cell, _Settled) and cell.reading in possible:
-        possible = {cell.reading}
+    days, clock = date_readings(text, has_serials=has_serials)
+    has_century = SERIAL.fullmatch(text) or all(str(day.year) in text for day in days.values())
+    possible = {day.isoformat() for day in days.values() if has_century}
+    if isinstance(cell, _Settled):
+        possible = {day for day in possible if day == cell.reading} or possible
     if len(possible) > 1:
         choices = " or ".join(sorted(possible))
         raise Mismatch(("", f'the date "{text}" is ambiguous; write {choices}'))

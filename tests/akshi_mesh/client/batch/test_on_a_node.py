@@ -156,7 +156,7 @@ def test_incomplete_target_is_explained(node):
 
 
 def test_large_csv_row_keeps_its_mark(node):
-    table = f"subject;users\n{'x' * 150_000} refund;12\nb;1.234\n"
+    table = f"subject;users\n{'x' * 150_000} refund;12\nb;1.000\n"
     run(node, table, "--format", "csv", target="self/triage")
     large, ambiguous = written()
     assert large["data"] == {"team": "billing", "urgent": True}

@@ -221,5 +221,5 @@ def test_row_of_units_under_a_merged_header_is_not_a_record(load, records):
 
 def test_numbers_stay_numbers_beside_a_text(load, records):
     load(workbook(["id", "qty"], [1, 5], [2, "n/a"], [3, 12]), **XLSX)
-    load(workbook(["id", "qty"], [1, 5], [2, "n/a"], [3, 13]), **XLSX)
-    assert column(records, "qty") == [5, "n/a", 13]
+    load(workbook(["id", "qty"], [1, 5], [2, "n/a"], [3, "(13)"]), **XLSX)
+    assert column(records, "qty") == [5, "n/a", -13]
