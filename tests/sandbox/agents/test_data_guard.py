@@ -24,6 +24,7 @@ def test_task_does_not_run_while_the_audit_log_is_unavailable(tmp_path):
     guard = DataGuard(context, task, context.spec.filesystem_mounted)
     session = Mock(outcome=AsyncMock())
     session.attempt.context.worker_lease.postgres = None
+    session.attempt.context.steps.failure_note.return_value = ""
 
     failure = trio.run(guard.outcome, session, Mock())
     session.outcome.assert_not_called()

@@ -211,6 +211,8 @@ async def test_native_agent_receives_results_of_concurrent_calls(autojump_clock,
         process.assign, process.cancel = given.append, lambda: None
         process.waits = lambda **_: given[-1].free_slot()
         process.is_pinned = False
+        process.tenants = tuple
+        process.stop_sharing = lambda: None
         return process
 
     world.start = shared

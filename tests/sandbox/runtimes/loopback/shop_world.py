@@ -152,6 +152,12 @@ class Program:
         task_status.started()
         self.outcome = await self.session.outcome(limits_of(self._agent))
 
+    def tenants(self):
+        return ()
+
+    def stop_sharing(self):
+        pass
+
     def assign(self, assignment):
         self.task = ProgramTask({"id": task().id.hex()}, assignment, lambda: None)
         self._table.add(self.task)
