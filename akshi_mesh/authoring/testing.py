@@ -138,7 +138,7 @@ class JailedAgents:
                 while True:
                     match await worker.receive():
                         case Call() as call:
-                            for answer in await self._frames(call, ended):
+                            for answer in await self._frames(call, ended, spec):
                                 await worker.send(answer)
                         case GuestReturned(ok=True, text=text):
                             return text
@@ -156,18 +156,20 @@ class JailedAgents:
             if schemas and (warning := union_warning(json.loads(schemas)["input_schema"])):
                 warnings.warn(f"{warning}; {ADD_TAG}", stacklevel=1)
 
-    async def _frames(self, call: Call, ended: list[Answer]) -> list[Answer]:
+    async def _frames(self, call: Call, ended: list[Answer], spec: AgentSpec) -> list[Answer]:
         """Handle a host function call from the agent under test, and return the responses to send.
 
         The result of an asynchronous call is queued in `ended` until the agent calls `task.next`.
+        In tier 2, every call is asynchronous, and gets its result at once.
         """
         if call.function == "task.next":
             first = [ended.pop(0)] if ended else []
             return [*first, Answer(call.number, str(first[0].number) if first else "")]
         answer = Answer(call.number, await self._answer(call))
-        if call.is_started:
+        if call.is_started and not spec.is_native:
             ended.append(answer)
-        return [] if call.is_started else [answer]
+            return []
+        return [answer]
 
     async def _answer(self, call: Call) -> str | Fault:
         """Respond to an agent's host function call, using the handler that the test registered.

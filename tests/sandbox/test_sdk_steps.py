@@ -2,6 +2,8 @@
 
 import asyncio
 import functools
+import json
+import uuid
 from dataclasses import dataclass
 from decimal import Decimal
 
@@ -60,6 +62,48 @@ def throw(name):
     own = type("Own", (akshi.Rejected,), {})
     errors = {"Fault": akshi.Fault("unavailable", "no"), "Own": own("no"), "OSError": OSError("no")}
     raise errors.get(name) or getattr(akshi, name)("no")
+
+
+def reserve() -> str:
+    import akshi
+
+    key = str(uuid.uuid4())
+    akshi.http.fetch("https://a.example/reserve", method="POST", body=key)
+    akshi.journal.append("reserved", key)
+    akshi.task.attach(akshi.files.part(b"label", "label.txt"))
+    ran.append(key)
+    return key
+
+
+def test_mock_host_skips_a_finished_step_after_a_decision_and_keeps_its_work(akshi):
+    import akshi_testing
+
+    async def answer(_task):
+        key = await akshi.step_async(reserve)
+        await akshi.approval_async(f"order {key}")
+        return akshi.step(give, key)
+
+    response = json.dumps({"status": 200, "headers": {}, "url": "", "body": ""})
+    akshi_testing.host({"http-fetch.fetch": lambda _: response}, journal=True, approves=True)
+    reply = akshi_testing._run_task(akshi.agent(answer), "did:key:zTest", {}, [])
+    key = reply[0]["text"]
+    assert ran == [key, key]
+    assert reply[1]["filename"] == "label.txt"
+    assert [entry.text for entry in akshi.journal.read()[0]] == [key]
+
+
+def test_mock_host_finds_a_step_whose_arguments_differ_after_a_decision(akshi):
+    import akshi_testing
+
+    def answer(_task):
+        akshi.step(give, str(uuid.uuid4()))
+        akshi.approval("order")
+        return "booked"
+
+    akshi_testing.host(approves=True)
+    with pytest.raises(akshi_testing.Failed) as failed:
+        akshi_testing.ask(akshi.agent(answer))
+    assert failed.value.code == "nondeterministic"
 
 
 def test_result_is_rebuilt_from_json_on_the_first_run_too(akshi):

@@ -28,6 +28,7 @@ import time
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
+from contextvars import ContextVar
 from enum import Enum
 from functools import cache, partial, wraps
 from pathlib import Path
@@ -72,8 +73,11 @@ _ABOUT_CONVERSATION = (
 _JOURNALS = "http://journal.akshi.internal/"
 _BLOBS = "http://blobs.akshi.internal/"
 _DECIDE = "http://task.akshi.internal/decide"
+_BEGIN_STEP = "http://task.akshi.internal/begin-step"
+_END_STEP = "http://task.akshi.internal/end-step"
 # A node fails a task that does not repeat one of these calls when it runs again.
-_LASTING = ("http-fetch.", "a2a.", "mcp.", "inference.", "spend.charge", "task.ask")
+_STEP = "akshi.step "
+_LASTING = (_STEP, "http-fetch.", "a2a.", "mcp.", "inference.", "spend.charge", "task.ask")
 _SIBLING_WAIT_S = 0.5  # for a concurrent coroutine to repeat its decision
 _PIECE_BYTES = 240 << 10  # per read of a blob
 # Listed by name, because many libraries with native code, such as PyYAML, also work without it.
@@ -168,6 +172,71 @@ class _ReplayLog:
         return next((f"{name}{arguments!r:.300}" for name, arguments in calls), "")
 
 
+class _StepLog:
+    """The steps of a task that runs again after each decision, and must then skip them."""
+
+    def __init__(self) -> None:
+        self._numbers: dict[str, int] = {}  # by key
+        self._outcomes: dict[int, str] = {}
+        # A step's calls to the mock's storage, which a new run must make in its place.
+        self._staged: dict[int, list[Callable[[], str]]] = {}
+        self._running: ContextVar[tuple[int, object] | None] = ContextVar("step", default=None)
+        self._jailed: list[int] = []  # the open steps of an agent that runs in another process
+        self._is_here = False
+
+    @property
+    def current(self) -> int | None:
+        """The number of the step that makes the current call."""
+        if running := self._running.get():
+            return running[0]
+        return self._jailed[-1] if self._jailed and not self._is_here else None
+
+    def begin(self, key: str) -> str:
+        number = self._numbers.setdefault(key, len(self._numbers))
+        if number not in self._outcomes:
+            self._staged[number] = []
+            self._jailed.append(number)
+            return json.dumps({"step": number})
+        for stage in list(self._staged[number]):
+            stage()
+        return json.dumps({"outcome": self._outcomes[number]})
+
+    def end(self, body: str) -> str:
+        number, _, outcome = body.partition(" ")
+        self._outcomes[int(number)] = outcome
+        self._jailed.remove(int(number))
+        return "null"
+
+    def stage(self, call: Callable[[], str]) -> str:
+        result = call()
+        if (number := self.current) is not None:
+            self._staged[number].append(call)
+        return result
+
+    @contextmanager
+    def installed(self) -> Iterator[None]:
+        """Make the SDK record its steps here, as it does on a node in tier 2."""
+        self._jailed.clear()
+        hooks: Any = importlib.import_module("akshi._host").runtime
+        task_state = hooks.state
+        hooks.state = lambda: running[1] if (running := self._running.get()) else task_state()
+        hooks.as_step = self._as_step
+        try:
+            yield
+        finally:
+            hooks.state = task_state
+            hooks.as_step = None
+
+    @contextmanager
+    def _as_step(self, number: int, state: object) -> Iterator[None]:
+        self._is_here = True
+        token = self._running.set((number, state))
+        try:
+            yield
+        finally:
+            self._running.reset(token)
+
+
 class Host:
     """The mock host.
 
@@ -187,6 +256,7 @@ class Host:
         self._blobs: list[bytearray] | None = None  # only during `request`, or `ask` with files
         self._approves: Approves | None = None
         self._log: _ReplayLog | None = None  # only while a task with `approves` runs
+        self._steps = _StepLog()
         self.begin()
 
     def append(
@@ -227,15 +297,25 @@ class Host:
         if url in _ABOUT_CONVERSATION:
             return json.dumps({"status": 200, "headers": {}, "url": "", "body": "null"})
         if self._blobs is not None and url.startswith(_BLOBS):
-            return _transfer_blob(self._blobs, json.loads(str(arguments[0])))
+            request = json.loads(str(arguments[0]))
+            return self._steps.stage(partial(_transfer_blob, self._blobs, request))
+        if url in (_BEGIN_STEP, _END_STEP):
+            body = base64.b64decode(json.loads(str(arguments[0]))["body_base64"]).decode()
+            if url == _END_STEP:
+                return self._steps.end(body)
+            if self._log is not None:  # the next run must begin this step again
+                self._log.answer((_STEP, (body,)), str)
+            return self._steps.begin(body)
         is_journal = url.startswith(_JOURNALS) and "journal" in self._stored
         try:
             # A run's writes are rolled back after a decision, so the next run makes them again.
             if is_journal or (name not in self.handlers and name.partition(".")[0] in self._stored):
                 self.calls.append((name, arguments))
-                return str(self._storage.call(name, arguments))
+                return str(self._steps.stage(partial(self._storage.call, name, arguments)))
             perform = partial(self._perform, name, arguments, url)
-            return self._log.answer((name, arguments), perform) if self._log else perform()
+            if self._log is None or (url != _DECIDE and self._steps.current is not None):
+                return perform()
+            return self._log.answer((name, arguments), perform)
         except Refusal as refusal:
             raise Err(refusal) from refusal
 
@@ -270,7 +350,8 @@ class Host:
         try:
             while True:
                 try:
-                    result = attempt()
+                    with self._steps.installed():
+                        result = attempt()
                 except BaseException:
                     if not (log.is_parked or log.skipped()):
                         raise
@@ -438,7 +519,11 @@ def call_host(name: str, arguments: tuple[object, ...]) -> str:
 def replayed(name: str, arguments: tuple[object, ...], result: str) -> str:
     """Return `result`, or the one that this call had before the task ran again after a decision."""
     log = getattr(_HOST, "_log", None)
-    return result if log is None else log.answer((name, arguments), lambda: result)
+    return (
+        result
+        if log is None or _HOST._steps.current is not None
+        else log.answer((name, arguments), lambda: result)
+    )
 
 
 def run_here(path: str, task: str) -> str:
@@ -632,6 +717,8 @@ def _run_task(
     message = _message("") | {key: value for key, value in fields.items() if value}
     task = json.dumps({"id": "00" * 32, "from": sender, "message": message})
     storage = getattr(_HOST, "_storage", None)
+    if isinstance(_HOST, Host):
+        _HOST._steps = _StepLog()
     has_decisions = getattr(_HOST, "_approves", None) is not None
 
     def attempt() -> str:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.sandbox.runtimes.native_world import needs_jail
 from tests.sources import ROOT
 
 pytestmark = pytest.mark.slow("processes")
@@ -93,3 +94,40 @@ def test_tests_can_import_the_projects_src_package(tmp_path: Path) -> None:
     (tmp_path / "test_shop.py").write_text(test)
     done = run(tmp_path, "--plain")
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+ORDERS = """
+import uuid, akshi
+
+def reserve(item):
+    key = str(uuid.uuid4())
+    akshi.http.fetch("https://a.example/", method="POST", body=key)
+    akshi.journal.append(item, key)
+    return key
+
+def answer(task):
+    key = akshi.step(reserve, task.text)
+    akshi.approval(key)
+    return f"{key} {len(akshi.journal.read()[0])}"
+"""
+ORDERS_TEST = """
+import akshi_testing
+
+def test_each_order_is_reserved_once():
+    posts = []
+    response = '{"status": 200, "headers": {}, "url": "", "body": ""}'
+    handlers = {"http-fetch.fetch": lambda request: posts.append(request) or response}
+    akshi_testing.host(handlers, journal=True, approves=True)
+    for count in (1, 2):
+        key, entries = akshi_testing.ask("orders.py", "tea").split()
+        assert len(posts) == int(entries) == count
+        assert key in posts[-1]
+"""
+
+
+@pytest.mark.parametrize("tier", ["1", pytest.param("2", marks=needs_jail)])
+def test_jailed_step_runs_once_across_a_decision(tmp_path: Path, tier: str) -> None:
+    (tmp_path / "orders.py").write_text(ORDERS)
+    (tmp_path / "test_orders.py").write_text(ORDERS_TEST)
+    done = run(tmp_path, "--tier", tier, "--home", str(tmp_path / "home"))
+    assert "1 passed" in done.stdout, done.stdout + done.stderr

@@ -149,7 +149,11 @@ class TaskTable:
         if name in self.tasks:
             return self.tasks[name], None
         for task in self.tasks.values():
-            for step in task.calls.open_steps if task.id[:-8] == name[:-8] else ():
+            if task.id[:-8] != name[:-8]:
+                continue
+            if task.calls.steps is None:  # in a test run, the mock host tracks the steps
+                return task, None
+            for step in task.calls.open_steps:
                 if step_id(task.id, step) == name:
                     return task, step
         return None, None
