@@ -16,8 +16,8 @@ that error. A task that has already started keeps its version of the code, so it
 while the agent's files are unapproved or unusable. `pauses.py` names these states, and
 `agent_tasks.py` runs the tasks.
 
-A Python agent in tier 2 runs from a stored copy anyway. If its files differ from the approved code,
-it goes on serving that copy, so that a `git pull` followed by a reboot is not an outage.
+The node keeps a copy of a Python agent's approved code. If its files differ from that code, it goes
+on serving the copy, so that a `git pull` followed by a reboot is not an outage.
 """
 
 import contextlib
@@ -143,10 +143,11 @@ class Agent:
             return  # `_serve` will hit the same error and report it
         if problem is None:
             return
-        if (copy := await self._approved_copy(self.spec)) is not None:
-            copy.close()  # `_serve` loads it again
-        else:
-            self._refuse(replace(problem, why=f"{problem.why}; {note}") if note else problem)
+        with contextlib.suppress(AuditUnavailable):
+            # If the copy turns out to be lost, `_admit` refuses the files instead.
+            if self._codes is not None and self._ports.modules.fallback_cid(self.spec):
+                return
+        self._refuse(replace(problem, why=f"{problem.why}; {note}") if note else problem)
 
     async def _serve(self) -> None:
         """Run the agent until it is paused, stopped or reconfigured."""

@@ -352,10 +352,11 @@ class CodePort(Protocol):
         """Return `agent` without the databases and mounts that the task's code never had."""
 
     async def copy_of(self, agent: AgentSpec, cid: str) -> Image:
-        """Return the stored version `cid` of a tier 2 Python agent. The caller closes it.
+        """Return the stored version `cid` of a Python agent. The caller closes it.
 
         Raises:
             InvalidAgent, OSError: The copy is missing or damaged.
+            StartFailed: No process could be started. Try again later.
         """
 
     async def image(self, agent: AgentSpec, task_id: bytes) -> Image | None:

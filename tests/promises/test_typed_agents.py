@@ -152,7 +152,7 @@ def test_schemas_follow_the_approved_code_and_survive_a_restart():
             node.wait_agents_ready()
             source.write_text(SALES.replace("south", "west"))
             node.start()
-            assert shown()["state"] == "stopped"
+            node.wait_agents_ready()  # with the approved copy
             assert shown()["input_schema"]["properties"]["region"] == REGION
             assert "west" in approve()["input_schema"]["properties"]["region"]["enum"]
 

@@ -3,7 +3,7 @@
 An agent's first component is approved automatically, as is one pinned with `wasm_cid`. If the file
 changes later, the agent does not start until the owner runs `akshi-node agents reload NAME --cid
 CID`. The Python runtime and SDK ship with the node, so a change to them needs no approval and is
-only recorded in the audit log. A Python agent in tier 2 serves its approved copy in the meantime.
+only recorded in the audit log. A Python agent serves its approved copy in the meantime.
 """
 
 import os
@@ -133,12 +133,17 @@ def _last_path(database: Database, agent: str) -> str | None:
     return None if found is None else os.fsdecode(found)
 
 
+def _has_stored_code(database: Database, agent: str) -> bool:
+    sql = "SELECT code FROM agent_codes WHERE agent = ?"
+    return database.has_table("agent_codes") and bool(database.value(sql, (agent,)))
+
+
 def _may_fall_back(spec: AgentSpec, last_path: str | None) -> bool:
     """Return whether an agent serves its approved copy while its files differ from it.
 
     Another `source` is another agent, for which the owner does not expect the old code.
     """
-    if last_path is None or not spec.uses_runner or spec.is_pinned:
+    if last_path is None or not spec.is_own_python or spec.is_pinned:
         return False
     return with_stable_paths(last_path) == with_stable_paths(spec.path)
 
@@ -170,12 +175,11 @@ def problems_offline(path: Path, agents: Sequence[AgentSpec]) -> dict[str, Modul
         with closing(Database.read_only(str(path))) as database:
             if database.has_table("agent_modules"):
                 approved = dict(database.rows("SELECT agent, cid FROM agent_modules"))
-            copies = Home(path.parent).sources_path
             agents = [  # the others serve their approved copy
                 spec
                 for spec in agents
                 if not _may_fall_back(spec, _last_path(database, spec.name))
-                or not (copies / f"{approved.get(spec.name)}.json").exists()
+                or not _has_stored_code(database, spec.name)
             ]
             paths = {spec.name: spec.path for spec in agents}
             for name, change in AgentRecords(database, Home(path.parent)).changes().items():
@@ -232,7 +236,7 @@ class ApprovedComponents:
 
     def fallback_cid(self, spec: AgentSpec) -> str | None:
         """See `ModulePort.fallback_cid`."""
-        approved = self.approved(spec.name) if spec.uses_runner else None
+        approved = self.approved(spec.name) if spec.is_own_python else None
         return approved if approved and _may_fall_back(spec, self._path(spec.name)) else None
 
     def settle(self, records: AgentRecords, specs: Iterable[AgentSpec]) -> None:
@@ -632,7 +636,7 @@ class AgentService(StoppedAgents):
             )
         problem = self.components.changed(spec, found)
         files: tuple[str, ...] = ()
-        if problem and has_copy:
+        if problem and has_copy and spec.uses_runner:
             files = await trio.to_thread.run_sync(_changed_files, self.local.home, spec, running)
         return AgentBuild(
             name,

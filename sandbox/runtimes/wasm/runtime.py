@@ -94,7 +94,17 @@ class WasmRuntime:
         return wasm_cid(digest)
 
     async def prepare(self, agent: AgentSpec) -> WasmImage | PythonImage:
-        code = await trio.to_thread.run_sync(_read_code, agent)
+        return await self._prepare(agent, await trio.to_thread.run_sync(_read_code, agent))
+
+    async def prepare_kept(self, agent: AgentSpec, code_id: str, cid: str) -> Image:
+        """Like `prepare`, but from the stored code `code_id`, which must have the CID `cid`."""
+        assert self._kept is not None, "only kept code has an id"
+        code = await trio.to_thread.run_sync(_read_kept, self._kept, agent, code_id)
+        if code.cid != cid:
+            raise InvalidAgent(agent.path, why="the node has no copy of the approved code")
+        return await self._prepare(agent, code)
+
+    async def _prepare(self, agent: AgentSpec, code: Code) -> WasmImage | PythonImage:
         code_id = await self._keep(agent.name, code)
         is_marked = await trio.to_thread.run_sync(may_be_typed, code)
         image = replace(await self._image(agent, code), code_id=code_id)

@@ -131,8 +131,13 @@ class TaskCodes:
         )
 
     async def copy_of(self, agent: AgentSpec, cid: str) -> Image:
-        """Return the stored version `cid` of a tier 2 Python agent. The caller closes it."""
-        return await self._runner_image(agent, cid)
+        """Return the stored version `cid` of a Python agent. The caller closes it."""
+        if agent.uses_runner:
+            return await self._runner_image(agent, cid)
+        code = self.code_of(agent.name)
+        if not code or code.startswith(RUNNER):
+            raise InvalidAgent(agent.path, why="the node has no copy of the approved code")
+        return await self._runtime.prepare_kept(agent, code, cid)
 
     def is_pinned(self, task_id: bytes) -> bool:
         """Return whether a task must run on an earlier version of its agent's code."""

@@ -1,4 +1,4 @@
-"""A Python agent in tier 2 serves its approved code while its files differ from it."""
+"""A Python agent serves its approved code while its files differ from it."""
 
 import shutil
 
@@ -9,7 +9,7 @@ from tests.sandbox.runtimes.native_world import needs_jail
 
 pytestmark = [needs_jail, pytest.mark.slow("processes")]
 
-AGENT = '[[agents]]\nname = "clerk"\nsource = "../clerk"\ntier = 2\n'
+AGENT = '[[agents]]\nname = "clerk"\nsource = "../clerk"\ntier = {}\n'
 
 
 def write(folder, word):
@@ -18,25 +18,30 @@ def write(folder, word):
     (folder / "words.py").write_text(f"WORD = {word!r}\n")
 
 
+@pytest.fixture(params=[1, 2])
+def tier(request):
+    return request.param
+
+
 @pytest.fixture
-def killed():
+def killed(tier):
     """A node that has run the code `first`, and is down."""
     with world.directory() as directory:
         write(directory / "clerk", "first")
-        node = world.node(directory, "host", AGENT)
+        node = world.node(directory, "host", AGENT.format(tier))
         with world.running(node):
             assert (task := node.ask("self/clerk", "hi"))["text"] == "first", task["why"]
             node.process.kill()
             yield node
 
 
-def test_changed_files_wait_for_approval_while_the_approved_copy_serves(killed):
+def test_changed_files_wait_for_approval_while_the_approved_copy_serves(killed, tier):
     write(killed.home.parent / "clerk", "second")
     assert "cannot run" not in killed.must("config", "check").err
     killed.start()
     assert killed.ask("self/clerk", "hi")["text"] == "first"
     shown = killed.type("status").err
-    assert "(words.py)" in shown
+    assert ("(words.py)" if tier == 2 else "(its source)") in shown
     assert "agents reload clerk --approve" in shown
     assert killed.type("agents", "reload", "clerk").code == 3
     killed.must("agents", "reload", "clerk", "--approve")

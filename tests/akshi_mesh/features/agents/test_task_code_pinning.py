@@ -100,10 +100,7 @@ def test_task_finishes_after_agent_source_is_changed_or_removed(node, harm):
     node.start()
     assert finish(node, task_id) == "first True"
 
-    def states():
-        return [agent["state"] for agent in node.must("agents", "list", "--json").objects]
-
-    world.wait_until(lambda: states() == ["stopped"], "stopped agent")
+    assert node.ask("self/clerk", "now")["text"] == "first True"  # from the approved copy
 
 
 def test_task_without_stored_code_finishes_with_released_sdk(node):
