@@ -21,7 +21,7 @@ def test_reload_approves_offline_only_when_node_is_stopped(
 ) -> None:
     called = []
 
-    def call(_: Session, operation: Any, /, agent: str, cid: str | None = None) -> Any:
+    def call(_: Session, operation: Any, /, agent: str, cid: str | None = None, **__) -> Any:
         called.append(operation.name)
         if operation is operations.reload:
             raise NoNode("the node does not answer within 180 s")

@@ -40,7 +40,9 @@ class Journal:
     def __init__(self, count: int, text: str) -> None:
         entry = SimpleNamespace(nonce=b"n", time=1 << 32, originator="o", tag="t", text=text)
         self.entries = [
-            SimpleNamespace(entry=entry, author=AUTHOR, cursor=Cursor(0, bytes(16), number))
+            SimpleNamespace(
+                entry=entry, author=AUTHOR, cursor=Cursor(0, bytes(16), number), is_in_future=False
+            )
             for number in range(count)
         ]
 

@@ -58,7 +58,7 @@ async def test_unavailable_model_is_skipped_temporarily(
     monkeypatch.setattr(retries, "PAUSES_S", ())
     router = router_of(PROFILE)
 
-    async def refuse(*_: object) -> None:
+    async def refuse(*_: object, **__: object) -> None:
         raise ActFailed(FaultCode.UNAVAILABLE, "it is not there")
 
     monkeypatch.setattr(router, "ask", refuse)
@@ -77,7 +77,7 @@ async def test_model_that_is_removed_and_added_again_starts_without_its_failures
 ) -> None:
     router = router_of(PROFILE)
 
-    async def refuse(*_: object) -> None:
+    async def refuse(*_: object, **__: object) -> None:
         raise ActFailed(FaultCode.UNAVAILABLE, "it is not there")
 
     monkeypatch.setattr(router, "ask", refuse)
@@ -149,7 +149,7 @@ async def test_answer_of_the_fallback_names_the_outage(monkeypatch, autojump_clo
     router = router_of(PROFILE)
     is_failing = True
 
-    async def answer(_agent, _state, route, *_):
+    async def answer(_agent, _state, route, *_, **__):
         if route.name == "small" and is_failing:
             raise failure
         return ModelAnswer("{}", None)

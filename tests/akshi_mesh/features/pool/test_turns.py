@@ -36,10 +36,10 @@ def record_loads(member):
     loads = {}
     add = member.store.received.add
 
-    def note(task):
+    def note(task, **options):
         if task.finished_ms is None:
             loads[task.id] = member.store.received.unfinished("clerk")
-        add(task)
+        add(task, **options)
 
     member.store.received.add = note
     return loads

@@ -242,7 +242,7 @@ def test_recording_is_deleted_with_its_task():
     task_id, _ = done(ann, bob)
     with bob.db.transaction():
         Recordings(bob.db).keep(task_id, b"a secret")
-    ann.clock.ahead_ms += 30 * DAY_MS
+    ann.clock.mono_s += 30 * DAY_MS / 1_000
     pass_time(700, ann, bob)
     assert count(bob, "tasks_received") == count(bob, "task_traces") == 0
 
