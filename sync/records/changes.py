@@ -224,6 +224,8 @@ def _cleared_others(
 
 def _is_newer(record: MergedRecord, base: MergedRecord, name: str) -> bool:
     """Return whether a field has been written since `base`, which has some of the same patches."""
+    if record is base:
+        return False
     if record.current(name) != base.current(name):
         return True
     if record.operations(name) != base.operations(name):
@@ -301,6 +303,8 @@ def _with_exact_numbers(value: FieldValue) -> Any:
 
 def _as_read(record: MergedRecord, name: str, value: FieldValue) -> FieldValue:
     """Return the field's own file if `value` describes it, so that writing it back keeps it."""
+    if name not in record.fields:
+        return value
     as_file = value._replace(is_file=True)
     return as_file if as_file in _shown_values(record, name) else value
 

@@ -119,11 +119,13 @@ class Patch(NamedTuple):
         return all(map(is_field_name, self.values)) or self.is_delete
 
     def __str__(self) -> str:
-        values = {name: json.loads(value.text) for name, value in self.values.items()}
-        fields = {"rank": self.rank, "seen": self.seen, "set": values}
+        fields: dict[str, object] = {"rank": self.rank, "seen": self.seen}
         if any(value.is_file for value in self.values.values()):
             fields["file"] = True
-        return canonical_json(fields)
+        # The values are canonical JSON already, and "set" is the last key in order.
+        values = sorted(self.values.items())
+        members = ",".join(f"{canonical_json(name)}:{value.text}" for name, value in values)
+        return f'{canonical_json(fields)[:-1]},"set":{{{members}}}}}'
 
 
 def is_field_name(name: str) -> bool:
