@@ -210,7 +210,8 @@ class TableReader:
             is_skipped = options.is_tidy and not options.unescape
             is_skipped &= 0 < self._verdicts.last_record < line
         else:
-            is_certain = suspicion is Suspicion.FORMULA or (is_sum and suspicion is Suspicion.LABEL)
+            is_certain = is_sum and suspicion is Suspicion.LABEL
+            is_certain |= suspicion is Suspicion.FORMULA and self._verdicts.is_formula_proof
             is_skipped = options.is_tidy and is_certain
         described = _described(TableRow(line, data[0]), suspicion)
         if is_skipped:
@@ -231,6 +232,8 @@ class TableReader:
         if data[3] == Suspicion.WORD:
             is_sum = line in self._verdicts.sums
             return f"{label} may be a total, because it has the sum of other rows" if is_sum else ""
+        if data[3] == Suspicion.FORMULA:
+            return f"{label} may be a total, but other rows have the formula of a sum too"
         if data[3] == Suspicion.REMARK:
             return f"{label} may be a remark, because the rest of its row is empty"
         return f"{label} is named like a total, but does not have the sum of the other rows"

@@ -69,10 +69,14 @@ def suspicion_of(row: TableRow, id_cell: str, width: int, *, is_last: bool) -> S
 
 @dataclass(slots=True)
 class Verdicts:
-    """The lines of the suspects that are sums, and the last line of any other row."""
+    """The lines of the suspects that are sums, and the last line of any other row.
+
+    If other rows have the formula of a sum too, as a forecast may, it does not prove a total.
+    """
 
     sums: set[int] = field(default_factory=set)
     last_record: int = 0
+    is_formula_proof: bool = True
 
 
 def judge(rows: Callable[[], Iterator[tuple[TableRow, Suspicion]]]) -> Verdicts:
@@ -83,6 +87,7 @@ def judge(rows: Callable[[], Iterator[tuple[TableRow, Suspicion]]]) -> Verdicts:
         if not suspicion:
             _add(row, whole)
             verdicts.last_record = row.line
+            verdicts.is_formula_proof &= "s" not in row.kinds
     section: _Sums = defaultdict(Decimal)
     so_far: _Sums = defaultdict(Decimal)
     for row, suspicion in rows():

@@ -43,6 +43,22 @@ def column(records, name):
     return [fields.get(name) for fields in values(records).values()]
 
 
+def sheet_rows(*rows, first=1):
+    """Return the XML of rows. A cell is text, a number, or the XML after "<c "."""
+
+    def cell(value):
+        if not isinstance(value, str):
+            return f"<c><v>{value}</v></c>"
+        if value.endswith("</c>"):
+            return f"<c {value}"
+        return f'<c t="inlineStr"><is><t>{value}</t></is></c>'
+
+    return "".join(
+        f'<row r="{number}">{"".join(map(cell, row))}</row>'
+        for number, row in enumerate(rows, first)
+    )
+
+
 def workbook(*rows, merged=()):
     """Return a file of XlsxWriter. A cell is a value, or a value and its number format."""
     import xlsxwriter

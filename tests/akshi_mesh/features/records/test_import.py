@@ -10,29 +10,13 @@ from akshi_mesh.client import Add, File, Include
 from akshi_mesh.features.records.importing import checking
 from akshi_mesh.features.records.operations import UPDATES_MAX
 from tests.akshi_mesh.features.records import importer
-from tests.akshi_mesh.features.records.importer import column, values
+from tests.akshi_mesh.features.records.importer import column, sheet_rows, values
 from tests.sandbox.reader.excel_files import xlsx
 
 pytestmark = pytest.mark.slow("processes")
 node = importer.node
 records = importer.records
 load = importer.load
-
-
-def sheet_rows(*rows, first=1):
-    """Return the XML of rows. A cell is text, a number, or the XML after "<c "."""
-
-    def cell(value):
-        if not isinstance(value, str):
-            return f"<c><v>{value}</v></c>"
-        if value.endswith("</c>"):
-            return f"<c {value}"
-        return f'<c t="inlineStr"><is><t>{value}</t></is></c>'
-
-    return "".join(
-        f'<row r="{number}">{"".join(map(cell, row))}</row>'
-        for number, row in enumerate(rows, first)
-    )
 
 
 @pytest.mark.parametrize("twin", ["Zoë ", " Zoë", "Zoë\xa0", "Zoe\u0308", "\u200bZoë"])

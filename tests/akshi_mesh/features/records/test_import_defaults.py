@@ -7,7 +7,8 @@ import pytest
 
 from akshi_mesh.client import File
 from tests.akshi_mesh.features.records import importer
-from tests.akshi_mesh.features.records.importer import column, values, workbook
+from tests.akshi_mesh.features.records.importer import column, sheet_rows, values, workbook
+from tests.sandbox.reader.excel_files import xlsx
 
 pytestmark = pytest.mark.slow("processes")
 node = importer.node
@@ -175,6 +176,12 @@ def test_formula_that_was_never_calculated_is_refused_unless_it_is_a_total(load,
     assert "no stored result" in load(workbook(["id", "n"], [1, "=2*3"]), code=2, **XLSX).err
     load(workbook(["id", "n"], [1, 2], [2, 0], ["All", "=SUM(B2:B3)"]), **XLSX)
     assert values(records) == {"1": {"n": 2}, "2": {"n": 0}}
+
+
+def test_last_row_with_a_formula_that_records_have_too_needs_a_decision(load):
+    sums = [[line, f"><f>SUM(B2:B{line - 1})</f><v>{line}</v></c>"] for line in (4, 5)]
+    cells = [["id", "n"], [2, 1], [3, 1], *sums]
+    assert "row 5" in load(xlsx(sheet_rows(*cells)), code=2, **XLSX).err
 
 
 def test_merged_cell_fills_its_rows_unless_it_may_be_an_amount(load, records):
