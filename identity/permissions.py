@@ -33,13 +33,20 @@ from identity.cbor import Length, Record
 from identity.errors import Malformed
 from identity.keys import Did
 
-ACTS: Final = ("a2a", "journal", "keeper", "inference", "reader", "writers", "eraser")
+POSITION_ACTS: Final = ("upstream", "downstream")  # a peer's place in a journal's tree
+ACTS: Final = (
+    *("a2a", "journal", "keeper", "inference", "reader", "writers", "eraser"),
+    *POSITION_ACTS,
+)
+SINGLE_ACTS: Final = ("eraser", *POSITION_ACTS)  # each is for one journal and one node
 JOURNAL_ACTS: Final = ("journal", "reader")  # each lets a node sync a journal
 # Permissions that only the trust file can hold, and the commands that give them.
 _LOCAL_ACTS: Final = {
     "reader": "journal share --read-only",
     "writers": "journal accept --all-writers",
     "eraser": "trust add",
+    "upstream": "journal accept",
+    "downstream": "journal share",
 }
 TARGET_LENGTH_MAX: Final = 255
 SCOPE_CHARS_MAX: Final = 255
@@ -76,8 +83,9 @@ class Right:
 
     `act` is "a2a" (send tasks), "journal" (share a journal), "keeper" (also store a shared journal
     for a fleet's members), "reader" (only read a journal), "writers" (also relay anyone's entries),
-    "eraser" (erase anyone's patches) or "inference" (call models). Matching is case-sensitive, and
-    the only wildcard is `*`, for zero or more characters.
+    "eraser" (erase anyone's patches), "upstream" and "downstream" (be this node's neighbor in a
+    journal's tree) or "inference" (call models). Matching is case-sensitive, and the only wildcard
+    is `*`, for zero or more characters.
 
     >>> Right.parse("a2a:read*").covers("a2a", "reader")
     True
@@ -101,7 +109,7 @@ class Right:
             raise Malformed(
                 "right", "expected letters, digits and ._-* after the colon", text=str(self)
             )
-        if self.act == "eraser" and "*" in self.glob:
+        if self.act in SINGLE_ACTS and "*" in self.glob:
             raise Malformed("right", "name one journal, without a wildcard", text=str(self))
 
     @classmethod

@@ -131,6 +131,18 @@ class TrustStore:
         """Return the keys of the owner's own devices, including expired entries."""
         return [key for key, trusted in self._trusted.items() if trusted.approves]
 
+    def upstream_of(self, journal: str) -> bytes | None:
+        """Return the key of the node that `journal` follows, even if its entry has expired."""
+        return next(iter(self._holding("upstream", journal)), None)
+
+    def downstreams_of(self, journal: str) -> list[bytes]:
+        """Return the keys of the nodes that may follow this one in `journal`."""
+        return self._holding("downstream", journal)
+
+    def _holding(self, act: str, journal: str) -> list[bytes]:
+        right = Right(act, journal)
+        return [key for key, trusted in self._trusted.items() if right in trusted.rights]
+
     def lookup(self, public_key: bytes, now_ms: int) -> Trusted | None:
         """Return the entry for this key if the node is currently trusted, otherwise None.
 
@@ -182,8 +194,8 @@ class TrustStore:
 
         Raises:
             MalformedKey: The key is weak or invalid.
-            TrustRefused: The key is revoked, its negated Ed25519 point is revoked or trusted, or
-                the name is in use.
+            TrustRefused: The key is revoked, its negated Ed25519 point is revoked or trusted,
+                the name is in use, or a journal would get a second upstream.
             Malformed: The name or address is invalid, or there are too many capabilities.
         """
         self._check_new(public_key, self._trusted)
@@ -208,6 +220,13 @@ class TrustStore:
             raise TrustRefused(
                 f"the name {petname!r} belongs to {holder.did}", hint="choose another --name"
             )
+        for journal in sorted(_followed(after) - _followed(before)):
+            if upstream := self.upstream_of(journal):
+                name = self.name_of(upstream)
+                raise TrustRefused(
+                    f"{journal!r} already follows {name}, and can have only one upstream",
+                    hint=f"akshi-node journal unshare {journal} --with {name}",
+                )
         return self._with({**self._trusted, public_key: after})
 
     def with_entry(self, entry: Trusted) -> "TrustStore":
@@ -409,18 +428,22 @@ class TrustStore:
         )
         trusted: dict[bytes, Trusted] = {}
         petnames: set[str] = set()
+        followed: set[str] = set()
         for entry in map(trusted_from_object, document["trusted"]):
             did = entry.did
             if entry.public_key in trusted:
                 raise Malformed("trust", f"{did} is listed twice")
             if repeated := entry.names & petnames:
                 raise Malformed("trust", f"the name {min(repeated)!r} is listed twice")
+            if repeated := _followed(entry) & followed:
+                raise Malformed("trust", f"the journal {min(repeated)!r} has two upstreams")
             try:
                 store._check_new(entry.public_key, trusted)
             except (MalformedKey, TrustRefused) as failure:
                 raise Malformed("trust", str(failure)) from failure
             trusted[entry.public_key] = entry
             petnames |= entry.names
+            followed |= _followed(entry)
         return store._with(trusted)._with_fleets_of(document.get("fleets", []))
 
     def _with_fleets_of(self, entries: object) -> "TrustStore":
@@ -472,3 +495,8 @@ class TrustStore:
 
     def _with(self, trusted: dict[bytes, Trusted]) -> "TrustStore":
         return replace(self, _trusted=MappingProxyType(trusted))
+
+
+def _followed(entry: Trusted) -> frozenset[str]:
+    """Return the journals whose upstream is the node of `entry`."""
+    return frozenset(right.glob for right in entry.rights if right.act == "upstream")

@@ -11,7 +11,7 @@ from typing import Final
 
 from identity.errors import Malformed
 from identity.keys import Did
-from identity.permissions import NOTHING, Right, Scope, is_tag
+from identity.permissions import NOTHING, SINGLE_ACTS, Right, Scope, is_tag
 
 PETNAME_LENGTH_MAX: Final = 64
 ADDRESS_LENGTH_MAX: Final = 300  # fits a 253-character DNS name and a port
@@ -59,6 +59,10 @@ class Trusted:
             expected = "expected a count and a unit, such as 60/min (s, min, h, d)"
             raise Malformed("trust", f"rate {self.rate[:80]!r}: {expected}")
         check_tags(self.tags)
+        for right in self.rights:
+            if right.act == "upstream" and Right("downstream", right.glob) in self.rights:
+                why = f"a node cannot be both upstream and downstream in {right.glob!r}"
+                raise Malformed("trust", why)
 
     @property
     def did(self) -> Did:
@@ -106,8 +110,9 @@ class TagLine:
     def __post_init__(self) -> None:
         if self.tag != EVERY_MEMBER:
             check_tags([self.tag])
-        if any(right.act == "eraser" for right in self.rights):
-            raise Malformed("right", "a fleet's tag cannot have eraser:NAME; give it to one node")
+        if acts := sorted(right.act for right in self.rights if right.act in SINGLE_ACTS):
+            why = f"a fleet's tag cannot have {acts[0]}:NAME; give it to one node"
+            raise Malformed("right", why)
 
     def covers(self, act: str, target: str) -> bool:
         return any(right.covers(act, target) for right in self.rights)

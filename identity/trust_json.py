@@ -15,7 +15,7 @@ from identity.permissions import CapRight, DailySpend, Right, Scope
 from identity.trust_entries import Fleet, TagLine, Trusted, check_tags
 
 JSON_LENGTH_MAX: Final = 16 << 20  # about 50,000 peers; a larger file is rejected
-VERSION_MAX: Final = 9
+VERSION_MAX: Final = 10
 # The format version that introduced each field. Unlisted fields need the newest version.
 _FIRST_VERSIONS: Final = {
     **dict.fromkeys(("did", "petname", "address", "rights", "until_ms", "given_ms"), 1),
@@ -25,7 +25,14 @@ _FIRST_VERSIONS: Final = {
     "rate": 4,
     "aliases": 5,
 }
-_RIGHT_VERSIONS: Final = {"inference": 4, "reader": 6, "writers": 7, "eraser": 8}  # others need 1
+_RIGHT_VERSIONS: Final = {  # others need 1
+    "inference": 4,
+    "reader": 6,
+    "writers": 7,
+    "eraser": 8,
+    "upstream": 10,
+    "downstream": 10,
+}
 _DEVICE_JOURNALS_VERSION: Final = 6
 _SCOPED_CAP_VERSIONS: Final = {"journal": 7, "postgres": 9}  # with a name after the colon
 _JOURNAL_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,63}")  # docs/spec/journal.md §2

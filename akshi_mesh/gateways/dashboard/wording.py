@@ -77,6 +77,10 @@ def right(text: str) -> str:
             return "read any journal" if glob == "*" else f"read the journal {glob}"
         case "eraser":
             return f"erase anyone's records in the journal {glob}"
+        case "upstream":
+            return f"erase records and remove writers in the journal {glob}"
+        case "downstream":
+            return f"follow this node in the journal {glob}, and bring its own writers"
         case "inference":
             return "use any model" if glob == "*" else f"use the model {glob}"
         case _:
