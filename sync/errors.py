@@ -208,6 +208,15 @@ class JournalError(AkshiError, ValueError):
     """
 
 
+class NotBelow(JournalError):
+    """A node cannot be removed here, because it is this node or is in another branch."""
+
+    def __init__(self, journal: str, node: bytes) -> None:
+        super().__init__(f"that node is not below this one in the journal {journal!r}")
+        self.journal = journal
+        self.node = node
+
+
 _READ_AGAIN = "read the record again, and pass its version"
 _RECORD_REFUSALS = {
     "stale": ("{} changed since that version", _READ_AGAIN),

@@ -53,6 +53,7 @@ class Feature(Enum):
     """
 
     COPY_FILES = ("copy-files", "hold the files of a copy")
+    JOURNAL_TREES = ("journal-trees", "apply the erasures and removals of a journal's tree")
 
     def __init__(self, wire_name: str, ability: str) -> None:
         self.wire_name = wire_name

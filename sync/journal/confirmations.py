@@ -5,10 +5,12 @@ asking, and the peer answers with the number of leading records that name no sto
 
 That is not enough for a whole record either, because the signer names only the patches that it has.
 So the answer also lists the erased records of which the peer keeps other patches.
+
+In a tree, a node answers its upstream for its whole branch, and passes the question down.
 """
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -18,6 +20,7 @@ from sync.journal.link import JournalLink
 from sync.journal.messages import KEPT_MAX, AskApplied, Effect, ErasuresApplied
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Log
+from sync.journal.tree.trees import JournalTrees
 
 ASKED_MAX: Final = 32  # erasure logs per reconciliation
 
@@ -34,6 +37,7 @@ class ErasureConfirmations:
 
     store: JournalStore
     me: bytes
+    trees: JournalTrees
     postponed: dict[bytes, bytes] = field(default_factory=dict)  # signers, by erasure log
     check_records: Hook[[str, bytes, bytes], bool] = field(
         default_factory=lambda: Hook(lambda *_: False)
@@ -119,23 +123,38 @@ class ErasureConfirmations:
     def answer(
         self, link: JournalLink, log_id: bytes, kept: Sequence[str] | None = None
     ) -> list[Effect]:
-        """Confirm an erasure log, if the peer on `link` has signed it."""
+        """Confirm an erasure log, if the peer on `link` has signed it or is the upstream."""
         log = self.store.shared_log(log_id, link.shared)
-        if log is None or not is_erasures(log.name.journal) or log.name.author != link.peer:
+        if log is None or not is_erasures(log.name.journal):
+            return []
+        is_for_branch = link.peer == self.trees.links(base_journal(log.name.journal)).upstream
+        if log.name.author != link.peer and not is_for_branch:
             return []
         sql = "SELECT 1 FROM file_trash CROSS JOIN erasures USING (log, seq) WHERE source = ?"
         if self.store.database.value(sql, (log.id,)):
             self.postponed[log.id] = link.peer
             return []
-        if kept is None and self._starts_check(log):
+        if kept is None and log.name.author == link.peer and self._starts_check(log):
             return []
         applied = self.store.database.value(
             "SELECT coalesce(min(source_seq), ?2) FROM erasures"
             " WHERE source = ?1 AND source_seq < ?2 AND unapplied IS NOT NULL",
             (log.id, log.size),
         )
-        applied = min(applied, self._first_ungranted(log))
+        applied = min(applied, self._first_ungranted(log), self.trees.first_unadopted(log))
+        if is_for_branch:
+            applied = min([applied, *self.trees.unconfirmed_below(log).values()])
         return [link.send_effect(ErasuresApplied(log.id, log.size, applied, tuple(kept or ())))]
+
+    def pass_down(
+        self, link: JournalLink, log_id: bytes, links: Mapping[bytes, JournalLink]
+    ) -> list[Effect]:
+        """Ask the connected downstreams about a log about which the upstream has asked."""
+        log = self.store.shared_log(log_id, link.shared)
+        if log is None or link.peer != self.trees.links(base_journal(log.name.journal)).upstream:
+            return []
+        below = self.trees.unconfirmed_below(log)
+        return [links[peer].send_effect(AskApplied(log_id)) for peer in below if peer in links]
 
     def _starts_check(self, source: Log) -> bool:
         """Pass an erasure log to `check_records` if its signer has retired any ID."""
@@ -159,13 +178,18 @@ class ErasureConfirmations:
 
     def note(self, link: JournalLink, answer: ErasuresApplied) -> None:
         log = self.store.shared_log(answer.log, link.shared)
-        if log is None or not is_erasures(log.name.journal) or log.name.author != self.me:
+        if log is None or not is_erasures(log.name.journal):
+            return
+        key = (link.peer, base_journal(log.name.journal))
+        is_own = log.name.author == self.me
+        if not is_own and link.peer not in self.trees.links(key[1]).downstreams:
             return
         # A peer must not confirm records before they are written.
         applied = min(answer.applied, log.size)
         row = (log.id, link.peer, min(answer.size, log.size), applied)
         self.store.database.execute("REPLACE INTO journal_confirmations VALUES (?, ?, ?, ?)", row)
-        key = (link.peer, base_journal(log.name.journal))
+        if not is_own:
+            return
         self.awaited.discard(key)
         self.store.database.execute("DELETE FROM kept_records WHERE (peer, journal) = (?, ?)", key)
         if answer.kept:

@@ -8,7 +8,7 @@ The engine dispatches events. `reconciler.py` finds out what differs, `transfer.
 entries, and `receiver.py` admits and verifies them. `writer.py` writes local entries, `sharing.py`
 decides what each link carries, `peers.py` reports on it, and `push_tree.py` maps Plumtree to this
 code. `erasures.py` erases single entries, and `patch_erasures.py` whole records. `tallies.py` finds
-the differences that equal digests hide.
+the differences that equal digests hide. `tree/` passes erasures and removals through a tree.
 
 Pushing a new entry costs about 330 bytes of overhead, one signature, one verification, and one
 transaction on each side. Reconciliation costs a 38-byte digest, 1 KB to find a log, and 30 bytes
@@ -69,6 +69,8 @@ from sync.journal.tables.writes import note_returned
 from sync.journal.tallies import JournalTallies
 from sync.journal.terms import JournalNode, LinkTerms
 from sync.journal.transfer import EntryTransfer
+from sync.journal.tree.removal import Removal
+from sync.journal.tree.trees import JournalTrees
 from sync.journal.wants import Wants
 from sync.journal.writer import JournalWriter
 from sync.messages import InTransit, LinkDown, LinkRoom, LinkUp, Randomness
@@ -103,16 +105,24 @@ class JournalEngine(JournalWriter):
     ) -> None:
         super().__init__(store, run=run, authors=authors, random=random, now=now, quota_mb=quota_mb)
         members = members or NoFleets()
+        self.trees = JournalTrees(store, policy, me, now)
+        policy = self.trees.policy
         self._sharing = Sharing(store, policy, members, me=me, network=network)
         quotas = NodeQuotas(store, policy, me=me, quota_mb=quota_mb)
         admission = self._sharing.admission
         may_release = partial(admission.may_erase, if_approved=True)
         self.erasures = JournalErasures(store, quotas, me, admission.may_erase, may_release)
-        self.confirmations = ErasureConfirmations(store, me)
+        self.confirmations = ErasureConfirmations(store, me, self.trees)
         self.patches = PatchErasures(self.erasures, self._sign_erasure)
-        self._now = now  # of the latest event
+        self.trees.attach(self.erasures, self._sign_rulings)
+        self._signed: list[Effect] = []  # sends what `trees` has signed; see `_after_trees`
+        admission.is_tree_link.fill(self.trees.is_tree_link)
+        self._sharing.tree_marks.fill(self.trees.marks_for)
+        self.patches.is_retired_in_tree.fill(self.trees.is_retired)
         self._step_at = now.mono_s
-        receiver = EntryReceiver(store, admission, quotas, self.patches, network=network)
+        receiver = EntryReceiver(
+            store, admission, quotas, self.patches, self.trees, network=network
+        )
         self.delivered = DeliveredLogs(store, self._sharing, me)
         self._held_answers = HeldAnswers(store, self._sharing)
         self.refused = RefusedEntries(store, self._sharing, policy, self.delivered)
@@ -146,6 +156,15 @@ class JournalEngine(JournalWriter):
         return self._sharing
 
     @property
+    def _now(self) -> Moment:
+        """The time of the latest event."""
+        return self.trees.now
+
+    @_now.setter
+    def _now(self, now: Moment) -> None:
+        self.trees.now = now
+
+    @property
     def deadline(self) -> float:
         """The time on the monotonic clock when `wake` is next due; ``inf`` if never."""
         if self._deadline is None:
@@ -153,9 +172,9 @@ class JournalEngine(JournalWriter):
                 min(link.reconcile_at, link.announce_at) for link in self._sharing.links.values()
             )
             self._deadline = min(self._wants.deadline, self._search.deadline, *times)
-        if self.patches.is_due or self.tallies.counting:
+        if self.patches.is_due or self.tallies.counting or self.trees.is_due:
             return min(self._deadline, self._step_at)
-        return self._deadline
+        return min(self._deadline, self.trees.expires_at)
 
     def handle(self, event: Event, now: Moment) -> list[Effect]:
         self._deadline = None
@@ -194,9 +213,15 @@ class JournalEngine(JournalWriter):
 
     def wake(self, now: Moment) -> list[Effect]:
         self._deadline = None
+        self._now = now
         self._wants.wake(now.mono_s)
         self._search.wake(now.mono_s)
         effects = self._step_erasures(now) if self.patches.is_due else []
+        if self.trees.is_due or self.trees.expires_at <= now.mono_s:
+            self._step_at = now.mono_s + STEP_PAUSE_S
+            self.trees.step()
+            effects += self._after_trees()
+            effects += [] if self.trees.is_due else self.update_terms()  # for `Mark.REFUSED`
         if self.tallies.counting:
             self._step_at = now.mono_s + STEP_PAUSE_S
             self.tallies.step(now)
@@ -241,6 +266,7 @@ class JournalEngine(JournalWriter):
             journal = base_journal(log.name.journal)
             if is_erasures(log.name.journal):
                 self.store.tombstones.index(log, entries.start, entries.entries)
+                self.trees.note_signed(log)
             else:
                 self.retention.unsynced.written(log, entries.start)
                 self.delivered.note_growth(log)
@@ -286,6 +312,48 @@ class JournalEngine(JournalWriter):
         else:
             self.patches.erase(journal, dict.fromkeys(only, record_id))
         return self._erased(journal, now)
+
+    def remove_writer(self, removal: Removal, now: Moment) -> tuple[EntryPlace, list[Effect]]:
+        """Carry out what `trees.plan_removal` has planned. Also return the ruling's place."""
+        self._now = now
+        place = self.trees.remove(removal)
+        return place, self._after_trees()
+
+    def adopt_rulings(
+        self, journal: str, places: Iterable[EntryPlace], now: Moment
+    ) -> list[Effect]:
+        """Adopt for the owner the rulings that `trees.waiting` has listed."""
+        self._now = now
+        self.trees.adopt(check_name(journal), places)
+        return self._after_trees()
+
+    def destroy_hidden(
+        self, journal: str, places: Iterable[EntryPlace], now: Moment
+    ) -> list[Effect]:
+        """Destroy the bin's copies of entries for the owner, on this node alone."""
+        self._now = now
+        self.trees.destroy_hidden(check_name(journal), places)
+        return self._after_trees()
+
+    def _sign_rulings(self, journal: str, texts: Sequence[str]) -> list[EntryPlace]:
+        for text in texts:
+            self._sign_erasure(journal, "", text)
+        self._signed += self.flush(self._now)
+        return self.last_places(journal + ERASURES, self.erasures.me, len(texts))
+
+    def _after_trees(self) -> list[Effect]:
+        """Return the effects of all that `trees` has done since the last call."""
+        self._deadline = None
+        effects = self._signed[:]
+        self._signed.clear()
+        for journal in self.trees.take_changed():
+            self._note_erasure(journal)
+            effects.append(EntriesAppended(journal))
+        return effects + self._tell_policy() if self.trees.is_policy_stale else effects
+
+    def rolled_back(self) -> None:
+        super().rolled_back()
+        self._signed.clear()
 
     def _sign_erasure(self, journal: str, record_id: str, text: str) -> None:
         nonce = self._random.randbytes(NONCE_BYTES)
@@ -429,6 +497,11 @@ class JournalEngine(JournalWriter):
         self._ranges.end(peer)
 
     def _policy_changed(self) -> list[Effect]:
+        self.trees.review()
+        return self._tell_policy()
+
+    def _tell_policy(self) -> list[Effect]:
+        self.trees.is_policy_stale = False
         self._wants.clear_skips()  # an author may now fall under a different quota
         self.patches.is_due |= self.patches.has_work()
         self.delivered.on_change()
@@ -469,7 +542,26 @@ class JournalEngine(JournalWriter):
             self.delivered.on_change()
         link.are_marks_stored = False
         link.only_theirs = frozenset(message.only_own)
-        return self._reconciler.on_names(link, message.names)
+        self.trees.note_terms(link.peer, terms)
+        effects = self._after_trees() if self.trees.is_policy_stale else []
+        return effects + self._reconciler.on_names(link, message.names)
+
+    def _on_ask_applied(self, link: JournalLink, log_id: bytes) -> list[Effect]:
+        below = self.confirmations.pass_down(link, log_id, self._sharing.links)
+        return self.confirmations.answer(link, log_id) + below
+
+    def _store_marks(self, link: JournalLink) -> None:
+        if not link.are_marks_stored:
+            self.tallies.keep_marks(link)
+            self.trees.note_marks(link.peer)
+
+    def _confirm_unsynced(self, link: JournalLink) -> None:
+        unsynced = self.retention.unsynced
+        unsynced.confirm(link.shared, link.progress.size_of)
+        if above := [
+            name for name in link.journals if self.trees.links(name).upstream == link.peer
+        ]:
+            unsynced.confirm(above, link.progress.size_of, is_relayed=True)
 
     def _on_entries(
         self, link: JournalLink, message: messages.Entries, now: Moment
@@ -482,6 +574,7 @@ class JournalEngine(JournalWriter):
         effects += self._transfer.fill_hole(link, message, now)
         if not any(isinstance(effect, EntriesAppended) for effect in effects):
             return effects
+        effects += self._after_trees() if self.trees.is_due else []
         stored = self.store.log(message.log)
         if stored and is_erasures(stored.name.journal):
             link.tally.verdict = TallyVerdict.PENDING  # only one side may apply these erasures
@@ -497,9 +590,9 @@ class JournalEngine(JournalWriter):
                 return self._on_names(link, message)
             case messages.Digest():
                 effects = self._reconciler.on_digest(link, message, now)
-                self.retention.unsynced.confirm(link.shared, link.progress.size_of)
+                self._confirm_unsynced(link)
                 self.confirmations.note_sharing(link)
-                self.tallies.keep_marks(link)
+                self._store_marks(link)
                 if link.my_terms.permits and link.may_look(len(link.my_terms.permits)):
                     effects += self._review_terms(link, now)  # a digest postpones `_reconcile`
                 effects += self.delivered.save_progress(link, message)
@@ -530,7 +623,7 @@ class JournalEngine(JournalWriter):
                 self.retention.unsynced.confirm(link.shared, link.progress.size_of)
                 return []
             case messages.AskApplied(log_id):
-                return self.confirmations.answer(link, log_id) if link.may_look(1) else []
+                return self._on_ask_applied(link, log_id) if link.may_look(1) else []
             case messages.ErasuresApplied():
                 if link.may_look(1):
                     self.confirmations.note(link, message)

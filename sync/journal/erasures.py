@@ -13,7 +13,14 @@ from typing import Final
 
 from sync.errors import JournalError
 from sync.hook import Hook
-from sync.journal.entry import BATCH_ENTRIES_MAX, EntryPlace, LogName, base_journal, tombstone_of
+from sync.journal.entry import (
+    BATCH_ENTRIES_MAX,
+    TOMBSTONE_BYTES,
+    EntryPlace,
+    LogName,
+    base_journal,
+    tombstone_of,
+)
 from sync.journal.quota import NodeQuotas
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Batch, Log
@@ -35,6 +42,7 @@ class JournalErasures:
         may_release: The same, if the owner approves.
         on_erased: Called before the commit, with a journal and the (log row ID, index) of erased
             entries that are or once were stored here.
+        before_apply: Called with the arguments of `apply`, while the entries are still stored.
     """
 
     store: JournalStore
@@ -44,6 +52,9 @@ class JournalErasures:
     may_release: Callable[[str, bytes], bool]
     on_erased: Hook[[str, Sequence[tuple[int, int]]], None] = field(
         default_factory=lambda: Hook(lambda _journal, _entries: None)
+    )
+    before_apply: Hook[[str, Sequence[tuple[Log, int]]], None] = field(
+        default_factory=lambda: Hook(lambda _journal, _due: None)
     )
 
     def locate(self, journal: str, place: EntryPlace) -> Log:
@@ -64,7 +75,8 @@ class JournalErasures:
         erasers = self.store.tombstones.erasers(journal, *place, place.seq + 1)
         is_named = any(eraser in valid for _, eraser in erasers)
         is_named |= self.store.tombstones.is_granted(journal, place)
-        return is_named and self.store.tombstones.stored(log, place.seq) is None
+        copy = self.store.tombstones.stored(log, place.seq) or self.store.bin.entry(place)
+        return is_named and copy is None
 
     def erase_here(self, journal: str, places: Sequence[EntryPlace]) -> list[EntryPlace]:
         """Erase entries for the owner, and return those that still need a signed record."""
@@ -163,15 +175,24 @@ class JournalErasures:
         logs = {key: self.store.shared_log(key, frozenset([journal])) for key in keys}
         return [(log, seq) for key, seq in distinct if (log := logs[key])]
 
+    def destroy_hidden(self, log: Log, seq: int) -> None:
+        """Delete the bin's copy of an entry, and its files."""
+        if freed_bytes := self.store.bin.delete(log.id, seq, seq + 1):
+            self.quotas.release(log.name, freed_bytes)
+            self.store.files.erase(log, seq)
+
     def apply(self, journal: str, due: Sequence[tuple[Log, int]]) -> None:
         """Delete the entries at each (log, index), for which the caller stored an erasure."""
+        self.before_apply(journal, due)
         self.store.tombstones.reports.add(journal, (EntryPlace(log.id, seq) for log, seq in due))
         aside = SetAsideTable(self.store.database, self.store.files)
         aside.erase(EntryPlace(log.id, seq) for log, seq in due)
         for log, seq in due:
-            if freed_bytes := self.store.tombstones.replace_entry(log, seq):
-                self.quotas.release(log.name, freed_bytes)
+            if data := self.store.tombstones.replace_entry(log, seq):
+                self.quotas.release(log.name, len(data) - TOMBSTONE_BYTES)
                 self.store.files.erase(log, seq)
+            else:
+                self.destroy_hidden(log, seq)
             node = self.store.authors.node_of(log.name.author)
             self.store.tombstones.note_applied(journal, log.id, [seq], node)
             self.store.tombstones.refresh(log, seq, seq + 1)

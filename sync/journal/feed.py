@@ -18,7 +18,7 @@ _POSITION: Final = re.compile(r"([0-9a-f]{16})-([1-9][0-9]{0,17})")
 _RANGES: Final = f"""
 SELECT arrival.last, arrival.log, arrival.start, arrival.stop,
     -- When a fork hides a log, all of its arrivals up to then are withdrawn for good.
-    iif(arrival.last <= withdrawal.last, 0, log.visible),
+    iif(arrival.last <= withdrawal.last, 0, log.visible), log.filled,
     -- A run's row has its newest arrival, so the first row that reaches this range recorded it.
     (SELECT run FROM journal_feed_runs runs
         WHERE runs.journal = arrival.journal AND runs.last >= arrival.last
@@ -42,6 +42,7 @@ class _ArrivalRange(NamedTuple):
     start: int
     stop: int
     visible: int  # a fork hides the entries from this `seq` on
+    filled: int  # if this is 0, none of the log's entries has returned
     run: bytes
 
 
@@ -119,6 +120,12 @@ class JournalFeed:
         )
         return Position(*row or (b"", 0))
 
+    def _returns(self, span: tuple[int, int, int]) -> dict[int, int]:
+        if not self._db.has_table("journal_returns"):  # only a start creates new tables
+            return {}
+        sql = "SELECT seq, last FROM journal_returns WHERE log = ? AND seq >= ? AND seq < ?"
+        return dict(self._db.rows(sql, span))
+
     def read(self, after: Position, *, limit: int, bytes_max: int) -> FeedPage:
         """Return up to `limit` arrivals, ending with the one that reaches `bytes_max`."""
         head = self.head()  # read first, since another connection may be writing
@@ -132,7 +139,10 @@ class JournalFeed:
             if after.number:
                 removed += max(0, arrived.start - next_seq)
             span = (arrived.log, max(arrived.start, next_seq), min(arrived.stop, arrived.visible))
+            returns = self._returns(span) if arrived.filled else {}
             for seq, time, data in self._db.execute(_ENTRIES, span):
+                if seq + seq_to_number <= returns.get(seq, 0):
+                    continue  # a ruling hid it, and it has arrived again since
                 after = Position(arrived.run, seq + seq_to_number)
                 arrivals.append(ArrivedEntry(after, arrived.log, seq, time, data))
                 bytes_max -= len(data)

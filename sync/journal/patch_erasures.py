@@ -45,12 +45,16 @@ class PatchErasures:
     Attributes:
         sign: Appends to this node's erasure log, given the journal, a record's ID and the text.
         has_permission: Returns whether a peer has `eraser:NAME` for a journal.
+        is_retired_in_tree: Returns whether a ruling that counts here has retired a record's ID.
         on_late: Called before the commit, with the journal and ID of a patch that came too late.
     """
 
     erasures: JournalErasures
     sign: Callable[[str, str, str], None]
     has_permission: Hook[[str, bytes], bool] = field(default_factory=lambda: Hook(lambda *_: False))
+    is_retired_in_tree: Hook[[str, str], bool] = field(
+        default_factory=lambda: Hook(lambda *_: False)
+    )
     on_late: Hook[[str, str], None] = field(default_factory=lambda: Hook(lambda *_: None))
 
     def __post_init__(self) -> None:
@@ -66,7 +70,9 @@ class PatchErasures:
         """Return whether this node, or a peer that may erase here, has erased a whole record."""
         sql = "SELECT eraser FROM retired_records WHERE journal = ? AND record = ?"
         erasers = self._db.rows(sql, (journal, record_id))
-        return any(self._may_erase(journal, eraser) for (eraser,) in erasers)
+        if any(self._may_erase(journal, eraser) for (eraser,) in erasers):
+            return True
+        return bool(erasers) and self.is_retired_in_tree(journal, record_id)
 
     def is_sweeping(self, journal: str, record_id: str) -> bool:
         return self._own("sweep_at", journal, record_id) is not None
@@ -114,6 +120,8 @@ class PatchErasures:
         self._db.execute(sql, (journal, record_id, self._me))
         self._drop_staged()
         self.is_due = True
+        hidden = self._store.bin.of_record(journal, record_id)  # the sweep cannot see these
+        self.erase(journal, dict.fromkeys(hidden, record_id))
 
     def _drop_staged(self) -> None:
         """Discard the patches that tasks have staged for the IDs that this node has retired."""

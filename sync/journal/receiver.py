@@ -15,6 +15,7 @@ from identity.errors import Expired, FromTheFuture, IdentityError
 from identity.membership import Membership
 from sync.clock import Moment
 from sync.errors import JournalError
+from sync.hook import Hook
 from sync.journal.entry import (
     Checkpoint,
     ForkProof,
@@ -35,6 +36,7 @@ from sync.journal.quota import Full, NodeQuotas
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Batch, Log
 from sync.journal.terms import JournalNode
+from sync.journal.tree.trees import JournalTrees
 from sync.merkle import Frontier
 
 HOLES_MAX: Final = 256  # gaps per log; entries that would add another are not stored
@@ -113,6 +115,8 @@ class Admission:
         self._network = network
         # The node that claims each rejected author. This is only used in messages to the user.
         self.claims: dict[bytes, bytes] = {}
+        # A tree link carries every erasure log, because a ruling needs a neighbor's word anyway.
+        self.is_tree_link: Hook[[str, bytes], bool] = Hook(lambda _journal, _peer: False)
         self._new_author: bytes | None = None  # the last new author whose attestation was stored
 
     def admits(self, journal: str, author: bytes) -> bool:
@@ -186,6 +190,7 @@ class Admission:
             self._takes_node(journal, node, source)
             or self._may_relay(journal, author, node, source)
             or (author == node and self.holds_for_owner(journal, node))
+            or (is_erasures(journal) and self.is_tree_link(base_journal(journal), source.peer))
         )
 
     def _is_permitted(self, journal: str, author: bytes, node: bytes, source: EntrySource) -> bool:
@@ -331,6 +336,7 @@ class EntryReceiver:
         admission: Admission,
         quotas: NodeQuotas,
         patches: PatchErasures,
+        trees: JournalTrees,
         *,
         network: str,
     ) -> None:
@@ -338,6 +344,7 @@ class EntryReceiver:
         self._admission = admission
         self._quotas = quotas
         self._patches = patches
+        self._trees = trees
         self._erasures = patches.erasures
         self._network = network
 
@@ -348,16 +355,22 @@ class EntryReceiver:
 
         `shared` is the set of journals shared with that peer.
         """
-        intake = self._take(message, source, shared=shared, now=now)
+        known = self._store.shared_log(message.log, shared)
+        size = known.size if known else 0
+        intake = self._take(message, known, source, shared=shared, now=now)
         if not isinstance(intake, Stored):
             self._admission.forget_unused()  # agent keys are free, so they could fill the disk
             return intake
         if not self._admission.relay_of(intake.log.name, source):
             # A stored membership makes this node offer the log on every link.
             self._admission.keep_membership(intake.log.name.author, source)
-        if is_erasures(intake.log.name.journal) and intake.times:
+        log = intake.log
+        if log.size > size:
+            self._trees.note_stored(log, size, log.size, source.peer, has_grown=True)
+        if is_erasures(log.name.journal) and intake.times:
             records = message.entries[-len(intake.times) :]
-            self._patches.receive(intake.log, message.end - len(records), records, now.wall_ms)
+            self._patches.receive(log, message.end - len(records), records, now.wall_ms)
+            self._trees.read_now(log)
         return intake
 
     def supply(self, message: Entries, log: Log, source: EntrySource) -> Stored | Full | None:
@@ -386,6 +399,7 @@ class EntryReceiver:
         if permit:
             self._store.permits.use(source.peer, permit, len(entries))
         self._store.supply(log, entries)
+        self._trees.note_stored(log, min(entries), max(entries) + 1, source.peer, has_grown=False)
         return Stored(log, tuple(times))
 
     def fill(self, message: Entries, log: Log, source: EntrySource) -> Stored | Full | None:
@@ -417,7 +431,10 @@ class EntryReceiver:
         claimed = self._claim(log.name, log, batch, source)
         if not isinstance(claimed, Batch):
             return claimed if isinstance(claimed, Full) else None
-        return Stored(self._store.fill(log, hole, edge, claimed, over), tuple(batch.times))
+        filled = self._store.fill(log, hole, edge, claimed, over)
+        end = batch.frontier.size
+        self._trees.note_stored(filled, batch.start, end, source.peer, has_grown=False)
+        return Stored(filled, tuple(batch.times))
 
     def _claim(
         self, name: LogName, log: Log | None, batch: Batch, source: EntrySource
@@ -445,9 +462,14 @@ class EntryReceiver:
         return full or batch
 
     def _take(
-        self, message: Entries, source: EntrySource, *, shared: frozenset[str], now: Moment
+        self,
+        message: Entries,
+        log: Log | None,
+        source: EntrySource,
+        *,
+        shared: frozenset[str],
+        now: Moment,
     ) -> Intake:
-        log = self._store.shared_log(message.log, shared)
         if log is not None and message.checkpoint is not None:
             beyond_fork = log.frozen_at is not None and message.end > log.frozen_at
             if message.end <= log.size or beyond_fork:

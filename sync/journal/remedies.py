@@ -145,7 +145,8 @@ class Remedies:
             "SELECT DISTINCT coalesce(a.node, l.author), eraser, unapplied = 'valid'"
             " FROM erasures e INDEXED BY erasures_unapplied CROSS JOIN journal_logs l ON key = log"
             " LEFT JOIN journal_attestations a USING (author)"
-            " WHERE unapplied IS NOT NULL AND e.journal = ? AND eraser <> x'' ORDER BY 3, 2",
+            " WHERE unapplied IS NOT NULL AND unapplied <> 'hidden'"
+            " AND e.journal = ? AND eraser <> x'' ORDER BY 3, 2",
             (journal,),
         )
         admission = self.sharing.admission

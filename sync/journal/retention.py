@@ -3,17 +3,19 @@
 Each call removes a few entries in the caller's transaction, always from the beginning of a log.
 """
 
+import math
 from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final
 
 from sync.hook import Hook
-from sync.journal.entry import due_until, time_at
+from sync.journal.entry import TIME_MAX, due_until, time_at
 from sync.journal.file_copies import FileCopies
 from sync.journal.quota import ENTRY_OVERHEAD_BYTES, NodeQuotas
 from sync.journal.store import JournalStore
 from sync.journal.tables.handled import HandledTable
 from sync.journal.tables.rows import Log
+from sync.journal.tables.schema import JOURNAL_ID
 from sync.journal.unsynced import UnsyncedEntries
 from sync.keep import Keep
 
@@ -59,6 +61,8 @@ class JournalRetention:
         """
         self.spared.discard(journal)
         self.spared_for_files.discard(journal)
+        if count := self._trim_bin(journal, keep, now_ms, if_synced=spare_unsynced):
+            return count
         ends = self._over(journal, keep, now_ms, last_expired, spare_unsynced=spare_unsynced)
         by_arrival = last_expired is not None
         is_too_old = bool(keep.age_ms) and not by_arrival
@@ -75,6 +79,38 @@ class JournalRetention:
             journal, keep.size_bytes + spared_bytes, by_arrival=by_arrival, if_synced=True
         )
         return self._remove(self._handled_part(ends))
+
+    def _trim_bin(self, journal: str, keep: Keep, now_ms: int, *, if_synced: bool) -> int:
+        """Destroy one batch of the hidden entries that exceed `keep`, and return the count.
+
+        A tombstone only goes with a later entry of its log, and a cut log has none.
+        """
+        store = self._store
+        before = time_at(max(0, now_ms - keep.age_ms)) if keep.age_ms else TIME_MAX
+        oldest = store.bin.oldest(journal, before, REMOVED_MAX, if_synced=if_synced)
+        if not oldest:
+            return 0
+        surplus = math.inf
+        if not keep.age_ms:
+            surplus = store.bin.size_bytes(journal) - keep.size_bytes
+            sql = f"SELECT min(time) FROM journal_entries WHERE journal = {JOURNAL_ID}"  # noqa: S608
+            first_shown = store.database.value(sql, (journal,)) or TIME_MAX
+            # Shown entries count only against the hidden ones that are older than all of them.
+            if older := store.bin.oldest(journal, first_shown, REMOVED_MAX, if_synced=if_synced):
+                oldest = older
+                surplus += store.held_bytes(journal, overhead_bytes=ENTRY_OVERHEAD_BYTES)
+        count = 0
+        for place, size_bytes in oldest:
+            if surplus <= 0:
+                break
+            freed_bytes = store.bin.delete(place.log, place.seq, place.seq + 1)
+            if log := store.log(place.log):
+                self._quotas.release(log.name, freed_bytes)
+                store.files.erase(log, place.seq)
+                store.tombstones.refresh(log, place.seq, place.seq + 1)
+            surplus -= size_bytes
+            count += 1
+        return count
 
     def is_over(
         self, journal: str, keep: Keep, *, now_ms: int, last_expired: int | None = None

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from sync.hook import Hook
 from sync.journal import messages
-from sync.journal.entry import ERASURES, LOG_ID_BYTES, SIZE_MAX, LogName, base_journal
+from sync.journal.entry import ERASURES, LOG_ID_BYTES, SIZE_MAX, LogName, base_journal, is_erasures
 from sync.journal.link import KNOWN_MAX, JournalLink, remember
 from sync.journal.members import MemberPolicy
 from sync.journal.messages import (
@@ -30,7 +30,7 @@ from sync.journal.receiver import Admission
 from sync.journal.store import JournalStore
 from sync.journal.summaries import FIRST_LOG, LAST_LOG, LogSource, LogTable, Summary, tag
 from sync.journal.tables.rows import Log
-from sync.journal.terms import NO_TERMS, JournalNode, LinkTerms, first_pairs
+from sync.journal.terms import NO_TERMS, JournalNode, LinkTerms, Mark, first_pairs
 from sync.journal.unsynced import UnsyncedEntries
 
 CHANGED_MAX: Final = 256  # changed logs that may be left unread until the next comparison
@@ -58,6 +58,7 @@ class Sharing:
         self.is_trimmed: Hook[[str], bool] = Hook(lambda _journal: False)  # whether it has `keep`
         # Called in a transaction when what is shared with a peer may have changed.
         self.on_change: Hook[[bytes], None] = Hook(lambda _peer: None)
+        self.tree_marks: Hook[[str, bytes], Mark] = Hook(lambda _journal, _peer: Mark(0))
         self.tree = PushTree(me)
         self.admission = Admission(store, policy, members, me=me, network=network)
         self.links: dict[bytes, JournalLink] = {}
@@ -142,6 +143,9 @@ class Sharing:
             permits=first_pairs(permits),
             writers=first_pairs(writers),
             full=self._full_journals(link),
+            tree_marks=frozenset(
+                (name, marks) for name in link.mine if (marks := self.tree_marks(name, peer))
+            ),
         )
 
     def _full_journals(self, link: JournalLink) -> frozenset[str]:
@@ -215,6 +219,8 @@ class Sharing:
 
     def _relays(self, link: JournalLink, journal: str, node: bytes) -> bool:
         """Return whether `link` carries `node`'s logs because of all writers or a permit."""
+        if is_erasures(journal) and self.admission.is_tree_link(base_journal(journal), link.peer):
+            return True
         is_held = self.admission.holds_for_owner(journal, node)
         if is_held and self._store.has_relayed_log(journal, node):
             return False  # the peer would obey a node that this one has removed

@@ -27,7 +27,9 @@ from sync.journal.entry import (
     leaves_of,
     tombstone_of,
 )
+from sync.journal.tables.arrival_marks import ArrivalMarks
 from sync.journal.tables.authors import AuthorTable
+from sync.journal.tables.bin import BinTable
 from sync.journal.tables.differences import DifferenceTable
 from sync.journal.tables.entries import SUBTREE, EntryTable
 from sync.journal.tables.files import FileTable, may_have_files
@@ -82,6 +84,8 @@ class JournalStore:
         self.pending = PendingEntries(database)
         self.permits = PermitTable(database)
         self.differences = DifferenceTable(database)
+        self.bin = BinTable(database)
+        self.marks = ArrivalMarks(database)
 
     # --- logs ---------------------------------------------------------------------------------
 
@@ -273,8 +277,11 @@ class JournalStore:
         if batch.has_erasures:
             self.tombstones.refresh(log, batch.start, batch.frontier.size)
 
-    def supply(self, log: Log, entries: dict[int, bytes]) -> None:
-        """Replace the tombstones of withheld entries with the verified `entries`, by index."""
+    def supply(self, log: Log, entries: dict[int, bytes], *, is_counted: bool = False) -> None:
+        """Replace the tombstones of withheld entries with the verified `entries`, by index.
+
+        `is_counted` is for entries from the bin, whose bytes the log's total already includes.
+        """
         for seq, data in entries.items():
             key = (log.row, seq)
             self._db.execute("DELETE FROM journal_tombstones WHERE log = ? AND seq = ?", key)
@@ -282,9 +289,9 @@ class JournalStore:
             self._db.execute(sql, (*key, log.name.journal, Entry.time_of(data), data))
             if seq < log.visible:
                 self.arrivals.add(log.name.journal, [(*key, seq + 1)])
+        change = "removed_bytes = removed_bytes -" if is_counted else "total_bytes = total_bytes +"
         self._db.execute(
-            "UPDATE journal_logs SET total_bytes = total_bytes + ?, filled = filled + ?"
-            " WHERE id = ?",
+            f"UPDATE journal_logs SET {change} ?, filled = filled + ? WHERE id = ?",
             (sum(len(data) - TOMBSTONE_BYTES for data in entries.values()), len(entries), log.row),
         )
         self.files.add(log, entries.items())
@@ -423,7 +430,7 @@ class JournalStore:
     def remove(self, log: Log, end: int, count_max: int) -> tuple[int, int]:
         """Remove up to `count_max` entries before index `end`.
 
-        Return their count and total bytes.
+        Return their count and total bytes, including their copies in the bin.
         """
         if end <= log.removed:
             return 0, 0
@@ -437,16 +444,19 @@ class JournalStore:
         for table, column, below in (
             ("journal_entries", "seq", base.size),
             ("journal_tombstones", "seq", base.size),
+            ("journal_returns", "seq", base.size),
             ("journal_checkpoints", "size", base.size),
             ("journal_subtrees", "number", base.size // SUBTREE),
         ):
             self._db.execute(
                 f"DELETE FROM {table} WHERE log = ? AND {column} < ?", (log.row, below)
             )
+        is_all = base.size == log.size
+        hidden_bytes = self.bin.delete(log.id, 0, SIZE_MAX if is_all else base.size)
         self.files.delete(log, 0, base.size)
         self.arrivals.remove_before(log.row, base.size)
         self.tombstones.refresh(log, log.removed, base.size)
-        if base.size == log.size and log.frozen_at is not None:  # also delete what the fork hid
+        if is_all and log.frozen_at is not None:  # also delete what the fork hid
             self.files.delete(log, base.size, SIZE_MAX)
             self.arrivals.remove_from(log.row, base.size)
             self._db.execute("DELETE FROM journal_entries WHERE log = ?", (log.row,))
@@ -459,7 +469,7 @@ class JournalStore:
             (base.size, length, log.row),
         )
         self._replace_holes(log, holes, [Hole(Frontier(), base)])
-        return len(rows), length
+        return len(rows), length + hidden_bytes
 
     def want_again(self, log: Log) -> None:
         """Turn a log's removed entries into an ordinary gap, and request all its gaps anew."""

@@ -26,6 +26,13 @@ class Mark(IntFlag):
     TRIMMED = 2
     OWN_WRITERS_ONLY = 4
     FULL = 8
+    UPSTREAM = 16  # the receiver is the sender's upstream
+    DOWNSTREAM = 32  # the receiver is, or may become, a downstream of the sender
+    ERASER = 64  # that downstream may erase whole records
+    REFUSED = 128  # the sender has refused a ruling from that downstream
+
+
+TREE_MARKS: Final = Mark.UPSTREAM | Mark.DOWNSTREAM | Mark.ERASER | Mark.REFUSED
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +47,7 @@ class LinkTerms:
         writers: The authors that are not strangers in `own_writers_only`, because the node stores
             their logs. The two ends of the link are never strangers, and are not listed.
         full: The journals in which the peer's own entries do not fit in its quota on the node.
+        tree_marks: The `TREE_MARKS` of each journal that has any.
     """
 
     read_only: frozenset[str] = frozenset()
@@ -48,6 +56,7 @@ class LinkTerms:
     permits: frozenset[JournalNode] = frozenset()
     writers: frozenset[JournalNode] = frozenset()
     full: frozenset[str] = frozenset()
+    tree_marks: frozenset[tuple[str, Mark]] = frozenset()
 
     @classmethod
     def of(cls, message: Names) -> Self:
@@ -62,6 +71,11 @@ class LinkTerms:
             _unpacked(message.permits, message.names),
             _unpacked(message.writers, message.names),
             marked(Mark.FULL),
+            frozenset(
+                (name, TREE_MARKS & bits)
+                for name, bits in zip(message.names, message.marks, strict=False)
+                if TREE_MARKS & bits
+            ),
         )
 
     def added_to(self, message: Names) -> Names:
@@ -75,7 +89,7 @@ class LinkTerms:
         )
 
     def marks_of(self, journal: str) -> Mark:
-        marks = Mark(0)
+        marks = next((bits for name, bits in self.tree_marks if name == journal), Mark(0))
         if journal in self.read_only:
             marks |= Mark.READ_ONLY
         if journal in self.trimmed:

@@ -2,6 +2,8 @@
 
 `journal_logs.unsynced_from` is the index of a log's first such entry, or null if there is none.
 Only the logs with a value are indexed, so the cost follows the backlog and not the journal's age.
+
+In a tree, the entries that came from below are unsynced too, until the upstream has them.
 """
 
 import json
@@ -17,6 +19,7 @@ _UNSYNCED: Final = (
     "journal_logs INDEXED BY journal_logs_unsynced WHERE unsynced_from IS NOT NULL"
     " AND journal IN (SELECT id FROM journal_names WHERE name IN (SELECT value FROM json_each(?)))"
 )
+_IS_RELAYED: Final = "run IS NULL AND EXISTS (SELECT 1 FROM arrival_marks WHERE log = key)"
 
 _LOGS_AT_PEER: Final = (
     "journal_logs l INDEXED BY journal_logs_author"
@@ -37,12 +40,21 @@ class UnsyncedEntries:
         self._db.execute(sql, (start, log.row))
 
     def confirm(
-        self, journals: Collection[str], size_at_peer: Callable[[bytes], int], *, after: int = 0
+        self,
+        journals: Collection[str],
+        size_at_peer: Callable[[bytes], int],
+        *,
+        after: int = 0,
+        is_relayed: bool = False,
     ) -> int | None:
-        """Store what a peer has of one batch of logs. Return the next `after`, or None if done."""
+        """Store what a peer has of one batch of logs. Return the next `after`, or None if done.
+
+        This covers either own logs, or with `is_relayed` those from below, for the upstream.
+        """
         rows = self._db.rows(
-            f"SELECT id, key, size, unsynced_from FROM {_UNSYNCED} AND id > ? LIMIT ?",  # noqa: S608
-            (json.dumps(list(journals)), after, CHECKED_MAX),
+            f"SELECT id, key, size, unsynced_from FROM {_UNSYNCED} AND id > ?"  # noqa: S608
+            f" AND ({_IS_RELAYED}) = ? LIMIT ?",
+            (json.dumps(list(journals)), after, is_relayed, CHECKED_MAX),
         )
         for row, key, size, first in rows:
             confirmed = size_at_peer(key)
@@ -50,6 +62,12 @@ class UnsyncedEntries:
                 sql = "UPDATE journal_logs SET unsynced_from = ? WHERE id = ?"
                 self._db.execute(sql, (confirmed if confirmed < size else None, row))
         return rows[-1][0] if len(rows) == CHECKED_MAX else None
+
+    def release_relayed(self, journal: str) -> None:
+        """Stop holding the entries from below, because `journal` no longer has an upstream."""
+        held = f"SELECT id FROM {_UNSYNCED} AND {_IS_RELAYED}"  # noqa: S608
+        sql = f"UPDATE journal_logs SET unsynced_from = NULL WHERE id IN ({held})"  # noqa: S608
+        self._db.execute(sql, (json.dumps([journal]),))
 
     def first_of(self, log: Log) -> int:
         """Return the index of the first unsynced entry, the size of `log` if none, or UNKNOWN."""

@@ -13,6 +13,7 @@ from itertools import count
 
 from sync.clock import Moment
 from sync.errors import SubmitRefused
+from sync.journal.tables.arrival_marks import note_restore
 from sync.records.schema import RECORDS_SCHEMA
 from sync.tasks.messages import text_parts
 from sync.tasks.questions import NewReply
@@ -184,6 +185,8 @@ class World:
             is_restored = how == "backup" and bool(site.backups)
             if is_restored:
                 site.disk.restore(self.dice.choice(site.backups))
+                with site.disk.transaction():
+                    note_restore(site.disk, process.now().wall_ms)
                 site.disk.settle()
             self.oracle.after_loss(site, before, is_restored=is_restored)
         self.oracle.audit(site)

@@ -54,7 +54,7 @@ class ConsumerAdapter:
         if self._consumers.remaining(consumer, ranges) != ranges:
             raise ActFailed(FaultCode.UNAVAILABLE, "some of this task's entries were removed")
         if ranges and ranges[0].log == REPORTS:
-            erased = self._reports.read(journal, ranges[0].start, count_of(ranges)).values()
+            erased = self._reports.between(journal, ranges[0].start, ranges[-1].stop)
             end = start + count_of(ranges)
             page = {"place": list(map(str, erased)), "text": []}
             return page_response(

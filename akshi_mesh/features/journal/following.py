@@ -45,8 +45,7 @@ class _ReportCursor:
         return f"{after}.{self.token}" if self.token and self.is_wanted else str(after)
 
     def skip_all(self) -> None:
-        last = self.reports.read(self.journal, self.reports.count(self.journal) - 1, 1)
-        self.token = next(iter(last), "")
+        self.token = self.reports.last_token(self.journal)
 
     def read(self, after: Position) -> list[FeedEntry]:
         if not self.is_wanted:

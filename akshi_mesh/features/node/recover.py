@@ -67,7 +67,7 @@ def _add_entries(
 ) -> list[Finding]:
     require_journal_columns(old, database)
     with suppress(*GARBLED):  # the tombstones then count as missing entries
-        sql = "SELECT log, seq, journal, eraser FROM erasures WHERE eraser = ?"
+        sql = "SELECT log, seq, journal, eraser FROM erasures WHERE eraser = ? AND source = x''"
         for row in old.rows(sql, (OWNER,)):
             sql = "INSERT OR IGNORE INTO erasures (log, seq, journal, eraser) VALUES (?, ?, ?, ?)"
             database.execute(sql, row)

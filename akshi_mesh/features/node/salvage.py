@@ -47,7 +47,7 @@ _OPTIONAL_TABLES = (
     *("journal_record_indexes", "journal_record_keys"),
     *("journal_patches", "journal_patches_hidden"),
     *("journal_handed_over", "journal_members", "journal_removals", "journal_relayed"),
-    *("journal_arrivals", "journal_feed_runs", "journal_withdrawals"),
+    *("journal_arrivals", "journal_feed_runs", "journal_withdrawals", "journal_returns"),
     *("journal_files", "journal_file_usage", "journal_file_backlog"),
     *("journal_file_holders", "journal_file_peers", "journal_file_removals"),
     *("journal_marks", "journal_late", "journal_known_gaps"),

@@ -472,7 +472,7 @@ def build_effects(node: NodeContext, trust: TrustManager, policy: PeerPolicy) ->
             if not trust.may_dial(wanted.peer.public_key):
                 yield f"a configured peer is no longer trusted: {wanted.peer}"
 
-    node.mesh.journals.patches.has_permission.fill(policy.is_eraser)
+    policy.serve(node.mesh.journals)
     node.router.on_revocation.fill(revocations.take)
     node.observers.append(revocations)
     node.starts.append(start)

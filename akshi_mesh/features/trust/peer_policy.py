@@ -6,16 +6,19 @@ node's configuration.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
+from itertools import filterfalse
 from typing import TYPE_CHECKING
 
 from akshi_mesh.features.trust.manager import TrustManager
 from identity.permissions import JOURNAL_ACTS, Right
 from sandbox.formats.hints import run_on
+from sync.journal.tree.links import UNDO_MS_DEFAULT, TreeLinks
 from sync.tasks.messages import REFUSED_RIGHT
 
 if TYPE_CHECKING:  # commands on a stopped node do not need these modules
     from akshi_mesh.config.model import JournalConfig
     from sandbox.agent_spec import AgentSpec
+    from sync.journal.engine import JournalEngine
 
 
 class PeerPolicy:
@@ -38,7 +41,34 @@ class PeerPolicy:
         # Returns how many tasks an agent can run at once. The node sets it to ask its supervisor.
         self.task_slots: Callable[[str], int] = lambda _agent: 0
         self.is_barred_device: Callable[[bytes], bool] = lambda _key: False  # see `DevicesProvider`
+        self.undo_ms_of: Callable[[str], int | None] = lambda _journal: UNDO_MS_DEFAULT
+        self._is_removed: Callable[[str, bytes], bool] = lambda _journal, _node: False
         self.share(journals)
+
+    def serve(self, engine: "JournalEngine") -> None:
+        """Give `engine` the answers that are not part of `Policy`."""
+        engine.patches.has_permission.fill(self.is_eraser)
+        engine.trees.use(self.tree_links)
+        self._is_removed = engine.trees.is_removed
+
+    def tree_links(self, journal: str) -> TreeLinks:
+        """Return this node's position in `journal`. An expired entry keeps its position."""
+        store = self._trust.store
+        upstream = store.upstream_of(journal)
+        if upstream is not None and self._is_revoked(upstream):
+            upstream = None
+        downstreams = frozenset(filterfalse(self._is_revoked, store.downstreams_of(journal)))
+        peers = frozenset(
+            entry.public_key for entry in store if self._is_permitted(entry.public_key, journal)
+        )
+        return TreeLinks(
+            upstream,
+            downstreams,
+            peers,
+            erasers=frozenset(peer for peer in peers if self.is_eraser(journal, peer)),
+            names={key: store.name_of(key) or "" for key in filter(None, (upstream, *downstreams))},
+            undo_ms=self.undo_ms_of(journal),
+        )
 
     def share(self, journals: Iterable["JournalConfig"]) -> None:
         """Use these journals' scopes. Call `TrustEffects.journals_changed` to tell the peers."""
@@ -86,6 +116,9 @@ class PeerPolicy:
 
     def may_sync(self, peer: bytes, journal: str) -> bool:
         """Return whether `peer` may read `journal`."""
+        return self._is_permitted(peer, journal) and not self._is_removed(journal, peer)
+
+    def _is_permitted(self, peer: bytes, journal: str) -> bool:
         return self._may_write(peer, journal) or self._has_permission(peer, "reader", journal)
 
     def author_admitted(self, journal: str, node: bytes) -> bool:

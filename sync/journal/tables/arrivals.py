@@ -108,6 +108,11 @@ class ArrivalTable:
         self._db.execute(sql, (head, json.dumps(logs)))
         self.on_arrival(name)
 
+    def note_return(self, name: str, log: int, seq: int) -> None:
+        """Void the earlier arrivals of an entry that a ruling no longer hides."""
+        sql = "REPLACE INTO journal_returns VALUES (?, ?, ?)"
+        self._db.execute(sql, (log, seq, self._head(name)[1]))
+
     def logs_up_to(self, name: str, number: int, limit: int, *, if_synced: bool) -> list[bytes]:
         """Return the IDs of the logs in the first `limit` ranges, up to the arrival `number`."""
         rows = self._db.rows(

@@ -85,15 +85,19 @@ _SELECT: Final = (
     " (SELECT id FROM file_uploads WHERE stored = f.stored), f.sponsor FROM journal_files f WHERE"
 )
 IS_AT_PEER: Final = "EXISTS (SELECT 1 FROM journal_file_holders WHERE file = f.id)"
-IS_VISIBLE: Final = "f.seq < (SELECT visible FROM journal_logs WHERE key = f.log)"
-# The entry is visible and in its journal. A removed entry still has files while it is set aside.
-IS_SHOWN: Final = (
-    "EXISTS (SELECT 1 FROM journal_logs WHERE key = f.log AND f.seq >= removed AND f.seq < visible)"
+# The files of an entry in the bin keep their rows, but its tombstone hides them.
+_OF_LOG: Final = (
+    "SELECT 1 FROM journal_logs l WHERE l.key = f.log AND f.seq < l.visible AND NOT EXISTS"
+    " (SELECT 1 FROM journal_tombstones t WHERE t.log = l.id AND t.seq = f.seq)"
 )
+IS_VISIBLE: Final = f"EXISTS ({_OF_LOG})"
+# The entry is visible and in its journal. A removed entry still has files while it is set aside.
+IS_SHOWN: Final = f"EXISTS ({_OF_LOG} AND f.seq >= l.removed)"
 _IS_ASIDE: Final = "EXISTS (SELECT 1 FROM consumer_aside a WHERE (a.log, a.seq) = (f.log, f.seq))"
 _ENTRY: Final = (
     "SELECT data FROM journal_logs JOIN journal_entries ON log = id WHERE key = ?1 AND seq = ?2"
 )
+_HIDDEN: Final = "SELECT 1 FROM tree_bin WHERE log = ? AND seq = ?"
 _COPY: Final = "SELECT data FROM consumer_copies WHERE log = ?1 AND seq = ?2 LIMIT 1"
 
 
@@ -202,8 +206,15 @@ class FileTable:
         self._trash(f"log = ? AND seq >= ? AND seq < ? AND NOT {_IS_ASIDE}", (log.id, start, end))
 
     def release(self, place: EntryPlace) -> None:
-        """Move an entry's files to the trash if neither its journal nor a consumer has it."""
+        """Move an entry's files to the trash unless its journal, the bin or a consumer has it."""
+        if self._db.has_table("tree_bin") and self._db.value(_HIDDEN, place):
+            return
         self._trash(f"log = ?1 AND seq = ?2 AND NOT {_IS_ASIDE} AND NOT EXISTS ({_ENTRY})", place)
+
+    def report(self, place: EntryPlace) -> None:
+        """Tell the observers that an entry's files are no longer shown."""
+        for row in self.select("log = ? AND seq = ?", place):
+            self._report(row)
 
     def _trash(self, condition: str, params: Sequence[object]) -> None:
         for row in self.select(condition, params):

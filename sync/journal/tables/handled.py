@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 from itertools import groupby
 from typing import Final, NamedTuple
 
+from sync.journal.entry import EntryPlace
 from sync.journal.tables.reports import ErasureReports
 from sync.sql import SqlConnection
 
@@ -95,6 +96,9 @@ class HandledTable:
             start = self._db.value(
                 "SELECT iif(?3 - stop = (SELECT total(is_erased) FROM journal_tombstones t"
                 " WHERE t.log = (SELECT id FROM journal_logs WHERE key = ?2)"
+                # An entry that a ruling has hidden may return, and must then be handled.
+                " AND NOT EXISTS (SELECT 1 FROM erasures e WHERE e.log = ?2 AND e.seq = t.seq"
+                " AND eraser = x'' AND source <> x'')"
                 " AND seq >= stop AND seq < ?3), stop, ?3) FROM consumer_handled"
                 " WHERE consumer = ?1 AND log = ?2 AND start < ?3 ORDER BY start DESC LIMIT 1",
                 (consumer, log, first),
@@ -111,6 +115,27 @@ class HandledTable:
         for log in logs:
             if not any(self.unhandled(consumer, log)):
                 self.dequeue(consumer, log)
+
+    def return_entry(self, journal: str, place: EntryPlace, report: int) -> None:
+        """Mark an entry as unhandled for the consumers that got the `report` of its erasure."""
+        for consumer, batch in self._db.rows(
+            "SELECT name, batch FROM consumers WHERE journal = ?", (journal,)
+        ):
+            sql = "SELECT 1 FROM consumer_handled WHERE consumer = ? AND log = ? AND stop > ?"
+            # A task that is being told right now may already have read the report.
+            is_being_told = batch.startswith(REPORTS) and report < int.from_bytes(batch[-8:])
+            if not (is_being_told or self._db.value(sql, (consumer, REPORTS, report))):
+                continue
+            for start, stop in self._db.rows(
+                "DELETE FROM consumer_handled WHERE consumer = ?1 AND log = ?2 AND stop > ?3 AND"
+                " start = (SELECT max(start) FROM consumer_handled WHERE consumer = ?1"
+                " AND log = ?2 AND start <= ?3) RETURNING start, stop",
+                (consumer, *place),
+            ):
+                for first, end in ((start, place.seq), (place.seq + 1, stop)):
+                    if first < end:
+                        sql = "INSERT INTO consumer_handled VALUES (?, ?, ?, ?)"
+                        self._db.execute(sql, (consumer, place.log, first, end))
 
     def dequeue(self, consumer: str, log: bytes) -> None:
         sql = "DELETE FROM consumer_pending WHERE consumer = ? AND log = ?"

@@ -17,6 +17,28 @@ class ErasureReports:
         for place in places:
             self._db.execute(sql, (journal, self.count(journal), *place))
 
+    def withdraw(self, place: EntryPlace) -> int | None:
+        """Void the report of an entry that has returned, and return its number, if it has one.
+
+        The row stays with an empty log ID, because positions refer to its number and token.
+        """
+        sql = "UPDATE erasure_reports SET log = x'', seq = random() WHERE log = ? AND seq = ?"
+        rows = self._db.rows(f"{sql} RETURNING number", place)
+        return rows[0][0] if rows else None
+
+    def last_token(self, journal: str) -> str:
+        sql = "SELECT token FROM erasure_reports WHERE journal = ? ORDER BY number DESC LIMIT 1"
+        return str(self._db.value(sql, (journal,)) or "")
+
+    def between(self, journal: str, start: int, stop: int) -> list[EntryPlace]:
+        """Return the places in the reports with the numbers `start` to just before `stop`."""
+        rows = self._db.rows(
+            "SELECT log, seq FROM erasure_reports WHERE journal = ? AND number >= ? AND number < ?"
+            " AND length(log) ORDER BY number",
+            (journal, start, stop),
+        )
+        return list(map(EntryPlace._make, rows))
+
     def count(self, journal: str) -> int:
         sql = "SELECT max(number) + 1 FROM erasure_reports WHERE journal = ?"
         return int(self._db.value(sql, (journal,)) or 0)
@@ -30,7 +52,7 @@ class ErasureReports:
         """Map the tokens of up to `limit` reports, from the number `start` on, to their places."""
         rows = self._db.rows(
             "SELECT token, log, seq FROM erasure_reports WHERE journal = ? AND number >= ?"
-            " ORDER BY number LIMIT ?",
+            " AND length(log) ORDER BY number LIMIT ?",
             (journal, start, limit),
         )
         return {token: EntryPlace(log, seq) for token, log, seq in rows}

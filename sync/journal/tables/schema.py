@@ -3,6 +3,7 @@
 from typing import Final
 
 from sync.journal.tables.agent_records import AGENT_RECORDS_SCHEMA
+from sync.journal.tables.arrival_marks import MARKS_SCHEMA
 from sync.journal.tables.differences import DIFFERENCES_SCHEMA
 from sync.journal.tables.discards import DISCARDS_SCHEMA
 from sync.journal.tables.files import FILES_SCHEMA
@@ -10,6 +11,7 @@ from sync.journal.tables.handled import CONSUMERS_SCHEMA
 from sync.journal.tables.permits import PERMITS_SCHEMA
 from sync.journal.tables.set_aside import SET_ASIDE_SCHEMA
 from sync.journal.tables.tombstones import ERASURES_SCHEMA
+from sync.journal.tables.tree_schema import TREE_SCHEMA
 from sync.journal.tables.writes import WRITES_SCHEMA
 
 JOURNAL_ID: Final = "(SELECT id FROM journal_names WHERE name = ?)"
@@ -75,6 +77,9 @@ JOURNALS_SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS journal_withdrawals (
         log INTEGER PRIMARY KEY, last INTEGER NOT NULL
     ) STRICT""",
+    """CREATE TABLE IF NOT EXISTS journal_returns (  -- entries that arrived again after `last`
+        log INTEGER NOT NULL, seq INTEGER NOT NULL, last INTEGER NOT NULL, PRIMARY KEY (log, seq)
+    ) STRICT, WITHOUT ROWID""",
     """CREATE TABLE IF NOT EXISTS journal_marks (  -- see `arrival_times.py`
         id INTEGER PRIMARY KEY, journal TEXT NOT NULL, after INTEGER NOT NULL,
         span_ms INTEGER, boot TEXT, boot_ms INTEGER, wall_ms INTEGER  -- null if unknown
@@ -135,6 +140,8 @@ JOURNALS_SCHEMA: Final = (
     *PERMITS_SCHEMA,
     *DIFFERENCES_SCHEMA,
     *DISCARDS_SCHEMA,
+    *TREE_SCHEMA,
+    *MARKS_SCHEMA,
     """CREATE TABLE IF NOT EXISTS kept_records (  -- see `ErasuresApplied.kept`
         peer BLOB NOT NULL, journal TEXT NOT NULL, ids TEXT NOT NULL, PRIMARY KEY (peer, journal)
     ) STRICT, WITHOUT ROWID""",

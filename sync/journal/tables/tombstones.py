@@ -13,6 +13,7 @@ names an entry, whether or not it is valid. Two columns hold its state:
   of the record that the erasure names.
 - `unapplied` is null unless the entry is still stored. Then it is 'valid' if the erasure only waits
   to be applied, for example for the owner's approval, and 'void' if the eraser may not erase it.
+  It is 'hidden' while the bin has a copy (`tree/hiding.py`).
 
 `applied_ms` is set once this node has obeyed an author's erasure, and is 0 if that did not count
 toward the daily limit. Such an erasure stays in force even if its signer is revoked later.
@@ -148,21 +149,35 @@ class TombstoneTable:
                 self._db.execute(sql, (name.id, seq, seq + 1, name.journal, record_id))
         return found
 
-    def replace_entry(self, log: Log, seq: int) -> int | None:
-        """Erase an entry. Return the bytes that this frees, or None if it was not stored."""
+    def replace_entry(self, log: Log, seq: int) -> bytes | None:
+        """Erase an entry and return it, or return None if it was not stored."""
         key = (log.row, seq)
         sql = "DELETE FROM journal_entries WHERE log = ? AND seq = ? RETURNING data"
         deleted = self._db.rows(sql, key)
         if not deleted:
             return None
-        ((data,),) = deleted
+        data: bytes = deleted[0][0]
         self._changed.add(log.id)
         sql = "INSERT INTO journal_tombstones VALUES (?, ?, ?, true)"
         self._db.execute(sql, (*key, tombstone_of(data)))
         freed_bytes = len(data) - TOMBSTONE_BYTES
         sql = "UPDATE journal_logs SET removed_bytes = removed_bytes + ? WHERE id = ?"
         self._db.execute(sql, (freed_bytes, log.row))
-        return freed_bytes
+        return data
+
+    def unerase(self, log: Log, seq: int) -> bytes | None:
+        """Mark an erased entry as withheld, and return its tombstone if it has one."""
+        self._changed.add(log.id)
+        sql = "UPDATE journal_tombstones SET is_erased = false WHERE log = ? AND seq = ?"
+        rows = self._db.rows(f"{sql} RETURNING data", (log.row, seq))
+        return rows[0][0] if rows else None
+
+    def with_entries(
+        self, log: Log, start: int, end: int, limit: int
+    ) -> list[tuple[int, bytes | None]]:
+        """Return the first `limit` indexes in a range, with the entry or None for a tombstone."""
+        rows = self._db.rows(f"{ENTRIES_AND_TOMBSTONES} LIMIT ?4", (log.row, start, end, limit))
+        return [(seq, None if is_tombstone(data) else data) for seq, data in rows]
 
     def any_between(self, log: Log, start: int, end: int) -> bool:
         sql = f"SELECT 1 FROM journal_tombstones {_IN_RANGE} LIMIT 1"
@@ -223,7 +238,13 @@ class TombstoneTable:
         return {seq for (seq,) in self._db.rows(f"{sql} AND applied_ms NOT NULL", params)}
 
     def index(self, source: Log, start: int, records: Sequence[bytes]) -> list[EntryPlace]:
-        """Index the `records` of an erasure log from `start` on, and return what they name."""
+        """Index the `records` of an erasure log from `start` on, and return what they name.
+
+        This skips the log of another node of a tree, because `tree/adoption.py` reads that.
+        """
+        sql = "SELECT 1 FROM tree_logs WHERE log = ? AND role NOT IN ('self', 'equal')"
+        if self._db.value(sql, (source.id,)):
+            return []
         journal = base_journal(source.name.journal)
         named = dict(named_places(records, start))
         for seq, place in named.items():
@@ -261,10 +282,11 @@ class TombstoneTable:
         self._changed.add(log.id)
         rest = (log.name.journal, log.name.author)
         self._db.execute(
-            "UPDATE erasures SET unapplied ="
+            "UPDATE erasures SET unapplied = coalesce("
+            "(SELECT 'hidden' FROM tree_bin b WHERE b.log = ?1 AND b.seq = erasures.seq),"
             f" (SELECT iif(eraser = {_NODE} OR is_granted, 'valid', 'void')"
             " WHERE EXISTS (SELECT 1 FROM journal_entries WHERE log = ?4 AND seq = erasures.seq)"
-            " OR EXISTS (SELECT 1 FROM consumer_copies WHERE log = ?1 AND seq = erasures.seq))"
+            " OR EXISTS (SELECT 1 FROM consumer_copies WHERE log = ?1 AND seq = erasures.seq)))"
             f" {_IN_RANGE} AND journal = ?5",
             (log.id, start, end, log.row, *rest),
         )

@@ -52,7 +52,7 @@ class TrustingProcess(Process):
         self.revocations = Revocations(
             site.disk, self.manager, send=self.send, linked=set(), is_author=self.view.is_author
         )
-        self.mesh.journals.patches.has_permission.fill(self._policy.is_eraser)
+        self._policy.serve(self.mesh.journals)
         self.manager.listen(self._on_trust_change)
 
     def journal_policy(self) -> PeerPolicy:

@@ -1,0 +1,155 @@
+"""Remember which link each node is behind, and who has named it. Spec: trees.md §3."""
+
+from typing import Final, NamedTuple
+
+from sync.journal.entry import KEY_BYTES
+from sync.journal.tree.links import Role, TreeLinks
+from sync.journal.tree.rulings import Naming
+from sync.sql import SqlConnection
+
+LEVELS_MAX: Final = 8  # of a path such as north/n1
+OF_NODE: Final = (  # the logs of the node ?2 and its agents in the journal ?1
+    "l.journal = (SELECT id FROM journal_names WHERE name = ?1) AND l.author IN"
+    " (SELECT ?2 UNION ALL SELECT author FROM journal_attestations WHERE node = ?2)"
+)
+
+
+class NodeRow(NamedTuple):
+    source: bytes | None = None
+    inviter: bytes | None = None
+    name: str | None = None
+    label: str | None = None
+    own_name: str | None = None
+    was_neighbor: bool = False
+
+    @property
+    def is_in_tree(self) -> bool:
+        return bool(self.inviter or self.label or self.was_neighbor)
+
+
+class TreeNodes:
+    """The nodes of one journal. Change them in a transaction."""
+
+    def __init__(self, database: SqlConnection, journal: str, me: bytes = b"") -> None:
+        self._db = database
+        self._journal = journal
+        self._me = me
+
+    def row(self, node: bytes) -> NodeRow:
+        sql = (
+            "SELECT source, inviter, name, label, own_name, was_neighbor FROM tree_nodes"
+            " WHERE journal = ? AND node = ?"
+        )
+        return NodeRow(*self._db.row(sql, (self._journal, node)) or ())
+
+    def inviters(self, node: bytes) -> list[bytes]:
+        """Return the node that invited `node`, the one that invited that node, and so on."""
+        chain: list[bytes] = []
+        while len(chain) < LEVELS_MAX and (inviter := self.row(node).inviter):
+            chain.append(inviter)
+            node = inviter
+        return chain
+
+    def source(self, node: bytes) -> bytes | None:
+        """Return the link that first delivered a log of `node`, or None if that is unknown."""
+        return self.row(node).source or self._earlier_relay(node)
+
+    def _earlier_relay(self, node: bytes) -> bytes | None:
+        """Return who relayed logs that an older release stored. Its quota names that peer."""
+        quota: bytes | None = self._db.value(
+            "SELECT sponsor FROM journal_logs l CROSS JOIN journal_relayed USING (key)"  # noqa: S608
+            f" WHERE {OF_NODE} ORDER BY l.id LIMIT 1",
+            (self._journal, node),
+        )
+        return quota[:KEY_BYTES] if quota else None
+
+    def branches(self, node: bytes, links: TreeLinks) -> set[bytes]:
+        """Return the downstreams behind which `node` is. Only a cycle of links makes it two."""
+        source = self.source(node)
+        claims = [node] if self._is_near(node, source, links) else [source, *self.inviters(node)]
+        return {claim for claim in claims if claim is not None and claim in links.downstreams}
+
+    def _is_near(self, node: bytes, source: bytes | None, links: TreeLinks) -> bool:
+        """Return whether `node` is this node or a peer. A fleet's member has no trust entry."""
+        is_member = source == node and not self.row(node).is_in_tree
+        return node == self._me or node in links.peers or links.is_neighbor(node) or is_member
+
+    def is_above(self, node: bytes, links: TreeLinks) -> bool:
+        """Return whether the entries of `node` reach this one from its upstream."""
+        if node == links.upstream:
+            return True
+        if node == self._me or node in links.peers or self._me in self.inviters(node):
+            return False
+        return links.upstream is not None and self.source(node) == links.upstream
+
+    def may_name(self, signer: bytes, node: bytes, links: TreeLinks) -> bool:
+        source = self.source(node)
+        if self._is_near(node, source, links) or not self._fits_under(signer, node):
+            return False
+        row = self.row(node)
+        if row.is_in_tree:
+            return row.inviter == signer
+        return links.upstream is None or source != links.upstream
+
+    def _fits_under(self, signer: bytes, node: bytes) -> bool:
+        chain = [signer, *self.inviters(signer)]
+        return node not in chain and len(chain) <= LEVELS_MAX
+
+    def role_of(self, signer: bytes, links: TreeLinks) -> Role:
+        if signer == self._me:
+            return Role.SELF
+        if links.is_neighbor(signer):
+            return Role.UPSTREAM if signer == links.upstream else Role.DOWNSTREAM
+        if self.row(signer).is_in_tree:
+            return Role.DISTANT
+        source = None if signer in links.peers else self.source(signer)
+        return Role.DISTANT if source and self.row(source).is_in_tree else Role.EQUAL
+
+    def note_delivery(self, node: bytes, peer: bytes, log_id: bytes, now_ms: int) -> bool:
+        """Record that `peer` has added to a log of `node`. Return whether that is news."""
+        if self.row(node).source:
+            return False
+        sql = f"SELECT 1 FROM journal_logs l WHERE {OF_NODE} AND key <> ?3"  # noqa: S608
+        is_older = bool(self._db.value(sql, (self._journal, node, log_id)))
+        self._note_first(node, peer, 0 if is_older else now_ms)
+        self._set(node, "source = ?", (is_older and self._earlier_relay(node)) or peer)
+        return True
+
+    def note_name(self, signer: bytes, naming: Naming, peer: bytes, now_ms: int) -> None:
+        """Record a `naming` that was adopted on the word of `peer`. A key keeps its inviter."""
+        node = naming.node
+        self._note_first(node, peer, now_ms)
+        if signer == self._me:
+            self._set(node, "own_name = ?, was_neighbor = true", naming.name)
+        if naming.is_above:
+            self._set(
+                node, "label = iif(?, ?2, coalesce(label, ?2))", signer == self._me, naming.name
+            )
+        elif self.row(node).inviter in (None, signer) and self._fits_under(signer, node):
+            self._set(node, "inviter = ?, name = ?", signer, naming.name)
+
+    def note_neighbor(self, node: bytes) -> None:
+        self._note_first(node, node, 0)
+        self._set(node, "was_neighbor = true")
+
+    def neighbors_ever(self) -> frozenset[bytes]:
+        sql = "SELECT node FROM tree_nodes INDEXED BY tree_neighbors"
+        rows = self._db.rows(f"{sql} WHERE journal = ? AND was_neighbor", (self._journal,))
+        return frozenset(node for (node,) in rows)
+
+    def brought_after(self, peer: bytes, after_ms: int) -> list[bytes]:
+        """Return the nodes of which this one first heard through `peer`, after that time."""
+        rows = self._db.rows(
+            "SELECT node FROM tree_nodes WHERE journal = ? AND first_link = ?2 AND first_ms > ?3"
+            " AND node NOT IN (?2, ?4) AND NOT was_neighbor ORDER BY first_ms, node",
+            (self._journal, peer, after_ms, self._me),
+        )
+        return [node for (node,) in rows]
+
+    def _note_first(self, node: bytes, peer: bytes, at_ms: int) -> None:
+        sql = "INSERT OR IGNORE INTO tree_nodes (journal, node, first_link, first_ms)"
+        self._db.execute(f"{sql} VALUES (?, ?, ?, ?)", (self._journal, node, peer, at_ms))
+
+    def _set(self, node: bytes, assignments: str, *values: object) -> None:
+        sql = f"UPDATE tree_nodes SET {assignments} WHERE journal = ? AND node = ?"  # noqa: S608
+        self._db.execute(sql, (*values, self._journal, node))

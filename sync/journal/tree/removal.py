@@ -1,0 +1,178 @@
+"""Turn "undo what this node did after that time" into cuts. Spec: docs/spec/trees.md §5."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Final
+
+from sync.errors import JournalError, NotBelow
+from sync.journal.entry import ERASURES, Entry, EntryPlace, time_at, wall_of
+from sync.journal.tables.rows import Log
+from sync.journal.tree.facts import StoredFacts
+from sync.journal.tree.nodes import OF_NODE
+from sync.journal.tree.rulings import Cut
+
+TOGETHER_MS: Final = 600_000  # one catch-up can take this long to deliver all logs of a node
+_STORED: Final = (  # the entries of the log with the row ID ?1 and the ID ?2, hidden or not
+    "(SELECT seq, time FROM journal_entries WHERE log = ?1"
+    " UNION ALL SELECT seq, time FROM tree_bin WHERE log = ?2)"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Removal:
+    """What removing `node` from `journal` would sign, and what it would undo.
+
+    Attributes:
+        cuts: The cut or request for `node`, followed by the cuts of its new authors.
+        after_ms: The time that was given, or the date of the entry that was given.
+        entries: How many stored entries it would hide. For a request, the inviter has the last say.
+        erasures: How many of the node's erasures it would undo.
+        uses_dates: The entries' own dates stand in for arrivals that this node does not know.
+    """
+
+    journal: str
+    node: bytes
+    cuts: tuple[Cut, ...]
+    after_ms: int
+    entries: int
+    erasures: int
+    is_before_first_arrival: bool
+    uses_dates: bool
+
+    @property
+    def is_request(self) -> bool:
+        return self.cuts[0].after_ms is not None
+
+    @property
+    def new_authors(self) -> tuple[bytes, ...]:
+        return tuple(cut.node for cut in self.cuts[1:])
+
+
+@dataclass(frozen=True, slots=True)
+class _Boundary:
+    """Keeps what had arrived by `arrived_ms`, unless it is dated after `dated_ms`."""
+
+    arrived_ms: int
+    dated_ms: int | None = None
+    last: EntryPlace | None = None
+
+    @property
+    def after_ms(self) -> int:
+        return self.arrived_ms if self.dated_ms is None else self.dated_ms
+
+
+@dataclass(eq=False, repr=False)
+class RemovalPlanner:
+    """Plans removals in the journal of `facts`. It changes nothing."""
+
+    facts: StoredFacts
+    now_ms: int
+
+    def __post_init__(self) -> None:
+        self._store = self.facts.store
+        self._db = self._store.database
+
+    def decides(self, node: bytes) -> bool:
+        """Return whether the arrivals on this node count for `node`, which then is its peer."""
+        facts = self.facts
+        row = facts.nodes.row(node)
+        if row.was_neighbor or facts.state.links.is_neighbor(node):
+            return True
+        if row.is_in_tree:
+            return row.inviter == facts.me
+        source = None if node in facts.state.links.peers else facts.nodes.source(node)
+        return source is None or not facts.nodes.row(source).is_in_tree
+
+    def plan(self, node: bytes, after: int | EntryPlace) -> Removal:
+        """Plan a removal after a time or an entry. Raises NotBelow, or JournalError."""
+        facts = self.facts
+        is_request = not self.decides(node)
+        is_below = facts.me in facts.nodes.inviters(node)
+        is_below |= bool(facts.nodes.branches(node, facts.state.links))
+        if node == facts.me or (is_request and not is_below):
+            raise NotBelow(facts.journal, node)
+        boundary = _Boundary(after) if isinstance(after, int) else self._after_entry(after)
+        if is_request:
+            cuts = [Cut(node, self._sizes(node, boundary), after_ms=boundary.after_ms)]
+        else:
+            cuts = self._cuts(node, boundary, {})
+        logs = [(cut, log) for cut in cuts for log in self._logs(cut.node)]
+        marks = self._store.marks
+        return Removal(
+            facts.journal,
+            node,
+            tuple(cuts),
+            boundary.after_ms,
+            entries=sum(self._entries(cut, log) for cut, log in logs),
+            erasures=sum(self._erasures(cut, log) for cut, log in logs),
+            is_before_first_arrival=bool(logs) and not cuts[0].sizes,
+            uses_dates=marks.is_lost(boundary.arrived_ms, self.now_ms)
+            or any(marks.undated(log.id, log.size) > cut.sizes.get(log.id, 0) for cut, log in logs),
+        )
+
+    def answer(self, request: Cut, place: EntryPlace) -> list[Cut]:
+        """Return the cuts that answer a request. They also keep what the requester had by then."""
+        assert request.after_ms is not None, "only a request is answered"
+        first, *rest = self._cuts(request.node, _Boundary(request.after_ms), request.sizes)
+        return [replace(first, cause=place), *rest]
+
+    def _after_entry(self, place: EntryPlace) -> _Boundary:
+        log = self._store.log(place.log)
+        data = log and (
+            self._store.tombstones.stored(log, place.seq) or self._store.bin.entry(place)
+        )
+        if not data:
+            raise JournalError(f"this node does not store the entry {place}")
+        dated_ms = wall_of(Entry.time_of(data))
+        arrived_ms = self._store.marks.arrival_of(*place) or dated_ms
+        return _Boundary(arrived_ms + TOGETHER_MS, dated_ms, place)
+
+    def _cuts(self, node: bytes, boundary: _Boundary, floor: Mapping[bytes, int]) -> list[Cut]:
+        sizes = self._sizes(node, boundary)
+        sizes.update((log_id, max(size, sizes.get(log_id, 0))) for log_id, size in floor.items())
+        cuts = [Cut(node, sizes)]
+        for author in self.facts.nodes.brought_after(node, boundary.after_ms):
+            # After a restore, every author seems new. One with an earlier entry is not.
+            if author not in self.facts.state.links.peers and not self._sizes(author, boundary):
+                cuts.append(Cut(author, {}))
+        return cuts
+
+    def _logs(self, node: bytes) -> list[Log]:
+        sql = f"SELECT key FROM journal_logs l WHERE {OF_NODE} ORDER BY id"  # noqa: S608
+        names = (self.facts.journal, self.facts.journal + ERASURES)
+        keys = (key for name in names for (key,) in self._db.rows(sql, (name, node)))
+        return list(filter(None, map(self._store.log, keys)))
+
+    def _sizes(self, node: bytes, boundary: _Boundary) -> dict[bytes, int]:
+        sizes = ((log.id, self._size(log, boundary)) for log in self._logs(node))
+        return {log_id: size for log_id, size in sizes if size}
+
+    def _size(self, log: Log, boundary: _Boundary) -> int:
+        if boundary.last and boundary.last.log == log.id:
+            return boundary.last.seq + 1
+        marks = self._store.marks
+        size = min(marks.size_at(log.id, boundary.arrived_ms), log.size)
+        is_lost = marks.is_lost(boundary.arrived_ms, self.now_ms)
+        undated = log.size if is_lost else min(marks.undated(log.id, log.size), log.size)
+        if size < undated:
+            size = self._dated_by(log, boundary.arrived_ms, size, undated)
+        return (
+            size if boundary.dated_ms is None else self._dated_by(log, boundary.dated_ms, 0, size)
+        )
+
+    def _dated_by(self, log: Log, at_ms: int, start: int, end: int) -> int:
+        """Return the first index in a range whose entry is dated after `at_ms`, or else `end`."""
+        sql = f"SELECT min(seq) FROM {_STORED} WHERE seq >= ?3 AND seq < ?4 AND time >= ?5"  # noqa: S608
+        first: int | None = self._db.value(sql, (log.row, log.id, start, end, time_at(at_ms + 1)))
+        return end if first is None else first
+
+    def _entries(self, cut: Cut, log: Log) -> int:
+        if log.name.journal != self.facts.journal:
+            return 0
+        sql = f"SELECT count(*) FROM {_STORED} WHERE seq >= ?3"  # noqa: S608
+        return int(self._db.value(sql, (log.row, log.id, cut.sizes.get(log.id, 0))))
+
+    def _erasures(self, cut: Cut, log: Log) -> int:
+        sql = "SELECT count(*) FROM tree_rulings WHERE log = ? AND seq >= ? AND kind = 'erasure'"
+        start = cut.sizes.get(log.id, 0)
+        return int(self._db.value(f"{sql} AND adopted NOT NULL", (log.id, start)))

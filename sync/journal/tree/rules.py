@@ -1,0 +1,180 @@
+"""Decide whose word counts for a ruling, and when a hidden entry is destroyed.
+
+These functions only see what their arguments tell them. Spec: docs/spec/trees.md §3 and §6.
+"""
+
+from dataclasses import dataclass
+from enum import Enum, StrEnum, auto
+from typing import Final, NamedTuple, Protocol
+
+from sync.journal.entry import EntryPlace
+from sync.journal.tree.links import Role
+from sync.journal.tree.rulings import Cut, Erasure, Naming, Retirement, Ruling
+
+
+class Outcome(StrEnum):
+    ADOPTED = "adopted"
+    REFUSED = "refused"  # both nodes warn
+    WAITING = "waiting"  # for the entry that the ruling names
+    IGNORED = "ignored"  # an honest neighbor may send it, so nobody is warned
+
+
+class Verdict(NamedTuple):
+    """An outcome, and the node or entry whose arrival could change it."""
+
+    outcome: Outcome
+    awaits: bytes | EntryPlace | None = None
+
+
+ADOPTED: Final = Verdict(Outcome.ADOPTED)
+REFUSED: Final = Verdict(Outcome.REFUSED)
+IGNORED: Final = Verdict(Outcome.IGNORED)
+
+
+@dataclass(frozen=True, slots=True)
+class Word:
+    """A statement by `peer` that it has signed or adopted a ruling of `signer`."""
+
+    peer: bytes
+    role: Role
+    signer: bytes
+    may_write: bool
+    is_eraser: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """An entry that has arrived. `is_known` is false if this node has no copy of its content.
+
+    Attributes:
+        record: The ID that it changes, if it is a patch.
+        is_delete: It is the patch that deletes a record, which a cleanup leaves in place.
+    """
+
+    author: bytes
+    node: bytes
+    is_known: bool
+    record: str | None = None
+    is_delete: bool = False
+
+
+class Facts(Protocol):
+    """What this node knows about one journal, whatever a neighbor claims."""
+
+    @property
+    def me(self) -> bytes: ...
+
+    def is_behind(self, node: bytes, peer: bytes) -> bool:
+        """Return whether `peer` is `node`, or was the first to deliver its entries or name it."""
+
+    def may_name(self, signer: bytes, node: bytes) -> bool:
+        """Return whether `signer` may claim to have invited `node`."""
+
+    def has_room_for_cut(self, signer: bytes, peer: bytes) -> bool: ...
+
+    def target(self, place: EntryPlace) -> Target | None: ...
+
+    def has_obeyed(self, signer: bytes, place: EntryPlace) -> bool:
+        """Return whether an equal's erasure has taken effect under the rules between equals."""
+
+
+def judge(ruling: Ruling, word: Word, facts: Facts) -> Verdict:
+    """Return whether this node adopts `ruling` on `word`."""
+    if isinstance(ruling, Cut) and ruling.node == facts.me:
+        return REFUSED if word.role is Role.DOWNSTREAM else IGNORED
+    if word.role in (Role.SELF, Role.UPSTREAM):
+        return ADOPTED
+    if word.role is Role.DOWNSTREAM:
+        return _from_below(ruling, word, facts)
+    if word.role is Role.EQUAL:
+        return _from_equal(ruling, word, facts)
+    return IGNORED
+
+
+def _from_equal(ruling: Ruling, word: Word, facts: Facts) -> Verdict:
+    """Pass on to the tree what an equal's own rights have already achieved on this node."""
+    if isinstance(ruling, Erasure):
+        is_obeyed = facts.has_obeyed(word.signer, ruling.target)
+        return ADOPTED if is_obeyed else Verdict(Outcome.WAITING, ruling.target)
+    return ADOPTED if isinstance(ruling, Retirement) and word.is_eraser else IGNORED
+
+
+def _from_below(ruling: Ruling, word: Word, facts: Facts) -> Verdict:
+    is_signer_behind = facts.is_behind(word.signer, word.peer)
+    if isinstance(ruling, Naming):
+        if not is_signer_behind:
+            return Verdict(Outcome.IGNORED, word.signer)
+        is_valid = not ruling.is_above and facts.may_name(word.signer, ruling.node)
+        return ADOPTED if is_valid else IGNORED
+    if not word.may_write:
+        # A removal covers all journals of a link, including those that it may only read.
+        return IGNORED if isinstance(ruling, Cut) else REFUSED
+    if not is_signer_behind:
+        return Verdict(Outcome.REFUSED, word.signer)
+    if isinstance(ruling, Retirement):
+        return ADOPTED if word.is_eraser else REFUSED
+    if isinstance(ruling, Erasure):
+        return _erasure_from_below(ruling, word, facts)
+    # A downstream that could cut itself would withdraw its own patches that way.
+    if ruling.node == word.peer or not facts.has_room_for_cut(word.signer, word.peer):
+        return REFUSED
+    is_behind = facts.is_behind(ruling.node, word.peer)
+    return ADOPTED if is_behind else Verdict(Outcome.REFUSED, ruling.node)
+
+
+def _erasure_from_below(erasure: Erasure, word: Word, facts: Facts) -> Verdict:
+    target = facts.target(erasure.target)
+    if target is None:
+        return Verdict(Outcome.WAITING, erasure.target)
+    if erasure.record and word.is_eraser:
+        is_its_patch = target.record == erasure.record and not target.is_delete
+        if is_its_patch or not target.is_known:
+            return ADOPTED
+    if word.peer in (target.author, target.node) and target.record is not None:
+        return REFUSED
+    is_behind = facts.is_behind(target.node, word.peer)
+    return ADOPTED if is_behind else Verdict(Outcome.REFUSED, target.node)
+
+
+class Fate(Enum):
+    """When the bin's copy of an entry is destroyed."""
+
+    BY_OWNER = auto()  # only once this node's owner erases it too, or `keep` removes it
+    AFTER_UNDO = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Sides:
+    """Where the signer of an erasure and the author of its entry are.
+
+    The signer's place decides, and not the neighbor that gave its word. A restored node adopts
+    rulings again on its own word, which must not give them more power than they had.
+
+    Attributes:
+        is_signer_below: The signer is behind a downstream.
+        is_same_branch: The author is behind that same downstream.
+        is_author_above: The entry is neither from this node, nor from below, nor from an equal.
+        has_consent: The upstream has `eraser:NAME`, from `--allow-erase`.
+    """
+
+    signer: bytes
+    me: bytes
+    upstream: bytes | None
+    is_signer_below: bool
+    is_same_branch: bool
+    is_author_above: bool
+    has_consent: bool
+
+
+def fate_of(sides: Sides) -> Fate:
+    if sides.is_signer_below:
+        may_destroy = sides.is_same_branch
+    else:
+        may_destroy = sides.signer == sides.me or sides.is_author_above or sides.has_consent
+    return Fate.AFTER_UNDO if may_destroy else Fate.BY_OWNER
+
+
+def is_destroyed_at_once(sides: Sides, target: Target) -> bool:
+    """Return whether an erasure skips the bin, if its signer is within the daily limit."""
+    is_own_plain_entry = sides.signer == target.node and target.record is None
+    return is_own_plain_entry or (sides.has_consent and sides.signer == sides.upstream)

@@ -1,0 +1,139 @@
+"""The texts of an erasure log. `parse_ruling` and `str` are inverses. Spec: trees.md §2."""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from sync.errors import JournalError
+from sync.journal.entry import SIZE_MAX, EntryPlace
+
+APPLIED_MAX: Final = 65_536  # rulings per `apply`
+LOGS_MAX: Final = 256  # per part of a cut or request; they take 12 of an entry's 16 KiB
+PARTS_MAX: Final = 256  # a node starts a log in each run, so this allows 65,536 runs
+RETIRED: Final = "*"  # this text retires the record ID in its entry's tag
+NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,63}")
+_KEY: Final = "([0-9a-f]{64})"
+_NUMBER: Final = "(0|[1-9][0-9]{0,14})"
+_PLACE: Final = "[0-9a-f]{32}:[0-9]+"
+_SIZES: Final = f"(?: ([1-9][0-9]{{0,2}})/([1-9][0-9]{{0,2}}))?((?: {_PLACE})*)"
+_NAMING: Final = re.compile(f"name {_KEY} ({NAME.pattern})( above)?")
+_REQUEST: Final = re.compile(f"remove {_KEY} {_NUMBER}{_SIZES}")
+_CUT: Final = re.compile(f"cut {_KEY} (-|{_PLACE}){_SIZES}")
+_APPLY: Final = re.compile(f"apply ({_PLACE})-{_NUMBER}")
+
+
+@dataclass(frozen=True, slots=True)
+class Erasure:
+    """Erases the entry at `target`. `record` is the ID of the record that is erased as a whole."""
+
+    target: EntryPlace
+    record: str = ""
+
+    def __str__(self) -> str:
+        return str(self.target)
+
+
+@dataclass(frozen=True, slots=True)
+class Retirement:
+    """Says that a record was erased as a whole, so that its ID is not used again."""
+
+    record: str
+
+    def __str__(self) -> str:
+        return RETIRED
+
+
+@dataclass(frozen=True, slots=True)
+class Naming:
+    """Says that the signer has invited `node`, or that `node` is the signer's upstream."""
+
+    node: bytes
+    name: str
+    is_above: bool = False
+
+    def __str__(self) -> str:
+        return f"name {self.node.hex()} {self.name}{' above' if self.is_above else ''}"
+
+
+@dataclass(frozen=True, slots=True)
+class Cut:
+    """Removes `node`. Only the first `sizes` entries of its logs count, and none of other logs.
+
+    With `after_ms`, it is a *request*, which the inviter of `node` answers with a cut. A cut with a
+    `cause` counts only for as long as that ruling does. The parts of one cut are consecutive.
+    """
+
+    node: bytes
+    sizes: Mapping[bytes, int]
+    cause: EntryPlace | None = None
+    after_ms: int | None = None
+    part: int = 1
+    parts: int = 1
+
+    def __str__(self) -> str:
+        if self.after_ms is None:
+            words = ["cut", self.node.hex(), str(self.cause or "-")]
+        else:
+            words = ["remove", self.node.hex(), str(self.after_ms)]
+        if self.parts > 1:
+            words.append(f"{self.part}/{self.parts}")
+        words += (str(EntryPlace(log, size)) for log, size in self.sizes.items())
+        return " ".join(words)
+
+    def split(self) -> list["Cut"]:
+        """Return the parts that fit in one entry each. Logs beyond the last part are left out."""
+        sizes = list(self.sizes.items())[: LOGS_MAX * PARTS_MAX]
+        starts = range(0, max(len(sizes), 1), LOGS_MAX)
+        pieces = [dict(sizes[start : start + LOGS_MAX]) for start in starts]
+        return [
+            Cut(self.node, piece, self.cause, self.after_ms, number, len(pieces))
+            for number, piece in enumerate(pieces, 1)
+        ]
+
+
+@dataclass(frozen=True, slots=True)
+class Apply:
+    """The signer's word for the rulings of `log` from the index `start` to just before `stop`."""
+
+    log: bytes
+    start: int
+    stop: int
+
+    def __str__(self) -> str:
+        return f"apply {self.log.hex()}:{self.start}-{self.stop}"
+
+
+Ruling: TypeAlias = Erasure | Retirement | Naming | Cut
+
+
+def parse_ruling(tag: str, text: str) -> Ruling | Apply:
+    """Decode a record of an erasure log, or raise JournalError."""
+    if tag:
+        return Retirement(tag) if text == RETIRED else Erasure(EntryPlace.parse(text), tag)
+    if found := _NAMING.fullmatch(text):
+        return Naming(bytes.fromhex(found[1]), found[2], bool(found[3]))
+    if found := _APPLY.fullmatch(text):
+        log, start = EntryPlace.parse(found[1])
+        stop = int(found[2])
+        if not start < stop <= start + APPLIED_MAX:
+            raise JournalError(f"an apply must name 1 to {APPLIED_MAX} rulings")
+        return Apply(log, start, stop)
+    if found := _REQUEST.fullmatch(text):
+        return _cut(found, None, int(found[2]))
+    if found := _CUT.fullmatch(text):
+        return _cut(found, None if found[2] == "-" else EntryPlace.parse(found[2]), None)
+    return Erasure(EntryPlace.parse(text))
+
+
+def _cut(found: re.Match[str], cause: EntryPlace | None, after_ms: int | None) -> Cut:
+    part = int(found[3] or 1)
+    parts = int(found[4] or 1)
+    if found[3] and not (part <= parts and 1 < parts <= PARTS_MAX):
+        raise JournalError(f"invalid part {part}/{parts} of a cut")
+    listed = found[5].split()
+    sizes = dict(map(EntryPlace.parse, listed))
+    is_in_range = all(0 < size <= SIZE_MAX for size in sizes.values())
+    if not (is_in_range and len(sizes) == len(listed) <= LOGS_MAX):
+        raise JournalError(f"a cut must list at most {LOGS_MAX} different logs, with valid sizes")
+    return Cut(bytes.fromhex(found[1]), sizes, cause, after_ms, part, parts)

@@ -1,0 +1,113 @@
+"""Read names, the bin and history lines. This needs no engine, so a stopped node can use it."""
+
+from typing import Any, NamedTuple
+
+from sync.journal.entry import EntryPlace
+from sync.journal.tree.nodes import LEVELS_MAX
+from sync.sql import SqlConnection
+
+
+class BinCount(NamedTuple):
+    """The hidden entries for which `signer` is responsible."""
+
+    signer: bytes
+    entries: int
+    is_cut: bool
+    needs_owner: bool  # no timer destroys them
+
+
+class HistoryLine(NamedTuple):
+    """An erased or cut patch. `data` is the encoded entry of a cut patch, for the owner alone."""
+
+    record: str
+    place: EntryPlace
+    author: bytes
+    time: int
+    decider: bytes
+    is_cut: bool
+    data: bytes | None
+
+
+class TreeView:
+    """Read-only queries. A `journal` of None means any journal."""
+
+    def __init__(self, database: SqlConnection) -> None:
+        self._db = database
+
+    def _rows(self, sql: str, *params: object) -> list[tuple[Any, ...]]:
+        # Only a running node creates the tables.
+        return self._db.rows(sql, params) if self._db.has_table("tree_history") else []
+
+    def inviter_of(self, journal: str, node: bytes) -> bytes | None:
+        sql = "SELECT inviter FROM tree_nodes WHERE journal = ? AND node = ?"
+        return next((inviter for (inviter,) in self._rows(sql, journal, node)), None)
+
+    def path_of(self, journal: str | None, node: bytes) -> str | None:
+        """Return a name such as `north/n1`. The top of the tree adds nothing to the paths below."""
+        sql = "SELECT inviter, name, label FROM tree_nodes WHERE journal = ? AND node = ?"
+        for name in self._journals(journal):
+            parts: list[str] = []
+            label = None
+            key = node
+            while len(parts) < LEVELS_MAX and (rows := self._rows(sql, name, key)):
+                ((inviter, part, label),) = rows
+                if inviter is None:
+                    break
+                parts.insert(0, part)
+                key = inviter
+            if path := "/".join(parts) or label:
+                return path
+        return None
+
+    def paths(self, journal: str | None) -> dict[bytes, str]:
+        sql = "SELECT node FROM tree_nodes WHERE journal = ? AND coalesce(name, label) NOT NULL"
+        return {
+            node: path
+            for name in reversed(self._journals(journal))
+            for (node,) in self._rows(sql, name)
+            if (path := self.path_of(name, node))
+        }
+
+    def _journals(self, journal: str | None) -> list[str]:
+        sql = "SELECT journal FROM tree_journals ORDER BY journal"
+        return [journal] if journal else [name for (name,) in self._rows(sql)]
+
+    def malformed(self, journal: str) -> int:
+        """Count the records of the journal's erasure logs that are not a valid ruling."""
+        sql = "SELECT count(*) FROM tree_rulings WHERE journal = ? AND kind = 'malformed'"
+        return sum(count for (count,) in self._rows(sql, journal))
+
+    def bin(self, journal: str) -> list[BinCount]:
+        rows = self._rows(
+            "SELECT decider, count(*), is_cut, since_ms IS NULL FROM tree_bin WHERE journal = ?"
+            " GROUP BY 1, 3, 4",
+            journal,
+        )
+        return [BinCount(key, count, bool(cut), bool(waits)) for key, count, cut, waits in rows]
+
+    def hidden(self, journal: str, record_id: str) -> list[EntryPlace]:
+        """Return the places of a record's patches in the bin."""
+        sql = "SELECT log, seq FROM tree_bin WHERE journal = ? AND record = ?"
+        return list(map(EntryPlace._make, self._rows(sql, journal, record_id)))
+
+    def hidden_with_id(self, journal: str, entry_id: str) -> list[EntryPlace]:
+        """Return the places of the bin's entries that have an ID, in hex. This reads the bin."""
+        sql = "SELECT log, seq FROM tree_bin WHERE journal = ? AND hex(substr(data, 14, 16)) = ?"
+        return list(map(EntryPlace._make, self._rows(sql, journal, entry_id.upper())))
+
+    def is_hidden(self, place: EntryPlace) -> bool:
+        return bool(self._rows("SELECT 1 FROM tree_bin WHERE log = ? AND seq = ?", *place))
+
+    def history(self, journal: str, record_id: str | None) -> list[HistoryLine]:
+        """Return the lines of one record or of all, by record and time."""
+        only = "" if record_id is None else "AND h.record = ?"
+        rows = self._rows(
+            "SELECT h.record, log, seq, author, h.time, h.decider, h.is_cut,"  # noqa: S608
+            " iif(h.is_cut, data, NULL) FROM tree_history h LEFT JOIN tree_bin USING (log, seq)"
+            f" WHERE h.journal = ? {only} ORDER BY h.record, h.time",
+            *([journal] if record_id is None else [journal, record_id]),
+        )
+        return [
+            HistoryLine(record, EntryPlace(log, seq), author, time, decider, bool(is_cut), data)
+            for record, log, seq, author, time, decider, is_cut, data in rows
+        ]
