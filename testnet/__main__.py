@@ -10,6 +10,7 @@ from testnet.world.faults import Plan
 from testnet.world.keep.world import KeepWorld
 from testnet.world.oracle import PromiseBroken
 from testnet.world.splits.world import SplitWorld
+from testnet.world.trees.world import NODES_MIN, TreeWorld
 from testnet.world.world import World
 
 EXIT_VIOLATION = 5
@@ -48,6 +49,9 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         "--splits", action="store_true", help="revoke, remove and downgrade writers, and repair"
     )
     journals.add_argument(
+        "--trees", action="store_true", help="steal and remove the nodes of a tree of sites"
+    )
+    journals.add_argument(
         "--keep", action="store_true", help="expire entries under outages and full disks"
     )
     journals.add_argument(
@@ -66,6 +70,8 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     if (options.splits or options.keep) and (options.shared or options.nodes < 2):
         mode = "--splits" if options.splits else "--keep"
         parser.error(f"{mode} needs at least 2 nodes, and has no tasks for --shared to batch")
+    if options.trees and (options.shared or options.nodes < NODES_MIN):
+        parser.error(f"--trees needs at least {NODES_MIN} nodes, and has no tasks for --shared")
     return options
 
 
@@ -84,6 +90,7 @@ def simulate(arguments: Sequence[str]) -> int:
             again += " --erasures" if options.erasures else ""
             again += " --records" if options.records else ""
             again += " --splits" if options.splits else ""
+            again += " --trees" if options.trees else ""
             again += " --keep" if options.keep else ""
             print(f"replay: {again}" + (" --consumers" if options.consumers else ""))
             return EXIT_VIOLATION
@@ -98,6 +105,8 @@ def simulate(arguments: Sequence[str]) -> int:
 def _world(seed: int, options: argparse.Namespace) -> World:
     if options.splits:
         return SplitWorld(seed, nodes=options.nodes)
+    if options.trees:
+        return TreeWorld(seed, nodes=options.nodes)
     if options.keep:
         return KeepWorld(seed, nodes=options.nodes)
     plan = replace(Plan.of(seed), forked=options.forked, shares_commits=options.shared)

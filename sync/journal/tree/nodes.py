@@ -66,8 +66,20 @@ class TreeNodes:
     def branches(self, node: bytes, links: TreeLinks) -> set[bytes]:
         """Return the downstreams behind which `node` is. Only a cycle of links makes it two."""
         source = self.source(node)
-        claims = [node] if self._is_near(node, source, links) else [source, *self.inviters(node)]
+        inviters = self.inviters(node)
+        claims = [source, *inviters]
+        if self._is_near(node, source, links):
+            claims = [node]
+        elif self._is_outside(node, inviters, links):
+            claims = []  # a laptop that visits another branch can be first to deliver its entries
         return {claim for claim in claims if claim is not None and claim in links.downstreams}
+
+    def _is_outside(self, node: bytes, inviters: list[bytes], links: TreeLinks) -> bool:
+        """Return whether the names place `node` above this node, or in another branch."""
+        if self._me in inviters:
+            return False
+        above = {links.upstream, *self.inviters(self._me)}
+        return not above.isdisjoint([node, *inviters])
 
     def _is_near(self, node: bytes, source: bytes | None, links: TreeLinks) -> bool:
         """Return whether `node` is this node or a peer. A fleet's member has no trust entry."""

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from itertools import takewhile
 from typing import Final
 
 from sync.errors import JournalError, NotBelow
@@ -131,9 +132,16 @@ class RemovalPlanner:
         sizes = self._sizes(node, boundary)
         sizes.update((log_id, max(size, sizes.get(log_id, 0))) for log_id, size in floor.items())
         cuts = [Cut(node, sizes)]
-        for author in self.facts.nodes.brought_after(node, boundary.after_ms):
+        brought = self.facts.nodes.brought_after(node, boundary.after_ms)
+        suspects = {node, *brought}
+        for author in brought:
             # After a restore, every author seems new. One with an earlier entry is not.
-            if author not in self.facts.state.links.peers and not self._sizes(author, boundary):
+            if author in self.facts.state.links.peers or self._sizes(author, boundary):
+                continue
+            inviters = self.facts.nodes.inviters(author)
+            below_me = list(takewhile(lambda key: key != self.facts.me, inviters))
+            is_vouched = self.facts.me in inviters or not suspects.issuperset(inviters[-1:])
+            if node in below_me or not is_vouched:
                 cuts.append(Cut(author, {}))
         return cuts
 
