@@ -69,6 +69,7 @@ nav:
           - Import a spreadsheet: docs/howto/import-records.md
           - Export records: docs/howto/export-records.md
           - Read-only journals: docs/howto/read-only.md
+          - A tree of sites: docs/howto/sites.md
           - Batches: docs/howto/batches.md
           - Erase an entry: docs/howto/erase-entries.md
           - API clients: docs/howto/clients.md
@@ -149,6 +150,7 @@ nav:
           - Pass-through requests: docs/reference/passed-requests.md
           - Mesh: docs/reference/mesh.md
           - Journals: docs/reference/journals.md
+          - Trees of sites: docs/reference/trees.md
           - Records: docs/reference/records.md
           - Record imports: docs/reference/record-imports.md
           - Files: docs/reference/files.md

@@ -122,6 +122,9 @@ class JournalCommandProvider(Protocol):
     def note_entries_of(self, session: Session, did: str) -> None:
         """Print the commands that list the entries of a lost node, for its owner to review."""
 
+    def remove_writer(self, session: Session, who: str, undo_after: str, *, yes: bool) -> None:
+        """Run `trust remove --undo-after`."""
+
 
 class NodeCommandProvider(Protocol):
     def restart(self, session: Session) -> None:

@@ -161,7 +161,7 @@ class AsyncJournalMixin:
         others, or if every peer of the journal lets this node only read it.
 
         Raises:
-            Denied: This node may only read the journal, which has ``writes = "shared"``.
+            Denied: This node may only read the journal.
             NoNode: The node could not be reached. The entry may have been written anyway.
         """
         return await _append(

@@ -305,7 +305,7 @@ class AsyncRecords(Generic[T]):
             RecordConflict: A field was written since `version` or is in conflict, or the record
                 is deleted.
             InvalidRecord: The fields do not fit the class, or have no JSON form.
-            Denied: This node may only read the journal, which has ``writes = "shared"``.
+            Denied: This node may only read the journal.
         """
         update, edit = self._encoded(
             _id_text(record_id), fields, version, force=force, replace=replace

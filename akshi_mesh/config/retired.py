@@ -17,6 +17,7 @@ RETIRED: Final = {
     "agents.*.route_profile.profile": "write prefer, fallback, and max_cost or max_latency_ms",
     "agents.*.route_profile.cost_weight": "write prefer, fallback, and max_cost",
     "agents.*.route_profile.quality_weight": "write prefer and fallback",
+    "journals.*.writes": "a journal that was accepted read-only refuses writes by itself",
     # Old defaults.
     "agents.*.defaults": "every agent has the same defaults",
     "agents.*.large_responses": "every agent may receive responses of up to 32 MiB",

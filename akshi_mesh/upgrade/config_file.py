@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 COPY_NAME: Final = "runtime.toml.before-0.12"
 # The retired keys in these tables never had an effect, and their notes say what to write instead.
 _LEFT_TO_OWNER: Final = frozenset({"dashboard", "route_profile"})
+_UPGRADED_KEYS: Final = ("defaults", "writes")  # a file with one of them is rewritten
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +46,7 @@ def upgrade_file(
     *,
     report: Callable[[Sequence[str]], None],
 ) -> FileUpgrade | None:
-    """Upgrade `file` if it has one of `agents` or a `defaults` key. Otherwise, return None.
+    """Upgrade `file` if it has one of `agents`, or a key `defaults` or `writes`. Else return None.
 
     `report` gets the lines for the owner, and gets the changes before they are saved.
 
@@ -91,11 +92,11 @@ def _needs_upgrade(file: Path, agents: Mapping[str, OldAgent]) -> bool:
         text = decode_text(file.read_bytes(), file=file.name)
     except OSError as failure:
         raise UsageError(f"{file}: {failure.strerror}") from failure
-    if not agents and "defaults" not in text:
+    if not agents and not any(key in text for key in _UPGRADED_KEYS):
         return False
     values, _ = parse_toml(text, file=file.name)
     has_old_agent = any(table["name"] in agents for table in named_tables(values, "agents"))
-    return has_old_agent or any(path[-1] == "defaults" for path, _ in retired_keys(values))
+    return has_old_agent or any(path[-1] in _UPGRADED_KEYS for path, _ in retired_keys(values))
 
 
 def _edit(edit: "ConfigEdit", agents: Mapping[str, OldAgent]) -> list[str]:
@@ -129,6 +130,8 @@ def _remove_retired(edit: "ConfigEdit") -> list[str]:
             continue
         if path[0] == "agents":
             owner = f"agent {edit.get((*path[:2], 'name'))}"
+        elif path[0] == "journals":
+            owner = f"journal {edit.get((*path[:2], 'name'))}"
         elif path[:2] == ("router", "routes"):
             owner = f"model {edit.get((*path[:3], 'name'))}"
         else:

@@ -26,7 +26,7 @@ from akshi_mesh.config.model import Config
 from akshi_mesh.config.toml_text import Problem
 from akshi_mesh.errors import UsageError
 from akshi_mesh.process.home import Home
-from akshi_mesh.upgrade import approvals, deploy_rules, old_agents, record_files, tokens
+from akshi_mesh.upgrade import approvals, deploy_rules, old_agents, readers, record_files, tokens
 from akshi_mesh.upgrade.config_file import FileUpgrade, has_come_back, upgrade_file
 from akshi_mesh.upgrade.marks import Marks, named_tables
 from akshi_mesh.upgrade.old_agents import OldAgent
@@ -115,6 +115,7 @@ def _upgrade_data(home: Home, database: Database, files: Sequence[Path], report:
         approvals.add_reason_fields(database)
         lines += deploy_rules.keep_limits(database)
         lines += tokens.disable_images(database, marks)
+        lines += readers.keep_refusing(database, documents)
         lines += marks.notes_on_services(documents)
         old_agents.record(home, database, marks, documents)
         database.execute("DELETE FROM kept_defaults")

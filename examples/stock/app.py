@@ -1,4 +1,4 @@
-"""The stock of a headquarters and its depots. Each site runs its own copy, also while offline."""
+"""The stock of a headquarters, its depots and their laptops. Each runs a copy, also offline."""
 
 import os
 from contextlib import asynccontextmanager
@@ -26,6 +26,7 @@ class Item:
 async def lifespan(app: FastAPI):
     async with connect(os.environ["NODE_URL"]) as node:  # the token is in AKSHI_CLIENT_TOKEN
         app.state.items = node.records("items", Item)
+        app.state.prices = node.records("prices")
         yield
 
 
@@ -73,6 +74,17 @@ async def set_tag(request: Request, item: str, tag: str):
 @app.put("/items/{item}/qty")
 async def take_stock(item: str, qty: Annotated[int, Body(embed=True, ge=0)], key: Key):
     await app.state.items.update(item, {"qty": qty}, force=True, idempotency_key=key)
+
+
+@app.get("/prices")
+async def prices(after: str | None = None):
+    found = await app.state.prices.find(limit=20, after=after)
+    return {"items": {record.id: record.value for record in found}, "after": found.after}
+
+
+@app.put("/prices/{item}")
+async def set_price(item: str, cents: Annotated[int, Body(embed=True, ge=0)]):
+    await app.state.prices.update(item, {"cents": cents}, force=True)  # only hq's node allows it
 
 
 @app.exception_handler(Error)

@@ -125,6 +125,7 @@ class JournalTallies:
             marks = {name: link.their_terms.marks_of(name) for name in link.theirs}
             marked = {name: bits for name, bits in marks.items() if bits}
             self._store.differences.keep_marks(link.peer, marked)
+            self._store.differences.end_read_only(link.peer, marks)
 
     # --- messages -----------------------------------------------------------------------------
 

@@ -16,6 +16,7 @@ ANY = {
 }
 IDS = {
     "approval": (r"apr-[0-9a-f]{16}", r"apr-[0-9a-f]{16}"),
+    "entry": (r"^[0-9a-f]{32}\b", r"[0-9a-f]{32}"),
     "digits": (r"\b[0-9a-f]{8}…", r"[0-9a-f]{8}"),
 }
 _TOKEN = re.compile(

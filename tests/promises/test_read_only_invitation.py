@@ -43,7 +43,7 @@ def test_reader_is_refused_offline_after_both_nodes_have_restarted():
             assert "there, this node may: reader:prices" in joined.out
             for node in (hub, shop):
                 (listed,) = node.must("invite", "list", "--json").objects
-                assert listed["allow"] == ["reader:prices"]
+                assert set(listed["allow"]) - {"downstream:prices"} == {"reader:prices"}
             hub.process.kill()
             shop.process.kill()
             shop.start(listen=shop.address)

@@ -48,17 +48,18 @@ def has(node, secret):
 
 
 @pytest.mark.job("night")
-def test_customer_leaves_every_remaining_node_and_the_mirror(tmp_path):
+@pytest.mark.parametrize("link", [["--equal"], []], ids=["equals", "tree"])
+def test_customer_leaves_every_remaining_node_and_the_mirror(tmp_path, link):
     names = ("office", "inspector", "laptop", "new")
     office, inspector, laptop, new = (record.new_node(tmp_path / name) for name in names)
     secret = new_secret()
     with ExitStack() as stack:
         orders = start(stack, office)
         remote = start(stack, laptop)
-        join(laptop, office, "--allow-erase")
+        join(laptop, office, "--allow-erase", *link)
         with ExitStack() as visit:
             theirs = start(visit, inspector)
-            join(inspector, office, "--allow-erase")
+            join(inspector, office, "--allow-erase", *link)
             theirs.update_many({"17": {"customer": secret}, "18": {"customer": "Bob"}})
             wait_for(lambda: remote.get("18"))
         office.command("trust", "remove", "inspector")
@@ -82,7 +83,7 @@ def test_customer_leaves_every_remaining_node_and_the_mirror(tmp_path):
         assert mirrored(tmp_path) == ["18"]
 
         fresh = start(stack, new)
-        join(new, office, "--allow-erase")
+        join(new, office, "--allow-erase", *link)
         wait_for(lambda: "new" in orders.erase("17")["confirmed"])
         wait_for(lambda: len(new.texts("orders")) == 2)
         assert new.post("records_list", journal="orders")["notes"] == []

@@ -16,7 +16,8 @@ def test_stations_that_trust_only_the_base_see_each_other(tmp_path):
     old = record.new_node(tmp_path / "old", PREVIOUS)
 
     def join(station, *options):
-        line = base.command("invite", "--name", station.home.name, "--allow", "journal:readings")
+        name = station.home.name
+        line = base.command("invite", "--name", name, "--allow", "journal:readings", "--equal")
         station.command("join", "--name", "base", *options, typed=line)
         append(station, "readings", station.home.name)
 

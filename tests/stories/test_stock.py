@@ -1,4 +1,4 @@
-"""The stock example on three real nodes, set up as its README says."""
+"""The stock example on four real nodes, set up as its README says."""
 
 import shutil
 from contextlib import ExitStack, suppress
@@ -40,7 +40,7 @@ def mesh():
         shutil.copytree(EXAMPLE, directory, dirs_exist_ok=True)
         for step in README.steps:
             bench.do(step)
-        urls = [f"http://127.0.0.1:{ports[port]}" for port in ("8000", "8001", "8002")]
+        urls = [f"http://127.0.0.1:{ports[port]}" for port in ("8000", "8001", "8002", "8003")]
         sites = [
             stack.enter_context(httpx.Client(base_url=url, timeout=world.WAIT_S, trust_env=False))
             for url in urls
@@ -58,12 +58,12 @@ def generators(sites):
 
 
 def test_application_is_short():
-    assert sum(len(path.read_text().splitlines()) for path in EXAMPLE.rglob("*.py")) <= 80
+    assert sum(len(path.read_text().splitlines()) for path in EXAMPLE.rglob("*.py")) <= 95
 
 
 def test_offline_loans_add_up_until_a_stock_take(mesh):
     bench, _, sites = mesh
-    hq, north, south = sites
+    hq, north, south, _ = sites
 
     def wait_for(**expected):
         world.wait_until(
@@ -87,7 +87,7 @@ def test_offline_loans_add_up_until_a_stock_take(mesh):
 
 
 def test_searches_and_lists(mesh):
-    _, _, (_, north, _) = mesh
+    _, _, (_, north, _, _) = mesh
     assert list(items(north, name="GEN")) == ["gen12", "gen5", "gent"]
     assert list(items(north, name="gen", tag="cold")) == ["gent"]
     assert list(items(north, "/low")) == ["gen12", "insulin"]
@@ -97,7 +97,7 @@ def test_searches_and_lists(mesh):
 
 
 def test_pages_have_each_item_once(mesh):
-    _, directory, (hq, _, _) = mesh
+    _, directory, (hq, *_) = mesh
     tarps = {f"t{n}": {"name": f"Tarp {n:02}", "qty": 100} for n in range(45)}
     with connect(home=directory / "hq") as node:
         node.records("items").update_many(tarps)
@@ -106,3 +106,21 @@ def test_pages_have_each_item_once(mesh):
         pages.append(hq.get("/items", params={"name": "tarp", "after": after}).json())
     assert [key for page in pages for key in page["items"]] == list(tarps)
     assert [(page["matches"], page["units"]) for page in pages] == [(45, 4_500)] * 3
+
+
+def test_laptops_loan_reaches_the_other_depot(mesh):
+    _, _, (_, _, south, laptop) = mesh
+    write(laptop, "PUT", "/items/gen12/qty", 3, "count").raise_for_status()
+    write(laptop, "POST", "/items/gen12/loans", 2, "loan").raise_for_status()
+    world.wait_until(lambda: items(south, name="gen")["gen12"]["qty"] == 1, "the laptop's loan")
+
+
+def test_only_the_headquarters_sets_prices(mesh):
+    _, _, (hq, north, _, laptop) = mesh
+    hq.put("/prices/gen5", json={"cents": 900}).raise_for_status()
+    prices = {"gen5": {"cents": 900}}
+    world.wait_until(lambda: laptop.get("/prices").json().get("items") == prices, "the price")
+    for site in north, laptop:
+        refused = site.put("/prices/gen5", json={"cents": 1})
+        assert (refused.status_code, "read-only" in refused.text) == (400, True)
+        assert items(site, "/prices") == prices

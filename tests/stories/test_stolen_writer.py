@@ -1,4 +1,4 @@
-"""A laptop that edits shared records is stolen, and the owner follows only the printed commands."""
+"""A laptop among equals is stolen, and the owner follows only the printed commands."""
 
 import re
 import shlex
@@ -15,7 +15,7 @@ HONEST = {"rope": 55, "tents": 7}
 
 def invite(parent: Node, child: Node, *options: str) -> None:
     made = parent.must("invite", "--name", child.name, "--allow", "journal:stock", *options)
-    child.join(made.out.strip(), "--name", parent.name, "--all-writers")
+    child.join(made.out.strip(), "--name", parent.name, "--all-writers", "--equal")
 
 
 def stock(node: Node) -> dict:
@@ -43,7 +43,7 @@ def reject_thief(node: Node, listing: list[str]) -> None:
     """Run the printed listing, and erase what follows the last entry that the owner recognizes."""
     listed = node.must(*listing)
     last_honest = [line for line in listed.out.splitlines() if "'tents'" in line][-1].split()[0]
-    erase = commands_in(listed.err, "journal erase")[0]
+    erase = commands_in(listed.err, "trust remove")[0]
     node.must(*[last_honest if word == "ID" else word for word in erase], "--yes")
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol
 
 if TYPE_CHECKING:
     from akshi_mesh.api.errors import Denied
@@ -72,6 +72,9 @@ class PermissionsProvider(Protocol):
 class InviteProvider(Protocol):
     def used_by(self, invitation: bytes) -> bytes | None:
         """Return the key that used an invitation: empty while it is open, None once it is void."""
+
+    def side_of(self, peer: bytes) -> Literal["above", "below"] | None:
+        """Return "above" for this node's inviter, "below" for a node it invited, or else None."""
 
     def undo(self, invitation_id: str) -> object:
         """Withdraw the invitation with this hexadecimal ID, and the trust that it created."""
@@ -180,14 +183,17 @@ class JournalProvider(Protocol):
     async def set_files(self, journal: str, files: str) -> None:
         """Write the setting `files` of `journal` to runtime.toml, and apply it."""
 
-    async def refuse_unshared_writes(self, journal: str) -> None:
-        """Write the setting `writes = "shared"` of `journal` to runtime.toml, and apply it."""
+    def adopt_terms(self, journal: str, peer: bytes, *, follows: bool, own_writers: bool) -> str:
+        """Take what `peer` offers for a newly shared `journal`. Return a note, or "".
 
-    def read_only_note(self, journal: str) -> str:
-        """Return a note that suggests that setting if a read-only `journal` needs it, or ""."""
+        With `follows`, the peer becomes the upstream if it offers that.
+        """
+
+    def is_removed(self, node: bytes) -> bool:
+        """Return whether a ruling has removed `node` from the tree of any journal."""
 
     def check_write(self, journal: str) -> None:
-        """Raise Denied if that setting forbids writing to `journal` now."""
+        """Raise Denied if this node may only read `journal`."""
 
     async def fetch_from_keepers(self, journal: str) -> object:
         """Fetch a journal's entries from its keepers, if any, waiting a few seconds."""

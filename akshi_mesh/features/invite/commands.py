@@ -44,7 +44,13 @@ RelaysWriters = Annotated[
     Option("--all-writers", help="Store the journal entries that it sends, whoever wrote them."),
 ]
 AllowErase = Annotated[
-    bool, Option("--allow-erase", help="Let the inviter erase anyone's records in its journals.")
+    bool, Option("--allow-erase", help="Let the inviter's erasures destroy this node's entries.")
+]
+Equal = Annotated[
+    bool, Option("--equal", help="Link as equals: neither node decides for the other's journals.")
+]
+OwnWriters = Annotated[
+    bool, Option("--own-writers", help="Store only the entries of this node and its own peers.")
 ]
 FetchedFiles = Annotated[
     Literal["all", "on-demand"] | None,
@@ -111,8 +117,11 @@ def invite(
     lan: Lan = False,
     read_only: ReadOnly = None,
     all_writers: RelaysWriters = False,
+    equal: Equal = False,
 ) -> None:
     """Print a single-use invitation. After a join, both nodes trust each other.
+
+    In each journal that it names, the node that joins follows this one, unless you pass --equal.
 
     Example: akshi-node invite --name bob --allow a2a:reader
     """
@@ -137,6 +146,7 @@ def invite(
         approves=own_device,
         read_only=tuple(read_only or ()),
         all_writers=all_writers,
+        equal=equal,
     )
     if lan or (own_device and not session.as_json and any(map(_is_on_lan, made.addresses))):
         command_hooks().discovery.offer_lan(session, is_agreed=lan)
@@ -228,6 +238,8 @@ def join(
     all_writers: AllWriters = False,
     files: FetchedFiles = None,
     allow_erase: AllowErase = False,
+    equal: Equal = False,
+    own_writers: OwnWriters = False,
 ) -> None:
     """Join your devices, a node or a fleet with an invitation.
 
@@ -239,7 +251,8 @@ def join(
     Example: akshi-node join --name alice
     """
     line = _read_invitation(typed)
-    _check_kind(line, reachable=reachable, files=files, allow_erase=allow_erase)
+    for_journals = {"--allow-erase": allow_erase, "--files": files, "--own-writers": own_writers}
+    _check_kind(line, reachable=reachable, flags=[key for key, on in for_journals.items() if on])
     if command_hooks().fleet.try_join(session, line, name, accept=accept, starts=start):
         if anywhere:
             output.note("--anywhere has no effect, since a fleet uses no iroh relay")
@@ -263,15 +276,15 @@ def join(
             "--start needs a fleet invitation, and --accept needs a fleet or device invitation"
         )
     options = {"all_writers": all_writers, "files": files, "allow_erase": allow_erase}
+    options |= {"equal": equal, "own_writers": own_writers}
     _join_node(session, line, name=name, direct=direct, anywhere=anywhere, lan=lan, options=options)
 
 
-def _check_kind(line: str, *, reachable: bool, files: str | None, allow_erase: bool) -> None:
+def _check_kind(line: str, *, reachable: bool, flags: Sequence[str]) -> None:
     if reachable and not Invitation.parse(line).group:
         raise UsageError("--reachable needs an invitation from `devices add`")
-    flag = "--allow-erase" if allow_erase else files and "--files"
-    if flag and not any(right.act == "journal" for right in Invitation.parse(line).rights):
-        raise UsageError(f"{flag} needs an invitation from `invite --allow journal:NAME`")
+    if flags and not any(right.act == "journal" for right in Invitation.parse(line).rights):
+        raise UsageError(f"{flags[0]} needs an invitation from `invite --allow journal:NAME`")
 
 
 def _prepare_device(session: Session, *, asks: bool, reachable: bool, needs_relay: bool) -> None:
@@ -335,6 +348,11 @@ def _join_node(
         *_broker_lines(joined),
     ]
     session.answer(joined, text=text)
+    for journal in joined.follows:
+        output.note(
+            f"{journal!r} follows {joined.name or joined.did}, which can erase its records and "
+            "remove its writers; for a link between equals, use --equal"
+        )
     for note in joined.notes:
         output.note(note)
     is_own = "a2a:*" in joined.may  # the only sign of an own-device invitation
@@ -424,11 +442,21 @@ def _print_next_steps(session: Session, joined: Joined) -> None:
         elif act == "inference":
             model = shlex.quote(f"{joined.name or joined.did}/{target}")
             output.hint(f"akshi-node models add {model}")
+        elif target in joined.upstreams:
+            _print_choices(target, joined)
         elif target in joined.unshared:
             output.note(f"the journal {target!r} is private, so it does not sync; to share it:")
             output.hint(f"akshi-node journal share {target} --with {joined.name or joined.did}")
         else:
             output.hint(f"akshi-node journal read {target}")
+
+
+def _print_choices(journal: str, joined: Joined) -> None:
+    inviter = joined.name or joined.did
+    upstream = joined.upstreams[journal]
+    output.note(f"{journal!r} already follows {upstream}, so it does not sync with {inviter}")
+    output.hint(f"to sync as equals: akshi-node journal share {journal} --with {inviter}")
+    output.note(f"to move it for good, join {inviter} from a new home")
 
 
 def _rights(rights: Sequence[str]) -> str:

@@ -1,18 +1,19 @@
-"""The journal permissions that an invitation's text cannot express: `reader:` and `writers:`.
+"""The journal permissions that an invitation's text cannot express, such as `reader:`.
 
-Release 0.11 rejects them in an invitation, so its text always says `journal:NAME`. The
-inviter stores the permissions that it will really grant, and the joining node learns them from the
-first `Names` message on the new link.
+Release 0.11 rejects them in an invitation, so its text always says `journal:NAME`. The inviter
+stores the permissions that it will really grant, and the joining node learns them from the first
+`Names` message on the new link. That is also where the inviter offers to be the upstream.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.errors import OperatorError
-from identity.trust import Right
+from identity.permissions import JOURNAL_ACTS
+from identity.trust import Right, Trusted
 from sync.journal.entry import check_name
 from sync.journal.messages import PolicyChanged
 
@@ -30,7 +31,12 @@ class InvitedRights(NamedTuple):
 
 
 def invited_rights(
-    allow: Sequence[str], read_only: Sequence[str], *, all_writers: bool, writable: Collection[str]
+    allow: Sequence[str],
+    read_only: Sequence[str],
+    *,
+    all_writers: bool,
+    writable: Collection[str],
+    equal: bool = False,
 ) -> InvitedRights:
     """Combine the options of `invite`. The invited node can write to `writable` in any case.
 
@@ -51,6 +57,9 @@ def invited_rights(
                 hint="pass only one of them",
             )
     granted = allowed | {Right("reader", journal) for journal in read_only}
+    if not equal:
+        named = {right.glob for right in granted if right.act in JOURNAL_ACTS}
+        granted |= {Right("downstream", journal) for journal in named if "*" not in journal}
     if all_writers:
         relayed = {Right("writers", right.glob) for right in allowed if right.act == "journal"}
         if not relayed:
@@ -63,28 +72,48 @@ def invited_rights(
     return InvitedRights(tuple(sorted(shown)), tuple(sorted(granted)))
 
 
+def without_old_positions(rights: Iterable[Right], known: Trusted | None) -> list[Right]:
+    """Drop `downstream:` for the journals that a trusted node already has, in any position."""
+    acts = (*JOURNAL_ACTS, "upstream")
+    return [
+        right
+        for right in rights
+        if right.act != "downstream"
+        or not (known and any(known.covers(act, right.glob) for act in acts))
+    ]
+
+
+class JoinChoices(NamedTuple):
+    """The options of `join` for the journals that it shares for the first time."""
+
+    journals: Sequence[str] = ()
+    equal: bool = False
+    own_writers: bool = False
+
+
 class LearnedRights(NamedTuple):
     """What this node may do on its inviter, and what `join` should tell the owner about it."""
 
     may: tuple[str, ...]
     notes: tuple[str, ...] = ()
+    follows: tuple[str, ...] = ()
 
 
 class JoinedJournals:
-    """Learns this node's real permissions after a join, and applies them if it is a reader."""
+    """Learns this node's real permissions after a join, and takes its place in each tree."""
 
     def __init__(self, node: "NodeContext") -> None:
         self._node = node
-        self._unsettled: set[bytes] = set()  # the invitations whose first join has not finished
+        self._unsettled: dict[bytes, JoinChoices] = {}  # by invitation, until a join has finished
 
-    def note_first_use(self, invitation: bytes) -> None:
-        self._unsettled.add(invitation)
+    def note_first_use(self, invitation: bytes, choices: JoinChoices) -> None:
+        self._unsettled[invitation] = choices
 
     async def settle(self, peer: bytes, invitation: bytes, shown: Sequence[Right]) -> LearnedRights:
-        """Wait for the inviter's terms, and set `writes = "shared"` for each read-only journal.
+        """Wait for the inviter's terms, and adopt them for each journal that is new here.
 
-        Only the first join with an invitation changes settings. A later one cannot tell a
-        read-only invitation from a later downgrade, which must not stop this node from writing.
+        Only the first join with an invitation does that. A later one cannot tell a read-only
+        invitation from a later downgrade, which must not stop this node from writing.
         """
         named = [right.glob for right in shown if right.act == "journal" and "*" not in right.glob]
         link = await self._settled_link(peer, named) if named else None
@@ -102,14 +131,11 @@ class JoinedJournals:
             for right in shown
         ]
         may += [Right("writers", journal) for journal in named if journal in link.sends_all]
-        notes = []
-        for journal in read_only:
-            # The inviter chose the names, so it must not configure a journal that stays private.
-            if invitation in self._unsettled and journal in link.mine:
-                notes.append(await self._refuse_writes(journal))
-            notes.append(self._node.journal.read_only_note(journal))
-        self._unsettled.discard(invitation)
-        return LearnedRights(tuple(map(str, may)), tuple(filter(None, notes)))
+        choices = self._unsettled.pop(invitation, JoinChoices())
+        adopt = partial(self._node.journal.adopt_terms, own_writers=choices.own_writers)
+        notes = [adopt(journal, peer, follows=not choices.equal) for journal in choices.journals]
+        follows = [name for name in named if self._node.trust.store.upstream_of(name) == peer]
+        return LearnedRights(tuple(map(str, may)), tuple(filter(None, notes)), tuple(follows))
 
     async def _settled_link(self, peer: bytes, journals: Sequence[str]) -> "JournalLink | None":
         """Return the link to `peer` once it has the terms that followed the join, or None."""
@@ -128,10 +154,3 @@ class JoinedJournals:
                 if link is not old_link or set(journals).issubset(link.theirs or ()):
                     return link
         return None
-
-    async def _refuse_writes(self, journal: str) -> str:
-        try:
-            await self._node.journal.refuse_unshared_writes(journal)
-        except OperatorError as error:  # the join itself has succeeded
-            return f"could not change runtime.toml: {error}"
-        return f'{journal!r} is read-only here, so runtime.toml now sets writes = "shared" for it'

@@ -1,7 +1,7 @@
 """Operations that create, use, list and undo invitations."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Annotated, Literal
 
 from akshi_mesh.api.operation import Operations
@@ -60,6 +60,8 @@ class Joined:
         relay_errors: why this node could not connect to an iroh relay in `brokers`.
         membership: a message about the device group that this node joined, or empty.
         notes: what else the owner should know, such as a changed setting or a blocked device.
+        follows: the journals whose upstream is the other node.
+        upstreams: for each journal in `unshared` that already has an upstream, that node's name.
     """
 
     did: str
@@ -73,6 +75,8 @@ class Joined:
     relay_errors: tuple[str, ...] = ()
     membership: str = ""
     notes: tuple[str, ...] = ()
+    follows: tuple[str, ...] = ()
+    upstreams: dict[str, str] = field(default_factory=dict, hash=False)
 
 
 operations = Operations("invite")
@@ -93,12 +97,14 @@ async def make(
     group: str | None = None,
     read_only: Sequence[str] = (),
     all_writers: bool = False,
+    equal: bool = False,
 ) -> NewInvitation:
     """Create a single-use invitation that grants these permissions.
 
     With `approves`, the invited node can answer approval requests for the owner. `group` is the DID
     of the device group that it is asked to join; see `devices_add`. The node may only read the
     journals in `read_only`. With `all_writers`, it may relay anyone's entries in those in `allow`.
+    It follows this node in each journal that is new to it, unless `equal` is set.
     """
     await invite.wait_for_new_brokers()
     return invite.make(
@@ -113,6 +119,7 @@ async def make(
         group=group,
         read_only=read_only,
         all_writers=all_writers,
+        equal=equal,
     )
 
 
@@ -135,6 +142,8 @@ async def join(
     all_writers: bool = False,
     files: Literal["all", "on-demand"] | None = None,
     allow_erase: bool = False,
+    equal: bool = False,
+    own_writers: bool = False,
 ) -> Joined:
     """Join the node that created the invitation `line`, so that both trust each other.
 
@@ -142,7 +151,8 @@ async def join(
     consent to join a device group, whose members get full access to this node. With `all_writers`,
     this node stores the entries that the inviter sends in its journals, whoever wrote them.
     `files` becomes the setting of those journals, and `allow_erase` gives the inviter `eraser:`.
-    A journal that the inviter shares read-only gets the setting ``writes = "shared"``.
+    The inviter becomes the upstream of each new journal, unless either side sets `equal`. With
+    `own_writers`, this node does not store the entries of the tree's other nodes.
     """
     return await invite.join(
         line,
@@ -153,6 +163,8 @@ async def join(
         all_writers=all_writers,
         files=files,
         allow_erase=allow_erase,
+        equal=equal,
+        own_writers=own_writers,
     )
 
 

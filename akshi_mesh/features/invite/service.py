@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import structlog
 
@@ -29,7 +29,13 @@ from akshi_mesh.features.invite.invitation import (
     Invitation,
     version_for,
 )
-from akshi_mesh.features.invite.journal_rights import JoinedJournals, LearnedRights, invited_rights
+from akshi_mesh.features.invite.journal_rights import (
+    JoinChoices,
+    JoinedJournals,
+    LearnedRights,
+    invited_rights,
+    without_old_positions,
+)
 from akshi_mesh.features.invite.operations import InvitationInfo, Joined, NewInvitation
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.machine_clock import settled
@@ -72,6 +78,7 @@ OPEN_MAX: Final = 64
 PREFIX_DIGITS_MIN: Final = 4
 TO_AGREE: Final = "to review what the relay can see and agree to it: akshi-node join"
 APPROVES: Final = "approves"  # stored among the capabilities of an own-device invitation
+EQUAL: Final = "equal"  # likewise, on the side that passed --equal
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,16 +94,20 @@ class _Stored:
     until_ms: int | None
     name: str | None
     rights: str
-    caps: str  # one per line: capabilities, the budget (starts with a digit), and APPROVES
+    caps: str  # one per line: capabilities, the budget (starts with a digit), APPROVES and EQUAL
 
     @property
     def capabilities(self) -> list[str]:
         lines = self.caps.splitlines()
-        return [line for line in lines if not line[0].isdigit() and line != APPROVES]
+        return [line for line in lines if not line[0].isdigit() and line not in (APPROVES, EQUAL)]
 
     @property
     def approves(self) -> bool:
         return APPROVES in self.caps.splitlines()
+
+    @property
+    def is_equal(self) -> bool:
+        return self.approves or EQUAL in self.caps.splitlines()
 
     @property
     def spend(self) -> str | None:
@@ -138,6 +149,7 @@ class InviteService:
         reached_at: returns the addresses at which other nodes reach this one.
         dial_once: connects once to a possibly untrusted node; see `Dialer.dial_once`.
         draw: returns random bytes.
+        is_removed: returns whether a ruling has removed a key from a journal's tree.
         providers: used to check and join a device group, if an invitation is for one.
     """
 
@@ -153,6 +165,7 @@ class InviteService:
     draw: Callable[[int], bytes]
     ways: Ways | None = None
     joined_journals: JoinedJournals | None = None
+    is_removed: Callable[[bytes], bool] = lambda _key: False
     providers: Providers = field(default_factory=Providers)
 
     def __post_init__(self) -> None:
@@ -188,6 +201,8 @@ class InviteService:
             return f"its invitation was used before, by {Did(stored.peer or b'')}"
         if self._is_over(stored):
             return "its invitation has expired"
+        if self.is_removed(peer):
+            return "its key was removed with --undo-after; it needs a new home with a new key"
         if known is not None and stored.peer is None and _would_combine(known, stored):
             return (
                 "it is trusted already, and an agent would get capabilities that neither this trust"
@@ -217,6 +232,7 @@ class InviteService:
         name = None if known and known.petname else stored.name
         if name is not None and self.trust.store.by_petname(name) is not None:
             name = None  # another node has taken the name since
+        rights = without_old_positions(map(Right.parse, stored.rights.split()), known)
         try:
             if stored.peer is None:
                 self._note("invitation-used", peer, invitation)
@@ -228,7 +244,7 @@ class InviteService:
             self.trust.add(
                 did,
                 name=name,
-                allow=stored.rights.split(),
+                allow=list(map(str, rights)),
                 caps=stored.capabilities,
                 spend=stored.spend,
                 approves=stored.approves,
@@ -269,6 +285,7 @@ class InviteService:
         group: str | None = None,
         read_only: Sequence[str] = (),
         all_writers: bool = False,
+        equal: bool = False,
     ) -> NewInvitation:
         """Create an invitation, storing only its public key.
 
@@ -283,8 +300,9 @@ class InviteService:
         at = tuple(map(Address.parse, addresses)) or self.reached_at()
         brokers, neighbours = self._other_ways(at, direct=direct)
         writable = self.trust.store.shared_with_devices() if approves else ()
+        equal = equal or approves or bool(group)
         rights, granted = invited_rights(
-            allow, read_only, all_writers=all_writers, writable=writable
+            allow, read_only, all_writers=all_writers, writable=writable, equal=equal
         )
         if len(rights) > RIGHTS_MAX or len(at) > ADDRESSES_MAX:
             raise BadRequest(
@@ -298,7 +316,7 @@ class InviteService:
         self.trust.store.add(key, petname=name, rights=granted, caps=scope.caps)  # a dry run
         self._make_room(now_ms)
         self._note("invitation-made", None, key, rights=granted)
-        given = filter(None, (*scope.caps, scope.spend, approves and APPROVES))
+        given = filter(None, (*scope.caps, scope.spend, approves and APPROVES, equal and EQUAL))
         self._keep(
             _Stored(
                 key,
@@ -364,12 +382,14 @@ class InviteService:
         all_writers: bool = False,
         files: str | None = None,
         allow_erase: bool = False,
+        equal: bool = False,
+        own_writers: bool = False,
     ) -> Joined:
         """Use the invitation `line` to pair with the node that created it, and trust that node.
 
         The inviter gets access to a journal only if the invitation names it without a wildcard and
-        it does not exist on this node yet. If the inviter is already trusted, it keeps its name,
-        address and existing permissions.
+        it does not exist on this node yet. It becomes that journal's upstream, unless either side
+        passed `equal`. A trusted inviter keeps its name, address and existing permissions.
 
         Raises:
             BadRequest: the invitation is corrupt, is for another network, or is this node's own.
@@ -386,6 +406,11 @@ class InviteService:
         shared = known.rights if known else frozenset()
         exact = [right for right in named if "*" not in right.glob]
         journals = [right for right in exact if right in shared or self.may_share(right.glob)]
+        new = [right.glob for right in journals if right not in shared]
+        choices = JoinChoices(new, equal or bool(invitation.group), own_writers)
+        if own_writers and (all_writers or not exact):
+            why = "--own-writers needs an invitation that names a journal, and no --all-writers"
+            raise BadRequest(why, hint="akshi-node join")
         journals += _extra_rights("writers", exact, "accept all writers") if all_writers else ()
         journals += _extra_rights("eraser", exact, "allow erasing") if allow_erase else ()
         # A dry run: refuse a bad name or right before the invitation is used up.
@@ -402,7 +427,7 @@ class InviteService:
         # connection.
         address = (known and known.address) or _address_to_keep(invitation, answered_at)
         allow = tuple(map(str, journals))
-        learned = await self._trust_inviter(invitation, name, address, allow)
+        learned = await self._trust_inviter(invitation, name, address, allow, choices)
         joined = GroupJoined("")
         if invitation.group:
             joined = await self.providers.devices.join(peer, invitation.group)
@@ -422,19 +447,31 @@ class InviteService:
             relay_errors=self.ways.relay_errors(brokers) if self.ways else (),
             membership=joined.message,
             notes=(*learned.notes, *joined.notes),
+            follows=learned.follows,
+            upstreams={
+                journal: store.name_of(upstream)
+                for journal in unshared
+                if (upstream := store.upstream_of(journal))
+            },
         )
 
     async def _trust_inviter(
-        self, invitation: Invitation, name: str | None, address: str | None, allow: Sequence[str]
+        self,
+        invitation: Invitation,
+        name: str | None,
+        address: str | None,
+        allow: Sequence[str],
+        choices: JoinChoices,
     ) -> LearnedRights:
         """Record the join, trust the inviter, and return what it really lets this node do."""
         peer = invitation.inviter
         key = invitation_key(invitation.secret).public_key
         self._note("invitation-joined", peer, key)
         if self.joined_journals and not self._rows("WHERE id = ?", key):
-            self.joined_journals.note_first_use(key)
+            self.joined_journals.note_first_use(key, choices)
         shown = tuple(map(str, invitation.rights))
-        row = _Stored(key, peer, self.trust.now_ms(), None, name, " ".join(shown), "")
+        marks = EQUAL if choices.equal else ""
+        row = _Stored(key, peer, self.trust.now_ms(), None, name, " ".join(shown), marks)
         self._keep(row)
         self.trust.add(str(Did(peer)), name=name, address=address, allow=allow)
         if self.joined_journals is None or invitation.group:
@@ -509,6 +546,8 @@ class InviteService:
             if not brokers and self._has_dialled_itself(invitation):
                 raise _only_loopback(invitation, left_out) from failure
             why = "it has expired, was withdrawn, or was already used"
+            if any(right.act == "journal" for right in invitation.rights):
+                why += "; or this node was removed with --undo-after, and needs a new key"
             if invitation.group:
                 why += "; or this node was removed from the device group, and needs a new key"
             raise Denied(
@@ -551,6 +590,13 @@ class InviteService:
         for row in self._rows("WHERE id = ? AND until_ms IS NOT NULL", invitation):
             return row.peer or (None if self._is_over(row) else b"")
         return None
+
+    def side_of(self, peer: bytes) -> Literal["above", "below"] | None:
+        """Return where the first invitation between the two nodes puts `peer`, if anywhere."""
+        rows = self._rows("WHERE peer = ? ORDER BY used_ms", peer)
+        if not rows or rows[0].is_equal or self.trust.is_own_device(peer):
+            return None
+        return "above" if rows[0].until_ms is None else "below"
 
     def listed(self) -> list[InvitationInfo]:
         """Return all invitations: unused ones first, then the most recently used."""
@@ -648,6 +694,7 @@ def build(node: "NodeContext") -> InviteService:
         draw=secrets.token_bytes,
         ways=Ways(node),
         joined_journals=JoinedJournals(node),
+        is_removed=node.journal.is_removed,
         providers=node,
     )
     node.invite = service

@@ -1,5 +1,6 @@
 """Choose the peer whose journal to accept, and report whose entries it relays."""
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
@@ -18,10 +19,16 @@ def choose_peer(
     wanted: bytes | None,
     *,
     all_writers: bool,
+    has_new_terms: Callable[[bytes], bool] = lambda _peer: False,
 ) -> bytes:
-    """Return the one peer that offers `journal` or, with `all_writers`, already writes to it."""
+    """Return the one peer that offers `journal`, or new terms for it.
+
+    With `all_writers`, any peer that already writes to the journal qualifies too.
+    """
     peers = mesh.journals.peers
     found = [peer for peer in peers.announced() if journal in peers.offers_of(peer)]
+    sharing = [peer for peer in _known(trust, mesh) if peers.may_sync(peer, journal)]
+    found += filter(has_new_terms, sharing)
     if all_writers:
         found += [peer for peer in _known(trust, mesh) if peers.may_write(peer, journal)]
     found = [peer for peer in dict.fromkeys(found) if wanted in (None, peer)]

@@ -1,17 +1,16 @@
 """Look up one node's entries for the owner, by order of arrival. Runs in the reader's thread."""
 
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.features.journal.operations import ArrivalPage, ReviewedEntry
 from akshi_mesh.features.journal.reader import JournalReader
+from akshi_mesh.features.journal.tree_names import find_in_trees
 from identity.keys import Did
 from sync.journal.by_arrival import arrival_of, places_by_arrival
 from sync.journal.entry import AHEAD_MS_MAX, EntryPlace, check_name
-from sync.journal.store import JournalStore
 from sync.journal.view import JournalView
 from sync.records.patch import Patch
 
@@ -30,22 +29,13 @@ def require_journal(journals: "JournalService", journal: str) -> None:
 async def find_node(journals: "JournalService", journal: str, who: str) -> bytes:
     """Resolve a name or DID, even of a node that is not trusted. An agent stands for its node."""
     require_journal(journals, journal)
-    if who.startswith("did:"):
-        tables = JournalStore(journals.database, network=journals.network)
-        return tables.authors.node_of(Did.parse(who).public_key)
-    if journals.trust is not None:
-        with suppress(NotFound):
-            return journals.trust.find(who)
-        former = [key for key, name in journals.trust.former_devices().items() if name == who]
-        if len(former) == 1:
-            return former[0]
-    elif trusted := journals.trusted().by_petname(who):
-        return trusted.public_key
-    named = await journals.ask(lambda reader: reader.nodes_named(journal, who))
-    if len(named) != 1:
-        why = f"could not tell which node {who[:80]!r} is; a revoked or removed node needs its DID"
-        raise NotFound(why, hint=f"akshi-node journal writers {journal}")
-    return named.pop()
+    try:
+        return find_in_trees(journals, who)
+    except NotFound:  # it may be a former member of a fleet
+        named = await journals.ask(lambda reader: reader.nodes_named(journal, who))
+        if len(named) != 1:
+            raise
+        return named.pop()
 
 
 def places_after(
@@ -53,8 +43,16 @@ def places_after(
 ) -> Iterator[EntryPlace]:
     """Return the places of `node`'s entries that arrived after the ID or place `after`."""
     places = places_by_arrival(reader.database, journal, node)
-    if after is None:
-        return places
+    last = None if after is None else place_of(reader, journal, node, after)
+    for place in places if last else ():
+        if place == last:
+            break
+    return places
+
+
+def place_of(reader: JournalReader, journal: str, node: bytes, after: str) -> EntryPlace:
+    """Return the place of `node`'s entry with the ID or LOG:INDEX `after`."""
+    places = places_by_arrival(reader.database, journal, node)
     hint = f"akshi-node journal read {journal} --author {Did(node)} --by-arrival"
     if ":" in after:
         candidates = {EntryPlace.parse(after)}
@@ -71,11 +69,7 @@ def places_after(
             f"one of these instead, listed in order of arrival: {', '.join(map(str, matches))}",
             hint=f"{hint} --json",
         )
-    places = places_by_arrival(reader.database, journal, node)
-    for place in places:
-        if place == matches[0]:
-            break
-    return places
+    return matches[0]
 
 
 def arrival_page(

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Literal
 
 import click
 
@@ -44,7 +44,11 @@ from akshi_mesh.features.journal.operations import (
     SharedJournal,
     WriterInfo,
 )
-from akshi_mesh.features.journal.review_commands import checked_author, read_by_arrival
+from akshi_mesh.features.journal.review_commands import (
+    checked_author,
+    confirm_upstream,
+    read_by_arrival,
+)
 from akshi_mesh.features.node import operations as node_operations
 from sandbox.capabilities.journal import Mode
 from sandbox.formats.hints import run_on
@@ -75,7 +79,7 @@ def register(app: CommandGroup) -> None:
     derived_command(app, operations.writers, _show_writers)
     operation_command(app, operations.list_, _print_journals)
     derived_command(app, operations.share, _show_shared)
-    derived_command(app, operations.accept, _show_shared)
+    command(app, "accept")(accept)
     operation_command(app, operations.unshare, lambda done: output.print_lines(done["note"]))
     command(app, "refetch")(refetch)
     command(app, "acknowledge")(acknowledge)
@@ -250,6 +254,50 @@ def _note_backlogs(action: str, backlogs: dict[str, int]) -> None:
         output.note(f"{action} {entries} that the consumer {consumer} has not handled")
 
 
+def accept(
+    session: Session,
+    journal: Name,
+    *,
+    peer: Annotated[
+        str | None, Option("--from", metavar="PEER", help="The node that offers it, if several do.")
+    ] = None,
+    index: Annotated[
+        bool,
+        Option("--index/--no-index", help="Without an index, the journal cannot be searched here."),
+    ] = True,
+    all_writers: Annotated[
+        bool, Option("--all-writers", help="Store the entries that it sends, whoever wrote them.")
+    ] = False,
+    files: Annotated[
+        Literal["all", "on-demand"] | None,
+        Option(help="Fetch all of its files, or only those that are opened."),
+    ] = None,
+    yes: Annotated[bool, Option("--yes", help="Do not ask about its earlier erasures.")] = False,
+) -> None:
+    """Accept a journal that a peer offers, and share it in return.
+
+    If the peer invited this node, the journal then follows it. For a link between equals, answer
+    with `journal share` instead.
+
+    Repeat the command with --all-writers to add that to a journal that is already shared.
+
+    Example: akshi-node journal accept diary --from bob
+    """
+    review = session.call(operations.review_upstream, journal, peer=peer, all_writers=all_writers)
+    if review is not None:
+        confirm_upstream(session, review, yes=yes)
+    shared = session.call(
+        operations.accept,
+        journal,
+        peer=peer,
+        index=index,
+        all_writers=all_writers,
+        files=files,
+        old_rulings=review["rulings"] if review else 0,
+    )
+    _show_shared(session, shared, {})
+
+
 def _show_shared(session: Session, shared: SharedJournal, given: Given) -> None:
     entries = output.plural(shared.entries, "entry")
     if given.get("devices"):
@@ -267,10 +315,8 @@ def _show_shared(session: Session, shared: SharedJournal, given: Given) -> None:
     if shared.state == "shared" and not shared.entries:
         notes = session.call(operations.newest, shared.journal, limit=1)["notes"]
         _print_notes(notes)  # for example, that this node has removed the entries
-    if shared.state == "shared" and not session.as_json:
-        note = session.call(operations.read_only_note, shared.journal)
-        if note:
-            output.note(note)
+    if shared.note:
+        output.note(shared.note)
     if session.as_json or shared.state == "shared":
         return
     when = "" if shared.state == "offered" else " once it is connected"

@@ -9,14 +9,18 @@ condition under which the owner should follow it.
 """
 
 import shlex
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import cache
 from typing import Final, NamedTuple, assert_never
+
+from sync.journal.tree.rulings import Cut
 
 from akshi_mesh.api.shapes import PeerGap
 from akshi_mesh.cli.output import plural
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.notes import SHOWN_MAX, open_forks
+from akshi_mesh.features.journal.tree_names import name_in_trees
 from identity.keys import Did
 from sandbox.formats.hints import run_on
 from sync.journal.differences import OTHERS, Difference
@@ -94,12 +98,21 @@ class DifferenceReports:
     database: Database
     engine: JournalEngine
     trust: TrustedNodes
+    ignores_rulings: Callable[[bytes], bool] = lambda _peer: False  # true for release 0.11
 
     def groups(self, peer: bytes) -> list[DifferenceGroup]:
         """Return the last known differences with `peer` whose authors are known."""
         named = (found for found in self.engine.tallies.with_peer(peer) if found.author != OTHERS)
         groups: dict[object, DifferenceGroup] = {}
-        for advice in self.engine.remedies.advise(named):
+        removers = cache(self._removers)
+
+        def with_removals(advice: Advice) -> Advice:
+            journal, node = advice.difference.author
+            if advice.difference.there.hidden and (signer := removers(journal).get(node)):
+                return Advice(advice.difference, Remedy.APPLY_ERASURES_OF_OTHERS, signer)
+            return advice
+
+        for advice in map(with_removals, self.engine.remedies.advise(named)):
             journal, node = advice.difference.author
             is_acknowledged = self._is_acknowledged(advice)
             is_single = advice.remedy in _PER_AUTHOR and not is_acknowledged
@@ -109,6 +122,17 @@ class DifferenceReports:
                 groups[key] = DifferenceGroup(*facts, [])
             groups[key].differences.append(advice.difference)
         return list(groups.values())
+
+    def _removers(self, journal: str) -> dict[bytes, bytes]:
+        """Map each node that an equal's waiting ruling removes to that equal."""
+        trees = self.engine.trees
+        links = trees.links(journal)
+        return {
+            ruling.node: peer
+            for peer in sorted(links.peers - links.neighbors)
+            for _, ruling in trees.waiting(journal, peer)
+            if isinstance(ruling, Cut) and self.engine.rejections.may_write(journal, peer)
+        }
 
     def _is_acknowledged(self, advice: Advice) -> bool:
         # `JournalGaps` reports holes itself, and passes on only those that the owner knows of.
@@ -150,19 +174,25 @@ class DifferenceReports:
     def name_of(self, node: bytes) -> str:
         if node == self.engine.erasures.me:
             return "this node"
-        return self.trust.name_of(node)
+        return name_in_trees(self.database, self.trust.name_of(node), node)
 
     def names_of(self, nodes: Iterable[bytes]) -> str:
         return _listed([self.name_of(node) for node in nodes])
 
     def _gap(self, group: DifferenceGroup) -> PeerGap:
         text, hint, is_warning = self._wording(group)
+        kind = _KINDS[group.remedy]
+        if self._is_outdated(group):
+            kind = "outdated"
+            peer = self.name_of(group.peer)
+            text = f"{self._counts(group)}, because {peer} runs a release that ignores removals"
+            hint = f"upgrade {peer}"
         if group.is_acknowledged:
             text, hint, is_warning = GapWording(f"{text} (acknowledged)", "", is_warning=False)
         return {
             "text": text,
             "hint": hint,
-            "kind": _KINDS[group.remedy],
+            "kind": kind,
             "journal": group.journal,
             "authors": [str(Did(node)) for node in group.nodes[:SHOWN_MAX]],
             "author_count": len(group.differences),
@@ -172,6 +202,11 @@ class DifferenceReports:
             "is_acknowledged": group.is_acknowledged,
             "is_warning": is_warning,
         }
+
+    def _is_outdated(self, group: DifferenceGroup) -> bool:
+        removed = self.engine.trees.removed(group.journal)
+        is_undone = group.shown_here < group.shown_there and removed.issuperset(group.nodes)
+        return is_undone and self.ignores_rulings(group.peer)
 
     def _wording(self, group: DifferenceGroup) -> GapWording:
         peer = self.name_of(group.peer)
@@ -218,7 +253,7 @@ class DifferenceReports:
 
     def _argument(self, node: bytes) -> str:
         """Return `node` as an argument of a command on this node."""
-        return "self" if node == self.engine.erasures.me else shlex.quote(self.name_of(node))
+        return "self" if node == self.engine.erasures.me else shlex.quote(self.trust.name_of(node))
 
     def _status_hint(self, group: DifferenceGroup) -> str:
         return f"{run_on(self.name_of(group.peer))} akshi-node status"
@@ -252,8 +287,6 @@ class DifferenceReports:
         assert group.signer is not None, "the remedy applies a signer's erasures"
         signer = self.name_of(group.signer)
         command = f"akshi-node journal erase {group.journal} --from {self._argument(group.signer)}"
-        if group.remedy is Remedy.APPLY_ERASURES_OF_OTHERS:
-            command += " --others"
         text = f"{self._counts(group)}, because erasures by {signer} are not applied here"
         return GapWording(text, f"unless {signer} was stolen, run: {command}", is_warning=True)
 

@@ -1,6 +1,5 @@
 """`journal erase`: show the entries, ask, erase them, and say which peers have confirmed."""
 
-import shlex
 from pathlib import Path
 from typing import Annotated
 
@@ -27,16 +26,8 @@ def erase(
     ] = None,
     *,
     peer: Annotated[
-        str | None, Option("--from", metavar="PEER", help="Apply this node's waiting erasures.")
+        str | None, Option("--from", metavar="PEER", help="Apply this node's waiting rulings.")
     ] = None,
-    others: Annotated[
-        bool, Option("--others", help="With --from, apply its erasures of other authors instead.")
-    ] = False,
-    author: Author = None,
-    after: Annotated[
-        str | None, Option(metavar="ID", help="The last honest entry of --author, by arrival.")
-    ] = None,
-    all_: Annotated[bool, Option("--all", help="No entry of --author is honest.")] = False,
     everywhere: Annotated[
         bool, Option("--everywhere", help="Sign the erasures, whoever wrote the entries.")
     ] = False,
@@ -53,34 +44,25 @@ def erase(
 
     Other nodes' entries are erased only here. Repeat the command to see which peers have confirmed.
 
-    To reject a thief's entries, use --author, --after and --everywhere. Each other node then
-    applies those erasures with --from and --others.
+    To undo a thief's entries, use `trust remove --undo-after`.
 
     Example: akshi-node journal erase notes 3f9c0a7e5b1d48c2a6e07d91b4f2c835
     """
-    if [bool(entries), peer is not None, author is not None, refused].count(True) != 1:
+    if [bool(entries), peer is not None, refused].count(True) != 1:
         why = "expected a journal's name, and then either the IDs of entries or --from PEER"
-        why += ", --author WHO or --refused"
+        why += " or --refused"
         raise UsageError(why, hint="`journal read JOURNAL --ids` shows the IDs")
-    _require(peer is not None or not others, "--others needs --from PEER")
     _require(refused == (out is not None), "--refused and --output FILE need each other")
-    _require(author is not None or (after is None and not all_), "--after and --all need --author")
-    _require(not (everywhere and (peer or refused)), "--everywhere applies only to IDs or --author")
-    if author is not None:
-        _check_rejection(journal, author, is_bounded=(after is None) == all_, everywhere=everywhere)
-        review = session.call(operations.review_author, journal, author, after=after)
-        review_commands.erase_everywhere(session, review, yes=yes)
-    elif everywhere:
+    _require(not (everywhere and (peer or refused)), "--everywhere applies only to IDs")
+    if everywhere:
         review = session.call(operations.review_entries, journal, entries or [])
         review_commands.erase_everywhere(session, review, yes=yes)
     elif out is not None:
         review_commands.erase_refused(session, journal, out, yes=yes)
     elif peer is None:
         _erase_entries(session, journal, entries or [], yes=yes)
-    elif others:
-        review_commands.apply_erasures_of_others(session, journal, peer, yes=yes)
     else:
-        _approve_waiting(session, journal, peer, yes=yes)
+        review_commands.apply_waiting(session, journal, peer, yes=yes)
 
 
 def _require(is_valid: bool, why: str) -> None:
@@ -88,30 +70,9 @@ def _require(is_valid: bool, why: str) -> None:
         raise UsageError(why, hint="add --help to see the options")
 
 
-def _check_rejection(journal: str, author: str, *, is_bounded: bool, everywhere: bool) -> None:
-    if not is_bounded:
-        name = shlex.quote(journal)
-        raise UsageError(
-            "--author needs either --after with its last honest entry, or --all if there is none",
-            hint=f"akshi-node journal read {name} --author {shlex.quote(author)} --by-arrival",
-        )
-    if not everywhere:
-        why = "--author signs erasures that other nodes can apply too"
-        raise UsageError(why, hint="if you want that, add --everywhere")
-
-
-def _approve_waiting(session: Session, journal: str, peer: str, *, yes: bool) -> None:
-    count = session.call(operations.waiting_erasures, journal, peer)
-    if not yes:
-        confirm_erasure(f"permanently erase {output.plural(count, 'entry')} for {peer}?")
-    count = session.call(operations.approve_erasures, journal, peer, count)
-    text = f"{journal}: {output.plural(count, 'entry')} erased"
-    session.answer({"journal": journal, "entries": count}, text=text)
-
-
 def _erase_entries(session: Session, journal: str, entries: list[str], *, yes: bool) -> None:
     targets = session.call(operations.erasure, journal, entries).entries
-    new = [target for target in targets if not target.is_erased]
+    new = [target for target in targets if target.is_hidden or not target.is_erased]
     if new and not yes:
         for target in new:
             output.note(_preview(target))
@@ -120,6 +81,8 @@ def _erase_entries(session: Session, journal: str, entries: list[str], *, yes: b
 
 
 def _preview(target: ErasedEntry) -> str:
+    if target.is_hidden:
+        return f"to destroy here: the hidden copy of {target.place}"
     where = "to erase everywhere" if target.everywhere else "to erase only here"
     if (entry := target.entry) is None:
         return f"{where}: {target.place}, which is not stored here"

@@ -8,13 +8,14 @@ import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 import trio
 
-from akshi_mesh.api.errors import BadRequest, NotFound
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.operations import (
     ErasedEntry,
@@ -28,6 +29,7 @@ from akshi_mesh.transport.errors import DialFailed
 from sync.engine import SyncEngine
 from sync.journal.entry import EntryPlace, check_name
 from sync.journal.erasures import ERASED_MAX
+from sync.journal.tree.view import TreeView
 from sync.journal.view import JournalView
 
 if TYPE_CHECKING:
@@ -40,6 +42,8 @@ CHECK_S: Final = 0.05
 _ID: Final = re.compile(r"[0-9a-fA-F]{32}")
 _DETAILS: Final[dict[ErasureState, str]] = {
     "confirmed": "has erased its copy",
+    "hidden": "it or a node below it keeps a hidden copy for its `undo` time, 14 days by default,"
+    " or if its branch wrote that, until its owner runs the same command",
     "deferred": "has not applied the erasure; its owner must approve it, or has barred this node",
     "pending": "has not answered yet",
     "offline": "gets the erasure when it next syncs",
@@ -56,6 +60,7 @@ class JournalEraser:
     database_path: Path
     ask: Callable[[Callable[[JournalReader], Any]], Awaitable[Any]]  # see `JournalService.ask`
     keepers: "Keepers | None" = None
+    check_erasure: Callable[[str], None] = lambda _journal: None  # see `ReadOnlyJournals`
 
     def __post_init__(self) -> None:
         self._engine = self.mesh.journals
@@ -71,7 +76,13 @@ class JournalEraser:
         own = [place for place in places if erasures.is_own(erasures.locate(journal, place))]
         stored = await self.ask(lambda reader: [reader.stored(journal, place) for place in places])
         entries = [
-            ErasedEntry(str(place), entry, place in own, erasures.is_erased(journal, place))
+            ErasedEntry(
+                str(place),
+                entry,
+                everywhere=place in own,
+                is_erased=erasures.is_erased(journal, place),
+                is_hidden=self._engine.trees.view.is_hidden(place),
+            )
             for place, entry in zip(places, stored, strict=True)
         ]
         is_erased = all(entry.is_erased for entry in entries)
@@ -90,8 +101,16 @@ class JournalEraser:
         """Erase all of the entries or none, and wait briefly for the connected peers."""
         targets = (await self.report(journal, names)).entries
         places = [EntryPlace.parse(target.place) for target in targets]
+        shown = [target for target in targets if not target.is_erased]
+        self.check_entries(journal, shown, is_signed=False)
         with self.mesh.transaction():
-            self.mesh.after_commit(self._engine.erase(journal, places, now()))
+            if self._engine.trees.links(journal).upstream is not None:
+                # A hidden copy needs no new ruling, which the upstream might refuse.
+                hidden = [EntryPlace.parse(target.place) for target in targets if target.is_erased]
+                self.mesh.after_commit(self._engine.destroy_hidden(journal, hidden, now()))
+                places = [EntryPlace.parse(target.place) for target in shown]
+            if places:
+                self.mesh.after_commit(self._engine.erase(journal, places, now()))
             for target in targets:
                 if target.entry is not None:
                     row = (journal, _digest(target.entry["id"]), target.place)
@@ -105,6 +124,31 @@ class JournalEraser:
             while any(peer.state == "pending" for peer in self.peers(journal, own)):  # noqa: ASYNC110 - confirmations have no event
                 await trio.sleep(CHECK_S)
         return await self.report(journal, [target.place for target in targets])
+
+    def check_entries(
+        self, journal: str, targets: Sequence[ErasedEntry], *, is_signed: bool
+    ) -> None:
+        """Raise Denied if the upstream would refuse an erasure. `is_signed` covers all authors."""
+        trees = self._engine.trees
+        upstream = trees.links(journal).upstream
+        if upstream is None or not targets:
+            return
+        self.check_erasure(journal)
+        above = self.trust.name_of(upstream)
+        for target in targets:
+            if target.everywhere and target.entry and target.entry["record"] is not None:
+                raise Denied(
+                    f"nothing was erased: {journal!r} follows {above}, so this node's changes to "
+                    "a record stay in its history",
+                    hint=f"write a correction, delete the record, or ask {above} to erase it",
+                )
+            if is_signed and not target.everywhere:
+                log = self._engine.erasures.locate(journal, EntryPlace.parse(target.place))
+                if not trees.is_below(journal, self._engine.store.authors.node_of(log.name.author)):
+                    raise Denied(
+                        f"nothing was erased: the author of {target.place} is not below this node",
+                        hint=f"ask {above} to erase it",
+                    )
 
     async def _list_keepers(self, journal: str) -> None:
         """Ask the registrar for the keepers, because a member knows only those that it has met."""
@@ -146,7 +190,7 @@ class JournalEraser:
         if not all(map(_ID.fullmatch, ids)):  # not quoted, since it may be the entry's secret text
             raise BadRequest("expected each entry's ID (32 hex digits), or LOG:INDEX", hint=hint)
         places = [EntryPlace.parse(name) for name in names if ":" in name]
-        stored = await self.ask(lambda reader: reader.places_of(journal, ids)) if ids else {}
+        stored = await self.ask(partial(_with_ids, journal, ids)) if ids else {}
         sql = "SELECT place FROM erased_ids WHERE journal = ? AND digest = ?"
         for entry_id, found in sorted(stored.items()):
             erased = self._db.rows(sql, (journal, _digest(entry_id)))
@@ -184,11 +228,13 @@ class JournalEraser:
         peers = self._engine.peers
         answers = self._engine.confirmations.of(journal, own)
         linked = peers.announced()
+        neighbors = self._engine.trees.links(journal)
         found = {}
         for peer in sorted(self.holders(journal).union(answers), key=self.trust.name_of):
             state: ErasureState = "offline"
             if peer in answers:
-                state = "confirmed" if answers[peer] else "deferred"
+                state = "hidden" if neighbors.is_neighbor(peer) else "deferred"
+                state = "confirmed" if answers[peer] else state
             elif peer in linked:
                 state = "pending" if journal in peers.shared_with(peer) else "unshared"
             name = self.trust.name_of(peer)
@@ -235,6 +281,12 @@ class JournalEraser:
 
     def _find(self, who: str) -> bytes:
         return self.mesh.me if who == "self" else self.trust.find(who)
+
+
+def _with_ids(journal: str, ids: set[str], reader: JournalReader) -> dict[str, list[EntryPlace]]:
+    shown = reader.places_of(journal, ids)
+    hidden = TreeView(reader.database).hidden_with_id
+    return {key: [*shown[key], *hidden(journal, key)] for key in ids}
 
 
 def _digest(entry_id: str) -> bytes:

@@ -111,7 +111,7 @@ class JournalGaps:
                 name = self.trust.name_of(signer)
                 name = "self" if signer == self.engine.erasures.me else name
                 text += f", and {name} has erased some or all of them"
-                command = f"akshi-node journal erase {journal} --from {shlex.quote(name)} --others"
+                command = f"akshi-node journal erase {journal} --from {shlex.quote(name)}"
                 hint = f"to review and apply its erasures: {command}"
             yield {"text": text, "hint": hint}
 

@@ -4,7 +4,7 @@ This module is the public path of these operations. They are declared in `api/`,
 """
 
 from akshi_mesh.api.operation import Operations
-from akshi_mesh.features.journal.api import erasing, reading, refetching, sharing, writing
+from akshi_mesh.features.journal.api import erasing, reading, refetching, removal, sharing, writing
 from akshi_mesh.features.journal.api.entries import (
     PAGE_MAX,
     PATIENT_S,
@@ -28,10 +28,10 @@ from akshi_mesh.features.journal.api.erasing import (
     erase,
     erase_reviewed,
     erasure,
-    review_author,
     review_entries,
     review_erasures_of_others,
     review_refused,
+    review_upstream,
     reviewed,
     waiting_erasures,
     written_by,
@@ -60,6 +60,12 @@ from akshi_mesh.features.journal.api.refetching import (
     refetch,
     refetch_author,
 )
+from akshi_mesh.features.journal.api.removal import (
+    UndoneWrites,
+    WriterRemoval,
+    plan_removal,
+    remove_writer,
+)
 from akshi_mesh.features.journal.api.sharing import (
     Devices,
     DroppedJournal,
@@ -70,7 +76,6 @@ from akshi_mesh.features.journal.api.sharing import (
     backlogs,
     drop,
     list_,
-    read_only_note,
     share,
     unshare,
 )
@@ -117,8 +122,10 @@ __all__ = [
     "ReviewedAuthor",
     "ReviewedEntry",
     "SharedJournal",
+    "UndoneWrites",
     "With",
     "WriterInfo",
+    "WriterRemoval",
     "accept",
     "acknowledge",
     "append",
@@ -135,15 +142,16 @@ __all__ = [
     "list_",
     "newest",
     "operations",
+    "plan_removal",
     "proofs",
     "read",
-    "read_only_note",
     "refetch",
     "refetch_author",
-    "review_author",
+    "remove_writer",
     "review_entries",
     "review_erasures_of_others",
     "review_refused",
+    "review_upstream",
     "reviewed",
     "search",
     "share",
@@ -159,6 +167,7 @@ __all__ = [
 operations = Operations("journal")
 operations.include(sharing.operations)
 operations.include(erasing.operations)
+operations.include(removal.operations)
 operations.include(refetching.operations)
 operations.include(writing.operations)
 operations.include(reading.operations)

@@ -1,19 +1,18 @@
 """Know which journals this node may only read, and refuse writes that no peer would accept.
 
 A peer marks each journal in which it refuses this node's entries, and the engine stores the marks
-(docs/spec/tallies.md). A mark is only the peer's claim. It therefore stops a write only if this
-node's owner has set `writes = "shared"`: otherwise a stolen hub could stop its stations from
-recording.
+(docs/spec/tallies.md). A mark is only the peer's claim. It therefore stops a plain append only if
+this node's owner accepted the journal as read-only: otherwise a stolen hub could stop its stations
+from recording. An upstream's mark also stops patches and erasures, whenever it was set.
 """
 
 import shlex
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.errors import Denied
-from akshi_mesh.config.model import JournalConfig
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from identity.keys import Did
 from identity.permissions import JOURNAL_ACTS
@@ -23,7 +22,6 @@ from sync.journal.terms import Mark
 if TYPE_CHECKING:
     from sync.engine import SyncEngine
 
-SETTING: Final = 'writes = "shared"'
 NAMED_MAX: Final = 3  # peers that one message names
 
 
@@ -33,12 +31,10 @@ class ReadOnlyJournals:
 
     mesh: "SyncEngine"
     trust: TrustedNodes
-    configs: Callable[[], Sequence[JournalConfig]]
 
     def sharers(self, journal: str) -> list[bytes]:
         """Return the peers of `journal` if all have declared this node a reader, or else []."""
         engine = self.mesh.journals
-        # Every write asks, and for almost all of them this one query is the whole cost.
         marking = engine.store.differences.peers_marking(journal, Mark.READ_ONLY)
         sharers = {peer for peer in marking if engine.peers.may_sync(peer, journal)}
         if not sharers:
@@ -63,36 +59,37 @@ class ReadOnlyJournals:
                 if any(right.covers(act, journal) for right in line.rights for act in JOURNAL_ACTS):
                     yield line.tag
 
-    def _has_setting(self, journal: str) -> bool:
-        return any(config.name == journal and config.writes for config in self.configs())
+    def accept(self, peer: bytes, journal: str) -> None:
+        """Refuse all writes to `journal`, until `peer` shares it for writing."""
+        with self.mesh.transaction():
+            self.mesh.journals.store.differences.accept_read_only(peer, journal)
 
-    def check_write(self, journal: str) -> None:
-        """Raise Denied if `journal` has the setting, and no peer would accept a new entry."""
-        if self._has_setting(journal) and (sharers := self.sharers(journal)):
-            me = Did(self.mesh.me)
-            share = f"akshi-node journal share {shlex.quote(journal)} --with {me}"
-            raise Denied(
-                f"could not write to {journal!r}: {self._names(sharers)} shared it read-only, and "
-                f"runtime.toml sets {SETTING}",
-                hint=f"to allow writing, {run_on(self.trust.name_of(sharers[0]))} {share}",
-            )
+    def check_write(self, journal: str, *, is_patch: bool) -> None:
+        """Raise Denied if this node may only read `journal`."""
+        table = self.mesh.journals.store.differences
+        if not table.peers_marking(journal, Mark.READ_ONLY):
+            return  # every write asks, and for almost all of them this query is the whole cost
+        upstream = self._marking_upstream(journal)
+        sharers = upstream or self.sharers(journal)
+        if (upstream and is_patch) or not table.accepted_read_only(journal).isdisjoint(sharers):
+            raise self._refusal(f"could not write to {journal!r}", journal, sharers)
 
-    def note(self, journal: str) -> str:
-        """Return a note that suggests the setting if a read-only `journal` needs it, or ""."""
-        if self._has_setting(journal) or not (sharers := self.sharers(journal)):
-            return ""
-        return (
-            f"{self._names(sharers)} shared {journal!r} read-only, so what this node writes to it "
-            f"reaches no other node; to refuse such writes, add {SETTING} to a [[journals]] table "
-            f'with name = "{journal}" in runtime.toml, then: akshi-node reload'
+    def check_erasure(self, journal: str) -> None:
+        """Raise Denied if the upstream of `journal` would not count a new erasure by this node."""
+        if upstream := self._marking_upstream(journal):
+            raise self._refusal(f"nothing was erased from {journal!r}", journal, upstream)
+
+    def _marking_upstream(self, journal: str) -> list[bytes]:
+        marking = self.mesh.journals.store.differences.peers_marking(journal, Mark.READ_ONLY)
+        upstream = self.trust.store.upstream_of(journal)
+        return [peer for peer in marking if peer == upstream]
+
+    def _refusal(self, failure: str, journal: str, sharers: Sequence[bytes]) -> Denied:
+        share = f"akshi-node journal share {shlex.quote(journal)} --with {Did(self.mesh.me)}"
+        return Denied(
+            f"{failure}: {self._names(sharers)} shared it read-only",
+            hint=f"to allow writing, {run_on(self.trust.name_of(sharers[0]))} {share}",
         )
-
-    def warnings(self) -> Iterator[str]:
-        """Yield the notes for `status`. A reader that has never written has nothing to fix."""
-        engine = self.mesh.journals
-        for journal in engine.store.differences.journals_marked(Mark.READ_ONLY):
-            if (note := self.note(journal)) and engine.sharing.own_sources([journal]):
-                yield note
 
     def _names(self, peers: Sequence[bytes]) -> str:
         names = sorted(map(self.trust.name_of, peers))

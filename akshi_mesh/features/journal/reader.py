@@ -20,6 +20,7 @@ from akshi_mesh.features.journal.operations import (
     WriterInfo,
 )
 from akshi_mesh.features.journal.search import SearchResult
+from akshi_mesh.features.journal.tree_names import name_in_trees
 from identity.attestation import open_attestation
 from identity.envelope import own_payload
 from identity.errors import IdentityError
@@ -263,6 +264,9 @@ class JournalReader:
             self._nodes[author] = str(Did(tables.authors.node_of(author)))
         return self._nodes[author]
 
+    def writer_of(self, author: bytes) -> str:
+        return self._writer(author)
+
     def _writer(self, author: bytes) -> str:
         """Return an author's display name: a node's name, or `node/agent` for an attested agent."""
         if author not in self._writers:
@@ -275,7 +279,7 @@ class JournalReader:
             with suppress(IdentityError):  # `verify` reports it
                 if membership := kept_membership(self.database, node, network=self.network):
                     return self._member(membership)
-        return name
+        return name_in_trees(self.database, name, node)
 
     def _member(self, membership: Membership) -> str:
         return self.fleets.get(membership.fleet, Fleet(membership.fleet)).name_of(membership.name)

@@ -6,9 +6,11 @@ Each one lists the entries, asks, and then erases exactly what it has listed. Se
 import json
 import shlex
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.shortened import note_shortened, same_command
@@ -69,14 +71,9 @@ def read_by_arrival(
     if shown and not session.as_json:
         node = page["node"]
         output.note("this node recorded the order and the arrival; the author chose the rest")
-        output.hint(
-            "to erase the entries after the last honest one: "
-            f"akshi-node journal erase {journal} --author {node} --after ID --everywhere"
-        )
-        output.hint(
-            "if none is honest: "
-            f"akshi-node journal erase {journal} --author {node} --all --everywhere"
-        )
+        remove = f"akshi-node trust remove {node} --undo-after"
+        output.hint(f"to undo the entries after the last honest one: {remove} ID")
+        output.hint(f"if none is honest: {remove} 2000-01-01")
 
 
 def erase_everywhere(session: Session, review: ErasureReview, *, yes: bool) -> None:
@@ -87,19 +84,43 @@ def erase_everywhere(session: Session, review: ErasureReview, *, yes: bool) -> N
         return
     others = [author for author in review["authors"] if author["node"] != review["signer"]]
     if others:
-        output.note("every other node keeps these entries until its owner applies the erasures")
-        command = f"akshi-node journal erase {journal} --from {review['signer']} --others"
-        output.hint(f"{run_on('each other node')} {command}")
+        output.note("an equal keeps these entries until its owner applies the erasures")
+        command = f"akshi-node journal erase {journal} --from {review['signer']}"
+        output.hint(f"{run_on('each equal')} {command}")
     for author in others:
         if author["may_write"]:
             output.note(f"{author['name']} may still write here; if it was stolen, revoke its key")
 
 
-def apply_erasures_of_others(session: Session, journal: str, peer: str, *, yes: bool) -> None:
-    review = session.call(operations.review_erasures_of_others, journal, peer)
-    question = f"permanently erase {_count(review)} of these authors for {peer}?"
-    _confirm(session, review, question, yes=yes)
-    _erase(session, review, "erased")
+def apply_waiting(session: Session, journal: str, peer: str, *, yes: bool) -> None:
+    """Apply a peer's erasures beyond its daily limit, and its rulings about other authors."""
+    own = 0
+    with suppress(NotFound):
+        own = session.call(operations.waiting_erasures, journal, peer)
+    try:
+        review = session.call(operations.review_erasures_of_others, journal, peer)
+    except (NotFound, Denied):
+        if not own:
+            raise
+        review = None
+    if review is not None:
+        _list(session, review)
+    if not yes:
+        total = own + (review["entries"] if review else 0)
+        confirm_erasure(f"permanently erase {output.plural(total, 'entry')} for {peer}?")
+    count = session.call(operations.approve_erasures, journal, peer, own) if own else 0
+    if review is None:
+        text = f"{journal}: {output.plural(count, 'entry')} erased"
+        session.answer({"journal": journal, "entries": count}, text=text)
+    else:
+        _erase(session, review, "erased", earlier=count)
+
+
+def confirm_upstream(session: Session, review: ErasureReview, *, yes: bool) -> None:
+    _list(session, review)
+    if not yes:
+        rulings = output.plural(review["rulings"], "earlier ruling")
+        confirm_erasure(f"follow that node, whose {rulings} will then count here?")
 
 
 def erase_refused(session: Session, journal: str, path: Path, *, yes: bool) -> None:
@@ -136,7 +157,15 @@ def _pages(session: Session, review: ErasureReview) -> Iterator[list[ReviewedEnt
 
 
 def _confirm(session: Session, review: ErasureReview, question: str, *, yes: bool) -> None:
-    """List the entries and their authors, even with `yes`, so that a script's log has them."""
+    _list(session, review)
+    if review["entries"] and not yes:
+        confirm_erasure(question)
+
+
+def _list(session: Session, review: ErasureReview) -> None:
+    """List the entries and their authors, even with --yes, so that a script's log has them."""
+    for name in review["removals"]:
+        output.note(f"to remove: {name}")
     for page in _pages(session, review):
         for item in page:
             output.note(f"to erase: {'  '.join(_row(item))}")
@@ -144,17 +173,21 @@ def _confirm(session: Session, review: ErasureReview, question: str, *, yes: boo
         line = f"{output.plural(author['entries'], 'entry')} by {author['name']}"
         is_writer = author["may_write"] and author["name"] != "self"
         output.note(f"{line}, which is still a writer here" if is_writer else line)
-    if review["entries"] and not yes:
-        confirm_erasure(question)
 
 
-def _erase(session: Session, review: ErasureReview, done: str, *, file: str | None = None) -> int:
+def _erase(
+    session: Session, review: ErasureReview, done: str, *, file: str | None = None, earlier: int = 0
+) -> int:
     count = 0
-    if review["entries"]:
+    if review["entries"] or review["rulings"]:
         with output.progress("erasing"):
             count = session.call(operations.erase_reviewed, review["review"], is_saved=bool(file))
-    result = {"journal": review["journal"], "entries": count, "authors": review["authors"]}
-    text = f"{review['journal']}: {output.plural(count, 'entry')} {done}"
+    result = {
+        "journal": review["journal"],
+        "entries": earlier + count,
+        "authors": review["authors"],
+    }
+    text = f"{review['journal']}: {output.plural(earlier + count, 'entry')} {done}"
     session.answer({**result, "file": file} if file else result, text=text)
     if skipped := review["entries"] - count:
         output.note(f"skipped {output.plural(skipped, 'entry')} whose state changed meanwhile")

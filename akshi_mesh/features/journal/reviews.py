@@ -1,6 +1,6 @@
 """Erase many entries in two steps: the owner reviews a fixed list, and then confirms that list.
 
-    a thief's entries ───────────┐
+    entries named by the owner ──┐
     a peer's erasures of others ─┼─▶ a list of places, kept under an ID ─▶ erase, in batches
     this node's refused entries ─┘
 
@@ -11,19 +11,21 @@ node keeps the list in memory, and erases nothing that is not on it. Spec: erasu
 import secrets
 from array import array
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
+from itertools import chain
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 import structlog
 import trio
+from sync.journal.tree.rulings import Cut, Ruling
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.features.journal.authored import (
     described,
     find_node,
-    places_after,
     require_journal,
 )
 from akshi_mesh.features.journal.operations import (
@@ -33,6 +35,7 @@ from akshi_mesh.features.journal.operations import (
     ReviewedEntry,
 )
 from akshi_mesh.features.journal.reader import JournalReader
+from akshi_mesh.features.journal.rulings import hidden_by, waiting_rulings
 from akshi_mesh.process.machine_clock import now
 from identity.keys import Did
 from sync.journal.engine import STEP_PAUSE_S
@@ -83,11 +86,12 @@ class KeptReview:
     journal: str
     places: PlaceList
     signer: bytes
+    rulings: Mapping[EntryPlace, Ruling]  # to adopt
 
 
 @dataclass(eq=False, repr=False)
 class ErasureReviews:
-    """Serves `journal erase` with `--everywhere`, `--others` or `--refused` on a running node."""
+    """Serves `journal erase` with `--everywhere`, `--from` or `--refused` on a running node."""
 
     journals: "JournalService"
     _kept: dict[str, KeptReview] = field(default_factory=dict, init=False)
@@ -99,15 +103,9 @@ class ErasureReviews:
 
     # --- selecting ------------------------------------------------------------------------------
 
-    async def of_author(self, journal: str, who: str, after: str | None) -> ErasureReview:
-        node = await find_node(self.journals, journal, who)
-        places = await self.journals.ask(
-            lambda reader: PlaceList(places_after(reader, journal, node, after))
-        )
-        return await self._keep(ReviewKind.REJECTED, journal, places, self._mesh.me)
-
     async def of_entries(self, journal: str, names: Sequence[str]) -> ErasureReview:
         found = (await self.journals.eraser.report(journal, names)).entries
+        self.journals.eraser.check_entries(journal, found, is_signed=True)
         places = PlaceList(EntryPlace.parse(target.place) for target in found)
         return await self._keep(ReviewKind.REJECTED, journal, places, self._mesh.me)
 
@@ -115,16 +113,34 @@ class ErasureReviews:
         signer = self._mesh.me if who == "self" else await find_node(self.journals, journal, who)
         require_journal(self.journals, journal)
         self._require_writer(journal, signer)
-        places = await self.journals.ask(
-            lambda reader: PlaceList(void_places(reader.database, journal, signer))
-        )
-        if not places:
+        rulings = {} if who == "self" else waiting_rulings(self._engine, journal, signer)
+        is_tree = self._engine.trees.is_tree(journal) and who != "self"
+        if not is_tree:  # its erasures are released one by one, and then count as the owner's
+            rulings = {at: ruling for at, ruling in rulings.items() if isinstance(ruling, Cut)}
+
+        def select(reader: JournalReader) -> PlaceList:
+            void = () if is_tree else void_places(reader.database, journal, signer)
+            hidden = dict.fromkeys(hidden_by(reader.database, journal, rulings.values()))
+            return PlaceList(chain(hidden, (place for place in void if place not in hidden)))
+
+        places = await self.journals.ask(select)
+        if not (places or rulings):
             raise NotFound(
-                f"no erasures of other authors by {who} are waiting in {journal!r}: they were "
+                f"no erasures by {who} are waiting in {journal!r}: they were "
                 "applied, or this node does not have those erasures or entries yet",
                 hint=_PEERS,
             )
-        return await self._keep(ReviewKind.OF_OTHERS, journal, places, signer)
+        return await self._keep(ReviewKind.OF_OTHERS, journal, places, signer, rulings)
+
+    async def of_upstream(self, journal: str, peer: bytes) -> ErasureReview:
+        """List what the earlier rulings of `peer` would hide if it became the upstream."""
+        rulings = waiting_rulings(self._engine, journal, peer)
+        places = await self.journals.ask(
+            lambda reader: PlaceList(
+                dict.fromkeys(hidden_by(reader.database, journal, rulings.values()))
+            )
+        )
+        return await self._keep(ReviewKind.OF_OTHERS, journal, places, peer, rulings)
 
     def _require_writer(self, journal: str, signer: bytes) -> None:
         if not self._engine.rejections.may_write(journal, signer):
@@ -177,11 +193,16 @@ class ErasureReviews:
         return peers
 
     async def _keep(
-        self, kind: ReviewKind, journal: str, places: PlaceList, signer: bytes
+        self,
+        kind: ReviewKind,
+        journal: str,
+        places: PlaceList,
+        signer: bytes,
+        rulings: Mapping[EntryPlace, Ruling] = MappingProxyType({}),
     ) -> ErasureReview:
         counts = await self.journals.ask(lambda reader: _count_by_node(reader, places))
         review = secrets.token_hex(8)
-        self._kept[review] = KeptReview(kind, journal, places, signer)
+        self._kept[review] = KeptReview(kind, journal, places, signer, rulings)
         if len(self._kept) > KEPT_MAX:
             del self._kept[next(iter(self._kept))]
         authors: list[ReviewedAuthor] = []
@@ -196,12 +217,15 @@ class ErasureReviews:
                 }
             )
             await trio.lowlevel.checkpoint()
+        removed = {ruling.node for ruling in rulings.values() if isinstance(ruling, Cut)}
         return {
             "review": review,
             "journal": journal,
             "entries": len(places),
             "authors": authors,
             "signer": str(Did(signer)),
+            "rulings": len(rulings),
+            "removals": sorted(map(self._trust.name_of, removed)),
         }
 
     # --- showing and erasing --------------------------------------------------------------------
@@ -228,6 +252,11 @@ class ErasureReviews:
         if kept.kind is ReviewKind.OF_OTHERS:
             self._require_writer(kept.journal, kept.signer)
         total = 0
+        if kept.rulings:
+            with self._mesh.transaction():
+                self._mesh.after_commit(
+                    self._engine.adopt_rulings(kept.journal, kept.rulings, now())
+                )
         for start in range(0, len(kept.places), STEP_ENTRIES):
             with self._mesh.transaction():
                 total += self._erase_batch(kept, kept.places.part(start, STEP_ENTRIES))
@@ -240,9 +269,11 @@ class ErasureReviews:
         engine = self._engine
         journal = kept.journal
         if kept.kind is ReviewKind.OF_OTHERS:
+            if kept.rulings and engine.trees.is_tree(journal):
+                return len(places)  # the adopted rulings hide them
             count, effects = engine.release_erasures_of_others(journal, kept.signer, only=places)
             self._mesh.after_commit(effects)
-            return count
+            return len(places) if kept.rulings else count
         if kept.kind is ReviewKind.REFUSED:  # a peer may have accepted them since the review
             peers = engine.refused.peers_of(journal)
             logs = filter(None, map(engine.store.log, {place.log for place in places}))

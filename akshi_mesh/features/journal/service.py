@@ -63,6 +63,8 @@ if TYPE_CHECKING:
     from akshi_mesh.features.journal.following import JournalFollowers
     from akshi_mesh.features.journal.gaps import JournalGaps
     from akshi_mesh.features.journal.keepers import Keepers
+    from akshi_mesh.features.journal.positions import TreePositions
+    from akshi_mesh.features.journal.removal import WriterRemover
     from akshi_mesh.features.journal.retention import JournalTrimmer
     from akshi_mesh.features.journal.reviews import ErasureReviews
     from akshi_mesh.features.journal.writes import JournalWrites, NewEntry, Written
@@ -113,6 +115,7 @@ class JournalService:
     read_notices: Callable[[str], list[Note]] = lambda _journal: []
     unshared: UnsharedJournals | None = None  # None if the node is stopped
     sharing: JournalSharing = field(init=False)  # only set on a running node
+    positions: "TreePositions" = field(init=False)  # only set on a running node
     eraser: "JournalEraser" = field(init=False)  # only set on a running node
     decisions: "DifferenceDecisions" = field(init=False)  # only set on a running node
     build_delivery: "Callable[[], JournalDelivery]" = field(init=False)  # likewise
@@ -195,15 +198,12 @@ class JournalService:
         """Return whether `journal` has peers, and all of them have declared this node a reader."""
         return bool(self.read_only and self.read_only.sharers(journal))
 
-    def read_only_note(self, journal: str) -> str:
-        return self.read_only.note(journal) if self.read_only else ""
-
-    def check_write(self, journal: str) -> None:
+    def check_write(self, journal: str, *, is_patch: bool = False) -> None:
         if self.read_only:
-            self.read_only.check_write(journal)
+            self.read_only.check_write(journal, is_patch=is_patch)
 
-    async def refuse_unshared_writes(self, journal: str) -> None:
-        await self.sharing.write_settings(journal, {"writes": "shared"})
+    def adopt_terms(self, journal: str, peer: bytes, *, follows: bool, own_writers: bool) -> str:
+        return self.sharing.adopt_terms(journal, peer, follows=follows, own_writers=own_writers)
 
     def shares(self) -> dict[str, list[JournalShare]]:
         return shares_by_journal(
@@ -235,7 +235,14 @@ class JournalService:
         return self.gaps.with_peer(peer) if self.gaps else []
 
     def remarks_on(self, peer: bytes) -> list[str]:
-        return self.gaps.differences.remarks(peer) if self.gaps else []
+        if self.gaps is None:
+            return []
+        return [*self.gaps.differences.remarks(peer), *self.positions.remarks(peer)]
+
+    def is_removed(self, node: bytes) -> bool:
+        assert self.mesh is not None, "the node runs"
+        trees = self.mesh.journals.trees
+        return any(trees.is_removed(journal, node) for journal in trees.journals_of(node))
 
     def has_used_records(self, journal: str) -> bool:
         return has_used_records(self.database, journal)
@@ -317,6 +324,12 @@ class JournalService:
         from akshi_mesh.features.journal.reviews import ErasureReviews  # loads the engines
 
         return ErasureReviews(self)
+
+    @cached_property
+    def remover(self) -> "WriterRemover":
+        from akshi_mesh.features.journal.removal import WriterRemover  # loads the engines
+
+        return WriterRemover(self)
 
     @cached_property
     def delivery(self) -> "JournalDelivery":

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.api.shapes import JournalShare
@@ -13,17 +13,23 @@ from akshi_mesh.features.journal.link_limit import check_room
 from akshi_mesh.features.journal.operations import (
     SharedJournal,
 )
+from akshi_mesh.features.journal.read_only import ReadOnlyJournals
+from akshi_mesh.features.journal.rulings import waiting_rulings
 from akshi_mesh.features.journal.shares import OWN_DEVICES
 from identity.keys import Did
-from identity.permissions import JOURNAL_ACTS
+from identity.permissions import JOURNAL_ACTS, POSITION_ACTS
 from identity.trust import Fleet, Right, check_tags
 from sync.journal.entry import check_name
+from sync.journal.terms import Mark
 from sync.journal.view import JournalView
 from sync.storage.database import Database
 
 if TYPE_CHECKING:
     from akshi_mesh.features.journal.keepers import Keepers
+    from akshi_mesh.features.journal.positions import TreePositions
     from sync.engine import SyncEngine
+
+UPSTREAM_MAY: Final = "which can erase its records and remove its writers"
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -34,6 +40,9 @@ class JournalSharing:
     mesh: "SyncEngine"
     trust: TrustedNodes
     keepers: "Keepers"
+    read_only: ReadOnlyJournals
+    positions: "TreePositions"
+    is_metered: Callable[[], bool]
     scopes: Callable[[], Mapping[str, Scope | None]]
     shares: Callable[[], Mapping[str, list[JournalShare]]]
     has_agent: Callable[[str], bool]  # whether an agent here may write the journal
@@ -74,8 +83,12 @@ class JournalSharing:
         self.trust.replace(self.trust.store.with_device_journal(journal, is_shared=False))
         return f"{journal!r} is no longer shared with all your devices; they keep their entries"
 
-    def share(self, journal: str, who: str, *, read_only: bool = False) -> SharedJournal:
+    def share(
+        self, journal: str, who: str, *, read_only: bool = False, leads: bool = True
+    ) -> SharedJournal:
         """Give a trusted node access to `journal`, and offer the journal to it.
+
+        With `leads`, this node also offers to be the upstream of a node that it has invited.
 
         Raises:
             JournalError: the journal name is invalid.
@@ -103,6 +116,8 @@ class JournalSharing:
                 "or through a wildcard, tag or grant",
                 hint="akshi-node journal list",
             )
+        if leads:
+            self.positions.offer(journal, peer)
         return replace(self._shared(journal, peer), read_only=read_only)
 
     def _shared(self, journal: str, peer: bytes) -> SharedJournal:
@@ -175,11 +190,14 @@ class JournalSharing:
         index: bool = True,
         all_writers: bool = False,
         files: str | None = None,
+        old_rulings: int = 0,
     ) -> SharedJournal:
         """Accept the offer from the peer `who` to share `journal` in both directions.
 
         `files` and a false `index` become the journal's settings before any entry arrives.
         `all_writers` lets the peer relay anyone's entries, even if the journal is already shared.
+        If the peer offers to be the upstream, `old_rulings` is how many of its earlier rulings the
+        owner has agreed to.
 
         Raises:
             NotFound: no matching offer from a connected peer exists.
@@ -187,9 +205,8 @@ class JournalSharing:
             Denied: the peer is not trusted, or the journal is configured as local, belongs to an
                 agent, or already has entries here.
         """
-        wanted = None if who is None else self.trust.find(who)
         engine = self.mesh.journals
-        peer = choose_peer(self.trust, self.mesh, journal, wanted, all_writers=all_writers)
+        peer = self._offerer(journal, who, all_writers=all_writers)
         name = self.trust.name_of(peer)
         is_offer = journal in engine.peers.offers_of(peer)
         if is_offer and (why := self.why_private(journal)):
@@ -203,6 +220,11 @@ class JournalSharing:
                 if is_for_devices
                 else f"akshi-node journal share {journal} --with {name}",
             )
+        if self.old_rulings(journal, peer) > old_rulings:
+            raise Denied(
+                f"cannot follow {name}: its earlier erasures or removals would count here",
+                hint=f"to review them: akshi-node journal accept {journal} --from {name}",
+            )
         settings: dict[str, str | bool] = {} if index else {"index": False}
         if files:
             settings["files"] = files
@@ -210,15 +232,69 @@ class JournalSharing:
             self._check_not_local(journal)
             await self.write_settings(journal, settings)
             # Check again after the wait.
-            return await self.accept(journal, str(Did(peer)), all_writers=all_writers)
+            return await self.accept(
+                journal, str(Did(peer)), all_writers=all_writers, old_rulings=old_rulings
+            )
         if is_offer:
-            self.share(journal, str(Did(peer)))
+            self.share(journal, str(Did(peer)), leads=False)
         if all_writers:
             give_right(self.trust, peer, Right("writers", journal))
             with self.mesh.transaction():  # this ends `journal acknowledge --other-writers`
                 engine.store.differences.set_own_writers_only(journal, is_set=False)
                 self.mesh.after_commit(engine.update_terms())
-        return replace(self._shared(journal, peer), all_writers=all_writers)
+        follows = self.positions.may_follow(journal, peer)
+        notes = [self.adopt_terms(journal, peer, follows=follows, own_writers=False)]
+        if follows:
+            notes.insert(0, f"{journal!r} follows {name}, {UPSTREAM_MAY}")
+        note = "; ".join(filter(None, notes))
+        return replace(self._shared(journal, peer), all_writers=all_writers, note=note)
+
+    def _offerer(self, journal: str, who: str | None, *, all_writers: bool) -> bytes:
+        def has_new_terms(peer: bytes) -> bool:
+            accepted = self.mesh.journals.store.differences.accepted_read_only(journal)
+            is_demoted = Mark.READ_ONLY in self.positions.marks(journal, peer)
+            return self.positions.may_follow(journal, peer) or (is_demoted and peer not in accepted)
+
+        wanted = None if who is None else self.trust.find(who)
+        return choose_peer(
+            self.trust,
+            self.mesh,
+            check_name(journal),
+            wanted,
+            all_writers=all_writers,
+            has_new_terms=has_new_terms,
+        )
+
+    def new_upstream(self, journal: str, who: str | None, *, all_writers: bool) -> bytes | None:
+        """Return the peer that `accept` would make the upstream, if any. Raises like `accept`."""
+        peer = self._offerer(journal, who, all_writers=all_writers)
+        return peer if self.positions.may_follow(journal, peer) else None
+
+    def old_rulings(self, journal: str, peer: bytes) -> int:
+        """Count the stored rulings of `peer` that would count if it became the upstream."""
+        if not self.positions.may_follow(journal, peer):
+            return 0
+        return len(waiting_rulings(self.mesh.journals, journal, peer))
+
+    def adopt_terms(self, journal: str, peer: bytes, *, follows: bool, own_writers: bool) -> str:
+        """See `JournalProvider`."""
+        engine = self.mesh.journals
+        if Mark.READ_ONLY in self.positions.marks(journal, peer):
+            self.read_only.accept(peer, journal)
+        follows = follows and self.positions.may_follow(journal, peer)
+        is_thin = follows and self.is_metered() and not self.trust.covers(peer, "writers", journal)
+        if own_writers or is_thin:  # before the position, which would fetch the other writers
+            with self.mesh.transaction():
+                engine.store.differences.set_own_writers_only(journal, is_set=True)
+                self.mesh.after_commit(engine.update_terms())
+        if follows:
+            give_right(self.trust, peer, Right("upstream", journal))
+        if own_writers or not is_thin:
+            return ""
+        return (
+            f"this node is metered, so it leaves out the other writers of {journal!r}; to get "
+            f"them: akshi-node journal accept {journal} --all-writers"
+        )
 
     def why_private(self, journal: str) -> str:
         """Return why sharing `journal` could expose private data, or "" if it would not."""
@@ -236,7 +312,7 @@ class JournalSharing:
         """
         peer = None if self.trust.store.find_fleet(who) else self.trust.find(who)
         entry = self.trust.store.get(peer) if peer else None
-        acts = ("writers", "eraser", *JOURNAL_ACTS)
+        acts = ("writers", "eraser", *JOURNAL_ACTS, *POSITION_ACTS)
         held = [act for act in acts if entry and Right(act, journal) in entry.rights]
         is_device = (
             entry is not None

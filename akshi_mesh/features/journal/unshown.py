@@ -34,14 +34,17 @@ def running_notices(
 ) -> list[Note]:
     """Return the notices for a read of `journal` on a running node."""
     table = engine.store.differences
+    partial = []
+    if engine.trees.links(journal).upstream and journal in table.own_writers_only():
+        partial.append(_partial_notice(journal))
     if not table.in_journal(journal, 1):
-        return []  # the usual case costs one index lookup
+        return partial  # the usual case costs one index lookup
     differences = [
         found
         for found in engine.tallies.in_journal(journal)
         if not (found.lacking and engine.remedies.is_reader(found.author))
     ]
-    return _notices(_unacknowledged(table, differences), name_of)
+    return partial + _notices(_unacknowledged(table, differences), name_of)
 
 
 def stopped_notices(
@@ -72,7 +75,18 @@ def stopped_notices(
 
     table = DifferenceTable(database)
     differences = _unacknowledged(table, table.in_journal(journal, STOPPED_MAX))
-    return _notices(list(filter(is_current, differences)), name_of)
+    notices = _notices(list(filter(is_current, differences)), name_of)
+    if journal in table.own_writers_only() and trust().store.upstream_of(journal):
+        notices.insert(0, _partial_notice(journal))
+    return notices
+
+
+def _partial_notice(journal: str) -> Note:
+    return {
+        "text": f"this node leaves out the other writers of {journal!r}, so its totals are partial",
+        "hint": f"to get them: akshi-node journal accept {journal} --all-writers",
+        "subject": "own-writers",
+    }
 
 
 def _unacknowledged(table: DifferenceTable, differences: Sequence[Difference]) -> list[Difference]:

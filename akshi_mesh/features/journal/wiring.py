@@ -21,6 +21,7 @@ from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.machine_clock import now, settled_ms
 from sync.journal.view import JournalView
 from sync.search import SearchIndex
+from sync.support import Feature
 from sync.tag_index import TagIndex
 
 if TYPE_CHECKING:
@@ -104,9 +105,11 @@ def _author_name(node: "NodeContext", public_key: bytes) -> str:
 def _build_gaps(node: "NodeContext", trimmer: "JournalTrimmer") -> "JournalGaps":
     from akshi_mesh.features.journal.gaps import JournalGaps
 
+    support = node.mesh.support
     gaps = JournalGaps(
         node.database, node.mesh.journals, trimmer, trust=node.trust, journals=trimmer.journals
     )
+    gaps.differences.ignores_rulings = lambda peer: support.lacks(peer, Feature.JOURNAL_TREES)
     node.warnings.append(gaps.status_lines)
     return gaps
 
@@ -115,7 +118,8 @@ def _build_eraser(node: "NodeContext", service: JournalService, keepers: "Keeper
     from akshi_mesh.features.journal.erasing import JournalEraser
 
     path = node.home.database_path
-    service.eraser = JournalEraser(node.mesh, node.trust, path, service.ask, keepers)
+    check = ReadOnlyJournals(node.mesh, node.trust).check_erasure
+    service.eraser = JournalEraser(node.mesh, node.trust, path, service.ask, keepers, check)
 
 
 def _build_delivery(node: "NodeContext", policy: "KeeperPolicy") -> "JournalDelivery":
@@ -141,13 +145,21 @@ def _build_followers(node: "NodeContext", service: JournalService) -> None:
 
 def _build_sharing(node: "NodeContext", service: JournalService, keepers: "Keepers") -> None:
     from akshi_mesh.features.journal.device_shares import DeviceShares  # loads the engines
+    from akshi_mesh.features.journal.positions import TreePositions
 
     reload = partial(node.call, node_operations.reload)
+    # The invite service is built later.
+    service.positions = TreePositions(node.mesh, node.trust, lambda key: node.invite.side_of(key))
+    node.warnings.append(service.positions.warnings)
+    service.read_only = ReadOnlyJournals(node.mesh, node.trust)
     service.sharing = JournalSharing(
         database=node.database,
         mesh=node.mesh,
         trust=node.trust,
         keepers=keepers,
+        read_only=service.read_only,
+        positions=service.positions,
+        is_metered=lambda: node.config.mesh.metered,
         scopes=service.scopes,
         shares=service.shares,
         has_agent=lambda name: any(
@@ -155,8 +167,6 @@ def _build_sharing(node: "NodeContext", service: JournalService, keepers: "Keepe
         ),
         write_settings=partial(write_settings, config_file(node.config, node.home), reload),
     )
-    service.read_only = ReadOnlyJournals(node.mesh, node.trust, lambda: service.journals)
-    node.warnings.append(service.read_only.warnings)
     shares = DeviceShares(node.trust, node.mesh.journals, service.sharing.may_join)
     node.mesh.journals.device_journals.fill(shares.announced_to)
     node.mesh.journals.on_device_offer.fill(shares.changed.notify)

@@ -10,6 +10,7 @@ from akshi_mesh.features.journal.limits import client_usage
 from identity.keys import Did
 from sandbox.rules.names import CLIENT
 from sync.clock import Moment
+from sync.journal.content import PATCH_MARK
 from sync.journal.entry import EntryPlace
 from sync.journal.quota import ENTRY_OVERHEAD_BYTES, QUOTA_MB_DEFAULT, RAISE_QUOTA, Quota
 from sync.journal.writer import NewEntry
@@ -40,7 +41,7 @@ class JournalWrites:
         quota_mb: int = QUOTA_MB_DEFAULT,
         started_s: float | None = None,
         *,
-        check_write: Callable[[str], None] = lambda _journal: None,
+        check_write: Callable[..., None] = lambda _journal, **_: None,
     ) -> None:
         self._check_write = check_write
         self._db = database
@@ -88,7 +89,8 @@ class JournalWrites:
         if key is None and not entries:
             return Written([], [], result=result)
         if entries and not is_erasure:
-            self._check_write(journal)
+            is_patch = any(entry.mark.endswith(PATCH_MARK) for entry in entries)
+            self._check_write(journal, is_patch=is_patch)
         client = caller.client or ""
         originator = f"{self._did}/{CLIENT}{client}" if client else self._did
         # Refuse before the transaction, because a rollback makes the task engine reload.

@@ -20,7 +20,7 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.journal.operations import FileSource
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.records import operations
-from akshi_mesh.features.records.display import field_cells, patch_row, record_row, shown_name
+from akshi_mesh.features.records.display import field_cells, history_row, record_row, shown_name
 from akshi_mesh.features.records.erase_command import erase
 from akshi_mesh.features.records.export_command import export
 from akshi_mesh.features.records.find_command import find
@@ -171,7 +171,8 @@ def history(session: Session, journal: Journal, record_id: RecordId) -> None:
     while after := pages[-1]["after"]:
         pages.append(session.call(operations.history, journal, record_id, after=after))
     patches = [patch for page in pages for patch in page["patches"]]
-    session.rows(patches, patch_row, empty=f"record {record_id!r} has no history here")
+    lines = [*patches, *pages[-1].get("undone", ())]
+    session.rows(lines, history_row, empty=f"record {record_id!r} has no history here")
     NotePrinter().print(*pages)
 
 

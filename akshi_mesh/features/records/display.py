@@ -2,10 +2,10 @@
 
 import json
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any
+from typing import Any, cast
 
 from akshi_mesh.cli import output
-from akshi_mesh.features.records.operations import FieldInfo, PatchInfo, RecordInfo
+from akshi_mesh.features.records.operations import FieldInfo, PatchInfo, RecordInfo, UndoneInfo
 from sandbox.formats.record_updates import describe_operation
 
 
@@ -19,6 +19,15 @@ def patch_row(patch: PatchInfo) -> Sequence[str]:
     pairs = _pairs(patch["values"], patch.get("applied", ()))
     change = "(deleted)" if patch["is_delete"] else pairs
     return output.when(patch["at_ms"]), patch["writer"], change
+
+
+def history_row(line: PatchInfo | UndoneInfo) -> Sequence[str]:
+    if "outcome" not in line:
+        return patch_row(cast("PatchInfo", line))
+    undone = cast("UndoneInfo", line)
+    pairs = _pairs(undone.get("values", {}), undone.get("applied", ()))
+    change = f"({undone['outcome']} by {undone['decider']}) {pairs}"
+    return output.when(undone["at_ms"]), undone["writer"], change.rstrip()
 
 
 def field_cells(record: RecordInfo) -> list[tuple[str, str]]:

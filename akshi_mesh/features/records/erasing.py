@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from akshi_mesh.api.errors import BadRequest, NotFound
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.features.journal.erasing import CONFIRM_S
 from akshi_mesh.features.journal.notes import SHOWN_MAX
 from akshi_mesh.features.journal.operations import ErasurePeer, Note
@@ -71,6 +71,8 @@ class RecordEraser:
         if self.journal not in self._mesh.journals.store.journals():
             why = f"no journal {self.journal!r} on this node"
             raise NotFound(why, hint="akshi-node journal list")
+        if self._is_decided_above():
+            return self._destroy_hidden(notes)
         before, _ = await self._signed()
         await self._erase_here()
         counts, places = await self._signed()
@@ -92,6 +94,47 @@ class RecordEraser:
             "confirmed": [peer.name for peer in peers if peer.state == "confirmed"],
             "keeping": keeping,
             "notes": [*notes, *self._notes(unknown)],
+        }
+
+    def _is_decided_above(self) -> bool:
+        """Return whether only hidden copies are left to erase. Raises Denied if it may not sign."""
+        trees = self._mesh.journals.trees
+        upstream = trees.links(self.journal).upstream
+        if upstream is None:
+            return False
+        may_sign = trees.may_clean_up(self.journal) and not trees.is_read_only(self.journal)
+        if may_sign:
+            return False
+        shown = [key for key in self._ids if not self._patches.is_retired(self.journal, key)]
+        if self.field is not None and trees.view.hidden(self.journal, self._ids[0]):
+            shown = []
+        if shown:
+            self._entries.check_erasure(self.journal)
+            above = self._entries.trust.name_of(upstream)
+            allow = f"akshi-node trust add {Did(self._mesh.me)} --allow eraser:{self.journal}"
+            raise Denied(
+                f"nothing was erased: {self.journal!r} follows {above}, which has not erased "
+                f"{shown[0]!r}",
+                hint=f"delete the record, or ask {above} to erase it; to allow cleanups here, "
+                f"{run_on(above)} {allow}",
+            )
+        return True
+
+    def _destroy_hidden(self, notes: list[Note]) -> BatchErasure:
+        engine = self._mesh.journals
+        places = [at for key in self._ids for at in engine.trees.view.hidden(self.journal, key)]
+        with self._mesh.transaction():
+            now = self.records.journals.clock()
+            self._mesh.after_commit(engine.destroy_hidden(self.journal, places, now))
+        log.info("journal.erased", journal=self.journal, entries=len(places))
+        text = "this destroyed only the hidden copies on this node; each other owner decides alone"
+        return {
+            "ids": self._ids,
+            "journal": self.journal,
+            "erased": len(places),
+            "confirmed": [],
+            "keeping": [],
+            "notes": [*notes, {"text": text, "hint": ""}, *self._notes([])],
         }
 
     async def _signed(self) -> tuple[dict[str, int], list[EntryPlace]]:
@@ -201,6 +244,8 @@ class RecordEraser:
                     f"runs: akshi-node trust add {Did(self._mesh.me)} --allow eraser:{self.journal}"
                 )
                 peers[key] = ErasurePeer(peer.name, "deferred", reason)
+            elif peer.state == "hidden":
+                peers[key] = ErasurePeer(peer.name, "hidden", f"hidden ({peer.detail})")
             elif peer.state == "confirmed" and self._may_keep_more(key):
                 peers[key] = self._with_edits(peer.name, "may keep")
         keepers: set[bytes] = set()

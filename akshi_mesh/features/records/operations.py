@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, NotRequired, TypedDict
+from typing import TYPE_CHECKING, Any, Final, Literal, NotRequired, TypedDict
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import Caller, Operations
@@ -186,12 +186,29 @@ class PatchInfo(TypedDict):
     applied: NotRequired[list[str]]
 
 
+class UndoneInfo(TypedDict):
+    """A patch that a ruling has erased, or has undone with its writer's removal.
+
+    Only the owner gets the `values` of an undone patch, and an erased one has none.
+    """
+
+    place: str
+    author: str
+    writer: str
+    at_ms: int
+    outcome: Literal["undone", "erased"]
+    decider: str
+    values: NotRequired[dict[str, Any]]
+    applied: NotRequired[list[str]]
+
+
 class HistoryPage(TypedDict):
-    """A page of patches. Only a null `after` marks the last."""
+    """A page of patches. Only a null `after` marks the last, which may also list `undone`."""
 
     patches: list[PatchInfo]
     after: str | None
     notes: list[Note]
+    undone: NotRequired[list[UndoneInfo]]
     notices: NotRequired[list[Note]]
 
 
@@ -402,6 +419,10 @@ async def history(
         lambda source: source.reader.history(journal, record_id, after or "0")
     )
     page["patches"] = records.journals.redaction_for(caller).data(page["patches"])
+    if page["after"] is None:
+        undone = records.reader.undone(journal, record_id, with_values=caller.client is None)
+        if undone:
+            page["undone"] = records.journals.redaction_for(caller).data(undone)
     return page
 
 

@@ -229,7 +229,7 @@ class RecordAdapter:
     def _stage(
         self, context: CallContext, journal: str, part: int, entry: NewEntry, uploads: Sequence[str]
     ) -> str:
-        self._records.journals.check_write(journal)
+        self._records.journals.check_write(journal, is_patch=entry.mark.endswith(PATCH_MARK))
         entry_id = self._node.mesh.journals.stage(
             journal,
             self._node.agent_keys[context.task.agent].public_key,

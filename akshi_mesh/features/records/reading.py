@@ -23,7 +23,9 @@ from akshi_mesh.features.records.operations import (
     PatchInfo,
     RecordChangeInfo,
     RecordInfo,
+    UndoneInfo,
 )
+from akshi_mesh.features.records.undone import undone_patches
 from sync.errors import RecordRefused
 from sync.journal.entry import EntryPlace
 from sync.journal.feed import Position
@@ -123,6 +125,9 @@ class RecordReads:
         cursor = str(page.last) if page.has_more else None
         history = HistoryPage(patches=patches, after=cursor, notes=notes)
         return with_notices(history, self._journals.read_notices(journal))
+
+    def undone(self, journal: str, record_id: str, *, with_values: bool) -> list[UndoneInfo]:
+        return undone_patches(self._journals.reader(), journal, record_id, with_values=with_values)
 
     async def refresh(self, index: RecordIndex) -> Position:
         """Merge all records, and return the position. A stopped node only has the beginning."""

@@ -14,7 +14,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.arguments import given_file
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.hooks import command_hooks
-from akshi_mesh.cli.parameters import Argument
+from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations as agents_operations
@@ -29,7 +29,7 @@ def register(app: click.Group) -> None:
     empty = "no trusted nodes; add one: akshi-node trust add DID"
     operation_command(app, operations.list_, output.table_of(_row, empty=empty))
     command(app, "show")(show)
-    derived_command(app, operations.remove, _show_removed)
+    command(app, "remove")(remove)
     command(app, "revoked")(revoked)
     derived_command(app, operations.accept_fork, _show_accepted)
 
@@ -203,14 +203,53 @@ def _state(trusted: TrustedInfo) -> str:
     return f"until {output.when(trusted.until_ms)}"
 
 
-def _show_removed(session: Session, done: Done, given: Given) -> None:
-    who = given["who"]
-    right = given["right"] or given["tag"] or given["cap"]
-    right = "approves" if given["approves"] else right
-    if right is None:
+def remove(
+    session: Session,
+    who: Annotated[str, Argument("WHO", help="A DID, a name, or with --undo-after NAME/NAME.")],
+    *,
+    right: Annotated[
+        str | None,
+        Option(metavar="PERMISSION", help="Remove only this permission, such as a2a:clerk."),
+    ] = None,
+    tag: Annotated[
+        str | None,
+        Option(
+            metavar="TAG", help="Remove only this tag from a node, or its permissions from a fleet."
+        ),
+    ] = None,
+    cap: Annotated[
+        str | None, Option(metavar="CAP", help="Remove only this capability, such as journal.")
+    ] = None,
+    approves: Annotated[
+        bool, Option(help="Remove only the permission to answer approval requests.")
+    ] = False,
+    undo_after: Annotated[
+        str | None,
+        Option(metavar="TIME", help="Undo what it sent after 2027-01-04T20:30, 3h or an entry ID."),
+    ] = None,
+    yes: Annotated[bool, Option("--yes", help="With --undo-after, do not ask.")] = False,
+) -> None:
+    """Stop trusting a node or a fleet.
+
+    This closes its connection and cancels its tasks. With --undo-after, its later journal entries
+    and erasures stop counting, on every node of each journal's tree.
+
+    Example: akshi-node trust remove bob
+    """
+    part = "approves" if approves else right or tag or cap
+    if undo_after is not None:
+        if approves or (right, tag, cap) != (None, None, None):
+            raise UsageError("--undo-after removes the whole node, and takes only --yes")
+        command_hooks().journal.remove_writer(session, who, undo_after, yes=yes)
+        return
+    if "/" in who:
+        why = f"could not remove {who[:80]!r}: a node that another has invited needs --undo-after"
+        raise UsageError(why, hint="add it, with the time at which that node was lost")
+    done = session.call(operations.remove, who, right=right, tag=tag, cap=cap, approves=approves)
+    if part is None:
         session.answer({"removed": who}, text=f"no longer trusted: {who}")
     else:
-        session.answer({"removed": right, "from": who}, text=f"{who}: {done['note']}")
+        session.answer({"removed": part, "from": who}, text=f"{who}: {done['note']}")
     command_hooks().devices.note_restricted(session, who)
 
 

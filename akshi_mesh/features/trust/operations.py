@@ -142,28 +142,17 @@ async def name_of(trust: "TrustService", did: str) -> str:
 @operations.changes(offline=True, urgent=True)
 async def remove(
     trust: "TrustService",
-    who: Annotated[str, "A DID, or the name given with --name."],
+    who: str,
     *,
-    right: Annotated[
-        str | None,
-        Option(metavar="PERMISSION", help="Remove only this permission, such as a2a:clerk."),
-    ] = None,
-    tag: Annotated[
-        str | None,
-        Option(
-            metavar="TAG", help="Remove only this tag from a node, or its permissions from a fleet."
-        ),
-    ] = None,
-    cap: Annotated[
-        str | None, Option(metavar="CAP", help="Remove only this capability, such as journal.")
-    ] = None,
-    approves: Annotated[bool, "Remove only the permission to answer approval requests."] = False,
+    right: str | None = None,
+    tag: str | None = None,
+    cap: str | None = None,
+    approves: bool = False,
 ) -> Done:
     """Stop trusting a node or a fleet.
 
-    This closes its connection and cancels its tasks.
-
-    Example: akshi-node trust remove bob
+    This closes its connection and cancels its tasks. With `right`, `tag`, `cap` or `approves`, it
+    removes only that.
     """
     if approves:
         trust.remove_approval_right(who, is_alone=(right, tag, cap) == (None, None, None))

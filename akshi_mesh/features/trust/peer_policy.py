@@ -41,7 +41,6 @@ class PeerPolicy:
         # Returns how many tasks an agent can run at once. The node sets it to ask its supervisor.
         self.task_slots: Callable[[str], int] = lambda _agent: 0
         self.is_barred_device: Callable[[bytes], bool] = lambda _key: False  # see `DevicesProvider`
-        self.undo_ms_of: Callable[[str], int | None] = lambda _journal: UNDO_MS_DEFAULT
         self._is_removed: Callable[[str, bytes], bool] = lambda _journal, _node: False
         self.share(journals)
 
@@ -67,11 +66,13 @@ class PeerPolicy:
             peers,
             erasers=frozenset(peer for peer in peers if self.is_eraser(journal, peer)),
             names={key: store.name_of(key) or "" for key in filter(None, (upstream, *downstreams))},
-            undo_ms=self.undo_ms_of(journal),
+            undo_ms=self._undo_ms.get(journal, UNDO_MS_DEFAULT),
         )
 
     def share(self, journals: Iterable["JournalConfig"]) -> None:
-        """Use these journals' scopes. Call `TrustEffects.journals_changed` to tell the peers."""
+        """Use these journals' settings. Call `TrustEffects.journals_changed` to tell the peers."""
+        journals = list(journals)
+        self._undo_ms = {journal.name: journal.undo.age_ms for journal in journals}
         scopes = {journal.name: journal.scope for journal in journals}
         self._mesh = frozenset(name for name, scope in scopes.items() if scope == "mesh")
         self._local = frozenset(name for name, scope in scopes.items() if scope == "local")

@@ -32,6 +32,10 @@ DIFFERENCES_SCHEMA: Final = (
         peer BLOB NOT NULL, journal TEXT NOT NULL, marks INTEGER NOT NULL,
         PRIMARY KEY (peer, journal)
     ) STRICT, WITHOUT ROWID""",
+    # The read-only offers that the owner has accepted. A later demotion has no row.
+    """CREATE TABLE IF NOT EXISTS accepted_read_only (
+        peer BLOB NOT NULL, journal TEXT NOT NULL, PRIMARY KEY (peer, journal)
+    ) STRICT, WITHOUT ROWID""",
 )
 _SELECT: Final = "SELECT * FROM peer_differences"
 
@@ -101,6 +105,22 @@ class DifferenceTable:
     def journals_marked(self, mark: Mark) -> list[str]:
         sql = "SELECT DISTINCT journal FROM peer_marks WHERE marks & ? ORDER BY journal"
         return [journal for (journal,) in self._db.rows(sql, (int(mark),))]
+
+    def accept_read_only(self, peer: bytes, journal: str) -> None:
+        self._db.execute("INSERT OR IGNORE INTO accepted_read_only VALUES (?, ?)", (peer, journal))
+
+    def accepted_read_only(self, journal: str) -> set[bytes]:
+        """Return the peers whose read-only offer of `journal` the owner has accepted."""
+        sql = "SELECT peer FROM accepted_read_only WHERE journal = ?"
+        return {peer for (peer,) in self._db.rows(sql, (journal,))}
+
+    def end_read_only(self, peer: bytes, offered: Mapping[str, Mark]) -> None:
+        """Forget the acceptance of each journal that `peer` now offers for writing."""
+        sql = "SELECT journal FROM accepted_read_only WHERE peer = ?"
+        for (journal,) in self._db.rows(sql, (peer,)):
+            if journal in offered and Mark.READ_ONLY not in offered[journal]:
+                sql = "DELETE FROM accepted_read_only WHERE peer = ? AND journal = ?"
+                self._db.execute(sql, (peer, journal))
 
     def keep_marks(self, peer: bytes, marks: Mapping[str, Mark]) -> None:
         if marks != self.marks_of(peer):

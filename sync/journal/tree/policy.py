@@ -71,4 +71,4 @@ class TreePolicy:
     def _is_demoted(self, journal: str, node: bytes) -> bool:
         """Return whether `node` is a reader because nobody may do more than its inviter."""
         state = self.state_of(journal)
-        return state.is_read_only and node in state.links.downstreams
+        return state.is_read_only and node in state.invited

@@ -493,13 +493,7 @@ ELSEWHERE = {  # other tests run these as printed
     "journal unshare X --with X": "tests/promises/test_shared_journals.py",
     "journal follow X": "tests/promises/test_journal_feed.py",
     "journal erase X --from X": "tests/promises/test_journal_erasing.py",
-    "journal erase X --from X --others": "tests/akshi_mesh/features/journal/test_reviews.py",
-    "journal erase X --author X --after ID --everywhere": (
-        "tests/akshi_mesh/features/journal/test_reviews.py"
-    ),
-    "journal erase X --author X --all --everywhere": (
-        "tests/akshi_mesh/features/journal/test_reviews.py"
-    ),
+    "trust remove X --undo-after ID": "tests/akshi_mesh/features/journal/test_reviews.py",
     "journal read X --author X --by-arrival": "tests/akshi_mesh/features/journal/test_reviews.py",
     "journal erase X --refused --output X-refused.tar.gz": (
         "tests/akshi_mesh/features/journal/test_reviews.py"

@@ -21,15 +21,17 @@ class ErasedEntry:
     Attributes:
         entry: its content, or null if this node does not store it.
         everywhere: whether this node wrote it, and so can erase it on its peers too.
+        is_hidden: whether this node keeps a hidden copy, which erasing it again destroys.
     """
 
     place: str
     entry: EntryInfo | None
     everywhere: bool
     is_erased: bool
+    is_hidden: bool = False
 
 
-ErasureState = Literal["confirmed", "deferred", "pending", "offline", "unshared"]
+ErasureState = Literal["confirmed", "hidden", "deferred", "pending", "offline", "unshared"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +100,8 @@ class ErasureReview(TypedDict):
     Attributes:
         review: the ID for `reviewed` and `erase_reviewed`. It is valid until the node restarts.
         signer: the DID of the node that signs, or has signed, the erasures.
+        rulings: how many of the signer's rulings this node would adopt.
+        removals: the names of the nodes that those rulings remove.
     """
 
     review: str
@@ -105,6 +109,8 @@ class ErasureReview(TypedDict):
     entries: int
     authors: list[ReviewedAuthor]
     signer: str
+    rulings: int
+    removals: list[str]
 
 
 operations = Operations("journal")
@@ -168,14 +174,6 @@ async def by_arrival(
 
 
 @operations.reads(timeout_s=PATIENT_S)
-async def review_author(
-    journals: "JournalService", journal: str, author: str, *, after: str | None = None
-) -> ErasureReview:
-    """Select a node's entries that arrived after the entry `after`, or all, to erase everywhere."""
-    return await journals.reviews.of_author(journal, author, after)
-
-
-@operations.reads(timeout_s=PATIENT_S)
 async def review_entries(
     journals: "JournalService", journal: str, entries: Sequence[str]
 ) -> ErasureReview:
@@ -187,8 +185,19 @@ async def review_entries(
 async def review_erasures_of_others(
     journals: "JournalService", journal: str, peer: str
 ) -> ErasureReview:
-    """Select the entries of other authors that `peer` has erased. It must be a writer here."""
+    """Select what the waiting rulings of `peer` would erase or undo. It must be a writer here."""
     return await journals.reviews.of_others(journal, peer)
+
+
+@operations.reads(timeout_s=PATIENT_S)
+async def review_upstream(
+    journals: "JournalService", journal: str, *, peer: str | None = None, all_writers: bool = False
+) -> ErasureReview | None:
+    """List what an upstream's earlier rulings would hide after `accept`, or return null."""
+    upstream = journals.sharing.new_upstream(journal, peer, all_writers=all_writers)
+    if upstream is None or not journals.sharing.old_rulings(journal, upstream):
+        return None
+    return await journals.reviews.of_upstream(journal, upstream)
 
 
 @operations.changes(timeout_s=PATIENT_S, urgent=True)

@@ -26,6 +26,7 @@ class SharedJournal:
         read_only: whether this node refuses the peer's entries.
         devices: the names of the present own devices, if `peer` is ``own devices``.
         all_writers: whether this call let the peer relay the entries of any writer.
+        note: what the owner should know, such as that the journal now follows the peer.
     """
 
     journal: str
@@ -36,6 +37,7 @@ class SharedJournal:
     read_only: bool = False
     devices: tuple[str, ...] = ()
     all_writers: bool = False
+    note: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +82,8 @@ async def share(
 ) -> SharedJournal:
     """Share a journal with a trusted node, or with all your devices.
 
-    A node accepts it with one command. With `--devices`, your devices need none.
+    A node accepts it with one command. If this node invited it, it then follows this node in the
+    journal's tree. With `--devices`, your devices need no command.
 
     With `--with @TAG`, the members of a fleet with that tag keep the journal for this node.
 
@@ -96,12 +99,6 @@ async def share(
     return journals.sharing.share(journal, peer, read_only=read_only)
 
 
-@operations.reads()
-async def read_only_note(journals: "JournalService", journal: str) -> str:
-    """Return a note if no peer accepts this node's writes to a journal, yet they succeed here."""
-    return journals.read_only_note(journal)
-
-
 def _check_one_target(peer: str | None, *, devices: bool) -> None:
     if devices == (peer is not None):
         raise BadRequest("expected either --with PEER or --devices")
@@ -112,29 +109,19 @@ async def accept(
     journals: "JournalService",
     journal: str,
     *,
-    peer: Annotated[
-        str | None, Option("--from", metavar="PEER", help="The node that offers it, if several do.")
-    ] = None,
-    index: Annotated[
-        bool,
-        Option("--index/--no-index", help="Without an index, the journal cannot be searched here."),
-    ] = True,
-    all_writers: Annotated[
-        bool, Option("--all-writers", help="Store the entries that it sends, whoever wrote them.")
-    ] = False,
-    files: Annotated[
-        Literal["all", "on-demand"] | None,
-        Option(help="Fetch all of its files, or only those that are opened."),
-    ] = None,
+    peer: str | None = None,
+    index: bool = True,
+    all_writers: bool = False,
+    files: Literal["all", "on-demand"] | None = None,
+    old_rulings: int = 0,
 ) -> SharedJournal:
     """Accept a journal that a peer offers, and share it in return.
 
-    Repeat the command with --all-writers to add that to a journal that is already shared.
-
-    Example: akshi-node journal accept diary --from bob
+    If this node's inviter offers it, the journal follows that node. The call then fails if that
+    node has more than `old_rulings` earlier rulings; see `review_upstream`.
     """
     return await journals.sharing.accept(
-        journal, peer, index=index, all_writers=all_writers, files=files
+        journal, peer, index=index, all_writers=all_writers, files=files, old_rulings=old_rulings
     )
 
 

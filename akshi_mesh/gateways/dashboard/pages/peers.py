@@ -329,6 +329,9 @@ async def join(view: View) -> Response:
     name = view.form.get("name", "").strip() or None
     joined = await view.call(invite_operations.join, find_invitation(line), name=name)
     flash = "Joined. Both machines trust each other now."
+    if joined.follows:
+        journals = ", ".join(joined.follows)
+        flash += f" The other machine can erase records and remove writers in: {journals}."
     if joined.brokers:
         flash += f" This machine uses the broker {', '.join(joined.brokers)}."
     if joined.relays_left_out:

@@ -1,4 +1,4 @@
-"""`invite --read-only` and `--all-writers`, between whole nodes in the test's event loop."""
+"""`invite --equal` with `--read-only` and `--all-writers`, on nodes in the test's event loop."""
 
 import pytest
 
@@ -6,7 +6,6 @@ from akshi_mesh.api.errors import Denied
 from akshi_mesh.features.invite import journal_rights, operations
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.records import operations as records
-from bench import local_node
 from sync.journal.view import JournalView
 from tests.akshi_mesh.features.files.linked_nodes import WAIT_S, nodes, until
 from tests.akshi_mesh.features.invite import world
@@ -15,6 +14,7 @@ pytestmark = pytest.mark.slow("processes")
 
 WRITES = ["journal:prices"]
 READS = ["prices"]
+ACCEPTED = "SELECT journal FROM accepted_read_only"
 
 
 @pytest.fixture(autouse=True)
@@ -22,23 +22,10 @@ def _patient_join(monkeypatch):
     monkeypatch.setattr(journal_rights, "NAMES_WAIT_S", WAIT_S)
 
 
-@pytest.fixture(autouse=True)
-def _reload_reads_the_file(monkeypatch):
-    real_services = local_node.NodeServices
-
-    def services(home, config, database, **options):
-        def read_config():
-            found = local_node.load_config(home.config_path, home=home.path)
-            return found.with_command_line(listen="127.0.0.1:0", peers=())
-
-        return real_services(home, config, database, **options | {"read_config": read_config})
-
-    monkeypatch.setattr(local_node, "NodeServices", services)
-
-
 async def invite(inviter, **options):
     until_ms = inviter.node.trust.now_ms() + world.HOUR_MS
-    return (await inviter.node.call(operations.make, until_ms=until_ms, **options)).line
+    made = await inviter.node.call(operations.make, until_ms=until_ms, equal=True, **options)
+    return made.line
 
 
 async def join(joiner, inviter, **options):
@@ -47,8 +34,9 @@ async def join(joiner, inviter, **options):
     return await joiner.node.call(operations.join, line, name=inviter.name)
 
 
-def settings(node):
-    return {config.name: (config.scope, config.writes) for config in node.node.config.journals}
+def accepted(node):
+    """Return the journals that `node` has accepted as read-only."""
+    return sorted(name for (name,) in node.node.database.rows(ACCEPTED))
 
 
 def rights(node, peer):
@@ -74,7 +62,7 @@ async def test_reader_learns_its_right_and_writes_only_once_it_may(tmp_path):
         assert joined.may == ("reader:prices", "journal:sales")
         assert rights(hub, shop) == ["journal:sales", "reader:prices"]
         assert rights(shop, hub) == ["journal:prices", "journal:sales"]
-        assert settings(shop) == {"prices": (None, "shared")}
+        assert accepted(shop) == ["prices"]
         await has_entries(shop, 1)
         with pytest.raises(Denied) as refusal:
             await shop.node.call(journals.append, "prices", "tea 0")
@@ -83,14 +71,14 @@ async def test_reader_learns_its_right_and_writes_only_once_it_may(tmp_path):
 
         await share(hub, shop, read_only=False)
         await until(lambda: not shop.node.journal.is_read_only("prices"))
+        assert accepted(shop) == []
         await shop.node.call(journals.append, "prices", "tea 4")
         await has_entries(hub, 2)
         assert await texts(hub) == await texts(shop) == ["tea 3", "tea 4"]
 
 
 async def test_every_kind_of_write_is_refused_but_a_repeat_and_an_erasure_are_not(tmp_path):
-    setting = '[[journals]]\nname = "prices"\nwrites = "shared"\n'
-    async with nodes(tmp_path, hub="", shop=setting) as (hub, shop):
+    async with nodes(tmp_path, hub="", shop="") as (hub, shop):
         call = shop.node.call
         await join(shop, hub, allow=WRITES)
         await call(journals.share, "prices", "hub")
@@ -98,6 +86,7 @@ async def test_every_kind_of_write_is_refused_but_a_repeat_and_an_erasure_are_no
         entry = await call(journals.append, "prices", "text", idempotency_key="entry")
         await share(hub, shop, read_only=True)
         await until(lambda: shop.node.journal.is_read_only("prices"))
+        await call(journals.accept, "prices")
         for write in (
             lambda: call(journals.append, "prices", "text", idempotency_key="new"),
             lambda: call(journals.append_batch, "prices", ["a", "b"]),
@@ -116,28 +105,28 @@ async def test_every_kind_of_write_is_refused_but_a_repeat_and_an_erasure_are_no
         assert (await call(records.erase, "prices", "tea"))["erased"]
 
 
-async def test_sharer_cannot_stop_a_node_without_the_setting_from_writing(tmp_path):
+async def test_sharer_cannot_stop_a_former_writer_from_writing(tmp_path):
     async with nodes(tmp_path, hub="", shop="") as (hub, shop):
         line = await invite(hub, name="shop", allow=WRITES)
         assert (await shop.node.call(operations.join, line)).may == ("journal:prices",)
         await share(hub, shop, read_only=True)
         again = await shop.node.call(operations.join, line)  # as a boot script would
         assert again.may == ("reader:prices",)
-        assert settings(shop) == {}
+        assert accepted(shop) == []
         assert "prices" not in shop.warnings()
         await shop.node.call(journals.append, "prices", "tea 0")
-        assert 'writes = "shared"' in shop.warnings()
+        assert await texts(shop) == ["tea 0"]
 
 
-async def test_accepting_a_read_only_offer_only_names_the_setting(tmp_path):
+async def test_accepting_a_read_only_offer_refuses_writes(tmp_path):
     async with nodes(tmp_path, hub="", shop="") as (hub, shop):
         await join(shop, hub)
         await share(hub, shop, read_only=True)
         await until(lambda: shop.node.mesh.journals.store.differences.marks_of(hub.key))
         assert not shop.node.journal.is_read_only("prices"), "an offer is not a share"
         await shop.node.call(journals.accept, "prices")
-        assert 'writes = "shared"' in await shop.node.call(journals.read_only_note, "prices")
-        assert settings(shop) == {}
+        with pytest.raises(Denied, match="read-only"):
+            await shop.node.call(journals.append, "prices", "tea 0")
 
 
 async def test_journal_is_read_only_only_if_all_its_peers_say_so(tmp_path):
@@ -154,12 +143,12 @@ async def test_journal_is_read_only_only_if_all_its_peers_say_so(tmp_path):
         assert not is_read_only("prices")
 
 
-async def test_invitation_does_not_change_the_settings_of_a_private_journal(tmp_path):
+async def test_invitation_does_not_make_a_private_journal_read_only(tmp_path):
     async with nodes(tmp_path, hub="", shop="") as (hub, shop):
         await shop.node.call(journals.append, "prices", "mine")
         joined = await join(shop, hub, read_only=READS)
         assert (joined.may, joined.unshared) == (("reader:prices",), ("prices",))
-        assert settings(shop) == {}
+        assert accepted(shop) == []
 
 
 @pytest.mark.parametrize("has_hub_dialed", [False, True])
@@ -168,18 +157,9 @@ async def test_invitation_only_adds_to_the_rights_of_a_connected_peer(tmp_path, 
         await join(*((hub, shop) if has_hub_dialed else (shop, hub)), allow=["journal:sales"])
         joined = await join(shop, hub, read_only=["prices", "sales"])
         assert joined.may == ("reader:prices", "journal:sales")
-        assert settings(shop) == {"prices": (None, "shared")}
+        assert accepted(shop) == ["prices"]
         assert (await join(shop, hub, allow=WRITES)).may == ("journal:prices",)
         await shop.node.call(journals.append, "prices", "tea 4")
-
-
-async def test_join_succeeds_if_the_setting_cannot_be_written(tmp_path):
-    async with nodes(tmp_path, hub="", shop="") as (hub, shop):
-        (shop.node.home.path / "runtime.toml").write_text("[half an edit")
-        joined = await join(shop, hub, read_only=READS)
-        assert joined.may == ("reader:prices",)
-        assert 'writes = "shared"' in joined.notes[-1]
-        assert settings(shop) == {}
 
 
 async def test_join_that_timed_out_says_so_and_can_be_repeated(tmp_path, monkeypatch):
@@ -190,7 +170,7 @@ async def test_join_that_timed_out_says_so_and_can_be_repeated(tmp_path, monkeyp
             (note,) = (await shop.node.call(operations.join, line)).notes
         assert "could not confirm" in note
         await shop.node.call(operations.join, line)
-        assert settings(shop) == {"prices": (None, "shared")}
+        assert accepted(shop) == ["prices"]
 
 
 async def test_all_writers_lets_the_invited_node_relay_its_own_writers(tmp_path):

@@ -32,7 +32,7 @@ with connect(home=sys.argv[1]) as node:
 
 def share(hub, node, *rights):
     allowed = [word for right in rights for word in ("--allow", right)]
-    line = hub.must("invite", "--name", node.name, *allowed).out
+    line = hub.must("invite", "--name", node.name, "--equal", *allowed).out
     assert node.join(line, "--name", hub.name).code == 0
 
 

@@ -83,19 +83,21 @@ def test_the_printed_commands_undo_a_theft_on_both_sites(tmp_path):
             lines = listed.out.splitlines()
             assert "deletes record 'oil'" in lines[3]
             assert "photo.jpg" in lines[-1]
-            erase = [lines[1][:32] if word == "ID" else word for word in hinted(listed, "--after")]
+            erase = [lines[1][:32] if word == "ID" else word for word in hinted(listed, "after ID")]
             assert depot.type(*erase).code != 0  # this only previews
             assert values(depot, "stock") != honest
             erased = depot.must(*erase, "--yes")
             assert values(depot, "stock") == honest
-            assert depot.must(*erase).out == "stock: 0 entries erased here\n"
 
-            apply = hinted(erased, "--others")
+            apply = hinted(erased, "--from")
             wait_until(lambda: "to erase:" in top.type(*apply).err, "the erasures")
-            assert top.type(*apply[:-1], "--yes").code != 0  # --others is needed
             assert values(top, "stock") != honest
             assert "deletes record 'oil'" in top.must(*apply, "--yes").err
             assert values(top, "stock") == honest
+            wait_same(top, depot)
+
+            for site in (top, depot):  # undone entries stay hidden, until they are erased
+                site.must("records", "erase", "stock", "rice", "--yes")
             wait_until(lambda: not files_with(top, secret) | files_with(depot, secret), "unlinking")
             wait_same(top, depot)
 
@@ -106,15 +108,15 @@ def test_a_node_that_got_only_tombstones_is_told_to_apply_the_erasures():
         with world.running(top, depot, laptop):
             depot.trust(laptop, "journal:stock")
             laptop.trust(depot, "journal:stock")
-            honest, _ = write(laptop, "stock", "honest", "stolen")
+            _, stolen = write(laptop, "stock", "honest", "stolen")
             wait_texts(depot, "stock", ["honest", "stolen"])
-            cut = ("--author", "laptop", "--after", honest, "--everywhere", "--yes")
-            assert "may still write" in depot.must("journal", "erase", "stock", *cut).err
+            erased = depot.must("journal", "erase", "stock", stolen, "--everywhere", "--yes")
+            assert "may still write" in erased.err
 
             top.trust(depot, "journal:stock", "writers:stock")
             depot.trust(top, "journal:stock")
             wait_texts(top, "stock", ["honest"])
-            command = "journal erase stock --from depot --others"
+            command = "journal erase stock --from depot"
             wait_until(lambda: command in top.must("peers").out, "the hint")
             assert "not stored here" in top.must(*command.split(), "--yes").err
             wait_same(top, depot)
@@ -130,24 +132,23 @@ def test_removing_a_device_prints_the_listing_and_its_name_still_works():
             wait_texts(server, "diary", ["stolen"])
             listing = hinted(remove(server, code, "laptop", "--yes"), "--by-arrival")
             assert "adds 'stolen'" in server.must(*listing).out
-            by_name = ("diary", "--author", "laptop", "--all", "--everywhere", "--yes")
-            server.must("journal", "erase", *by_name)
+            server.must("trust", "remove", "laptop", "--undo-after", "1d", "--yes")
             assert texts(server, "diary") == []
 
 
 def test_a_review_erases_only_its_own_list_in_any_number_of_batches(sites):
     top, depot = sites
     share("many", top, depot)
-    stolen = [f"stolen {number}" for number in range(300)]
-    write(top, "many", *stolen)
-    wait_until(lambda: "300 entries" in depot.must("journal", "writers", "many").out, "entries")
-    review = call(depot, journals.review_author, "many", "top")
+    stolen = [f"stolen {number}" for number in range(250)]
+    ids = write(top, "many", *stolen)
+    wait_until(lambda: "250 entries" in depot.must("journal", "writers", "many").out, "entries")
+    review = call(depot, journals.review_entries, "many", ids)
     write(top, "many", "later")
-    wait_until(lambda: "301 entries" in depot.must("journal", "writers", "many").out, "entries")
+    wait_until(lambda: "251 entries" in depot.must("journal", "writers", "many").out, "entries")
 
     pages = [call(depot, journals.reviewed, review["review"], skip=skip) for skip in (0, 200)]
     assert [item["entry"]["text"] for page in pages for item in page] == stolen
-    assert call(depot, journals.erase_reviewed, review["review"]) == 300
+    assert call(depot, journals.erase_reviewed, review["review"]) == 250
     assert texts(depot, "many") == ["later"]
     with pytest.raises(NotFound):
         call(depot, journals.erase_reviewed, review["review"])
@@ -163,7 +164,7 @@ def test_others_applies_only_what_it_listed_and_only_for_a_writer(sites):
 
     def reject(place, total):
         depot.must("journal", "erase", "mixed", place, "--everywhere", "--yes")
-        preview = ("journal", "erase", "mixed", "--from", "depot", "--others")
+        preview = ("journal", "erase", "mixed", "--from", "depot")
         wait_until(lambda: top.type(*preview).err.count("to erase:") == total, "the erasure")
         return call(top, journals.review_erasures_of_others, "mixed", "depot")["review"]
 
@@ -176,9 +177,6 @@ def test_others_applies_only_what_it_listed_and_only_for_a_writer(sites):
     with pytest.raises(Denied):
         call(top, journals.review_erasures_of_others, "mixed", "depot")
     assert texts(top, "mixed") == ["b", "c"]
-
-    depot.must(*hinted(depot.must(*listing[:-1]), "--all"), "--yes")
-    assert texts(depot, "mixed") == []
 
 
 def test_refused_saves_and_erases_only_what_the_sharer_never_had(sites, tmp_path):
@@ -218,16 +216,8 @@ def test_refused_saves_and_erases_only_what_the_sharer_never_had(sites, tmp_path
 @pytest.mark.parametrize(
     "line",
     [
-        "erase own --author self --everywhere",
-        "erase own --author self --all --after x --everywhere",
-        "erase own --author self --all",
-        "erase own --author self --after x --everywhere",
-        f"erase own --author self --after {'0' * 32} --everywhere",
-        "erase own --author nobody --all --everywhere",
-        "erase own --author did:key:x --all --everywhere",
-        "erase missing --author self --all --everywhere",
-        "erase own --others",
-        "erase own --from depot --others",
+        "erase own --from depot",
+        "erase own --from depot --everywhere",
         "erase own --refused",
         "erase own --refused --output -",
         "erase own --refused --output unused.tar.gz",

@@ -30,10 +30,11 @@ def quantities(node):
     return {record["id"]: record["value"]["qty"] for record in found}
 
 
-def share(hub, *depots):
+def share(hub, *depots, options=()):
     for depot in depots:
         line = hub.must("invite", "--name", depot.name, "--allow", "journal:items").out
-        assert depot.join(line, "--name", hub.name, "--all-writers", "--allow-erase").code == 0
+        rights = ("--all-writers", "--allow-erase", *options)
+        assert depot.join(line, "--name", hub.name, *rights).code == 0
 
 
 def wait_stored(node, record_id, patches):
@@ -197,7 +198,7 @@ def test_ids_on_standard_input_are_erased_and_a_peer_still_approves_beyond_100(o
         with world.running(depot):
             ids = [f"r{number}" for number in range(103)]
             office.process.client.records("items").update_many({name: {"qty": 1} for name in ids})
-            share(office, depot)
+            share(office, depot, options=["--equal"])
             wait_until(lambda: len(quantities(depot)) == len(ids), "the records")
 
             def erase(names, *options):

@@ -43,7 +43,7 @@ def get(node, journal, record_id="17"):
 
 
 def share(hub, node, journal, *options):
-    line = hub.must("invite", "--name", node.name, "--allow", f"journal:{journal}").out
+    line = hub.must("invite", "--name", node.name, "--allow", f"journal:{journal}", "--equal").out
     assert node.join(line, "--name", hub.name, *options).code == 0
 
 

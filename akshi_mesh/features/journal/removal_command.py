@@ -1,0 +1,96 @@
+"""`trust remove --undo-after`: preview a removal, ask once, and report who has it."""
+
+import datetime
+import re
+import shlex
+import sys
+import time
+from collections.abc import Iterator
+from typing import Any, Final
+
+import click
+
+from akshi_mesh.cli import output
+from akshi_mesh.cli.arguments import past_ms
+from akshi_mesh.cli.session import Session
+from akshi_mesh.errors import Refused, UsageError
+from akshi_mesh.features.journal import operations
+from akshi_mesh.features.journal.operations import UndoneWrites, WriterRemoval
+from sandbox.formats.hints import run_on
+
+NAMED_MAX: Final = 10  # a thief can bring any number of authors
+_ENTRY: Final = re.compile(r"[0-9a-fA-F]{32}|[0-9a-fA-F]{16,}:[0-9]+")
+
+
+def remove_writer(session: Session, who: str, undo_after: str, *, yes: bool) -> None:
+    limit = _parse_limit(undo_after)
+    plan = session.call(operations.plan_removal, who, **limit)
+    for line in _preview(plan, is_entry="entry" in limit):
+        output.note(line)
+    question = f"remove {plan.name} and undo this?"
+    if not (yes or (sys.stdin.isatty() and click.confirm(question, err=True))):
+        why = "nothing was changed, because the removal was not confirmed"
+        raise Refused(why, hint="to remove the node without a question, add --yes")
+    # By DID, because a name could mean another node by now.
+    _report(session, session.call(operations.remove_writer, plan.did, **limit))
+
+
+def _parse_limit(text: str) -> dict[str, Any]:
+    if _ENTRY.fullmatch(text):
+        return {"entry": text}
+    now_ms = time.time_ns() // 1_000_000
+    try:
+        after_ms = past_ms(text, now_ms=now_ms)
+    except UsageError:
+        after_ms = None
+    if after_ms is None or after_ms > now_ms:
+        raise UsageError(
+            f"invalid --undo-after {text[:40]!r}: expected a time in the past, such as "
+            "2027-01-04T20:30 or 3h, or an entry's ID"
+        )
+    return {"after_ms": max(0, after_ms)}
+
+
+def _preview(plan: WriterRemoval, *, is_entry: bool) -> Iterator[str]:
+    if journals := [undone.journal for undone in plan.journals if undone.uses_dates]:
+        yield (
+            f"this node has no arrival times that old for {_listed(journals)}, as after a restore, "
+            "so the dates that the writer chose stand in for them"
+        )
+    if journals := [
+        undone.journal for undone in plan.journals if undone.is_everything and undone.entries
+    ]:
+        yield f"this precedes the first arrival, so all its entries in {_listed(journals)} go"
+    local = datetime.datetime.fromtimestamp(plan.after_ms // 1000, datetime.UTC).astimezone()
+    when = f"that entry, dated {local}" if is_entry else str(local)
+    yield f"to undo: what {plan.name} ({plan.did}) sent after {when}"
+    yield from (f"{undone.journal}: {_counts(undone)}" for undone in plan.journals)
+    if any(undone.is_request for undone in plan.journals):
+        yield "its inviter may have more, and judges those by its own arrival times"
+
+
+def _counts(undone: UndoneWrites) -> str:
+    text = f"{output.plural(undone.entries, 'entry')}, {output.plural(undone.erasures, 'erasure')}"
+    if authors := undone.new_authors:
+        text += f", and {output.plural(len(authors), 'new author')}: {_listed(list(authors))}"
+    return text
+
+
+def _listed(names: list[str]) -> str:
+    return ", ".join(names[:NAMED_MAX]) + (", …" if len(names) > NAMED_MAX else "")
+
+
+def _report(session: Session, done: WriterRemoval) -> None:
+    lines = [f"removed: {done.name}"]
+    lines += [f"{undone.journal}: undid {_counts(undone)}" for undone in done.journals]
+    lines += [f"{name}: has the ruling" for name in done.informed]
+    lines += [f"{name}: is offline or busy, and gets it later" for name in done.waiting]
+    session.answer(done, text=lines)
+    for name in done.outdated:
+        output.note(f"{name} runs a release that ignores the ruling; upgrade it")
+    if done.equals:
+        output.note(f"{_listed(list(done.equals))}: an equal waits for its owner's consent")
+        for undone in done.journals:
+            erase = f"akshi-node journal erase {shlex.quote(undone.journal)} --from {done.signer}"
+            output.hint(f"{run_on('each equal')} {erase}")
+    output.note(f"if the time was wrong, repeat the command with {done.did} and another time")

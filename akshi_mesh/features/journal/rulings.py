@@ -1,0 +1,46 @@
+"""Look up the rulings of a peer that wait for the owner, and what they would hide."""
+
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING
+
+from sync.journal.tree.rulings import Cut, Erasure, Retirement, Ruling
+
+from sync.journal.by_arrival import places_by_arrival
+from sync.journal.entry import EntryPlace
+from sync.storage.database import Database
+
+if TYPE_CHECKING:
+    from sync.journal.engine import JournalEngine
+
+
+def waiting_rulings(
+    engine: "JournalEngine", journal: str, signer: bytes
+) -> dict[EntryPlace, Ruling]:
+    """Return the rulings of `signer` that are not adopted here, and would change something."""
+
+    def is_done(ruling: Ruling) -> bool:
+        if isinstance(ruling, Erasure):
+            return engine.erasures.is_erased(journal, ruling.target)
+        return isinstance(ruling, Retirement) and engine.patches.is_retired(journal, ruling.record)
+
+    waiting = engine.trees.waiting(journal, signer)
+    return {place: ruling for place, ruling in waiting if not is_done(ruling)}
+
+
+def hidden_by(database: Database, journal: str, rulings: Iterable[Ruling]) -> Iterator[EntryPlace]:
+    """Yield the places on this node that `rulings` would hide. A place can repeat."""
+    sql = (
+        "SELECT 1 FROM journal_logs WHERE key = ? AND size > ?"
+        " AND journal = (SELECT id FROM journal_names WHERE name = ?)"
+    )
+    kept: dict[bytes, dict[bytes, int]] = {}  # the sizes in each node's latest cut
+    for ruling in rulings:
+        if isinstance(ruling, Erasure) and database.value(sql, (*ruling.target, journal)):
+            yield ruling.target
+        elif isinstance(ruling, Cut):
+            earlier_parts = kept.get(ruling.node, {}) if ruling.part > 1 else {}
+            kept[ruling.node] = {**earlier_parts, **ruling.sizes}
+    for node, sizes in kept.items():
+        for place in places_by_arrival(database, journal, node):
+            if place.seq >= sizes.get(place.log, 0):
+                yield place

@@ -1,0 +1,39 @@
+"""The lines that erased and undone patches leave in a record's history."""
+
+import json
+from typing import Final
+
+from sync.journal.tree.view import TreeView
+
+from akshi_mesh.features.journal.reader import JournalReader
+from akshi_mesh.features.records.operations import UndoneInfo
+from identity.keys import Did
+from sync.journal.entry import Entry, wall_of
+from sync.records.patch import Patch
+
+# A thief can write any number of patches, so a history has only the latest lines and values.
+LINES_MAX: Final = 5_000
+VALUES_MAX: Final = 100
+
+
+def undone_patches(
+    reader: JournalReader, journal: str, record_id: str, *, with_values: bool
+) -> list[UndoneInfo]:
+    lines = TreeView(reader.database).history(journal, record_id)[-LINES_MAX:]
+    found = []
+    for number, line in enumerate(lines):
+        info = UndoneInfo(
+            place=str(line.place),
+            author=str(Did(line.author)),
+            writer=reader.writer_of(line.author),
+            at_ms=wall_of(line.time),
+            outcome="undone" if line.is_cut else "erased",
+            decider=reader.writer_of(line.decider),
+        )
+        if with_values and line.data is not None and number >= len(lines) - VALUES_MAX:
+            text = Entry.parse(line.data).text
+            if patch := Patch.parse(text):
+                info["values"] = json.loads(text)["set"]
+                info["applied"] = patch.applied
+        found.append(info)
+    return found

@@ -1,0 +1,16 @@
+"""The guide to a tree of sites works as it is written."""
+
+import pytest
+
+from tests.howto.page import Page
+from tests.howto.workbench import ROOT, workbench_for
+
+pytestmark = pytest.mark.slow
+
+PAGE = Page.read(ROOT / "docs" / "howto" / "sites.md")
+
+
+def test_guide_works_as_written(monkeypatch):
+    with workbench_for(PAGE, monkeypatch) as (bench, _, _):
+        for step in PAGE.steps:
+            bench.do(step)
