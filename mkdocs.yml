@@ -185,6 +185,7 @@ nav:
           - docs/spec/journal.md
           - docs/spec/erasures.md
           - docs/spec/tallies.md
+          - docs/spec/trees.md
           - docs/spec/records.md
           - docs/spec/queries.md
           - docs/spec/files.md

@@ -1,4 +1,4 @@
-"""The code that authorizes host calls, and the tests that must cover all of it.
+"""The code that authorizes host calls and rulings, and the tests that must cover all of it.
 
     python -m tests.deciding
 
@@ -21,6 +21,7 @@ PATTERNS = (
     *(f"sandbox/{name}.py" for name in ("audit", "gate", "pacing/rate")),
     *(f"identity/{name}.py" for name in ("cbor", "envelope", "grants", "permissions", "trust*")),
     *(f"identity/{name}.py" for name in ("attestation", "membership")),
+    *(f"sync/journal/tree/{name}.py" for name in ("cuts", "links", "policy", "rules", "rulings")),
 )
 # Tests with these markers do not count. Even with a fixed seed, Hypothesis draws constants from the
 # loaded source code, so an unrelated change could alter which branches a property test takes.
@@ -55,6 +56,7 @@ def tests() -> list[str]:
         *(f"tests/identity/test_{name}.py" for name in ("attestation", "author", "revocation")),
         *(f"tests/identity/test_{name}.py" for name in ("inference_right", "membership")),
         "tests/identity/test_eraser_right.py",
+        "tests/sync/journal/test_tree_rul*.py",
         *(
             f"tests/identity/test_*{name}.py"
             for name in ("caps", "cbor", "cose", "envelope", "grants", "record", "rights", "trust")

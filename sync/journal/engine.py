@@ -145,7 +145,9 @@ class JournalEngine(JournalWriter):
         self.tallies = JournalTallies(store, self._sharing, self.peers, self._wants, me)
         self.tallies.is_quiet.fill(self.metering.is_quiet)
         self.rejections = Rejections(self.erasures, self._sharing, policy, members)
-        self.remedies = Remedies(store, self._sharing, policy, me, self.rejections.may_write)
+        self.remedies = Remedies(
+            store, self._sharing, policy, me, self.rejections.may_write, self.trees.waiting_cuts
+        )
         self._reconciler = JournalReconciler(
             store, self._sharing, self._transfer, *requests, self.tallies, me, random.random
         )

@@ -365,8 +365,9 @@ class EntryReceiver:
             # A stored membership makes this node offer the log on every link.
             self._admission.keep_membership(intake.log.name.author, source)
         log = intake.log
-        if log.size > size:
-            self._trees.note_stored(log, size, log.size, source.peer, has_grown=True)
+        has_grown = log.size > size
+        if has_grown and self._trees.note_stored(log, size, log.size, source.peer, has_grown=True):
+            intake = replace(intake, has_tombstones=True)
         if is_erasures(log.name.journal) and intake.times:
             records = message.entries[-len(intake.times) :]
             self._patches.receive(log, message.end - len(records), records, now.wall_ms)
@@ -481,13 +482,15 @@ class EntryReceiver:
                     return ProtocolViolation(
                         "the checkpoint does not cover the entries sent with it"
                     )
-                refused = self._refused(checkpoint.log, message, source, shared, now)
+                refused = self._refused(
+                    checkpoint.log, message, source, shared, now, is_new=not log
+                )
                 return refused or self._with_checkpoint(checkpoint, message, log, source)
             assert message.proof is not None, "entries have a checkpoint or a proof"
             proof = ForkProof.parse(message.proof, network=self._network)
             if proof.log.id != message.log:
                 return ProtocolViolation("the fork proof is for another log")
-            refused = self._refused(proof.log, message, source, shared, now)
+            refused = self._refused(proof.log, message, source, shared, now, is_new=not log)
             return refused or self._with_proof(proof, message, log, source)
         except (JournalError, IdentityError) as failure:
             return ProtocolViolation(str(failure))
@@ -499,6 +502,8 @@ class EntryReceiver:
         source: EntrySource,
         shared: frozenset[str],
         now: Moment,
+        *,
+        is_new: bool,
     ) -> NotAdmitted | ProtocolViolation | None:
         if name.journal not in shared:
             return NotAdmitted(name)
@@ -509,7 +514,8 @@ class EntryReceiver:
             is_unattested = self._store.authors.vouched_by(name.author) is None
             if is_unattested and self._admission.relay_of(name, source):
                 return NotAdmitted(name)  # the agent of a barred node must not pass for a node
-        if self._admission.takes(name.journal, name.author, source):
+        is_taken = self._admission.takes(name.journal, name.author, source)
+        if is_taken and (not is_new or self._trees.has_room_for(name, source.peer)):
             return None
         return NotAdmitted(name)
 

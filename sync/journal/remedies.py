@@ -55,10 +55,12 @@ class Remedies:
     policy: Policy
     me: bytes
     may_write: Callable[[str, bytes], bool]  # see `Rejections.may_write`
+    waiting_cuts: Callable[[str, bytes], set[bytes]]  # see `JournalTrees.waiting_cuts`
 
     def advise(self, differences: Iterable[Difference]) -> list[Advice]:
         unapplied = cache(self._unapplied_erasures)
         has_former_writer = cache(self.has_former_writer)
+        waiting_cuts = cache(self.waiting_cuts)
         advice = []
         for found in differences:
             journal, node = found.author
@@ -67,6 +69,8 @@ class Remedies:
             elif erasure := unapplied(journal).get(node):
                 # This comes first, because the peer's surplus may consist only of erased entries.
                 advice.append(Advice(found, *erasure))
+            elif found.there.cause is Cause.ERASED and node in waiting_cuts(journal, found.peer):
+                advice.append(Advice(found, Remedy.APPLY_ERASURES_OF_OTHERS, found.peer))
             elif self._may_accept_all(found) and not has_former_writer(journal):
                 advice.append(Advice(found, Remedy.ACCEPT_ALL_WRITERS))
             else:

@@ -277,11 +277,8 @@ class JournalStore:
         if batch.has_erasures:
             self.tombstones.refresh(log, batch.start, batch.frontier.size)
 
-    def supply(self, log: Log, entries: dict[int, bytes], *, is_counted: bool = False) -> None:
-        """Replace the tombstones of withheld entries with the verified `entries`, by index.
-
-        `is_counted` is for entries from the bin, whose bytes the log's total already includes.
-        """
+    def supply(self, log: Log, entries: dict[int, bytes]) -> None:
+        """Replace the tombstones of withheld entries with the verified `entries`, by index."""
         for seq, data in entries.items():
             key = (log.row, seq)
             self._db.execute("DELETE FROM journal_tombstones WHERE log = ? AND seq = ?", key)
@@ -289,9 +286,9 @@ class JournalStore:
             self._db.execute(sql, (*key, log.name.journal, Entry.time_of(data), data))
             if seq < log.visible:
                 self.arrivals.add(log.name.journal, [(*key, seq + 1)])
-        change = "removed_bytes = removed_bytes -" if is_counted else "total_bytes = total_bytes +"
         self._db.execute(
-            f"UPDATE journal_logs SET {change} ?, filled = filled + ? WHERE id = ?",
+            "UPDATE journal_logs SET total_bytes = total_bytes + ?, filled = filled + ?"
+            " WHERE id = ?",
             (sum(len(data) - TOMBSTONE_BYTES for data in entries.values()), len(entries), log.row),
         )
         self.files.add(log, entries.items())

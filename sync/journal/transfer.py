@@ -170,10 +170,7 @@ class EntryTransfer:
         if message.peaks is not None:
             return effects  # do not push across a gap; peers will request what they need
         # The message may have the text of an erased entry.
-        has_erased = stored.has_tombstones or self.store.tombstones.any_between(
-            log, message.start, message.end
-        )
-        is_complete = not self.wants.expects_more(log.id) and not has_erased
+        is_complete = not self.wants.expects_more(log.id) and not stored.has_tombstones
         return effects + self.sharing.spread(
             log, message, now.mono_s, but=link.peer, is_complete=is_complete
         )

@@ -15,7 +15,7 @@ from akshi_mesh.context.home_hooks import StoredFile
 from akshi_mesh.features.files.copies import StoredCopies
 from akshi_mesh.features.files.folder import DAMAGED, FileFolder, sizes_in
 from akshi_mesh.process.home import Home
-from sync.journal.tables.files import IS_AT_PEER, FileRow, FileTable
+from sync.journal.tables.files import IS_AT_PEER, IS_VISIBLE, FileRow, FileTable
 from sync.storage.database import Database
 
 SHOWN_MAX: Final = 20
@@ -58,11 +58,11 @@ def check_files(
 
 
 def _check_copies(table: FileTable, copies: StoredCopies) -> Iterator[Finding]:
-    if count := len(table.select(f"sponsor IS NULL AND NOT {IS_AT_PEER}")):
+    if count := len(table.select(f"sponsor IS NULL AND {IS_VISIBLE} AND NOT {IS_AT_PEER}")):
         remedy = "to see whether they are on their way or lost: akshi-node peers"
         yield warned("files", f"{count} neither here nor at a known peer", remedy)
     fetchable = copies.for_fetching()
-    listed = table.select(f"sponsor IS NULL AND {IS_AT_PEER}")
+    listed = table.select(f"sponsor IS NULL AND {IS_VISIBLE} AND {IS_AT_PEER}")
     if count := sum(row not in fetchable for row in listed):
         why = (
             f"{count} only at peers that may not serve them, because this node does not share "

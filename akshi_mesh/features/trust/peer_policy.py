@@ -47,8 +47,12 @@ class PeerPolicy:
     def serve(self, engine: "JournalEngine") -> None:
         """Give `engine` the answers that are not part of `Policy`."""
         engine.patches.has_permission.fill(self.is_eraser)
-        engine.trees.use(self.tree_links)
+        engine.trees.use(self.tree_links, self._has_position)
         self._is_removed = engine.trees.is_removed
+
+    def _has_position(self, journal: str) -> bool:
+        store = self._trust.store
+        return bool(store.upstream_of(journal) or store.downstreams_of(journal))
 
     def tree_links(self, journal: str) -> TreeLinks:
         """Return this node's position in `journal`. An expired entry keeps its position."""

@@ -17,12 +17,18 @@ TREE_SCHEMA: Final = (
         source BLOB,                        -- the link that first delivered one of its logs
         first_link BLOB, first_ms INTEGER,  -- where and when it was first delivered or named
         inviter BLOB, name TEXT,
+        upstream BLOB,                      -- the first node that it has named as its upstream
         label TEXT,                         -- what a downstream calls it, for the top
         own_name TEXT,                      -- the name that this node has signed
         was_neighbor INTEGER NOT NULL DEFAULT 0,
         PRIMARY KEY (journal, node)
     ) STRICT, WITHOUT ROWID""",
+    "CREATE INDEX IF NOT EXISTS tree_brought ON tree_nodes (journal, first_link)",
     "CREATE INDEX IF NOT EXISTS tree_neighbors ON tree_nodes (journal) WHERE was_neighbor",
+    """CREATE TABLE IF NOT EXISTS tree_moved (  -- what a link last delivered of an orphan's log
+        log BLOB NOT NULL, peer BLOB NOT NULL, start INTEGER NOT NULL, stop INTEGER NOT NULL,
+        PRIMARY KEY (log, peer)
+    ) STRICT, WITHOUT ROWID""",
     """CREATE TABLE IF NOT EXISTS tree_logs (  -- erasure logs
         log BLOB PRIMARY KEY, journal TEXT NOT NULL, signer BLOB NOT NULL, role TEXT NOT NULL,
         read INTEGER NOT NULL, is_due INTEGER NOT NULL
@@ -36,7 +42,7 @@ TREE_SCHEMA: Final = (
         target_log BLOB, target_seq INTEGER,
         adopted INTEGER,        -- null until it is adopted; numbers the cuts in that order
         is_unsaid INTEGER NOT NULL DEFAULT 0,   -- nonzero until this node gives its word
-        link BLOB, depth INTEGER,               -- of a cut from below; see `CUTS_MAX`
+        link BLOB, budget INTEGER,              -- of a cut from below; see `budget_of`
         destroyed_ms INTEGER,   -- when it skipped the bin, for the daily limit
         PRIMARY KEY (log, seq)
     ) STRICT, WITHOUT ROWID""",
@@ -44,7 +50,7 @@ TREE_SCHEMA: Final = (
         f"CREATE INDEX IF NOT EXISTS tree_{name} ON tree_rulings ({columns}) WHERE {condition}"
         for name, columns, condition in (
             ("targets", "target_log, target_seq", "target_log NOT NULL AND adopted NOT NULL"),
-            ("cuts", "journal, link, depth", "kind = 'cut' AND adopted NOT NULL"),
+            ("cuts", "journal, link, budget", "kind = 'cut' AND adopted NOT NULL"),
             ("retirements", "journal, tag", "kind = 'retirement' AND adopted NOT NULL"),
             ("unadopted", "log, seq", "kind = 'erasure' AND adopted IS NULL"),
             ("malformed", "journal", "kind = 'malformed'"),

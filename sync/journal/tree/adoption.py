@@ -82,7 +82,7 @@ class Adoption:
             return end < size  # an agent's records are never valid
         signer = log.name.author
         for seq, data in enumerate(list(self.store.entries.read(log, start, end)), start):
-            said = self._index(facts.journal, log, seq, Entry.parse(data))
+            said = self._index(facts, log, seq, Entry.parse(data))
             if said and role in (Role.SELF, Role.UPSTREAM, Role.DOWNSTREAM):
                 self._hear(facts.journal, signer, said)
         if role != Role.DISTANT:
@@ -95,7 +95,7 @@ class Adoption:
             self._claim(facts.journal, peer, Apply(log_id, max(first, start), min(stop, end)))
         return end < size
 
-    def _index(self, journal: str, log: Log, seq: int, entry: Entry) -> Apply | None:
+    def _index(self, facts: StoredFacts, log: Log, seq: int, entry: Entry) -> Apply | None:
         """Store a ruling, or return the record if it is an `apply`."""
         ruling: Ruling | Apply | None
         try:
@@ -104,12 +104,15 @@ class Adoption:
             ruling = None
         if isinstance(ruling, Apply):
             return ruling
+        if isinstance(ruling, Naming) and ruling.is_above:
+            facts.nodes.note_upstream(log.name.author, ruling.node)
+            self.note_arrival(log.name.author)
         target = ruling.target if isinstance(ruling, Erasure) else (None, None)
         content = (entry.tag, entry.text, _KINDS[type(ruling)]) if ruling else ("", "", "malformed")
         self._db.execute(
             "INSERT OR IGNORE INTO tree_rulings (log, seq, journal, signer, time, tag, text, kind,"
             " target_log, target_seq) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
-            (log.id, seq, journal, log.name.author, entry.time, *content, *target),
+            (log.id, seq, facts.journal, log.name.author, entry.time, *content, *target),
         )
         return None
 
@@ -161,7 +164,7 @@ class Adoption:
                 continue
             ruling = parse_ruling(tag, text)
             assert not isinstance(ruling, Apply), "an apply is not stored as a ruling"
-            word = _word(facts, peer, signer)
+            word = _word(facts, peer, signer, place)
             verdict = judge(ruling, word, facts)
             if verdict.outcome is Outcome.ADOPTED:
                 adopted.add(place)
@@ -189,9 +192,9 @@ class Adoption:
             sql = "SELECT count(*) FROM tree_rulings WHERE journal = ? AND kind = 'cut'"
             order = self._db.value(f"{sql} AND adopted NOT NULL", (facts.journal,))
             if word.role is Role.DOWNSTREAM:
-                budget = (word.peer, facts.depth(word.signer, word.peer))
+                budget = (word.peer, facts.budget_of(ruling, word.signer, word.peer))
         self._db.execute(
-            "UPDATE tree_rulings SET adopted = ?, is_unsaid = ?, link = ?, depth = ?"
+            "UPDATE tree_rulings SET adopted = ?, is_unsaid = ?, link = ?, budget = ?"
             " WHERE log = ? AND seq = ?",
             (order, _unsaid(word), *budget, *place),
         )
@@ -230,11 +233,11 @@ def _unsaid(word: Word) -> int:
     return {Role.SELF: 0, Role.EQUAL: _FROM_EQUAL}.get(word.role, _FROM_TREE)
 
 
-def _word(facts: StoredFacts, peer: bytes, signer: bytes) -> Word:
+def _word(facts: StoredFacts, peer: bytes, signer: bytes, place: EntryPlace) -> Word:
     links = facts.state.links
     role = facts.nodes.role_of(peer, links)
     may_write = role is Role.DOWNSTREAM and facts.policy.author_admitted(facts.journal, peer)
-    return Word(peer, role, signer, may_write=may_write, is_eraser=peer in links.erasers)
+    return Word(peer, role, signer, place, may_write=may_write, is_eraser=peer in links.erasers)
 
 
 def words_for(places: Iterable[EntryPlace]) -> list[Apply]:

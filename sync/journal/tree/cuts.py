@@ -128,7 +128,13 @@ def _survivors(
     """Return the cuts that count if the `assumed` ones do."""
     by_node = _by_node(_in_force(cuts, assumed))
     uncovered = {adopted for adopted in cuts.values() if not _is_covered(adopted, by_node)}
-    return [adopted for adopted in cuts.values() if uncovered.issuperset(_lineage(cuts, adopted))]
+    lineages = (_lineage(cuts, adopted) for adopted in cuts.values())
+    # A node does not adopt its own removal, so it must not obey the cuts that belong to that.
+    return [
+        lineage[0]
+        for lineage in lineages
+        if lineage[-1].cut.cause is None and uncovered.issuperset(lineage)
+    ]
 
 
 def _in_force(

@@ -4,17 +4,20 @@ from dataclasses import dataclass
 from typing import Final
 
 from sync.journal.content import PATCH_MARK, erasable_record
-from sync.journal.entry import Entry, EntryPlace
+from sync.journal.entry import ERASURES, Entry, EntryPlace
 from sync.journal.messages import Policy
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Log
-from sync.journal.tree.nodes import LEVELS_MAX, TreeNodes
+from sync.journal.tree.nodes import LEVELS_MAX, OF_NODE, TreeNodes
 from sync.journal.tree.policy import TreeState
 from sync.journal.tree.rules import Sides, Target
+from sync.journal.tree.rulings import Cut
 
 # A node keeps all adopted cuts in memory, so each downstream may bring only this many for each
 # level of its branch. A thief who fills its own level cannot stop its inviter from cutting it.
 CUTS_MAX: Final = 1_024
+CUT_BYTES_MAX: Final = 2 << 20  # of their texts, which can list 50,000 logs
+NODES_MAX: Final = 2_048  # that one downstream may bring, because each may need a cut
 
 
 @dataclass(eq=False, repr=False)
@@ -35,24 +38,65 @@ class StoredFacts:
     def log(self, log_id: bytes) -> Log | None:
         return self.store.shared_log(log_id, frozenset([self.journal]))
 
+    def knows(self, node: bytes) -> bool:
+        return (
+            node in self._links.peers or self.nodes.row(node).is_in_tree or bool(self.logs_of(node))
+        )
+
     def is_behind(self, node: bytes, peer: bytes) -> bool:
         return peer in self.nodes.branches(node, self._links)
 
-    def may_name(self, signer: bytes, node: bytes) -> bool:
-        return self.nodes.may_name(signer, node, self._links)
-
-    def depth(self, signer: bytes, peer: bytes) -> int:
-        """Return how many invitations lie between the downstream `peer` and `signer`."""
-        chain = [signer, *self.nodes.inviters(signer)]
-        return chain.index(peer) if peer in chain else LEVELS_MAX
-
-    def has_room_for_cut(self, signer: bytes, peer: bytes) -> bool:
-        count: int = self._db.value(
-            "SELECT count(*) FROM tree_rulings WHERE journal = ? AND link = ? AND depth = ?"
-            " AND kind = 'cut' AND adopted NOT NULL",
-            (self.journal, peer, self.depth(signer, peer)),
+    def has_brought(self, peer: bytes, subject: EntryPlace | Cut) -> bool:
+        if isinstance(subject, EntryPlace):
+            return self.nodes.has_moved(peer, subject.log, subject.seq, subject.seq + 1)
+        logs = self.logs_of(subject.node)
+        kept = [(log, subject.sizes.get(log.id, 0)) for log in logs]
+        has_any = any(self.nodes.has_moved(peer, log.id, log.size, log.size) for log in logs)
+        return has_any and all(
+            size >= log.size or self.nodes.has_moved(peer, log.id, size, log.size)
+            for log, size in kept
         )
-        return count < CUTS_MAX
+
+    def is_orphan(self, node: bytes) -> bool:
+        state = self.state
+        if not (state.standing.by_node or state.former):
+            return False
+        inviters = self.nodes.inviters(node)
+        return any(key in state.standing.by_node or key in state.former for key in inviters)
+
+    def logs_of(self, node: bytes) -> list[Log]:
+        """Return the logs and erasure logs of `node` and its agents."""
+        sql = f"SELECT key FROM journal_logs l WHERE {OF_NODE} ORDER BY id"  # noqa: S608
+        names = (self.journal, self.journal + ERASURES)
+        keys = (key for name in names for (key,) in self._db.rows(sql, (name, node)))
+        return list(filter(None, map(self.store.log, keys)))
+
+    def may_name(self, signer: bytes, node: bytes, peer: bytes) -> bool:
+        is_agent = self.store.authors.vouched_by(node) is not None
+        return not is_agent and self.nodes.may_name(signer, node, peer, self._links)
+
+    def budget_of(self, cut: Cut, signer: bytes, peer: bytes) -> int:
+        """Return the signer's level below `peer`, or its complement for the cut of a new author.
+
+        The authors that a thief has invented must not use up the room for later removals.
+        """
+        chain = [signer, *self.nodes.inviters(signer)]
+        level = chain.index(peer) if peer in chain else LEVELS_MAX
+        return ~level if cut.cause and not cut.sizes else level
+
+    def has_room_for(self, cut: Cut, signer: bytes, peer: bytes) -> bool:
+        budget = self.budget_of(cut, signer, peer)
+        ((count, size_bytes),) = self._db.rows(
+            "SELECT count(*), total(octet_length(text)) FROM tree_rulings WHERE journal = ?"
+            " AND link = ? AND budget = ? AND kind = 'cut' AND adopted NOT NULL",
+            (self.journal, peer, budget),
+        )
+        return bool(count < (NODES_MAX if budget < 0 else CUTS_MAX) and size_bytes < CUT_BYTES_MAX)
+
+    def has_room_for_node(self, node: bytes, peer: bytes) -> bool:
+        if peer not in self._links.downstreams or node in (peer, self.me) or self.knows(node):
+            return True
+        return self.nodes.count_brought(peer) < NODES_MAX + len(self.state.standing.by_node)
 
     def target(self, place: EntryPlace) -> Target | None:
         log = self.log(place.log)

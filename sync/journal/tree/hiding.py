@@ -18,7 +18,7 @@ from sync.journal.tables.set_aside import SetAsideTable
 from sync.journal.tables.tombstones import OWNER
 from sync.journal.tree.cuts import Standing
 from sync.journal.tree.facts import StoredFacts, record_of
-from sync.journal.tree.nodes import OF_NODE
+from sync.journal.tree.nodes import OF_NODE, TreeNodes
 from sync.journal.tree.rules import Fate, Target, fate_of, is_destroyed_at_once
 from sync.journal.tree.rulings import Erasure, Retirement, parse_ruling
 
@@ -182,8 +182,16 @@ class Hiding:
         return rows[-1][0] + 1 if len(rows) == STEP_MAX else None
 
     def _keys(self, log: Log) -> tuple[bytes, bytes]:
-        """Return a log's author and its node. A cut node could pose as another node's agent."""
-        return log.name.author, self._store.authors.node_of(log.name.author)
+        """Return the keys whose cuts cover a log. The second is its author's node.
+
+        A cut node could pose as another node's agent, so the author's own key counts if it has
+        acted as a node. No other agent's does, because any downstream can claim an unused key.
+        """
+        author = log.name.author
+        node = self._store.authors.node_of(author)
+        if author != node and TreeNodes(self._db, log.name.journal).row(author).source:
+            return author, node
+        return node, node
 
     # --- effects ----------------------------------------------------------------------------------
 
@@ -288,7 +296,7 @@ class Hiding:
         data = store.bin.entry(place)
         if data is not None and tombstone_of(data) == tombstone:
             store.bin.delete(log.id, seq, seq + 1)
-            store.supply(log, {seq: data}, is_counted=True)
+            store.supply(log, {seq: data})
         else:
             self.destroy(journal, [place])
 

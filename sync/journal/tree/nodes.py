@@ -21,6 +21,7 @@ class NodeRow(NamedTuple):
     label: str | None = None
     own_name: str | None = None
     was_neighbor: bool = False
+    upstream: bytes | None = None
 
     @property
     def is_in_tree(self) -> bool:
@@ -37,7 +38,7 @@ class TreeNodes:
 
     def row(self, node: bytes) -> NodeRow:
         sql = (
-            "SELECT source, inviter, name, label, own_name, was_neighbor FROM tree_nodes"
+            "SELECT source, inviter, name, label, own_name, was_neighbor, upstream FROM tree_nodes"
             " WHERE journal = ? AND node = ?"
         )
         return NodeRow(*self._db.row(sql, (self._journal, node)) or ())
@@ -83,8 +84,10 @@ class TreeNodes:
 
     def _is_near(self, node: bytes, source: bytes | None, links: TreeLinks) -> bool:
         """Return whether `node` is this node or a peer. A fleet's member has no trust entry."""
-        is_member = source == node and not self.row(node).is_in_tree
-        return node == self._me or node in links.peers or links.is_neighbor(node) or is_member
+        if node == self._me or node in links.peers or links.is_neighbor(node):
+            return True
+        row = self.row(node)
+        return row.was_neighbor or (source == node and not row.is_in_tree)
 
     def is_above(self, node: bytes, links: TreeLinks) -> bool:
         """Return whether the entries of `node` reach this one from its upstream."""
@@ -94,14 +97,19 @@ class TreeNodes:
             return False
         return links.upstream is not None and self.source(node) == links.upstream
 
-    def may_name(self, signer: bytes, node: bytes, links: TreeLinks) -> bool:
+    def may_name(self, signer: bytes, node: bytes, peer: bytes, links: TreeLinks) -> bool:
+        """Return whether the downstream `peer` may say that `signer` has invited `node`.
+
+        A name alone is not enough, or whoever learns a key first could claim its node for good.
+        The node must have confirmed it, or else that link must have delivered the node.
+        """
         source = self.source(node)
         if self._is_near(node, source, links) or not self._fits_under(signer, node):
             return False
         row = self.row(node)
-        if row.is_in_tree:
-            return row.inviter == signer
-        return links.upstream is None or source != links.upstream
+        if row.upstream is not None:
+            return row.upstream == signer
+        return row.inviter == signer if row.is_in_tree else source == peer
 
     def _fits_under(self, signer: bytes, node: bytes) -> bool:
         chain = [signer, *self.inviters(signer)]
@@ -137,8 +145,32 @@ class TreeNodes:
             self._set(
                 node, "label = iif(?, ?2, coalesce(label, ?2))", signer == self._me, naming.name
             )
-        elif self.row(node).inviter in (None, signer) and self._fits_under(signer, node):
+            return
+        row = self.row(node)
+        is_free = row.inviter in (None, signer) or row.upstream == signer
+        if is_free and self._fits_under(signer, node):
             self._set(node, "inviter = ?, name = ?", signer, naming.name)
+
+    def count_brought(self, peer: bytes) -> int:
+        sql = "SELECT count(*) FROM tree_nodes WHERE journal = ? AND first_link = ?"
+        return int(self._db.value(sql, (self._journal, peer)))
+
+    def note_upstream(self, node: bytes, upstream: bytes) -> None:
+        """Record which upstream `node` has named. That binds only `node`, so it needs no word."""
+        self._note_first(node, node, 0)
+        self._set(node, "upstream = coalesce(upstream, ?)", upstream)
+
+    def note_moved(self, peer: bytes, log_id: bytes, start: int, end: int) -> None:
+        """Record that `peer` has delivered a range of a log whose node has lost its inviter."""
+        self._db.execute(
+            "INSERT INTO tree_moved VALUES (?, ?, ?3, ?4) ON CONFLICT DO UPDATE"
+            " SET start = iif(stop = ?3, start, ?3), stop = ?4",
+            (log_id, peer, start, end),
+        )
+
+    def has_moved(self, peer: bytes, log_id: bytes, start: int, end: int) -> bool:
+        sql = "SELECT 1 FROM tree_moved WHERE log = ? AND peer = ? AND start <= ? AND stop >= ?"
+        return bool(self._db.value(sql, (log_id, peer, start, end)))
 
     def note_neighbor(self, node: bytes) -> None:
         self._note_first(node, node, 0)

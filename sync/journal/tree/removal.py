@@ -6,10 +6,9 @@ from itertools import takewhile
 from typing import Final
 
 from sync.errors import JournalError, NotBelow
-from sync.journal.entry import ERASURES, Entry, EntryPlace, time_at, wall_of
+from sync.journal.entry import Entry, EntryPlace, time_at, wall_of
 from sync.journal.tables.rows import Log
 from sync.journal.tree.facts import StoredFacts
-from sync.journal.tree.nodes import OF_NODE
 from sync.journal.tree.rulings import Cut
 
 TOGETHER_MS: Final = 600_000  # one catch-up can take this long to deliver all logs of a node
@@ -97,7 +96,7 @@ class RemovalPlanner:
             cuts = [Cut(node, self._sizes(node, boundary), after_ms=boundary.after_ms)]
         else:
             cuts = self._cuts(node, boundary, {})
-        logs = [(cut, log) for cut in cuts for log in self._logs(cut.node)]
+        logs = [(cut, log) for cut in cuts for log in self.facts.logs_of(cut.node)]
         marks = self._store.marks
         return Removal(
             facts.journal,
@@ -145,14 +144,8 @@ class RemovalPlanner:
                 cuts.append(Cut(author, {}))
         return cuts
 
-    def _logs(self, node: bytes) -> list[Log]:
-        sql = f"SELECT key FROM journal_logs l WHERE {OF_NODE} ORDER BY id"  # noqa: S608
-        names = (self.facts.journal, self.facts.journal + ERASURES)
-        keys = (key for name in names for (key,) in self._db.rows(sql, (name, node)))
-        return list(filter(None, map(self._store.log, keys)))
-
     def _sizes(self, node: bytes, boundary: _Boundary) -> dict[bytes, int]:
-        sizes = ((log.id, self._size(log, boundary)) for log in self._logs(node))
+        sizes = ((log.id, self._size(log, boundary)) for log in self.facts.logs_of(node))
         return {log_id: size for log_id, size in sizes if size}
 
     def _size(self, log: Log, boundary: _Boundary) -> int:
@@ -181,6 +174,8 @@ class RemovalPlanner:
         return int(self._db.value(sql, (log.row, log.id, cut.sizes.get(log.id, 0))))
 
     def _erasures(self, cut: Cut, log: Log) -> int:
-        sql = "SELECT count(*) FROM tree_rulings WHERE log = ? AND seq >= ? AND kind = 'erasure'"
-        start = cut.sizes.get(log.id, 0)
-        return int(self._db.value(f"{sql} AND adopted NOT NULL", (log.id, start)))
+        sql = (  # what an equal has erased stays erased
+            "SELECT count(*) FROM tree_logs CROSS JOIN tree_rulings USING (log) WHERE log = ?"
+            " AND role <> 'equal' AND seq >= ? AND kind = 'erasure' AND adopted NOT NULL"
+        )
+        return int(self._db.value(sql, (log.id, cut.sizes.get(log.id, 0))))

@@ -15,7 +15,7 @@ from sync.journal.tree.rulings import Cut, Erasure, Naming, Retirement, Ruling
 class Outcome(StrEnum):
     ADOPTED = "adopted"
     REFUSED = "refused"  # both nodes warn
-    WAITING = "waiting"  # for the entry that the ruling names
+    WAITING = "waiting"  # for the entry or node that the ruling names
     IGNORED = "ignored"  # an honest neighbor may send it, so nobody is warned
 
 
@@ -33,11 +33,12 @@ IGNORED: Final = Verdict(Outcome.IGNORED)
 
 @dataclass(frozen=True, slots=True)
 class Word:
-    """A statement by `peer` that it has signed or adopted a ruling of `signer`."""
+    """A statement by `peer` that it has signed or adopted the ruling of `signer` at `place`."""
 
     peer: bytes
     role: Role
     signer: bytes
+    place: EntryPlace
     may_write: bool
     is_eraser: bool
 
@@ -67,10 +68,19 @@ class Facts(Protocol):
     def is_behind(self, node: bytes, peer: bytes) -> bool:
         """Return whether `peer` is `node`, or was the first to deliver its entries or name it."""
 
-    def may_name(self, signer: bytes, node: bytes) -> bool:
-        """Return whether `signer` may claim to have invited `node`."""
+    def has_brought(self, peer: bytes, subject: EntryPlace | Cut) -> bool:
+        """Return whether `peer` brought an orphan's entry, or all entries that a cut of it covers.
 
-    def has_room_for_cut(self, signer: bytes, peer: bytes) -> bool: ...
+        An *orphan* is a node whose inviter was removed, and that has joined another branch.
+        """
+
+    def knows(self, node: bytes) -> bool:
+        """Return whether `node` is a peer, or has a name or a log here."""
+
+    def may_name(self, signer: bytes, node: bytes, peer: bytes) -> bool:
+        """Return whether `peer` may claim that `signer` has invited `node`."""
+
+    def has_room_for(self, cut: Cut, signer: bytes, peer: bytes) -> bool: ...
 
     def target(self, place: EntryPlace) -> Target | None: ...
 
@@ -100,26 +110,36 @@ def _from_equal(ruling: Ruling, word: Word, facts: Facts) -> Verdict:
 
 
 def _from_below(ruling: Ruling, word: Word, facts: Facts) -> Verdict:
-    is_signer_behind = facts.is_behind(word.signer, word.peer)
     if isinstance(ruling, Naming):
-        if not is_signer_behind:
-            return Verdict(Outcome.IGNORED, word.signer)
-        is_valid = not ruling.is_above and facts.may_name(word.signer, ruling.node)
-        return ADOPTED if is_valid else IGNORED
+        return _name_from_below(ruling, word, facts)
     if not word.may_write:
         # A removal covers all journals of a link, including those that it may only read.
         return IGNORED if isinstance(ruling, Cut) else REFUSED
-    if not is_signer_behind:
+    if not (facts.is_behind(word.signer, word.peer) or facts.has_brought(word.peer, word.place)):
         return Verdict(Outcome.REFUSED, word.signer)
     if isinstance(ruling, Retirement):
         return ADOPTED if word.is_eraser else REFUSED
     if isinstance(ruling, Erasure):
         return _erasure_from_below(ruling, word, facts)
+    return _cut_from_below(ruling, word, facts)
+
+
+def _name_from_below(naming: Naming, word: Word, facts: Facts) -> Verdict:
+    if naming.is_above:
+        return IGNORED
+    if not facts.is_behind(word.signer, word.peer):
+        return Verdict(Outcome.IGNORED, word.signer)
+    is_valid = facts.may_name(word.signer, naming.node, word.peer)
+    return ADOPTED if is_valid else Verdict(Outcome.IGNORED, naming.node)
+
+
+def _cut_from_below(cut: Cut, word: Word, facts: Facts) -> Verdict:
     # A downstream that could cut itself would withdraw its own patches that way.
-    if ruling.node == word.peer or not facts.has_room_for_cut(word.signer, word.peer):
+    if cut.node == word.peer or not facts.has_room_for(cut, word.signer, word.peer):
         return REFUSED
-    is_behind = facts.is_behind(ruling.node, word.peer)
-    return ADOPTED if is_behind else Verdict(Outcome.REFUSED, ruling.node)
+    if facts.is_behind(cut.node, word.peer) or facts.has_brought(word.peer, cut):
+        return ADOPTED
+    return Verdict(Outcome.REFUSED if facts.knows(cut.node) else Outcome.WAITING, cut.node)
 
 
 def _erasure_from_below(erasure: Erasure, word: Word, facts: Facts) -> Verdict:
@@ -132,8 +152,9 @@ def _erasure_from_below(erasure: Erasure, word: Word, facts: Facts) -> Verdict:
             return ADOPTED
     if word.peer in (target.author, target.node) and target.record is not None:
         return REFUSED
-    is_behind = facts.is_behind(target.node, word.peer)
-    return ADOPTED if is_behind else Verdict(Outcome.REFUSED, target.node)
+    if facts.is_behind(target.node, word.peer) or facts.has_brought(word.peer, erasure.target):
+        return ADOPTED
+    return Verdict(Outcome.REFUSED, target.node)
 
 
 class Fate(Enum):

@@ -12,7 +12,7 @@ from typing import Final
 
 from sync.clock import Moment
 from sync.errors import JournalError
-from sync.journal.entry import ERASURES, Entry, EntryPlace, base_journal, is_erasures
+from sync.journal.entry import ERASURES, Entry, EntryPlace, LogName, base_journal, is_erasures
 from sync.journal.erasures import JournalErasures
 from sync.journal.messages import Policy
 from sync.journal.store import JournalStore
@@ -27,7 +27,16 @@ from sync.journal.tree.nodes import OF_NODE, TreeNodes
 from sync.journal.tree.policy import TreePolicy, TreeState
 from sync.journal.tree.removal import Removal, RemovalPlanner
 from sync.journal.tree.rules import Outcome
-from sync.journal.tree.rulings import NAME, Apply, Cut, Naming, Ruling, parse_ruling
+from sync.journal.tree.rulings import (
+    NAME,
+    Apply,
+    Cut,
+    Erasure,
+    Naming,
+    Retirement,
+    Ruling,
+    parse_ruling,
+)
 from sync.journal.tree.running_clock import SAVE_S, RunningClock
 from sync.journal.tree.view import TreeView
 from sync.journal.unsynced import UnsyncedEntries
@@ -53,6 +62,7 @@ class JournalTrees:
         self._db = store.database
         self._me = me
         self._links_of: Callable[[str], TreeLinks] = lambda _journal: TreeLinks()
+        self._has_position: Callable[[str], bool] = lambda _journal: False
         self._states: dict[str, TreeState] = {}
         self._unnamed: set[str] = set()  # journals whose neighbors may lack a name
         self._must_review = False
@@ -73,8 +83,14 @@ class JournalTrees:
         self._adoption = Adoption(self._store, self._hiding, self._on_standing)
         erasures.before_apply.fill(self._before_erasure)
 
-    def use(self, links_of: Callable[[str], TreeLinks]) -> None:
-        """Take each journal's links from `links_of`, now and after every `PolicyChanged`."""
+    def use(
+        self, links_of: Callable[[str], TreeLinks], has_position: Callable[[str], bool]
+    ) -> None:
+        """Take each journal's links from `links_of`, now and after every `PolicyChanged`.
+
+        `has_position` says more cheaply whether those have an upstream or a downstream.
+        """
+        self._has_position = has_position
         self._links_of = links_of
         self._states.clear()
         self._must_review = self.is_due = True
@@ -88,10 +104,10 @@ class JournalTrees:
         return state
 
     def _load(self, journal: str, standing: Standing | None = None) -> TreeState:
-        links = self._links_of(journal)
         was_active = self._db.value("SELECT 1 FROM tree_journals WHERE journal = ?", (journal,))
-        if not (links.is_tree or was_active):
-            return TreeState(journal, links)
+        if not (was_active or self._has_position(journal)):
+            return TreeState(journal)
+        links = self._links_of(journal)
         standing = standing or load_standing(self._db, journal)
         removed = standing.by_node.keys()
         # An invited node that joined with `--equal`, or runs an older release, never follows.
@@ -207,28 +223,40 @@ class JournalTrees:
             if state.is_read_only != self._is_marked(journal, peer, Mark.READ_ONLY):
                 self._review(journal, state.standing)
 
-    def note_stored(self, log: Log, start: int, end: int, peer: bytes, *, has_grown: bool) -> None:
-        """Act on entries that `peer` has just added to a range of `log`."""
+    def has_room_for(self, name: LogName, peer: bytes) -> bool:
+        """Return False if `peer` has brought too many nodes to add that of the new log `name`."""
+        journal = base_journal(name.journal)
+        if not self.state(journal).is_active:
+            return True
+        return self._facts(journal).has_room_for_node(
+            self._store.authors.node_of(name.author), peer
+        )
+
+    def note_stored(self, log: Log, start: int, end: int, peer: bytes, *, has_grown: bool) -> bool:
+        """Act on what `peer` has just added to a range of `log`. Return whether any is hidden."""
         journal = base_journal(log.name.journal)
         node = self._store.authors.node_of(log.name.author)
         if has_grown:
             self._store.marks.note(log.id, start, end, self.now.wall_ms)
         is_new = self._nodes(journal).note_delivery(node, peer, log.id, self.now.wall_ms)
         if not self.state(journal).is_active:
-            return
+            return False
         if self._must_review:
             self.review()
         facts = self._facts(journal)
         self.is_due |= is_new and self._adoption.note_arrival(node)
+        links = facts.state.links
+        if has_grown and peer in links.downstreams and facts.is_orphan(node):
+            facts.nodes.note_moved(peer, log.id, start, end)
         if is_erasures(log.name.journal):
             self.note_signed(log)
-            return
-        links = facts.state.links
+            return False
         if has_grown and links.upstream and peer in links.downstreams and node != self._me:
             UnsyncedEntries(self._db).written(log, start)
         self.is_due |= self._adoption.note_arrival(log.id, start, end)
         self._hiding.screen(facts, log, start, end)
         self.is_due |= bool(self._hiding.changed)
+        return self._store.tombstones.any_between(log, start, end)
 
     def note_signed(self, log: Log) -> None:
         """Have the new records of an erasure log read."""
@@ -320,7 +348,7 @@ class JournalTrees:
         """Return whether this node must answer a request to remove `node`."""
         row = facts.nodes.row(node)
         if row.inviter:
-            return row.inviter == self._me
+            return row.inviter == self._me or (row.was_neighbor and facts.is_orphan(node))
         return not row.label and (row.was_neighbor or node in facts.state.links.peers)
 
     def _missing_names(self, facts: StoredFacts) -> list[Naming]:
@@ -362,7 +390,11 @@ class JournalTrees:
             NotBelow: `node` is this node, or is in another branch.
             JournalError: `after` is an entry that this node does not store.
         """
-        return RemovalPlanner(self._facts(journal), now_ms).plan(node, after)
+        state = self.state(journal)
+        if not state.is_active:
+            state = replace(state, links=TreeLinks(peers=self._links_of(journal).peers))
+        facts = StoredFacts(self._store, self.policy, state, self._me)
+        return RemovalPlanner(facts, now_ms).plan(node, after)
 
     def remove(self, removal: Removal) -> EntryPlace:
         """Sign and adopt a planned removal. Return the place of its last ruling."""
@@ -475,26 +507,43 @@ class JournalTrees:
         journals = sorted({*self._store.journals(), *self._active()})
         return [journal for journal in journals if self._db.value(sql, (journal, node))]
 
-    def waiting(self, journal: str, peer: bytes) -> list[tuple[EntryPlace, Ruling]]:
+    def waiting(
+        self, journal: str, peer: bytes, *, prefix: str = ""
+    ) -> list[tuple[EntryPlace, Ruling]]:
         """Return the first WAITING_MAX erasures and cuts of `peer` that are not adopted here."""
         found: list[tuple[EntryPlace, Ruling]] = []
         for log_id, seq, data in self._db.execute(
             "SELECT key, seq, data FROM journal_logs l CROSS JOIN journal_entries e ON e.log = l.id"  # noqa: S608
             f" WHERE {OF_NODE} AND author = ?2 AND seq < size AND NOT EXISTS (SELECT 1 FROM"
-            " tree_rulings r WHERE r.log = key AND r.seq = e.seq AND adopted NOT NULL)",
-            (journal + ERASURES, peer),
+            " tree_rulings r WHERE r.log = key AND r.seq = e.seq AND adopted NOT NULL)"
+            " AND instr(data, ?3)",
+            (journal + ERASURES, peer, prefix.encode()),
         ):
             entry = Entry.parse(data)
             try:
                 ruling = parse_ruling(entry.tag, entry.text)
             except JournalError:
                 continue
-            is_own_removal = isinstance(ruling, Cut) and ruling.node == self._me
-            if not (isinstance(ruling, Apply | Naming) or is_own_removal):
+            if not isinstance(ruling, Apply) and self._would_act(journal, ruling):
                 found.append((EntryPlace(log_id, seq), ruling))
             if len(found) == WAITING_MAX:
                 break
         return found
+
+    def waiting_cuts(self, journal: str, peer: bytes) -> set[bytes]:
+        """Return the nodes that `peer` has cut, and this node has not."""
+        cuts = (ruling for _, ruling in self.waiting(journal, peer, prefix="cut "))
+        return {cut.node for cut in cuts if isinstance(cut, Cut)}
+
+    def _would_act(self, journal: str, ruling: Ruling) -> bool:
+        """Return False for a ruling that is in effect, or could erase an entry nobody has seen."""
+        if isinstance(ruling, Erasure):
+            log = self._store.shared_log(ruling.target.log, frozenset([journal]))
+            exists = log is not None and ruling.target.seq < log.size
+            return exists and not self._erasures.is_erased(journal, ruling.target)
+        if isinstance(ruling, Cut):
+            return ruling.node != self._me
+        return isinstance(ruling, Retirement)
 
     def first_unadopted(self, log: Log) -> int:
         """Return the first erasure in a log that waits for a word, or else the size of the log."""

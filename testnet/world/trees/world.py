@@ -18,6 +18,11 @@ NODES_MIN: Final = 5  # the top, two depots, and a laptop for each
 RETRY_S: Final = 2.0  # how long a user waits for a node that is down
 
 
+def plot_of(seed: int) -> Plot:
+    """The seed also chooses one of six plans, so the plots follow at another pace."""
+    return list(Plot)[(seed + seed // len(Plot)) % len(Plot)]
+
+
 class TreeWorld(SplitWorld):
     """One tree and one story. Call `run` once.
 
@@ -32,8 +37,7 @@ class TreeWorld(SplitWorld):
         self.inviters = {north: top, south: top, laptops[0]: north, laptops[1]: south}
         for laptop in laptops[2:]:  # some trees have a fourth level
             self.inviters[laptop] = self.dice.choice([north, south, laptops[1]])
-        # The seed also chooses the plan, so step through the plots at another pace.
-        plot = list(Plot)[(seed + seed // len(Plot)) % len(Plot)]
+        plot = plot_of(seed)
         self.story = TreeStory(self, plot)
         self.puppet: Site | None = None
         if self.story.liar and len(laptops) > 2 and self.dice.random() < 0.5:

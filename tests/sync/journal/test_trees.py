@@ -1,20 +1,32 @@
 """Rulings in a tree of real engines. Spec: docs/spec/trees.md."""
 
+from collections import Counter
+from dataclasses import asdict
+from functools import partial
+
 import pytest
 
+from identity.attestation import attest
 from sync.errors import JournalError, NotBelow
+from sync.journal.consumers import Consumer
+from sync.journal.content import PATCH_MARK, EntryFile, canonical_json
 from sync.journal.entry import EntryPlace
 from sync.journal.erasures import DAILY_MAX
 from sync.journal.feed import JournalFeed, Position
 from sync.journal.link import TallyVerdict
+from sync.journal.remedies import Remedy
 from sync.journal.tables.arrival_marks import note_restore
+from sync.journal.tables.handled import REPORTS, EntryRange, HandledTable
 from sync.journal.tree import facts, rulings
 from sync.journal.tree.rulings import Apply, Cut, Erasure, Naming, Retirement
+from sync.journal.writer import NewEntry
 from sync.keep import Keep
 from tests.sync.journal.erasing import erasure_log, numbered, remove_all
 from tests.sync.journal.trees import Tree
+from tests.sync.journal_mesh import NETWORK, Node
 
 HOUR_MS = 3_600_000
+CID = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku"
 
 
 @pytest.fixture
@@ -218,6 +230,27 @@ def test_a_laptop_cannot_claim_a_node_by_naming_it(tree, victim):
     tree.rule(tree.n1, Naming(victim.id, "mine"), Erasure(place), Cut(victim.id, {}))
     tree.assert_shown(["entry"], tree.hq, tree.north, tree.south)
     assert not tree.north.engine.trees.removed("notes")
+
+
+def test_a_laptop_cannot_claim_a_key_before_its_node_is_known(tree):
+    tree.rule(tree.n1, Naming(tree.extra.id, "mine"), Cut(tree.extra.id, {}))
+    tree.invite(tree.south, tree.extra)
+    tree.add(tree.extra, "entry")
+    tree.settle(30)
+    tree.assert_shown(["entry"], tree.hq, tree.north)
+    assert tree.north.engine.trees.view.path_of("notes", tree.extra.id) == "south/extra"
+
+
+def test_a_depot_rules_on_a_laptop_that_another_depot_delivered_first(tree):
+    tree.cut(tree.hq, tree.north)
+    tree.invite(tree.north, tree.extra)
+    tree.pair(tree.south, tree.extra)
+    at_ms = steal(tree, tree.extra)
+    tree.rule(tree.south, Naming(tree.extra.id, "mine"))
+    tree.link(tree.hq, tree.north)
+    tree.remove(tree.north, tree.extra, at_ms)
+    tree.assert_shown(["honest"], tree.hq, tree.south)
+    assert tree.hq.engine.trees.view.path_of("notes", tree.extra.id) == "north/extra"
 
 
 def test_a_depot_with_permission_erases_a_whole_record_but_destroys_only_its_branch(tree):
@@ -445,8 +478,14 @@ def test_an_equal_is_cut_here_and_on_the_nodes_that_adopt_the_cut():
 
 def test_a_flood_of_cuts_is_bounded_and_does_not_protect_the_thief(tree, monkeypatch):
     monkeypatch.setattr(facts, "CUTS_MAX", 3)
+    monkeypatch.setattr(facts, "NODES_MAX", 8)
     at_ms = steal(tree, tree.n1)
-    puppets = [bytes([200, number]) * 16 for number in range(10)]
+    puppets = []
+    for puppet in map(Node, range(100, 110)):
+        tree.n1.keys[puppet.id] = puppet.author
+        tree.append(tree.n1, ["puppet"], author=puppet.id)
+        puppets.append(puppet.id)
+    assert len(tree.north.texts(tree.now)) == 2 + 7
     tree.rule(tree.n1, *(Naming(key, "p") for key in puppets), *(Cut(key, {}) for key in puppets))
     assert len(tree.hq.engine.trees.removed("notes")) == 3
     tree.remove(tree.north, tree.n1, at_ms)
@@ -517,3 +556,145 @@ def test_a_returning_entry_is_in_the_feed_once_and_its_report_is_void(tree):
         assert (len(page.arrivals), page.removed) == (1, 0)
     assert not reports.read("notes", 0, 9)
     tree.assert_has(tree.hq, ["entry"])
+
+
+@pytest.mark.parametrize("is_told", [False, True])
+def test_a_consumer_gets_a_returning_entry_again_only_if_told_of_its_erasure(tree, is_told):
+    handled = HandledTable(tree.hq.database)
+    with tree.hq.database.transaction():
+        tree.hq.engine.consumers.save(Consumer("c", "notes", b"agent", "s"))
+    early_ms = tree.moment()
+    seen, unseen = (tree.add(tree.n1, text) for text in ("seen", "unseen"))
+    later_ms = tree.moment()
+    with tree.hq.database.transaction():
+        handled.add("c", [EntryRange(seen.log, 0, 1)])
+    tree.remove(tree.north, tree.n1, early_ms)
+    with tree.hq.database.transaction():
+        handled.add("c", list(handled.unhandled("c", REPORTS)) if is_told else [])
+    tree.remove(tree.north, tree.n1, later_ms)
+    first = seen.seq if is_told else unseen.seq
+    assert list(handled.unhandled("c", seen.log)) == [EntryRange(seen.log, first, 2)]
+    assert handled.pending("c", with_agents=True, limit=9) == [(seen.log, False)]
+
+
+def test_a_consumer_that_passed_a_hidden_entry_gets_it_when_it_returns(tree):
+    handled = HandledTable(tree.south.database)
+    places = [tree.add(tree.s1, text, record=text) for text in ("a", "b", "c")]
+    at_ms = tree.moment()
+    tree.clean_up(tree.hq, "b")
+    log = places[0].log
+    with tree.south.database.transaction():
+        handled.add("c", list(handled.unhandled("c", log)))
+    tree.remove(tree.south, tree.hq, at_ms)
+    assert list(handled.unhandled("c", log)) == [EntryRange(log, 1, 2)]
+
+
+def test_the_files_of_a_hidden_entry_stay_until_it_is_destroyed(tree):
+    file = EntryFile("a.jpg", "image/jpeg", 3, "0" * 64)
+    text = canonical_json({"file": True, "set": {"photo": asdict(file)}})
+    place = tree.add(tree.n1, text, record="r")
+    files = tree.north.store.files
+    row = files.find("notes", place, 0)
+    at_ms = tree.moment()
+    tree.clean_up(tree.hq, "r")
+    assert (files.find("notes", place, 0), files.named(row.stored)) == (None, row)
+    tree.remove(tree.north, tree.hq, at_ms)
+    assert files.find("notes", place, 0) == row
+    tree.remove(tree.north, tree.n1, 0)
+    assert not tree.north.database.rows("SELECT name FROM file_trash")
+    tree.do(tree.north, lambda engine: engine.destroy_hidden("notes", [place], tree.now))
+    assert tree.north.database.rows("SELECT name FROM file_trash") == [(row.stored,)]
+
+
+def run_agent(tree, node, key):
+    """Let `node` run an agent with the signing key `key`."""
+    now_ms = tree.now.wall_ms
+    signed = {
+        "network": NETWORK,
+        "nonce": bytes(16),
+        "issued_ms": now_ms,
+        "until_ms": now_ms + HOUR_MS,
+    }
+    attestation = attest(node.key, key, name="agent", wasm_cid=CID, capabilities=(), **signed)
+    with node.database.transaction():
+        node.engine.introduce(key.public_key, node=node.id, attestation=attestation)
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+def test_a_laptop_cannot_cut_the_agent_of_another_node(tree, has_written):
+    agent = tree.extra
+    tree.hq.keys[agent.id] = agent.author
+    run_agent(tree, tree.hq, agent.key)
+    texts = ["early"] if has_written else []
+    for text in texts:
+        tree.append(tree.hq, [text], author=agent.id)
+    tree.rule(tree.n1, Naming(agent.id, "mine"), Cut(agent.id, {}))
+    tree.append(tree.hq, ["late"], author=agent.id)
+    tree.assert_shown([*texts, "late"], tree.hq, tree.north, tree.s1)
+
+
+def test_a_cut_covers_a_node_that_poses_as_an_agent(tree):
+    at_ms = steal(tree, tree.n1)
+    for node in tree.sites:
+        with node.database.transaction():
+            node.store.authors.keep_attestation(tree.n1.id, tree.extra.id, b"", is_mutual=True)
+    tree.remove(tree.north, tree.n1, at_ms)
+    tree.assert_shown(["honest"], tree.hq, tree.north)
+
+
+def test_the_new_depot_of_an_orphan_rules_only_on_what_it_delivered(tree):
+    old = tree.add(tree.n1, "old")
+    tree.remove(tree.hq, tree.north, tree.moment())
+    del tree.n1.policy.peers[tree.north.id]
+    tree.invite(tree.south, tree.n1)
+    tree.settle(60)
+    mistake = tree.add(tree.n1, "mistake")
+    tree.erase(tree.n1, mistake)
+    tree.rule(tree.south, Erasure(old))
+    tree.remove(tree.south, tree.n1, 0)
+    tree.assert_shown(["old"], tree.hq)
+    assert tree.hq.engine.trees.refused("notes") == {tree.south.id: 2}
+    tree.remove(tree.south, tree.n1, tree.moment())
+    assert tree.hq.engine.trees.is_removed("notes", tree.n1.id)
+
+
+def test_an_equal_is_advised_to_adopt_the_cut_that_explains_a_difference():
+    tree = Tree(is_linked=False)
+    first, second, thief = tree.sites[:3]
+    for pair in ((first, second), (first, thief), (second, thief)):
+        tree.pair(*pair)
+    tree.remove(first, thief, steal(tree, thief), seconds=60)
+    (advice,) = second.engine.remedies.advise(second.engine.tallies.with_peer(first.id))
+    assert (advice.remedy, advice.signer) == (Remedy.APPLY_ERASURES_OF_OTHERS, first.id)
+
+
+def test_the_work_of_a_cleanup_is_proportional_to_its_records():
+    def tick(steps, name):
+        steps[name] += 1
+        return False
+
+    def work(count):
+        tree = Tree(is_linked=False)
+        nodes = (tree.hq, tree.north, tree.n1)
+        tree.invite(tree.hq, tree.north)
+        tree.invite(tree.north, tree.n1)
+        records = [f"r{number}" for number in range(count)]
+        patches = [NewEntry(record, "patch", PATCH_MARK) for record in records]
+
+        def write(engine):
+            engine.append_entries("notes", tree.n1.id, patches, "", tree.now)
+            return engine.flush(tree.now)
+
+        def erase(engine):
+            return [sent for key in records for sent in engine.erase_record("notes", key, tree.now)]
+
+        tree.do(tree.n1, write)
+        steps = Counter()
+        for node in nodes:
+            node.database._connection.set_progress_handler(partial(tick, steps, node.name), 100)
+        tree.do(tree.hq, erase)
+        tree.assert_shown([], *nodes)
+        return steps
+
+    few = work(100)
+    assert all(steps <= 11 * few[name] for name, steps in work(1_000).items())

@@ -60,7 +60,7 @@ class Tree(ErasingMesh):
         for other in linked:
             self.cut(node, other)
         node.start(self.now)
-        node.engine.trees.use(node.policy.links)
+        node.engine.trees.use(node.policy.links, lambda name: node.policy.links(name).is_tree)
         node.engine.patches.has_permission.fill(lambda _, peer: peer in node.policy.erasers)
         for other in linked:
             self.connect(node, other)
