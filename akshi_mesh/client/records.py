@@ -376,6 +376,9 @@ class AsyncRecords(Generic[T]):
 
         An erased record's ID cannot be used again. The result is a dict, whose `confirmed` and
         `keeping` list the direct peers. Call this again for their current state.
+
+        Raises:
+            Denied: The journal follows another node, which has not allowed this one to erase.
         """
         erasure = await self._call(operations.erase, self.journal, _id_text(record_id), field=field)
         report(self.journal, erasure["notes"])
@@ -385,7 +388,7 @@ class AsyncRecords(Generic[T]):
         """Permanently erase several records, like `erase`, but wait once for each 1,000 of them.
 
         A peer is in the result's `confirmed` if it has erased them all. Beyond 100 IDs a day, each
-        peer's owner must approve. After a failure, repeat the call.
+        equal's owner must approve. After a failure, repeat the call.
         """
         if isinstance(record_ids, str):
             raise TypeError("erase_many takes a list of IDs; for one ID, use erase")

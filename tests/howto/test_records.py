@@ -34,6 +34,7 @@ def test_guide_works_as_written(monkeypatch):
         for step in PAGE.steps:
             bench.do(step)
         assert b"Harbor" not in (directory / "mirror.db").read_bytes()
+        bench.do(Step("akshi-node trust add laptop --allow eraser:orders --home office", ("…",)))
         with connect(home="laptop") as node:
             use_every_verb(node)
 

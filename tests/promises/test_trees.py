@@ -1,6 +1,7 @@
 """A tree from plain invitations, on real nodes: a theft or a cleanup is one command."""
 
 import datetime
+import shutil
 import time
 
 import pytest
@@ -93,7 +94,7 @@ def test_one_command_at_the_top_undoes_a_laptop_whose_depot_is_offline():
             assert "new key" in n1.type("join", made.out.strip()).err
 
 
-def test_each_depot_gets_everything_back_from_a_stolen_top():
+def test_each_depot_gets_everything_back_from_a_stolen_top(monkeypatch):
     with world.directory() as path:
         hq, north, south, n1 = nodes = [
             world.node(path, name) for name in ("hq", "north", "south", "n1")
@@ -118,6 +119,18 @@ def test_each_depot_gets_everything_back_from_a_stolen_top():
             assert photo_of(north, "north") is None
             assert "that hq has erased" in north.must("status").err
             hq.process.stop()
+
+            # The hidden copies and their files pass a check, and come back from a backup.
+            (path / "passphrase").write_text("correct horse battery staple")
+            (path / "passphrase").chmod(0o600)
+            with monkeypatch.context() as patch:
+                patch.setenv("AKSHI_PASSPHRASE_FILE", str(path / "passphrase"))
+                south.must("backup", str(path / "south.backup"))
+                south.process.stop()
+                south.must("fsck")
+                shutil.rmtree(south.home)
+                south.must("restore", str(path / "south.backup"))
+            south.start()
 
             for depot in north, south:
                 depot.must("trust", "remove", "hq", "--undo-after", stolen_at, "--yes")
@@ -171,3 +184,17 @@ def test_without_consent_the_author_keeps_a_hidden_copy_until_its_owner_erases_i
             north.must("records", "erase", "stock", "L-17", "--yes")
             wait_until(lambda: not files_with(north, secret), "the end of the hidden copy")
             wait_until(lambda: states() == {"north": "confirmed"}, "the confirmation")
+
+
+@pytest.mark.parametrize(
+    ("words", "said"),
+    [
+        ("north --undo-after yesterday", "2027-01-04T20:30 or 3h"),
+        ("north --undo-after 2999-01-01", "2027-01-04T20:30 or 3h"),
+        ("north --undo-after 3h --right journal:stock", "whole node"),
+        ("north/n1", "needs --undo-after"),
+    ],
+)
+def test_bad_removal_is_a_usage_error(tmp_path, words, said):
+    done = world.typed(tmp_path, "trust", "remove", *words.split())
+    assert (done.code, said in done.err) == (2, True)

@@ -14,8 +14,6 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Final, NamedTuple, assert_never
 
-from sync.journal.tree.rulings import Cut
-
 from akshi_mesh.api.shapes import PeerGap
 from akshi_mesh.cli.output import plural
 from akshi_mesh.context.trusted_nodes import TrustedNodes
@@ -27,6 +25,7 @@ from sync.journal.differences import OTHERS, Difference
 from sync.journal.engine import JournalEngine
 from sync.journal.link import TallyVerdict
 from sync.journal.remedies import Advice, Remedy
+from sync.journal.tree.rulings import Cut
 from sync.storage.database import Database
 
 NAMED_MAX: Final = 3  # authors in one sentence, where a DID takes 56 characters

@@ -36,8 +36,7 @@ def remove_writer(session: Session, who: str, undo_after: str, *, yes: bool) -> 
 
 
 def _note_restore(database: Database) -> None:
-    from sync.journal.tables.arrival_marks import note_restore
-
     from akshi_mesh.process.machine_clock import wall_ms
+    from sync.journal.tables.arrival_marks import note_restore
 
     note_restore(database, wall_ms())

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 import trio
-from sync.journal.tree.view import TreeView
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.features.journal.authored import place_of
@@ -26,12 +25,12 @@ from identity.keys import Did
 from sync.errors import NotBelow
 from sync.journal.entry import EntryPlace
 from sync.journal.store import JournalStore
+from sync.journal.tree.view import TreeView
 from sync.support import Feature
 
 if TYPE_CHECKING:
-    from sync.journal.tree.removal import Removal
-
     from akshi_mesh.features.journal.service import JournalService
+    from sync.journal.tree.removal import Removal
 
 log = structlog.get_logger()
 
@@ -110,7 +109,7 @@ class WriterRemover:
 
     def _not_below(self, node: bytes) -> Denied:
         name = self._name_of(node)
-        above = []
+        above: list[bytes] = []
         for journal in self._trees.journals_of(node)[:1]:
             inviter = self._trees.view.inviter_of(journal, node)
             while inviter is not None and inviter not in above:

@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 import trio
-from sync.journal.tree.rulings import Cut, Ruling
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.features.journal.authored import (
@@ -41,6 +40,7 @@ from identity.keys import Did
 from sync.journal.engine import STEP_PAUSE_S
 from sync.journal.entry import EntryPlace
 from sync.journal.rejections import void_places
+from sync.journal.tree.rulings import Cut, Ruling
 from sync.journal.unsynced import CHECKED_MAX
 
 if TYPE_CHECKING:

@@ -3,10 +3,9 @@
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
-from sync.journal.tree.rulings import Cut, Erasure, Retirement, Ruling
-
 from sync.journal.by_arrival import places_by_arrival
 from sync.journal.entry import EntryPlace
+from sync.journal.tree.rulings import Cut, Erasure, Retirement, Ruling
 from sync.storage.database import Database
 
 if TYPE_CHECKING:

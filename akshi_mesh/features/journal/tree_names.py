@@ -6,12 +6,11 @@ A path is the claim of the inviters, so the owner's own name for a node always c
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from sync.journal.tree.view import TreeView
-
 from akshi_mesh.api.errors import NotFound
 from identity.keys import Did
 from sync.journal.store import JournalStore
-from sync.storage.database import Database
+from sync.journal.tree.view import TreeView
+from sync.sql import SqlConnection
 
 if TYPE_CHECKING:
     from akshi_mesh.features.journal.service import JournalService
@@ -19,7 +18,7 @@ if TYPE_CHECKING:
 MATCHES_SHOWN: Final = 5
 
 
-def name_in_trees(database: Database, name: str, node: bytes) -> str:
+def name_in_trees(database: SqlConnection, name: str, node: bytes) -> str:
     """Return `name`, or the node's path if `name` is only its DID."""
     return (name.startswith("did:") and TreeView(database).path_of(None, node)) or name
 

@@ -23,7 +23,7 @@ def patch_row(patch: PatchInfo) -> Sequence[str]:
 
 def history_row(line: PatchInfo | UndoneInfo) -> Sequence[str]:
     if "outcome" not in line:
-        return patch_row(cast("PatchInfo", line))
+        return patch_row(line)
     undone = cast("UndoneInfo", line)
     pairs = _pairs(undone.get("values", {}), undone.get("applied", ()))
     change = f"({undone['outcome']} by {undone['decider']}) {pairs}"

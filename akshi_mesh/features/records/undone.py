@@ -3,12 +3,11 @@
 import json
 from typing import Final
 
-from sync.journal.tree.view import TreeView
-
 from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.features.records.operations import UndoneInfo
 from identity.keys import Did
 from sync.journal.entry import Entry, wall_of
+from sync.journal.tree.view import TreeView
 from sync.records.patch import Patch
 
 # A thief can write any number of patches, so a history has only the latest lines and values.

@@ -4,7 +4,8 @@ import pytest
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.features.invite.invitation import Invitation
-from identity.trust import Right
+from akshi_mesh.features.invite.journal_rights import without_old_positions
+from identity.trust import Right, Trusted
 from sync.errors import JournalError
 from tests.akshi_mesh.features.invite import world
 
@@ -19,7 +20,7 @@ def make(node, **options):
 
 def test_flags_change_the_stored_rights_and_not_the_invitation(tmp_path):
     plain, flagged = (world.InvitingNode(tmp_path / name, b"a") for name in "12")
-    line = make(flagged, allow=["journal:sales"], read_only=READS, all_writers=True).line
+    line = make(flagged, allow=["journal:sales"], read_only=READS, all_writers=True, equal=True).line
     assert line == make(plain, allow=[*WRITES, "journal:sales"]).line
     assert Right("journal", "prices") in Invitation.parse(line).rights
     # An older release grants exactly this column, so it must not contain `journal:prices`.
@@ -48,3 +49,24 @@ def test_contradictory_flags_create_no_invitation(tmp_path, options):
     with pytest.raises((BadRequest, JournalError)):
         make(node, **options)
     assert node.invite.listed() == []
+
+
+@pytest.mark.parametrize(
+    ("options", "offered"),
+    [({}, ["downstream:prices", "downstream:sales"]), ({"equal": True}, []), ({"approves": True}, [])],
+)
+def test_invitation_offers_a_position_in_each_journal_that_it_names(tmp_path, options, offered):
+    node = world.InvitingNode(tmp_path / "1", b"a")
+    make(node, allow=["journal:sales", "journal:team-*"], read_only=READS, **options)
+    (listed,) = node.invite.listed()
+    assert [right for right in listed.allow if right.startswith("downstream:")] == offered
+    assert listed.caps == ()
+
+
+@pytest.mark.parametrize("held", ["journal:sales", "journal:*", "reader:sales", "upstream:sales"])
+def test_invitation_gives_no_position_in_a_journal_that_a_peer_already_has(held):
+    rights = [Right("downstream", "sales"), Right("downstream", "news"), Right("journal", "sales")]
+    kept = without_old_positions(rights, Trusted(bytes(32), rights=frozenset([Right.parse(held)])))
+    assert Right("downstream", "sales") not in kept
+    assert Right("journal", "sales") in kept
+    assert (Right("downstream", "news") in kept) == (held != "journal:*")

@@ -49,7 +49,8 @@ def test_join_creates_mutual_trust_with_invited_permissions(
     assert there
     assert here
     assert (there.petname, here.petname, here.address) == ("bob", "ada", "192.0.2.7:4820")
-    assert set(map(str, there.rights)) == {"a2a:clerk", "journal:notes", "journal:team-*"}
+    invited = {"a2a:clerk", "journal:notes", "journal:team-*"}
+    assert set(map(str, there.rights)) == invited | {"downstream:notes"}
     # The inviter gets none of the joiner's agents, and only the journals that the invitation names.
     assert here.rights == {Right("journal", "notes")}
     assert (joined.did, joined.allow, joined.unshared) == (ada.did, ("journal:notes",), ())
