@@ -47,7 +47,7 @@ from akshi_mesh.transport.handshake import INVITATION_SECRET_BYTES, invitation_k
 from akshi_mesh.transport.limits import THROUGH
 from identity.errors import IdentityError
 from identity.keys import Did
-from identity.trust import CapRight, DailySpend, Right, Scope, Trusted
+from identity.trust import CapRight, DailySpend, Right, Scope, Trusted, TrustStore
 from sandbox.audit import AuditEvent
 from sandbox.errors import AuditUnavailable
 from sandbox.formats.hints import RunOn
@@ -399,18 +399,13 @@ class InviteService:
         """
         invitation = self._read(line, as_device=as_device)
         peer = invitation.inviter
-        did = str(Did(invitation.inviter))
-        named = [right for right in invitation.rights if right.act == "journal"]
         store = self.trust.store
         known = store.get(peer)
         shared = known.rights if known else frozenset()
-        exact = [right for right in named if "*" not in right.glob]
+        exact = _exact_journals(invitation, own_writers=own_writers, all_writers=all_writers)
         journals = [right for right in exact if right in shared or self.may_share(right.glob)]
         new = [right.glob for right in journals if right not in shared]
         choices = JoinChoices(new, equal or bool(invitation.group), own_writers)
-        if own_writers and (all_writers or not exact):
-            why = "--own-writers needs an invitation that names a journal, and no --all-writers"
-            raise BadRequest(why, hint="akshi-node join")
         journals += _extra_rights("writers", exact, "accept all writers") if all_writers else ()
         journals += _extra_rights("eraser", exact, "allow erasing") if allow_erase else ()
         # A dry run: refuse a bad name or right before the invitation is used up.
@@ -436,7 +431,7 @@ class InviteService:
         if self.ways:  # otherwise a broken relay would go unnoticed until it is needed
             await self.ways.wait_for_attempt(brokers)
         return Joined(
-            did,
+            str(Did(peer)),
             trusted.petname if trusted else None,
             address or answered_at,
             may=learned.may,
@@ -448,11 +443,7 @@ class InviteService:
             membership=joined.message,
             notes=(*learned.notes, *joined.notes),
             follows=learned.follows,
-            upstreams={
-                journal: store.name_of(upstream)
-                for journal in unshared
-                if (upstream := store.upstream_of(journal))
-            },
+            upstreams=_upstream_names(store, unshared),
         )
 
     async def _trust_inviter(
@@ -701,6 +692,21 @@ def build(node: "NodeContext") -> InviteService:
     node.links.authenticator.invitations.fill(lambda: service)
     node.expects.append(service.expects)
     return service
+
+
+def _exact_journals(invitation: Invitation, *, own_writers: bool, all_writers: bool) -> list[Right]:
+    """Return the journals that are named without a wildcard, and check the options for them."""
+    rights = invitation.rights
+    exact = [right for right in rights if right.act == "journal" and "*" not in right.glob]
+    if own_writers and (all_writers or not exact):
+        why = "--own-writers needs an invitation that names a journal, and no --all-writers"
+        raise BadRequest(why, hint="akshi-node join")
+    return exact
+
+
+def _upstream_names(store: TrustStore, journals: Sequence[str]) -> dict[str, str]:
+    upstreams = {journal: store.upstream_of(journal) for journal in journals}
+    return {journal: store.name_of(key) for journal, key in upstreams.items() if key}
 
 
 def _extra_rights(act: str, journals: Sequence[Right], purpose: str) -> list[Right]:

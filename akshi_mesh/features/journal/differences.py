@@ -103,7 +103,7 @@ class DifferenceReports:
         """Return the last known differences with `peer` whose authors are known."""
         named = (found for found in self.engine.tallies.with_peer(peer) if found.author != OTHERS)
         groups: dict[object, DifferenceGroup] = {}
-        removers = cache(self._removers)
+        removers = cache(self.removers)
 
         def with_removals(advice: Advice) -> Advice:
             journal, node = advice.difference.author
@@ -122,7 +122,7 @@ class DifferenceReports:
             groups[key].differences.append(advice.difference)
         return list(groups.values())
 
-    def _removers(self, journal: str) -> dict[bytes, bytes]:
+    def removers(self, journal: str) -> dict[bytes, bytes]:
         """Map each node that an equal's waiting ruling removes to that equal."""
         trees = self.engine.trees
         links = trees.links(journal)

@@ -107,7 +107,8 @@ class JournalGaps:
         if lacking > 0:
             text = f"this node lacks {plural(lacking, 'older entry')} of {journal!r}"
             hint = f"if no peer has them: akshi-node journal acknowledge {journal}"
-            for signer in self.engine.rejections.signers_of_withheld(journal)[:1]:
+            signers = self.engine.rejections.signers_of_withheld(journal)
+            for signer in [*signers, *self.differences.removers(journal).values()][:1]:
                 name = self.trust.name_of(signer)
                 name = "self" if signer == self.engine.erasures.me else name
                 text += f", and {name} has erased some or all of them"

@@ -68,8 +68,8 @@ class TreePositions:
             if right.act not in JOURNAL_ACTS or "*" in journal:
                 continue
             if self.may_lead(journal, peer):
-                option = " --read-only" if right.act == "reader" else ""
-                command = f"akshi-node journal share {journal} --with {name}{option}"
+                command = f"akshi-node journal share {journal} --with {name}"
+                command += " --read-only" if right.act == "reader" else ""
                 yield f"an equal in {journal!r}; to be its upstream: {command}"
             elif self.may_follow(journal, peer):
                 command = f"akshi-node journal accept {journal} --from {name}"
@@ -88,10 +88,10 @@ class TreePositions:
         trees = self.mesh.journals.trees
         for peer, count in sorted(trees.refused(journal).items()):
             name = self._name_of(peer)
-            remove = f"akshi-node trust remove {shlex.quote(name)} --undo-after TIME"
+            remove = f"akshi-node trust remove {shlex.quote(name)} --undo-after 3h"
             yield (
                 f"this node refused {plural(count, 'ruling')} from {name} in {journal!r}, which "
-                f"went beyond its branch; if it was stolen: {remove}"
+                f"went beyond its branch; if it was stolen, for example three hours ago: {remove}"
             )
         for peer in trees.refused_by(journal):
             name = self._name_of(peer)

@@ -71,9 +71,11 @@ def read_by_arrival(
     if shown and not session.as_json:
         node = page["node"]
         output.note("this node recorded the order and the arrival; the author chose the rest")
-        remove = f"akshi-node trust remove {node} --undo-after"
-        output.hint(f"to undo the entries after the last honest one: {remove} ID")
-        output.hint(f"if none is honest: {remove} 2000-01-01")
+        output.hint(
+            "to undo the entries after the last honest one: "
+            f"akshi-node trust remove {node} --undo-after ID"
+        )
+        output.note("if none is honest, pass a time before the first instead of an ID")
 
 
 def erase_everywhere(session: Session, review: ErasureReview, *, yes: bool) -> None:

@@ -240,7 +240,7 @@ RUNNING = {  # in this order
     "journal read X": "journal read notes",
     "journal read X --ids": "journal read notes --ids",
     "journal read X --json": "journal read notes --json",
-    "journal writers X": "journal writers notes",
+    "journal writers JOURNAL": "journal writers notes",
     "journal verify X": "journal verify notes",
     "mcp list": "mcp list",
     "peers": "peers",
@@ -493,6 +493,11 @@ ELSEWHERE = {  # other tests run these as printed
     "journal unshare X --with X": "tests/promises/test_shared_journals.py",
     "journal follow X": "tests/promises/test_journal_feed.py",
     "journal erase X --from X": "tests/promises/test_journal_erasing.py",
+    "trust remove X --undo-after 3h": "tests/promises/test_trees.py",
+    "journal accept X --all-writers": "tests/releases/test_all_writers.py",
+    "journal read JOURNAL --author X --by-arrival": (
+        "tests/akshi_mesh/features/journal/test_reviews.py"
+    ),
     "trust remove X --undo-after ID": "tests/akshi_mesh/features/journal/test_reviews.py",
     "journal read X --author X --by-arrival": "tests/akshi_mesh/features/journal/test_reviews.py",
     "journal erase X --refused --output X-refused.tar.gz": (

@@ -20,7 +20,9 @@ def make(node, **options):
 
 def test_flags_change_the_stored_rights_and_not_the_invitation(tmp_path):
     plain, flagged = (world.InvitingNode(tmp_path / name, b"a") for name in "12")
-    line = make(flagged, allow=["journal:sales"], read_only=READS, all_writers=True, equal=True).line
+    line = make(
+        flagged, allow=["journal:sales"], read_only=READS, all_writers=True, equal=True
+    ).line
     assert line == make(plain, allow=[*WRITES, "journal:sales"]).line
     assert Right("journal", "prices") in Invitation.parse(line).rights
     # An older release grants exactly this column, so it must not contain `journal:prices`.
@@ -53,7 +55,11 @@ def test_contradictory_flags_create_no_invitation(tmp_path, options):
 
 @pytest.mark.parametrize(
     ("options", "offered"),
-    [({}, ["downstream:prices", "downstream:sales"]), ({"equal": True}, []), ({"approves": True}, [])],
+    [
+        ({}, ["downstream:prices", "downstream:sales"]),
+        ({"equal": True}, []),
+        ({"approves": True}, []),
+    ],
 )
 def test_invitation_offers_a_position_in_each_journal_that_it_names(tmp_path, options, offered):
     node = world.InvitingNode(tmp_path / "1", b"a")

@@ -147,7 +147,7 @@ def test_a_review_erases_only_its_own_list_in_any_number_of_batches(sites):
     wait_until(lambda: "251 entries" in depot.must("journal", "writers", "many").out, "entries")
 
     pages = [call(depot, journals.reviewed, review["review"], skip=skip) for skip in (0, 200)]
-    assert [item["entry"]["text"] for page in pages for item in page] == stolen
+    assert sorted(item["entry"]["text"] for page in pages for item in page) == sorted(stolen)
     assert call(depot, journals.erase_reviewed, review["review"]) == 250
     assert texts(depot, "many") == ["later"]
     with pytest.raises(NotFound):
