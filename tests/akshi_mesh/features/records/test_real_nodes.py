@@ -43,8 +43,8 @@ def get(node, journal, record_id="17"):
 
 
 def share(hub, node, journal, *options):
-    line = hub.must("invite", "--name", node.name, "--allow", f"journal:{journal}", "--equal").out
-    assert node.join(line, "--name", hub.name, *options).code == 0
+    line = hub.must("invite", "--name", node.name, "--allow", f"journal:{journal}").out
+    assert node.join(line, "--name", hub.name, "--equal", *options).code == 0
 
 
 def add_keep(node, journal):
@@ -264,7 +264,7 @@ def test_calls_warn_of_quotas_and_of_a_read_only_share():
             fill(15, "reached their quota")
             call(ann, records.update, "prices", "17", {})
             ann.must("journal", "share", "prices", "--with", "bob", "--read-only")
-            wait_until(lambda: bob.type("journal", "accept", "prices").code == 0, "offer")
+            bob.must("journal", "share", "prices", "--with", "ann")  # `accept` would refuse writes
             wait_until(
                 lambda: "ann refuses" in str(call(bob, records.update, "prices", "18", {})), "note"
             )
