@@ -19,6 +19,7 @@ effect if it is given later. If it is revoked, the waiting ones become undecided
 """
 # ruff: noqa: S608 - only constants are interpolated into SQL
 
+import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
@@ -61,6 +62,9 @@ class PatchErasures:
         self._store = self.erasures.store
         self._db = self._store.database
         self._me = self.erasures.me
+        # Storing the position rewrites a row for each ID, so with many IDs it stays in memory.
+        self._swept: dict[str, int] = {}
+        self._db.after_rollback.append(self._swept.clear)
         self.is_due = self.has_work()  # whether the engine should call `step`
 
     def _may_erase(self, journal: str, node: bytes) -> bool:
@@ -118,6 +122,7 @@ class PatchErasures:
             self.sign(journal, record_id, RETIRED)
         sql = "REPLACE INTO retired_records VALUES (?, ?, ?, 0, true)"
         self._db.execute(sql, (journal, record_id, self._me))
+        self._swept.pop(journal, None)
         self._drop_staged()
         self.is_due = True
         hidden = self._store.bin.of_record(journal, record_id)  # the sweep cannot see these
@@ -174,14 +179,19 @@ class PatchErasures:
         if (found := self._db.row(sql, (self._me,))) is None:
             return None
         journal, start = found
-        sql = f"SELECT record, by_owner FROM {_UNSWEPT} WHERE {unswept} AND journal = ?"
-        by_owner = dict(self._db.rows(sql, (self._me, journal)))
+        start = self._swept.pop(journal, start)
         entries = self._db.rows(
             "SELECT id, key, seq, data FROM journal_logs l NOT INDEXED CROSS JOIN journal_entries"
             f" WHERE l.journal = {JOURNAL_ID} AND id >= ?2 AND log = id"
             " AND seq >= iif(id = ?2, ?3, 0) ORDER BY id, seq LIMIT ?4",
             (journal, *divmod(start, SIZE_MAX), SWEPT_MAX),
         )
+        tags = json.dumps(sorted({Entry.tag_of(data) for *_, data in entries}))
+        sql = (
+            "SELECT record, by_owner FROM json_each(?) CROSS JOIN retired_records"
+            " ON (journal, record, eraser) = (?, value, ?) WHERE +sweep_at IS NOT NULL"
+        )
+        by_owner = dict(self._db.rows(sql, (tags, journal, self._me)))
         end = None
         patches = {}
         for row, log_id, seq, data in entries:
@@ -195,6 +205,10 @@ class PatchErasures:
             # A thief with this node's key may have retired the ID, so `_grant` applies its limit.
             if not by_owner[record_id] and self._sign_once(journal, record_id, place):
                 self.on_late(journal, record_id)
+        sql = f"SELECT 1 FROM {_UNSWEPT} WHERE {unswept} AND journal = ? LIMIT 1 OFFSET ?"
+        if end is not None and self._db.value(sql, (self._me, journal, ERASED_MAX)):
+            self._swept[journal] = end
+            return str(journal)
         sql = f"UPDATE {_UNSWEPT} SET sweep_at = max(sweep_at, ?) WHERE {unswept} AND journal = ?"
         self._db.execute(sql, (end, self._me, journal))  # the maximum is null if `end` is
         return str(journal)
@@ -207,6 +221,7 @@ class PatchErasures:
         self.is_due |= self._grant(base_journal(source.name.journal), source.name.author, now_ms)
         self.erasures.receive(source, places, now_ms)
         if source.name.author == self._me:  # this node was restored
+            self._swept.clear()
             self._drop_staged()
             self.is_due = True
 

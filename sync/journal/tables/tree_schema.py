@@ -53,6 +53,7 @@ TREE_SCHEMA: Final = (
             ("cuts", "journal, link, budget", "kind = 'cut' AND adopted NOT NULL"),
             ("retirements", "journal, tag", "kind = 'retirement' AND adopted NOT NULL"),
             ("unadopted", "log, seq", "kind = 'erasure' AND adopted IS NULL"),
+            ("erasures", "log, seq", "kind = 'erasure'"),
             ("malformed", "journal", "kind = 'malformed'"),
             ("unsaid", "journal, is_unsaid", "is_unsaid"),
             ("destroyed", "signer, destroyed_ms", "destroyed_ms NOT NULL"),

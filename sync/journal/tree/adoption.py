@@ -75,7 +75,7 @@ class Adoption:
         )
         log = self.store.log(log_id)
         size = log.size if log else 0  # a repair may have lost the log
-        end = max(start, min(size, start + STEP_MAX))
+        end: int = max(start, min(size, start + STEP_MAX))
         sql = "UPDATE tree_logs SET read = ?, is_due = ? WHERE log = ?"
         self._db.execute(sql, (end, end < size, log_id))
         if log is None or start == end or self.store.authors.vouched_by(log.name.author):
@@ -141,8 +141,8 @@ class Adoption:
         self._db.execute(
             f"{_CLAIM} SELECT log, seq, ?, journal FROM tree_rulings WHERE log = ? AND seq >= ?"  # noqa: S608
             " AND seq < ? AND +journal = ? AND adopted IS NULL AND kind <> 'malformed'"
-            " ORDER BY seq",
-            (peer, said.log, said.start, said.stop, journal),
+            " AND (signer <> ?6 OR signer = ?1) ORDER BY seq",  # an echo of own rulings is no claim
+            (peer, said.log, said.start, said.stop, journal, self.hiding.erasures.me),
         )
 
     # --- judging ----------------------------------------------------------------------------------

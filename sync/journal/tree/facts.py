@@ -91,12 +91,14 @@ class StoredFacts:
             " AND link = ? AND budget = ? AND kind = 'cut' AND adopted NOT NULL",
             (self.journal, peer, budget),
         )
-        return bool(count < (NODES_MAX if budget < 0 else CUTS_MAX) and size_bytes < CUT_BYTES_MAX)
+        count_max = 2 * NODES_MAX if budget < 0 else CUTS_MAX
+        return bool(count < count_max and size_bytes < CUT_BYTES_MAX)
 
     def has_room_for_node(self, node: bytes, peer: bytes) -> bool:
         if peer not in self._links.downstreams or node in (peer, self.me) or self.knows(node):
             return True
-        return self.nodes.count_brought(peer) < NODES_MAX + len(self.state.standing.by_node)
+        removed = min(len(self.state.standing.by_node), NODES_MAX)
+        return self.nodes.count_brought(peer) < NODES_MAX + removed
 
     def target(self, place: EntryPlace) -> Target | None:
         log = self.log(place.log)

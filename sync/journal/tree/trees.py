@@ -280,10 +280,9 @@ class JournalTrees:
             place = EntryPlace(log.id, seq)
             self.is_due |= self._adoption.note_arrival(log.id, seq, seq + 1)
             if data := self._store.tombstones.stored(log, seq):
-                sql = (
-                    "SELECT eraser FROM erasures WHERE log = ? AND seq = ? AND unapplied = 'valid'"
-                )
-                decider = self._db.value(sql, place) or self._me
+                sql = "SELECT eraser FROM erasures WHERE log = ? AND seq = ? AND journal = ?"
+                sql += " AND +unapplied = 'valid'"
+                decider = self._db.value(sql, (*place, journal)) or self._me
                 self._hiding.write_history(log, seq, data, decider, is_cut=False)
 
     # --- steps ------------------------------------------------------------------------------------
@@ -550,8 +549,11 @@ class JournalTrees:
         row = self._db.row("SELECT read, role FROM tree_logs WHERE log = ?", (log.id,))
         if row is None or row[1] in (Role.EQUAL, Role.SELF):
             return log.size
-        sql = "SELECT min(seq) FROM tree_rulings WHERE log = ? AND kind = 'erasure'"
-        first: int | None = self._db.value(f"{sql} AND adopted IS NULL", (log.id,))
+        first: int | None = self._db.value(
+            "SELECT min(seq) FROM tree_rulings INDEXED BY tree_unadopted"
+            " WHERE log = ? AND kind = 'erasure' AND adopted IS NULL",
+            (log.id,),
+        )
         return min(log.size, row[0] if first is None else first)
 
     def unconfirmed_below(self, log: Log) -> dict[bytes, int]:
@@ -559,7 +561,10 @@ class JournalTrees:
         downstreams = self.links(base_journal(log.name.journal)).downstreams
         sql = "SELECT peer, applied FROM journal_confirmations WHERE log = ?"
         applied = dict(self._db.rows(sql, (log.id,))) if downstreams else {}
-        sql = "SELECT min(seq) FROM tree_rulings WHERE log = ? AND seq >= ? AND target_log NOT NULL"
+        sql = (
+            "SELECT min(seq) FROM tree_rulings INDEXED BY tree_erasures"
+            " WHERE log = ? AND seq >= ? AND kind = 'erasure'"
+        )
         firsts = {
             start: self._db.value(sql, (log.id, start))
             for start in {applied.get(peer, 0) for peer in downstreams}

@@ -69,7 +69,8 @@ class TreeOracle:
         for judge in story.judges:
             judge.disk.settle()
             for place in _shown(judge) & self._written.keys():
-                if self._written[place] != Written(story.liar, None):
+                site, record = self._written[place]
+                if site is not story.liar or record is not None:
                     self._promises.append(Promise(place, judge, judge.restores))
 
     def problem(self) -> str:
@@ -82,7 +83,9 @@ class TreeOracle:
         story = world.story
         honest = [site for site in world.sites if site is not story.liar]
         if story.plot is not Plot.TOP:
-            return [[site for site in honest if story.liar not in world.ancestors(site)]]
+            return [
+                [site for site in honest if all(above in honest for above in world.ancestors(site))]
+            ]
         return [
             [site for site in honest if depot in (site, *world.ancestors(site))]
             for depot in story.judges
