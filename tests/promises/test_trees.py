@@ -6,6 +6,8 @@ import time
 
 import pytest
 
+from akshi_mesh.client import connect
+from akshi_mesh.features.records import operations as records
 from tests.promises import world
 from tests.promises.journal_erasing import files_with, new_secret
 from tests.promises.world import Node, wait_until
@@ -21,8 +23,8 @@ def invite(parent: Node, child: Node, *options: str) -> None:
 
 
 def stock(node: Node) -> dict:
-    records = node.type("records", "list", "stock", "--json").objects
-    return {record["id"]: record["value"].get("qty") for record in records}
+    listed = node.type("records", "list", "stock", "--json").objects
+    return {record["id"]: record["value"].get("qty") for record in listed}
 
 
 def wait_stock(expected: dict, *nodes: Node) -> None:
@@ -89,6 +91,11 @@ def test_one_command_at_the_top_undoes_a_laptop_whose_depot_is_offline():
             last = hq.must("records", "history", "stock", "rope").out.splitlines()[-1]
             assert "north/n1" in last
             assert "(undone by " in last
+            assert last.endswith("qty=0")
+            token = hq.must("client", "add", "app", "--allow=journal:stock", "--json").objects[0]
+            with connect(home=hq.home, token=token["token"]) as client:
+                undone = client.call(records.history, "stock", "rope")["undone"]
+            assert [(line["outcome"], "values" in line) for line in undone] == [("undone", False)]
 
             made = hq.must("invite", "--allow", "journal:stock")
             assert "new key" in n1.type("join", made.out.strip()).err

@@ -15,11 +15,13 @@ def wait_for_entries(node, *texts):
     wait_for(lambda: sorted(node.texts("stock")) == sorted(texts))
 
 
-def test_old_depot_keeps_syncing_and_the_gap_is_reported(tmp_path):
+def test_old_depot_keeps_syncing_with_a_reported_gap_until_it_is_converted(tmp_path):
     hq, laptop = (record.new_node(tmp_path / name) for name in ("hq", "laptop"))
     old = record.new_node(tmp_path / "old", PREVIOUS)
     with ExitStack() as stack:
-        for node in (hq, laptop, old):
+        before_upgrade = stack.enter_context(ExitStack())
+        before_upgrade.enter_context(old.running(*LISTEN))
+        for node in (hq, laptop):
             stack.enter_context(node.running(*LISTEN))
         for node in (laptop, old):
             line = hq.command("invite", "--name", node.home.name, "--allow", "journal:stock")
@@ -35,3 +37,12 @@ def test_old_depot_keeps_syncing_and_the_gap_is_reported(tmp_path):
         wait_for_entries(old, "from hq", "from old", "stolen")
         wait_for(lambda: "ignores removals" in hq.command("peers"))
         wait_for(lambda: "synced with gaps" in old.command("peers"))
+
+        before_upgrade.close()
+        upgraded = type(old)(old.home)
+        stack.enter_context(upgraded.running(*LISTEN))
+        assert "upstream:" not in upgraded.command("trust", "list")
+        wait_for(lambda: "to remove: " in upgraded.run("journal", "accept", "stock").stderr)
+        wait_for_entries(upgraded, "from hq", "from old", "stolen")
+        upgraded.command("journal", "accept", "stock", "--yes")
+        wait_for_entries(upgraded, "from hq", "from old")

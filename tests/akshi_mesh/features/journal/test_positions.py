@@ -8,6 +8,8 @@ from akshi_mesh.features.invite import operations as invitations
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.records import operations as records
 from akshi_mesh.features.trust import operations as trust
+from akshi_mesh.process.machine_clock import now
+from sync.journal.entry import EntryPlace
 from sync.journal.view import JournalView
 from tests.akshi_mesh.features.files.linked_nodes import WAIT_S, nodes, until
 from tests.akshi_mesh.features.invite.world import HOUR_MS
@@ -184,6 +186,23 @@ async def test_node_below_erases_neither_its_patches_nor_records_nor_others_entr
         await shows(hq, 2)
         await call(records.erase, "stock", "rope")
         await until(lambda: hq.node.mesh.journals.patches.is_retired("stock", "rope"))
+
+
+async def test_refused_ruling_warns_on_both_nodes_despite_acknowledge(tmp_path):
+    async with nodes(tmp_path, hq="", north="") as (hq, north):
+        await join(north, hq)
+        entry = await hq.node.call(journals.append, "stock", "from hq")
+        await shows(north, 1)
+        mesh = north.node.mesh
+        with mesh.transaction():  # the command would refuse this
+            places = [EntryPlace.parse(entry["place"])]
+            mesh.after_commit(mesh.journals.erase_everywhere("stock", places, now()))
+        await until(lambda: "hq refused a ruling" in north.warnings())
+        for member in hq, north:
+            await member.node.call(journals.acknowledge, "stock")
+        assert "refused 1 ruling from north" in hq.warnings()
+        assert "hq refused a ruling" in north.warnings()
+        await shows(hq, 1)
 
 
 async def test_owner_destroys_a_hidden_entry_by_its_id(tmp_path):
