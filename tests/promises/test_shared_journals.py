@@ -206,7 +206,7 @@ def test_read_only_share_refuses_the_readers_entries_until_it_is_widened(
     assert ada.must(*share, "--read-only").out == "news (1 entry) is offered to bob, read-only\n"
     assert "with bob (read-only)" in ada.must("journal", "list").out
     world.wait_until(lambda: journal(bob, "news"), "offer")
-    bob.must("journal", "accept", "news")
+    bob.must("journal", "share", "news", "--with", "ada")  # `accept` would refuse writes
     world.wait_until(lambda: "headline" in entries(bob, "news"), "entry of ada")
     bob.must("journal", "append", "news", "rumor")
     world.wait_until(lambda: "ada refuses" in bob.must("journal", "read", "news").err, "refusal")
