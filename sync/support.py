@@ -57,6 +57,7 @@ class Feature(Enum):
 
     COPY_FILES = ("copy-files", "hold the files of a copy")
     PEER_CAPS = ("peer-caps", "apply a token's peer: capability")
+    JOURNAL_TREES = ("journal-trees", "apply the erasures and removals of a journal's tree")
 
     def __init__(self, wire_name: str, ability: str) -> None:
         self.wire_name = wire_name

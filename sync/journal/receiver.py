@@ -15,6 +15,7 @@ from identity.errors import Expired, FromTheFuture, IdentityError
 from identity.membership import Membership
 from sync.clock import Moment
 from sync.errors import JournalError
+from sync.hook import Hook
 from sync.journal.entry import (
     Checkpoint,
     ForkProof,
@@ -35,6 +36,7 @@ from sync.journal.quota import Full, NodeQuotas
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Batch, Log
 from sync.journal.terms import JournalNode
+from sync.journal.tree.trees import JournalTrees
 from sync.merkle import Frontier
 
 HOLES_MAX: Final = 256  # gaps per log; entries that would add another are not stored
@@ -113,6 +115,8 @@ class Admission:
         self._network = network
         # The node that claims each rejected author. This is only used in messages to the user.
         self.claims: dict[bytes, bytes] = {}
+        # A tree link carries every erasure log, because a ruling needs a neighbor's word anyway.
+        self.is_tree_link: Hook[[str, bytes], bool] = Hook(lambda _journal, _peer: False)
         self._new_author: bytes | None = None  # the last new author whose attestation was stored
 
     def admits(self, journal: str, author: bytes) -> bool:
@@ -186,6 +190,7 @@ class Admission:
             self._takes_node(journal, node, source)
             or self._may_relay(journal, author, node, source)
             or (author == node and self.holds_for_owner(journal, node))
+            or (is_erasures(journal) and self.is_tree_link(base_journal(journal), source.peer))
         )
 
     def _is_permitted(self, journal: str, author: bytes, node: bytes, source: EntrySource) -> bool:
@@ -331,6 +336,7 @@ class EntryReceiver:
         admission: Admission,
         quotas: NodeQuotas,
         patches: PatchErasures,
+        trees: JournalTrees,
         *,
         network: str,
     ) -> None:
@@ -338,6 +344,7 @@ class EntryReceiver:
         self._admission = admission
         self._quotas = quotas
         self._patches = patches
+        self._trees = trees
         self._erasures = patches.erasures
         self._network = network
 
@@ -348,16 +355,23 @@ class EntryReceiver:
 
         `shared` is the set of journals shared with that peer.
         """
-        intake = self._take(message, source, shared=shared, now=now)
+        known = self._store.shared_log(message.log, shared)
+        size = known.size if known else 0
+        intake = self._take(message, known, source, shared=shared, now=now)
         if not isinstance(intake, Stored):
             self._admission.forget_unused()  # agent keys are free, so they could fill the disk
             return intake
         if not self._admission.relay_of(intake.log.name, source):
             # A stored membership makes this node offer the log on every link.
             self._admission.keep_membership(intake.log.name.author, source)
-        if is_erasures(intake.log.name.journal) and intake.times:
+        log = intake.log
+        has_grown = log.size > size
+        if has_grown and self._trees.note_stored(log, size, log.size, source.peer, has_grown=True):
+            intake = replace(intake, has_tombstones=True)
+        if is_erasures(log.name.journal) and intake.times:
             records = message.entries[-len(intake.times) :]
-            self._patches.receive(intake.log, message.end - len(records), records, now.wall_ms)
+            self._patches.receive(log, message.end - len(records), records, now.wall_ms)
+            self._trees.read_now(log)
         return intake
 
     def supply(self, message: Entries, log: Log, source: EntrySource) -> Stored | Full | None:
@@ -386,6 +400,7 @@ class EntryReceiver:
         if permit:
             self._store.permits.use(source.peer, permit, len(entries))
         self._store.supply(log, entries)
+        self._trees.note_stored(log, min(entries), max(entries) + 1, source.peer, has_grown=False)
         return Stored(log, tuple(times))
 
     def fill(self, message: Entries, log: Log, source: EntrySource) -> Stored | Full | None:
@@ -417,7 +432,10 @@ class EntryReceiver:
         claimed = self._claim(log.name, log, batch, source)
         if not isinstance(claimed, Batch):
             return claimed if isinstance(claimed, Full) else None
-        return Stored(self._store.fill(log, hole, edge, claimed, over), tuple(batch.times))
+        filled = self._store.fill(log, hole, edge, claimed, over)
+        end = batch.frontier.size
+        self._trees.note_stored(filled, batch.start, end, source.peer, has_grown=False)
+        return Stored(filled, tuple(batch.times))
 
     def _claim(
         self, name: LogName, log: Log | None, batch: Batch, source: EntrySource
@@ -445,9 +463,14 @@ class EntryReceiver:
         return full or batch
 
     def _take(
-        self, message: Entries, source: EntrySource, *, shared: frozenset[str], now: Moment
+        self,
+        message: Entries,
+        log: Log | None,
+        source: EntrySource,
+        *,
+        shared: frozenset[str],
+        now: Moment,
     ) -> Intake:
-        log = self._store.shared_log(message.log, shared)
         if log is not None and message.checkpoint is not None:
             beyond_fork = log.frozen_at is not None and message.end > log.frozen_at
             if message.end <= log.size or beyond_fork:
@@ -459,13 +482,15 @@ class EntryReceiver:
                     return ProtocolViolation(
                         "the checkpoint does not cover the entries sent with it"
                     )
-                refused = self._refused(checkpoint.log, message, source, shared, now)
+                refused = self._refused(
+                    checkpoint.log, message, source, shared, now, is_new=not log
+                )
                 return refused or self._with_checkpoint(checkpoint, message, log, source)
             assert message.proof is not None, "entries have a checkpoint or a proof"
             proof = ForkProof.parse(message.proof, network=self._network)
             if proof.log.id != message.log:
                 return ProtocolViolation("the fork proof is for another log")
-            refused = self._refused(proof.log, message, source, shared, now)
+            refused = self._refused(proof.log, message, source, shared, now, is_new=not log)
             return refused or self._with_proof(proof, message, log, source)
         except (JournalError, IdentityError) as failure:
             return ProtocolViolation(str(failure))
@@ -477,6 +502,8 @@ class EntryReceiver:
         source: EntrySource,
         shared: frozenset[str],
         now: Moment,
+        *,
+        is_new: bool,
     ) -> NotAdmitted | ProtocolViolation | None:
         if name.journal not in shared:
             return NotAdmitted(name)
@@ -487,7 +514,8 @@ class EntryReceiver:
             is_unattested = self._store.authors.vouched_by(name.author) is None
             if is_unattested and self._admission.relay_of(name, source):
                 return NotAdmitted(name)  # the agent of a barred node must not pass for a node
-        if self._admission.takes(name.journal, name.author, source):
+        is_taken = self._admission.takes(name.journal, name.author, source)
+        if is_taken and (not is_new or self._trees.has_room_for(name, source.peer)):
             return None
         return NotAdmitted(name)
 

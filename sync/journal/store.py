@@ -27,7 +27,9 @@ from sync.journal.entry import (
     leaves_of,
     tombstone_of,
 )
+from sync.journal.tables.arrival_marks import ArrivalMarks
 from sync.journal.tables.authors import AuthorTable
+from sync.journal.tables.bin import BinTable
 from sync.journal.tables.differences import DifferenceTable
 from sync.journal.tables.entries import SUBTREE, EntryTable
 from sync.journal.tables.files import FileTable, may_have_files
@@ -82,6 +84,8 @@ class JournalStore:
         self.pending = PendingEntries(database)
         self.permits = PermitTable(database)
         self.differences = DifferenceTable(database)
+        self.bin = BinTable(database)
+        self.marks = ArrivalMarks(database)
 
     # --- logs ---------------------------------------------------------------------------------
 
@@ -423,7 +427,7 @@ class JournalStore:
     def remove(self, log: Log, end: int, count_max: int) -> tuple[int, int]:
         """Remove up to `count_max` entries before index `end`.
 
-        Return their count and total bytes.
+        Return their count and total bytes, including their copies in the bin.
         """
         if end <= log.removed:
             return 0, 0
@@ -437,16 +441,19 @@ class JournalStore:
         for table, column, below in (
             ("journal_entries", "seq", base.size),
             ("journal_tombstones", "seq", base.size),
+            ("journal_returns", "seq", base.size),
             ("journal_checkpoints", "size", base.size),
             ("journal_subtrees", "number", base.size // SUBTREE),
         ):
             self._db.execute(
                 f"DELETE FROM {table} WHERE log = ? AND {column} < ?", (log.row, below)
             )
+        is_all = base.size == log.size
+        hidden_bytes = self.bin.delete(log.id, 0, SIZE_MAX if is_all else base.size)
         self.files.delete(log, 0, base.size)
         self.arrivals.remove_before(log.row, base.size)
         self.tombstones.refresh(log, log.removed, base.size)
-        if base.size == log.size and log.frozen_at is not None:  # also delete what the fork hid
+        if is_all and log.frozen_at is not None:  # also delete what the fork hid
             self.files.delete(log, base.size, SIZE_MAX)
             self.arrivals.remove_from(log.row, base.size)
             self._db.execute("DELETE FROM journal_entries WHERE log = ?", (log.row,))
@@ -459,7 +466,7 @@ class JournalStore:
             (base.size, length, log.row),
         )
         self._replace_holes(log, holes, [Hole(Frontier(), base)])
-        return len(rows), length
+        return len(rows), length + hidden_bytes
 
     def want_again(self, log: Log) -> None:
         """Turn a log's removed entries into an ordinary gap, and request all its gaps anew."""

@@ -2,10 +2,10 @@
 
 import json
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any
+from typing import Any, cast
 
 from akshi_mesh.cli import output
-from akshi_mesh.features.records.operations import FieldInfo, PatchInfo, RecordInfo
+from akshi_mesh.features.records.operations import FieldInfo, PatchInfo, RecordInfo, UndoneInfo
 from sandbox.formats.record_updates import describe_operation
 
 
@@ -25,6 +25,15 @@ def patch_row(patch: PatchInfo) -> Sequence[str]:
     change = "(deleted)" if patch["is_delete"] else pairs
     user = f" ({shown_name(patch['by'])})" if "by" in patch else ""
     return output.when(patch["at_ms"]), patch["writer"] + user, change
+
+
+def history_row(line: PatchInfo | UndoneInfo) -> Sequence[str]:
+    if "outcome" not in line:
+        return patch_row(line)
+    undone = cast("UndoneInfo", line)
+    pairs = _pairs(undone.get("values", {}), undone.get("applied", ()))
+    change = f"({undone['outcome']} by {undone['decider']}) {pairs}"
+    return output.when(undone["at_ms"]), undone["writer"], change.rstrip()
 
 
 def field_cells(record: RecordInfo) -> list[tuple[str, str]]:

@@ -1,0 +1,145 @@
+"""Look up in the database what `rules.py` needs to know."""
+
+from dataclasses import dataclass
+from typing import Final
+
+from sync.journal.content import PATCH_MARK, erasable_record
+from sync.journal.entry import ERASURES, Entry, EntryPlace
+from sync.journal.messages import Policy
+from sync.journal.store import JournalStore
+from sync.journal.tables.rows import Log
+from sync.journal.tree.nodes import LEVELS_MAX, OF_NODE, TreeNodes
+from sync.journal.tree.policy import TreeState
+from sync.journal.tree.rules import Sides, Target
+from sync.journal.tree.rulings import Cut
+
+# A node keeps all adopted cuts in memory, so each downstream may bring only this many for each
+# level of its branch. A thief who fills its own level cannot stop its inviter from cutting it.
+CUTS_MAX: Final = 1_024
+CUT_BYTES_MAX: Final = 2 << 20  # of their texts, which can list 50,000 logs
+NODES_MAX: Final = 2_048  # that one downstream may bring, because each may need a cut
+
+
+@dataclass(eq=False, repr=False)
+class StoredFacts:
+    """The `Facts` of the journal of `state`."""
+
+    store: JournalStore
+    policy: Policy
+    state: TreeState
+    me: bytes
+
+    def __post_init__(self) -> None:
+        self._db = self.store.database
+        self._links = self.state.links
+        self.journal = self.state.journal
+        self.nodes = TreeNodes(self._db, self.journal, self.me)
+
+    def log(self, log_id: bytes) -> Log | None:
+        return self.store.shared_log(log_id, frozenset([self.journal]))
+
+    def knows(self, node: bytes) -> bool:
+        return (
+            node in self._links.peers or self.nodes.row(node).is_in_tree or bool(self.logs_of(node))
+        )
+
+    def is_behind(self, node: bytes, peer: bytes) -> bool:
+        return peer in self.nodes.branches(node, self._links)
+
+    def has_brought(self, peer: bytes, subject: EntryPlace | Cut) -> bool:
+        if isinstance(subject, EntryPlace):
+            return self.nodes.has_moved(peer, subject.log, subject.seq, subject.seq + 1)
+        logs = self.logs_of(subject.node)
+        kept = [(log, subject.sizes.get(log.id, 0)) for log in logs]
+        has_any = any(self.nodes.has_moved(peer, log.id, log.size, log.size) for log in logs)
+        return has_any and all(
+            size >= log.size or self.nodes.has_moved(peer, log.id, size, log.size)
+            for log, size in kept
+        )
+
+    def is_orphan(self, node: bytes) -> bool:
+        state = self.state
+        if not (state.standing.by_node or state.former):
+            return False
+        inviters = self.nodes.inviters(node)
+        return any(key in state.standing.by_node or key in state.former for key in inviters)
+
+    def logs_of(self, node: bytes) -> list[Log]:
+        """Return the logs and erasure logs of `node` and its agents."""
+        sql = f"SELECT key FROM journal_logs l WHERE {OF_NODE} ORDER BY id"  # noqa: S608
+        names = (self.journal, self.journal + ERASURES)
+        keys = (key for name in names for (key,) in self._db.rows(sql, (name, node)))
+        return list(filter(None, map(self.store.log, keys)))
+
+    def may_name(self, signer: bytes, node: bytes, peer: bytes) -> bool:
+        is_agent = self.store.authors.vouched_by(node) is not None
+        return not is_agent and self.nodes.may_name(signer, node, peer, self._links)
+
+    def budget_of(self, cut: Cut, signer: bytes, peer: bytes) -> int:
+        """Return the signer's level below `peer`, or its complement for the cut of a new author.
+
+        The authors that a thief has invented must not use up the room for later removals.
+        """
+        chain = [signer, *self.nodes.inviters(signer)]
+        level = chain.index(peer) if peer in chain else LEVELS_MAX
+        return ~level if cut.cause and not cut.sizes else level
+
+    def has_room_for(self, cut: Cut, signer: bytes, peer: bytes) -> bool:
+        budget = self.budget_of(cut, signer, peer)
+        ((count, size_bytes),) = self._db.rows(
+            "SELECT count(*), total(octet_length(text)) FROM tree_rulings WHERE journal = ?"
+            " AND link = ? AND budget = ? AND kind = 'cut' AND adopted NOT NULL",
+            (self.journal, peer, budget),
+        )
+        count_max = 2 * NODES_MAX if budget < 0 else CUTS_MAX
+        return bool(count < count_max and size_bytes < CUT_BYTES_MAX)
+
+    def has_room_for_node(self, node: bytes, peer: bytes) -> bool:
+        if peer not in self._links.downstreams or node in (peer, self.me) or self.knows(node):
+            return True
+        removed = min(len(self.state.standing.by_node), NODES_MAX)
+        return self.nodes.count_brought(peer) < NODES_MAX + removed
+
+    def target(self, place: EntryPlace) -> Target | None:
+        log = self.log(place.log)
+        if log is None or place.seq >= log.size:
+            return None
+        data = self.store.tombstones.stored(log, place.seq) or self.store.bin.entry(place)
+        return self.describe(log, data)
+
+    def describe(self, log: Log, data: bytes | None) -> Target:
+        author = log.name.author
+        node = self.store.authors.node_of(author)
+        if data is None or (record := record_of(data)) is None:
+            return Target(author, node, is_known=data is not None)
+        return Target(author, node, True, record, is_delete=erasable_record(data) is None)
+
+    def has_obeyed(self, signer: bytes, place: EntryPlace) -> bool:
+        target = self.target(place)
+        if target is None or not self.policy.may_erase(self.journal, signer, is_member=False):
+            return False
+        sql = (
+            "SELECT 1 FROM erasures WHERE (log, seq, journal, eraser) = (?, ?, ?, ?)"
+            " AND (? OR is_granted) AND coalesce(unapplied, 'hidden') = 'hidden'"
+        )
+        return bool(self._db.value(sql, (*place, self.journal, signer, signer == target.node)))
+
+    def sides(self, signer: bytes, author_node: bytes) -> Sides:
+        links = self._links
+        # A branch that was removed since is still below this node.
+        branches = self.nodes.branches(signer, links)
+        is_signer_below = bool(branches) or self.me in self.nodes.inviters(signer)
+        return Sides(
+            signer,
+            self.me,
+            links.upstream,
+            is_signer_below=is_signer_below,
+            is_same_branch=bool(branches & self.nodes.branches(author_node, links)),
+            is_author_above=self.nodes.is_above(author_node, links),
+            has_consent=links.upstream in links.erasers,
+        )
+
+
+def record_of(data: bytes) -> str | None:
+    """Return the ID of the record that an encoded entry changes, or None for a plain entry."""
+    return Entry.tag_of(data) if Entry.field_of(data, "originator").endswith(PATCH_MARK) else None

@@ -1,0 +1,199 @@
+"""Remember which link each node is behind, and who has named it. Spec: trees.md §3."""
+
+from typing import Final, NamedTuple
+
+from sync.journal.entry import KEY_BYTES
+from sync.journal.tree.links import Role, TreeLinks
+from sync.journal.tree.rulings import Naming
+from sync.sql import SqlConnection
+
+LEVELS_MAX: Final = 8  # of a path such as north/n1
+OF_NODE: Final = (  # the logs of the node ?2 and its agents in the journal ?1
+    "l.journal = (SELECT id FROM journal_names WHERE name = ?1) AND l.author IN"
+    " (SELECT ?2 UNION ALL SELECT author FROM journal_attestations WHERE node = ?2)"
+)
+
+
+class NodeRow(NamedTuple):
+    source: bytes | None = None
+    inviter: bytes | None = None
+    name: str | None = None
+    label: str | None = None
+    own_name: str | None = None
+    was_neighbor: bool = False
+    upstream: bytes | None = None
+
+    @property
+    def is_in_tree(self) -> bool:
+        return bool(self.inviter or self.label or self.was_neighbor)
+
+
+class TreeNodes:
+    """The nodes of one journal. Change them in a transaction."""
+
+    def __init__(self, database: SqlConnection, journal: str, me: bytes = b"") -> None:
+        self._db = database
+        self._journal = journal
+        self._me = me
+
+    def row(self, node: bytes) -> NodeRow:
+        sql = (
+            "SELECT source, inviter, name, label, own_name, was_neighbor, upstream FROM tree_nodes"
+            " WHERE journal = ? AND node = ?"
+        )
+        return NodeRow(*self._db.row(sql, (self._journal, node)) or ())
+
+    def inviters(self, node: bytes) -> list[bytes]:
+        """Return the node that invited `node`, the one that invited that node, and so on."""
+        chain: list[bytes] = []
+        while len(chain) < LEVELS_MAX and (inviter := self.row(node).inviter):
+            chain.append(inviter)
+            node = inviter
+        return chain
+
+    def source(self, node: bytes) -> bytes | None:
+        """Return the link that first delivered a log of `node`, or None if that is unknown."""
+        return self.row(node).source or self._earlier_relay(node)
+
+    def _earlier_relay(self, node: bytes) -> bytes | None:
+        """Return who relayed logs that an older release stored. Its quota names that peer."""
+        quota: bytes | None = self._db.value(
+            "SELECT sponsor FROM journal_logs l CROSS JOIN journal_relayed USING (key)"  # noqa: S608
+            f" WHERE {OF_NODE} ORDER BY l.id LIMIT 1",
+            (self._journal, node),
+        )
+        return quota[:KEY_BYTES] if quota else None
+
+    def branches(self, node: bytes, links: TreeLinks) -> set[bytes]:
+        """Return the downstreams behind which `node` is. Only a cycle of links makes it two."""
+        source = self.source(node)
+        inviters = self.inviters(node)
+        claims = [source, *inviters]
+        if self._is_near(node, source, links):
+            claims = [node]
+        elif self._is_outside(node, inviters, links):
+            claims = []  # a laptop that visits another branch can be first to deliver its entries
+        return {claim for claim in claims if claim is not None and claim in links.downstreams}
+
+    def _is_outside(self, node: bytes, inviters: list[bytes], links: TreeLinks) -> bool:
+        """Return whether the names place `node` above this node, or in another branch."""
+        if self._me in inviters:
+            return False
+        above = {links.upstream, *self.inviters(self._me)}
+        return not above.isdisjoint([node, *inviters])
+
+    def _is_near(self, node: bytes, source: bytes | None, links: TreeLinks) -> bool:
+        """Return whether `node` is this node or a peer. A fleet's member has no trust entry."""
+        if node == self._me or node in links.peers or links.is_neighbor(node):
+            return True
+        row = self.row(node)
+        return row.was_neighbor or (source == node and not row.is_in_tree)
+
+    def is_above(self, node: bytes, links: TreeLinks) -> bool:
+        """Return whether the entries of `node` reach this one from its upstream."""
+        if node == links.upstream:
+            return True
+        if node == self._me or node in links.peers or self._me in self.inviters(node):
+            return False
+        return links.upstream is not None and self.source(node) == links.upstream
+
+    def may_name(self, signer: bytes, node: bytes, peer: bytes, links: TreeLinks) -> bool:
+        """Return whether the downstream `peer` may say that `signer` has invited `node`.
+
+        A name alone is not enough, or whoever learns a key first could claim its node for good.
+        The node must have confirmed it, or else that link must have delivered the node.
+        """
+        source = self.source(node)
+        if self._is_near(node, source, links) or not self._fits_under(signer, node):
+            return False
+        row = self.row(node)
+        if row.upstream is not None:
+            return row.upstream == signer
+        return row.inviter == signer if row.is_in_tree else source == peer
+
+    def _fits_under(self, signer: bytes, node: bytes) -> bool:
+        chain = [signer, *self.inviters(signer)]
+        return node not in chain and len(chain) <= LEVELS_MAX
+
+    def role_of(self, signer: bytes, links: TreeLinks) -> Role:
+        if signer == self._me:
+            return Role.SELF
+        if links.is_neighbor(signer):
+            return Role.UPSTREAM if signer == links.upstream else Role.DOWNSTREAM
+        if self.row(signer).is_in_tree:
+            return Role.DISTANT
+        source = None if signer in links.peers else self.source(signer)
+        return Role.DISTANT if source and self.row(source).is_in_tree else Role.EQUAL
+
+    def note_delivery(self, node: bytes, peer: bytes, log_id: bytes, now_ms: int) -> bool:
+        """Record that `peer` has added to a log of `node`. Return whether that is news."""
+        if self.row(node).source:
+            return False
+        sql = f"SELECT 1 FROM journal_logs l WHERE {OF_NODE} AND key <> ?3"  # noqa: S608
+        is_older = bool(self._db.value(sql, (self._journal, node, log_id)))
+        self._note_first(node, peer, 0 if is_older else now_ms)
+        self._set(node, "source = ?", (is_older and self._earlier_relay(node)) or peer)
+        return True
+
+    def note_name(self, signer: bytes, naming: Naming, peer: bytes, now_ms: int) -> None:
+        """Record a `naming` that was adopted on the word of `peer`. A key keeps its inviter."""
+        node = naming.node
+        self._note_first(node, peer, now_ms)
+        if signer == self._me:
+            self._set(node, "own_name = ?, was_neighbor = true", naming.name)
+        if naming.is_above:
+            self._set(
+                node, "label = iif(?, ?2, coalesce(label, ?2))", signer == self._me, naming.name
+            )
+            return
+        row = self.row(node)
+        is_free = row.inviter in (None, signer) or row.upstream == signer
+        if is_free and self._fits_under(signer, node):
+            self._set(node, "inviter = ?, name = ?", signer, naming.name)
+
+    def count_brought(self, peer: bytes) -> int:
+        sql = "SELECT count(*) FROM tree_nodes WHERE journal = ? AND first_link = ?"
+        return int(self._db.value(sql, (self._journal, peer)))
+
+    def note_upstream(self, node: bytes, upstream: bytes) -> None:
+        """Record which upstream `node` has named. That binds only `node`, so it needs no word."""
+        self._note_first(node, node, 0)
+        self._set(node, "upstream = coalesce(upstream, ?)", upstream)
+
+    def note_moved(self, peer: bytes, log_id: bytes, start: int, end: int) -> None:
+        """Record that `peer` has delivered a range of a log whose node has lost its inviter."""
+        self._db.execute(
+            "INSERT INTO tree_moved VALUES (?, ?, ?3, ?4) ON CONFLICT DO UPDATE"
+            " SET start = iif(stop = ?3, start, ?3), stop = ?4",
+            (log_id, peer, start, end),
+        )
+
+    def has_moved(self, peer: bytes, log_id: bytes, start: int, end: int) -> bool:
+        sql = "SELECT 1 FROM tree_moved WHERE log = ? AND peer = ? AND start <= ? AND stop >= ?"
+        return bool(self._db.value(sql, (log_id, peer, start, end)))
+
+    def note_neighbor(self, node: bytes) -> None:
+        self._note_first(node, node, 0)
+        self._set(node, "was_neighbor = true")
+
+    def neighbors_ever(self) -> frozenset[bytes]:
+        sql = "SELECT node FROM tree_nodes INDEXED BY tree_neighbors"
+        rows = self._db.rows(f"{sql} WHERE journal = ? AND was_neighbor", (self._journal,))
+        return frozenset(node for (node,) in rows)
+
+    def brought_after(self, peer: bytes, after_ms: int) -> list[bytes]:
+        """Return the nodes of which this one first heard through `peer`, after that time."""
+        rows = self._db.rows(
+            "SELECT node FROM tree_nodes WHERE journal = ? AND first_link = ?2 AND first_ms > ?3"
+            " AND node NOT IN (?2, ?4) AND NOT was_neighbor ORDER BY first_ms, node",
+            (self._journal, peer, after_ms, self._me),
+        )
+        return [node for (node,) in rows]
+
+    def _note_first(self, node: bytes, peer: bytes, at_ms: int) -> None:
+        sql = "INSERT OR IGNORE INTO tree_nodes (journal, node, first_link, first_ms)"
+        self._db.execute(f"{sql} VALUES (?, ?, ?, ?)", (self._journal, node, peer, at_ms))
+
+    def _set(self, node: bytes, assignments: str, *values: object) -> None:
+        sql = f"UPDATE tree_nodes SET {assignments} WHERE journal = ? AND node = ?"  # noqa: S608
+        self._db.execute(sql, (*values, self._journal, node))
