@@ -435,14 +435,18 @@ class Entry:
     place: str | None = field(default=None, compare=False, repr=False)
     record: str | None = field(default=None, compare=False, repr=False)
     files: tuple[Json, ...] = field(default=(), compare=False, repr=False)
-    is_in_future: bool = field(default=False, compare=False, repr=False)
+    # Without an annotation, this is not a field. Programs unpack `astuple(entry)`.
+    is_in_future = False
 
     @classmethod
     def read(cls, entry: Json) -> "Entry":
         """Create an instance from a journal entry in JSON form."""
         given: list[Any] = list(map(entry.get, ("author", "at_ms", "score", "place", "record")))
-        given += [tuple(entry.get("files", ())), entry.get("is_in_future", False)]
-        return cls(entry["id"], entry["tag"], entry["text"], entry.get("originator", ""), *given)
+        given.append(tuple(entry.get("files", ())))
+        found = cls(entry["id"], entry["tag"], entry["text"], entry.get("originator", ""), *given)
+        if entry.get("is_in_future"):
+            object.__setattr__(found, "is_in_future", True)
+        return found
 
 
 @dataclass(frozen=True)
