@@ -84,7 +84,7 @@ WAYS = {
     "answers to chat commands": "akshi_mesh/assistant/chat/service.py",
     "sealed copies": (
         "~backups/making.py ~backups/service.py ~backups/survey.py ~backups/transfer.py"
-        " ~backups/sealed_files/sender.py"
+        " ~backups/file_transfer/sender.py"
     ),
     "reviews of removed devices": "~devices/review.py",
     "traces and the log": "~telemetry/service.py",

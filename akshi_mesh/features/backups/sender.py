@@ -18,6 +18,7 @@ import trio
 from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.backups import folders, making, sealed
+from akshi_mesh.features.backups.file_transfer import delivery
 from akshi_mesh.features.backups.health import CopyHealth, lacking_files
 from akshi_mesh.features.backups.label import CopyLabel
 from akshi_mesh.features.backups.progress import (
@@ -28,7 +29,6 @@ from akshi_mesh.features.backups.progress import (
     MadePart,
 )
 from akshi_mesh.features.backups.retention import DAY_MS
-from akshi_mesh.features.backups.sealed_files import delivery
 from akshi_mesh.features.backups.sealed_files.store import SealedFileStore
 from akshi_mesh.features.backups.settings import CopySettings
 from akshi_mesh.features.backups.store import PartOffer, folder_of

@@ -15,6 +15,7 @@ from akshi_mesh.features.backups.progress import own_folder
 from akshi_mesh.features.backups.retention import DAY_MS
 from akshi_mesh.features.backups.sender import CopySender
 from akshi_mesh.features.backups.settings import CopySettings
+from akshi_mesh.features.backups.stream_io import SERVICE
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.transport.streams.stream import LinkStream
@@ -169,7 +170,7 @@ def build(node: "NodeContext") -> BackupsService:
     """Create the backup service, and accept the copies of the owner's other devices."""
     service = BackupsService(node)
     holder = service.holder
-    node.links.streams.serve(transfer.SERVICE, handle=service.receive, check=holder.check)
+    node.links.streams.serve(SERVICE, handle=service.receive, check=holder.check)
     survey.attach(node)
     node.observers.append(service)
     node.warnings.append(service.warnings)

@@ -8,6 +8,7 @@ from akshi_mesh.transport.pace import crossing_s
 from akshi_mesh.transport.streams.errors import StreamReset
 from akshi_mesh.transport.streams.stream import LinkStream
 
+SERVICE: Final = "copy"
 # Long enough to verify a large part on a slow disk. The time on a slow link is added to it.
 IDLE_TIMEOUT_S: Final = 300.0
 IN_FLIGHT_BYTES_MAX: Final = 4 << 20  # the unsent data that a timeout allows for

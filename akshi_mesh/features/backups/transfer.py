@@ -18,15 +18,16 @@ import trio
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups import sealed, store
 from akshi_mesh.features.backups.config import BackupsConfig
+from akshi_mesh.features.backups.file_transfer.receiving import receive_files
 from akshi_mesh.features.backups.label import NO_LABEL, CopyLabel
 from akshi_mesh.features.backups.layout import MARKER
 from akshi_mesh.features.backups.operations import HeldCopy
-from akshi_mesh.features.backups.sealed_files.receiving import receive_files
 from akshi_mesh.features.backups.sealed_files.store import SealedFileStore
 from akshi_mesh.features.backups.store import IncomingCopy, PartOffer
 from akshi_mesh.features.backups.stream_io import (
     IDLE_TIMEOUT_S,
     IN_FLIGHT_BYTES_MAX,
+    SERVICE,
     receive_exactly,
 )
 from akshi_mesh.process.home import LockHolder
@@ -41,7 +42,6 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger()
 
-SERVICE: Final = "copy"
 CHUNK_BYTES: Final = 256 << 10  # read or written in one call to a thread
 RESERVE_BYTES: Final = 512 << 20  # a holder leaves this free, which is above its own disk warning
 MACHINE_ID_BYTES: Final = 16

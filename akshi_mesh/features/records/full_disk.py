@@ -7,13 +7,18 @@ The triggers that purge an erased value do not reach that index. So it is thrown
 any answer that came from it, as soon as the stored entries change.
 """
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from akshi_mesh.features.journal.operations import Note
-from akshi_mesh.features.records.service import RecordService, with_temporary_index
 from sync.errors import StorageUnavailable
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.journal.service import JournalService
+    from akshi_mesh.features.records.service import RecordService
 
 AnswerT = TypeVar("AnswerT", bound=Any)  # a dict with `notes`
 _ENTRIES_STATE: Final = (
@@ -27,6 +32,7 @@ class FullDiskReads:
     """Keeps the index in memory between the reads of one outage, such as the pages of an export."""
 
     records: RecordService
+    with_temporary_index: Callable[[JournalService], RecordService]
     _fallback: RecordService | None = field(default=None, init=False)
     _state: object = field(default=None, init=False)  # of the entries that `_fallback` has indexed
 
@@ -46,7 +52,7 @@ class FullDiskReads:
             if self._fallback is None or state != self._state:
                 reader = journals.database.reader()
                 stopped = replace(journals, database=reader, mesh=None, keepers=None)
-                self._fallback = with_temporary_index(stopped)
+                self._fallback = self.with_temporary_index(stopped)
                 self._state = state
             answer = await ask(self._fallback)
             if state == self._entries_state():

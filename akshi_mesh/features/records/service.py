@@ -72,7 +72,7 @@ class RecordService:
     def full_disk(self) -> FullDiskReads:
         from akshi_mesh.features.records.full_disk import FullDiskReads
 
-        return FullDiskReads(self)
+        return FullDiskReads(self, with_temporary_index)
 
     @cached_property
     def lister(self) -> RecordLists:

@@ -16,9 +16,9 @@ from nacl.public import SealedBox
 from akshi_mesh.context.home_hooks import StoredFile
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups import store
+from akshi_mesh.features.backups.file_transfer.receiving import FilesOffer, receive_files
 from akshi_mesh.features.backups.retention import DAY_MS
 from akshi_mesh.features.backups.sealed_files import file_list
-from akshi_mesh.features.backups.sealed_files.receiving import FilesOffer, receive_files
 from akshi_mesh.features.backups.sealed_files.segments import (
     CONTENT_BYTES,
     SEGMENT_BYTES,

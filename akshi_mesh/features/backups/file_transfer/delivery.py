@@ -8,9 +8,9 @@ import trio
 
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.backups import store
+from akshi_mesh.features.backups.file_transfer.sender import IS_METERED, OutgoingFiles, is_metered
 from akshi_mesh.features.backups.progress import FOLDER_KEY, CopyProgress, FilesState
 from akshi_mesh.features.backups.sealed_files.file_list import OwnFileList
-from akshi_mesh.features.backups.sealed_files.sender import IS_METERED, OutgoingFiles, is_metered
 from identity.errors import AkshiError
 from sync.support import Feature
 

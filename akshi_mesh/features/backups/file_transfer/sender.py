@@ -11,10 +11,10 @@ from typing import IO, TYPE_CHECKING, Final
 
 import trio
 
-from akshi_mesh.features.backups import transfer
-from akshi_mesh.features.backups.sealed_files import file_list, receiving
+from akshi_mesh.features.backups.file_transfer import receiving
+from akshi_mesh.features.backups.file_transfer.receiving import COUNTS, NO, WANTED, YES, FilesOffer
+from akshi_mesh.features.backups.sealed_files import file_list
 from akshi_mesh.features.backups.sealed_files.file_list import OwnFileList
-from akshi_mesh.features.backups.sealed_files.receiving import COUNTS, NO, WANTED, YES, FilesOffer
 from akshi_mesh.features.backups.sealed_files.segments import SealedFile
 from akshi_mesh.features.backups.sealed_files.store import (
     DISK_FULL,
@@ -24,7 +24,12 @@ from akshi_mesh.features.backups.sealed_files.store import (
     save_list,
 )
 from akshi_mesh.features.backups.settings import CopyPermit
-from akshi_mesh.features.backups.stream_io import IN_FLIGHT_BYTES_MAX, receive_exactly, send_in_time
+from akshi_mesh.features.backups.stream_io import (
+    IN_FLIGHT_BYTES_MAX,
+    SERVICE,
+    receive_exactly,
+    send_in_time,
+)
 from akshi_mesh.transport.streams.errors import StreamReset
 from akshi_mesh.transport.streams.stream import LinkStream
 from sync.metering import METERED
@@ -65,7 +70,7 @@ class OutgoingFiles:
     async def send_to(self, peer: bytes) -> None:
         """Send the files to a device. Raises AkshiError, OSError or trio.TooSlowError."""
         streams = self._node.links.streams
-        async with await streams.open(peer, transfer.SERVICE, self.offer.request()) as stream:
+        async with await streams.open(peer, SERVICE, self.offer.request()) as stream:
             list_bytes = 0
             if await receive_exactly(stream, 1) == YES:
                 list_bytes = self.offer.list_bytes
