@@ -72,6 +72,14 @@ def row(task: TaskInfo, names: dict[str, str], asking: set[str]) -> dict[str, An
         kind = "warn"
         label = "waiting"
         icon = "clock"
+    elif task.get("outcome") == "unknown":
+        kind = "warn"
+        label = "outcome unknown"
+        icon = ""
+    elif task.get("outcome") == "rejected":
+        kind = "warn"
+        label = "rejected"
+        icon = "cross"
     peer = names.get(task["peer"], task["peer"])
     is_sent = task["direction"] == "sent"
     return {

@@ -2,11 +2,20 @@
 
 from typing import Any
 
+import pytest
+
+from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskSpan
 from akshi_mesh.gateways.dashboard.host_calls import host_calls
 from akshi_mesh.gateways.dashboard.pages.tasks import LANES_MAX, Timeline
-from tests.akshi_mesh.gateways.dashboard.pages.world import MADE, RECORD, TASK, hostile_node
+from tests.akshi_mesh.gateways.dashboard.pages.world import (
+    MADE,
+    RECORD,
+    TASK,
+    TASK_INFO,
+    hostile_node,
+)
 from tests.akshi_mesh.gateways.dashboard.serving import serving
 
 
@@ -64,3 +73,33 @@ async def test_task_filter_is_forwarded_and_invalid_values_ignored() -> None:
     )
     assert (second["state"], second["before"]) == (None, "")
     assert third["before"] == "", "SQLite takes no such number"
+
+
+@pytest.mark.parametrize(
+    ("state", "outcome", "label"),
+    [
+        ("TASK_STATE_FAILED", "unknown", "outcome unknown"),
+        ("TASK_STATE_CANCELED", "unknown", "outcome unknown"),
+        ("TASK_STATE_FAILED", "rejected", "rejected"),
+        ("TASK_STATE_FAILED", "failed", "failed"),
+    ],
+)
+async def test_task_pages_tell_doubt_from_a_rejection_and_a_failure(
+    state: str, outcome: str, label: str
+) -> None:
+    info = {**TASK_INFO, "state": state, "final": True, "outcome": outcome}
+    api = hostile_node()
+    api.changed = {
+        **api.changed,
+        operations.get: info,
+        operations.list_: [info],
+        approvals.list_: [],
+    }
+    async with serving(api) as browser:
+        await browser.log_in()
+        page = (await browser.ask(f"/tasks/{TASK}")).text
+        table = (await browser.ask("/tasks")).text.partition("<tbody")[2]
+    assert f"{label}</span>" in page.lower()
+    assert f"{label}</span>" in table.lower()
+    assert ("Find out before you send it again" in page) == (outcome == "unknown")
+    assert ("Why it failed" in page) == (outcome == "failed")
