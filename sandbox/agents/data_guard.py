@@ -14,6 +14,7 @@ import trio
 from sandbox.agents.agent_context import AgentContext
 from sandbox.agents.attempt import Attempt
 from sandbox.agents.task_context import TaskContext
+from sandbox.agents.task_steps import SKIPPED
 from sandbox.agents.worker_session import KillReason, WorkerBroken, WorkerSession
 from sandbox.agents.workspace import POLL_S
 from sandbox.audit import RECORDS_PER_S, AuditEvent, AuditRecord
@@ -70,7 +71,8 @@ class DataGuard:
         context = session.attempt.context
         postgres = context.worker_lease.postgres if context.worker_lease else None
         if not (self.mounts or self.databases):
-            return self._explained(await session.outcome(limits), context)
+            outcome = await session.outcome(limits)
+            return self._explained(_skipped_step(session, outcome) or outcome, context)
         if postgres is not None and (interrupted := postgres.interruption()):
             return interrupted
         if refused := await self._admit(context) if self.mounts else self.refusal():
@@ -96,10 +98,11 @@ class DataGuard:
                 nursery.start_soon(postgres.delay_shutdown)
             outcome = await session.outcome(limits)
             nursery.cancel_scope.cancel()
+        skipped = _skipped_step(session, outcome)
         if postgres is not None:
-            has_failed_itself = isinstance(outcome, AttemptFailed) and session.is_reusable
-            await postgres.end(has_failed_itself=has_failed_itself and not session.kill_reason)
-        return self.refusal() or self._explained(outcome, context)
+            has_failed_itself = isinstance(outcome, AttemptFailed) and _has_ended_itself(session)
+            await postgres.end(has_failed_itself=has_failed_itself and not skipped)
+        return self.refusal() or self._explained(skipped or outcome, context)
 
     async def _admit(self, context: TaskContext) -> AttemptFailed | None:
         paths = " ".join(map(data_folders.jail_path, self.mounts))
@@ -154,3 +157,24 @@ class DataGuard:
             now_ms, event, task.agent, task.originator, task.id, -1, function, code, detail, b""
         )
         return self.agent_context.audit_writer.record(record, now_s=trio.current_time())
+
+
+def _has_ended_itself(session: WorkerSession[Attempt]) -> bool:
+    """Return whether the attempt's outcome is the agent's own report of what it did."""
+    is_cut_short = session.kill_reason or session.attempt.context.steps.has_crashed
+    return session.is_reusable and not is_cut_short
+
+
+def _skipped_step(
+    session: WorkerSession[Attempt], outcome: Outcome | WorkerBroken
+) -> AttemptFailed | None:
+    """Return the failure of a replay that ended before a step of an earlier attempt, or None.
+
+    Its own outcome could deny what that step did, as in "too late" for an order that is booked.
+    """
+    context = session.attempt.context
+    if context.is_cancelled or not (_has_ended_itself(session) and context.steps.has_skipped):
+        return None
+    if isinstance(outcome, AttemptFailed):
+        context.log("error", f"the replay ended with: {outcome.why}")
+    return AttemptFailed("nondeterministic", SKIPPED)

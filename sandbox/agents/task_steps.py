@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sandbox.errors import ActFailed, FaultCode
+from sandbox.runtimes.base import STEP_HASH_PREFIX
 
 if TYPE_CHECKING:
     from sandbox.agents.postgres_access import TaskPostgres
@@ -31,6 +32,10 @@ if TYPE_CHECKING:
 SETTLE_S: Final = 2.0  # a driver's goodbye, or a server's close, can trail the end of its step
 SETTLE_POLL_S: Final = 0.005
 NAMED_MAX: Final = 16  # steps that a failure names
+SKIPPED: Final = (
+    "cannot replay the task: it ended before a step that an earlier attempt had begun. Read the "
+    "clock, and anything else that decides whether a step runs, in a step of its own"
+)
 _CUT: Final = (
     "a database connection of the step {} ended before the server's answer, so the outcome of its "
     "statements is unknown"
@@ -56,24 +61,48 @@ class TaskSteps:
     """Implements `StepRecorder` and `StepsPort`.
 
     Attributes:
-        has_begun: Whether this attempt has begun or skipped a step.
         is_process_shared: A step runs beside other tasks, so no SQL is known to be its own.
         marks: The numbers of the retry marks that this attempt has made, and not removed.
         postgres: Set if the task's process has databases.
     """
 
     def __init__(self, context: "TaskContext") -> None:
-        self.has_begun = False
         self.is_process_shared = False
         self.marks: set[int] = set()
         self.postgres: TaskPostgres | None = None
         self._context = context
+        self._begun: set[int] = set()
+        self._has_exited = False
         self._open: dict[int, _OpenStep] = {}
         self._ended: dict[str, None] = {}  # an ordered set of names
 
     @property
     def open(self) -> Collection[int]:
         return self._open.keys()
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether this attempt has begun a step, or got the stored outcome of one."""
+        return bool(self._begun)
+
+    @property
+    def has_skipped(self) -> bool:
+        """Whether an earlier attempt began a step that this one has not reached."""
+        context = self._context
+        if not (context.agent.uses_runner and context.is_native):
+            return False
+        return any(
+            digest and digest.startswith(STEP_HASH_PREFIX) and number not in self._begun
+            for number, digest in context.answers.earlier_calls().items()
+        )
+
+    @property
+    def has_crashed(self) -> bool:
+        """Whether the process of a task with steps has exited before it reported an outcome."""
+        return self._has_exited and (self.has_begun or self.has_skipped)
+
+    def note_exit(self) -> None:
+        self._has_exited = True
 
     def add_call(self, step: int, number: int) -> None:
         if step in self._open:
@@ -85,7 +114,7 @@ class TaskSteps:
 
     def begin(self, number: int, name: str, answer: str) -> None:
         context = self._context
-        self.has_begun = True
+        self._begun.add(number)
         stored = json.loads(answer)
         if "outcome" not in stored:
             cuts = self.postgres.cuts if self.postgres else 0

@@ -204,6 +204,9 @@ class StepsPort(Protocol):
 
     def add_call(self, step: int, number: int) -> None: ...
 
+    def note_exit(self) -> None:
+        """Record that the task's process has exited, so that its outcome is not the agent's."""
+
 
 class Tenant(Protocol):
     """A task in a runner's process, as its neighbors see it; see `sandbox.agents.tenancy`."""

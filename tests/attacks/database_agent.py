@@ -153,6 +153,12 @@ def decide(summary):
     return akshi.approval(summary).note
 
 
+def reject(text):
+    import akshi
+
+    raise akshi.Rejected(text)
+
+
 def evaluate(task):
     for entry in getattr(task, "entries", None) or ():  # a consumer's task
         return str(eval(entry.text))

@@ -229,3 +229,25 @@ def test_order_that_is_cancelled_after_its_sql_is_in_doubt(shop):
     request_for(shop, "withdrawn")
     shop.node.must("task", "cancel", task.id)
     assert failure(task).task["result"]["metadata"]["inDoubt"]
+
+
+@pytest.mark.parametrize("ending", ["reject", "throw", "str"])
+def test_replay_that_ends_before_a_finished_step_is_in_doubt(shop, ending):
+    item = f"skipped-{ending}"
+    book = f"[in_step({f'once({insert(item)})'!r}), {shop.site.waiting(item)}]"
+    # Like a deadline that passes during the outage, this only holds in the first run.
+    is_in_time = f"process == {shop.own('process')!r}"
+    task = own(shop, f"in_step('1'), {book} if {is_in_time} else {ending}('too late')")
+    shop.site.wait_reached(item)
+    kill_node(shop)
+    shop.site.open(item)
+    assert type(failure(task)) is OutcomeUnknown
+    assert shop.orders(item) == 1
+
+
+def test_crash_of_the_agent_after_a_step_that_sent_sql_is_in_doubt(shop):
+    code = f"once({insert('crashed')})"
+    failed = failure(own(shop, f"in_step({code!r}), os._exit(1)"))
+    assert type(failed) is OutcomeUnknown
+    assert "exit code 1" in failed.task["why"]
+    assert shop.orders("crashed") == 1

@@ -296,6 +296,8 @@ class ProgramProcess:
         untaken = []
         for task in self._table.tasks.values():
             if task is first or task.is_taken or task.is_killed or self.is_killed:
+                if task.assignment.steps is not None:
+                    task.assignment.steps.note_exit()
                 task.end(None if self.is_killed else outcome)
             else:
                 untaken.append(task)
