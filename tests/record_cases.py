@@ -316,6 +316,16 @@ _TYPED = {
         items.update("a", {"name": "new"}, replace=True, version=version)
         assert items.get("a").value == Item("new")
     """,
+    "limits": """
+        deep = []
+        for _ in range(500):
+            deep = [deep]
+        assert "30" in refused(plain.update, "a", {"x": deep})
+        assert "30" in refused(plain.update_many, {"a": {"x": deep}})
+        assert "30" in refused(items.update, "a", {"name": "a", "tags": deep})
+        assert "30" in refused(plain.count, ("x", "==", deep))
+        assert "30" in refused(plain.list, where={"x": deep})
+    """,
     "users": """
         items.update("a", {"name": "a"})
         items.update("a", {"qty": Add(1)}, by="ann")

@@ -268,7 +268,7 @@ class RequestSender:
                 data = _ENCODER.encode(sent).encode()
             except RecursionError:
                 why = f"the arguments of {operation.name} are nested too deeply"
-                hint = "flatten the data, or send it as text or as a file"
+                hint = "keep the data within 32 levels, or send it as text or as a file"
                 raise BadRequest(why, hint=hint) from None
             headers.append((b"content-type", b"application/json"))
         else:

@@ -44,7 +44,7 @@ tier = {tier}
 limits.memory_mb = 256
 journals = {{ allowed = {journals}, writable = {journals} }}
 """
-SPARE_JOURNALS = 36  # for agents, which must be granted each journal by its name
+SPARE_JOURNALS = 38  # for agents, which must be granted each journal by its name
 
 
 @pytest.fixture(scope="module")

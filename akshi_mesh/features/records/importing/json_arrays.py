@@ -1,6 +1,7 @@
 """Read the items of a JSON array one at a time, so that a large file needs little memory."""
 
 import json
+import sys
 from collections.abc import Iterator
 from typing import IO, Any, Final
 
@@ -37,6 +38,12 @@ def items_of(text: IO[str], name: str) -> Iterator[tuple[int, Any]]:
         ) from None
 
 
+def _is_cut_off(failure: json.JSONDecodeError) -> bool:
+    """Return whether the text may be valid, and merely ends in the middle of a token."""
+    is_at_end = len(failure.doc) - failure.pos <= len(r"\ud83d\ude00")
+    return is_at_end or failure.msg.startswith("Unterminated string")
+
+
 class _Scanner:
     """A sliding window on the input, with the `line` of its position."""
 
@@ -66,10 +73,21 @@ class _Scanner:
         while True:
             try:
                 _, end = _decode(self._window, self._at)
-            except (ValueError, RecursionError) as failure:
-                if len(self._window) - self._at > ITEM_CHARS_MAX or not self._extend():
-                    why = getattr(failure, "msg", "it is too large or too deep")
-                    raise MalformedInput(f"the item is not valid JSON: {why}") from None
+            except RecursionError:
+                why = f"JSON is nested deeper than {guest_json.DEPTH_MAX} levels"
+                raise MalformedInput(why) from None
+            except json.JSONDecodeError as failure:
+                is_too_long = len(self._window) - self._at > ITEM_CHARS_MAX
+                if is_too_long and _is_cut_off(failure):
+                    why = f"the item exceeds {ITEM_CHARS_MAX:,} characters"
+                    raise MalformedInput(why) from None
+                if is_too_long or not self._extend():
+                    raise MalformedInput(f"the item is not valid JSON: {failure.msg}") from None
+            except ValueError:
+                why = (
+                    f"the item has an integer of more than {sys.get_int_max_str_digits():,} digits"
+                )
+                raise MalformedInput(why) from None
             else:
                 # A number near the end of the window may continue, as "1" does in "1e+5".
                 if end + 2 < len(self._window) or not self._extend():

@@ -66,6 +66,9 @@ class Purpose(Enum):
     RECORD_WRITE = auto()
 
 
+TOO_DEEP = (
+    "it contains itself or is nested too deeply; JSON may have 32 levels, and a record's value 30"
+)
 # A model can be deep inside other types, whose converters have no use for this.
 purpose = ContextVar("purpose", default=Purpose.MESSAGE)
 
@@ -92,6 +95,13 @@ def to_json(value: Any, declared: Collection[type] = ()) -> Any:
         return value
     if isinstance(value, float) and math.isfinite(value):
         return float(value)
+    try:
+        return _compound_to_json(value, declared)
+    except RecursionError:
+        raise TypeError(TOO_DEEP) from None
+
+
+def _compound_to_json(value: Any, declared: Collection[type]) -> Any:
     if isinstance(value, Mapping):
         members = {_key(key): to_json(item, declared) for key, item in value.items()}
         if len(members) < len(value):

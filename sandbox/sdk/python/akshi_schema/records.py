@@ -12,7 +12,7 @@ from typing import Any, Generic, TypeVar
 from .convert import RESULT, shape_of
 from .files import StoredFile, description_of, is_file, record_files
 from .hints import is_model
-from .plain import Json, Mismatch, Purpose, purpose, to_json
+from .plain import TOO_DEEP, Json, Mismatch, Purpose, purpose, to_json
 from .record_conditions import Condition, condition_for
 from .record_fields import RecordField, as_posted, computed_keys, fields_of, has_one_form
 from .record_operations import operation_of
@@ -29,6 +29,9 @@ from .round_trip import (
 )
 
 T = TypeVar("T")
+# The node checks the exact limit. This one keeps the conversions from exhausting the stack, which
+# WebAssembly does before Python raises RecursionError.
+_DEPTH_MAX = 64
 
 
 @dataclass(frozen=True)
@@ -324,7 +327,9 @@ class RecordCodec:
             field = self.field_named(name)
             try:
                 stored = self.encode_value(name, value)
-            except Mismatch:
+            except Mismatch as mismatch:
+                if mismatch.args == ((name, TOO_DEEP),):
+                    raise
                 # Its JSON may depend on the field's serializer, but an instance needs none.
                 parts = parts_of(Part(value))
                 if not any(type(part.value) in self._comparison.classes for part in parts):
@@ -365,7 +370,7 @@ class RecordCodec:
     def _encoded(self, given: Any) -> Json:
         members = self.members(given)
         for name, value in members.items():
-            if not is_file(value) and self._contains_file(value):  # JSON would drop its bytes
+            if not is_file(value) and self._contains_file(name, value):  # JSON would drop its bytes
                 raise Mismatch((name, "a file must be a top-level field of a record"))
         if is_model(type(given)):
             from .models import set_fields
@@ -516,7 +521,10 @@ class RecordCodec:
         finally:
             record_files.reset(token)
 
-    def _contains_file(self, value: Any) -> bool:
+    def _contains_file(self, name: str, value: Any, depth: int = 0) -> bool:
+        """Search the value of the field `name`. Raises `Mismatch` if it is far too deep."""
+        if depth > _DEPTH_MAX:
+            raise Mismatch((name, TOO_DEEP))
         if isinstance(value, str | int | float):
             return False
         if is_file(value):
@@ -524,7 +532,7 @@ class RecordCodec:
         if isinstance(value, Mapping) or is_dataclass(type(value)) or is_model(type(value)):
             value = list(self.members(value).values())
         is_collection = isinstance(value, list | tuple | set | frozenset)
-        return is_collection and any(map(self._contains_file, value))
+        return is_collection and any(self._contains_file(name, item, depth + 1) for item in value)
 
     def _each_typed(self, stored: Json) -> Json:
         return {

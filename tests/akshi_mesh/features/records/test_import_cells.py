@@ -138,3 +138,19 @@ def test_notes_are_limited_although_each_row_has_a_new_subject():
     *shown, rest = findings.notes()
     assert len(shown) == NOTES_MAX
     assert "9 more" in rest
+
+
+@pytest.mark.parametrize(
+    ("item", "cause"),
+    [
+        ('{"a": "' + "x" * 5_000_000 + '"}', "exceeds 4,194,304 characters"),
+        ("[" + "true," * 1_000_000 + "1]", "exceeds 4,194,304 characters"),
+        ("[" * 100_000, "deeper than 32 levels"),
+        ("1" * 5_000, "more than 4,300 digits"),
+        ('{"a" 1},' + " " * 5_000_000, "not valid JSON"),
+    ],
+    ids=range(5),
+)
+def test_item_beyond_a_limit_is_refused_with_that_limit(item, cause):
+    with pytest.raises(UsageError, match=cause):
+        list(json_arrays.items_of(io.StringIO(f"[{item}]"), "in"))
