@@ -4,7 +4,6 @@
 and the line number of each key.
 """
 
-import codecs
 import re
 import string
 import tomllib
@@ -16,18 +15,12 @@ from typing import Any, Final
 
 from akshi_mesh.errors import UsageError
 from sandbox.errors import without_password
+from sandbox.formats.text_encoding import NotUtf8, decode_utf8
 
 _SETTING: Final = re.compile(r"('[A-Za-z_][A-Za-z0-9_]{0,63})=[^']{1,512}'")
 KeyPath = tuple[str | int, ...]
 
 CONFIG_CHARS_MAX = 1 << 20  # much more than 64 agents with 256 lines each
-# Byte order marks, longest first, because the UTF-32 mark starts with the UTF-16 mark.
-_OTHER_MARKS = {
-    codecs.BOM_UTF32_LE: "utf-32",
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
-}
 _END_OF_FILE = "\x1a"  # some DOS programs write it at the end
 # Typographic characters that word processors put in place of the TOML ones.
 _LOOK_ALIKE_CHARACTERS = {
@@ -91,21 +84,10 @@ def decode_text(data: bytes, *, file: str) -> str:
     Raises:
         ConfigError: `data` has another encoding; the message names the first wrong byte.
     """
-    for mark, name in _OTHER_MARKS.items():
-        if data.startswith(mark):
-            raise ConfigError([Problem(file, 1, f"saved as {name}: save it as utf-8")])
-    if data[:1] == b"\0" or data[1:2] == b"\0":
-        why = "not a text file, or saved as utf-16: save it as utf-8"
-        raise ConfigError([Problem(file, 1, why)])
-    data = data.removeprefix(codecs.BOM_UTF8)
     try:
-        text = data.decode("utf-8")
-    except UnicodeDecodeError as failure:
-        line = data.count(b"\n", 0, failure.start) + 1
-        before = data[data.rfind(b"\n", 0, failure.start) + 1 : failure.start]
-        column = len(before.decode("utf-8")) + 1
-        why = f"column {column}: byte {data[failure.start]:#04x} is not utf-8: save it as utf-8"
-        raise ConfigError([Problem(file, line, why)]) from failure
+        text = decode_utf8(data)
+    except NotUtf8 as failure:
+        raise ConfigError([Problem(file, failure.line, str(failure))]) from failure
     if "\n" not in text:
         text = text.replace("\r", "\n")
     if text.rstrip().endswith(_END_OF_FILE):

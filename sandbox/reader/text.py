@@ -9,24 +9,13 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
+from sandbox.formats.text_encoding import UncertainEncoding, document_encoding
 from sandbox.reader.outline import Block, Grid, Heading, Remark
 
-_MARKS: Final = (
-    (codecs.BOM_UTF32_LE, "utf-32"),  # must precede UTF-16, whose BOM is a prefix of it
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-    (codecs.BOM_UTF8, "utf-8-sig"),
-)
 _LOOK_BYTES: Final = 4_096
 _SAMPLE_BYTES: Final = 32 << 10
-# chardet confidence thresholds, measured on single sentences. Above the first it was always right.
-# Below the second it picked rare encodings for Western text.
-_SURE: Final = 0.1
-_GUESS: Final = 0.03
 _AS_UTF8: Final = "save it as UTF-8"
 _CONTROLS: Final = bytes([*range(1, 7), *range(0x10, 0x1A), *range(0x1C, 0x20)])
-_BEYOND_ASCII: Final = re.compile(rb"[\x80-\xff]|\x1b\$")  # ESC $ indicates ISO-2022-JP
 _UNDERLINES: Final = frozenset("=-~^\"'`#*+.:_")  # of reStructuredText
 _HEADINGS: Final = {"org": re.compile(r"\A(\*+) (.*)"), "adoc": re.compile(r"\A(=+) (.*)")}
 _LISTING: Final = re.compile(r"-{4,}|\.{4,}")  # begins and ends code in AsciiDoc
@@ -39,15 +28,17 @@ _DELIMITERS: Final = ",;\t|"
 def is_text(data: bytes) -> bool:
     r"""Return whether a file that begins with `data` is text.
 
-    >>> is_text("café".encode("utf-16-be")), is_text(b"\0\0\0\1")
+    >>> is_text("un café noir".encode("utf-16-be")), is_text(b"\0\0\0\1")
     (True, False)
     """
     start = data[:_LOOK_BYTES]
-    if _wide_encoding(start):
+    unpadded = start.rstrip(b"\0") or start  # some programs pad files with NULs
+    controls = len(unpadded) - len(unpadded.translate(None, _CONTROLS))
+    if 30 * (unpadded.count(0) + controls) <= len(unpadded):
         return True
-    start = start.rstrip(b"\0") or start  # some programs pad files with NULs
-    controls = len(start) - len(start.translate(None, _CONTROLS))
-    return 30 * (start.count(0) + controls) <= len(start)
+    with suppress(UncertainEncoding):
+        return document_encoding(start).lower().startswith(("utf-16", "utf-32"))
+    return False
 
 
 def decoded(data: bytes, declared: str = "") -> tuple[str, list[Remark]]:
@@ -55,66 +46,22 @@ def decoded(data: bytes, declared: str = "") -> tuple[str, list[Remark]]:
 
     `declared` is the encoding that the file claims. It is ignored if the data looks like Unicode.
     """
-    encoding = _wide_encoding(data[:_LOOK_BYTES])
     doubts = []
-    if not encoding and _is_utf8(data):
-        encoding = "utf-8"
-    if not encoding and declared:
+    try:
+        encoding = document_encoding(data)
+    except UncertainEncoding as uncertain:  # nobody can be asked, and the text is only read
+        encoding = uncertain.guess
+        why = f"its encoding is not certain; read as {encoding}, some letters may be wrong"
+        doubts = [Remark(why, _AS_UTF8)]
+    if declared and (doubts or not encoding.lower().startswith("utf")):
         with suppress(LookupError, ValueError):
             is_latin = codecs.lookup(declared).name == "iso8859-1"  # browsers treat it as cp1252
             return data.decode("cp1252" if is_latin else declared), []
-    if not encoding:
-        encoding, is_sure = _guessed(data)
-        why = f"its encoding is not certain; read as {encoding}, some letters may be wrong"
-        doubts = [] if is_sure else [Remark(why, _AS_UTF8)]
     try:
         return data.decode(encoding), doubts
     except UnicodeDecodeError:
         why = f"some of its bytes are not {encoding}, and are left out"
         return data.decode(encoding, "replace"), [Remark(why, _AS_UTF8)]
-
-
-def encoding_of(start: bytes, sample: bytes) -> tuple[str, bool]:
-    """Return a file's encoding and whether it is certain, given a sample of its non-ASCII lines."""
-    if encoding := _wide_encoding(start[:_LOOK_BYTES]):
-        return encoding, True
-    return ("utf-8", True) if _is_utf8(sample) else _guessed(sample)
-
-
-def _wide_encoding(start: bytes) -> str:
-    """Detect an encoding from a BOM or from UTF-16's zero bytes. Return "" if there is neither."""
-    for mark, encoding in _MARKS:
-        if start.startswith(mark):
-            return encoding
-    even = start[::2].count(0)
-    odd = start[1::2].count(0)
-    if min(even, odd) * 20 >= max(even, odd) or max(even, odd) * 20 < len(start):
-        return ""
-    return "utf-16-be" if even > odd else "utf-16-le"
-
-
-def _is_utf8(data: bytes) -> bool:
-    """Return whether `data` is UTF-8, perhaps with a few bad bytes."""
-    if data.isascii():
-        return b"\x1b$" not in data
-    text = data.decode("utf-8", "replace")
-    beyond_ascii = len(text) - len(text.encode("ascii", "ignore"))
-    return 5 * (text.count("\ufffd") - data.count("\ufffd".encode())) <= beyond_ascii
-
-
-def _guessed(data: bytes) -> tuple[str, bool]:
-    """Return the most likely encoding, and whether the guess is confident."""
-    import chardet
-
-    first = _BEYOND_ASCII.search(data)
-    start = max(0, (first.start() if first else 0) - 200)
-    found = chardet.detect(sample := data[start : start + _SAMPLE_BYTES], prefer_superset=True)
-    encoding = found["encoding"] or ""
-    confidence = found["confidence"]
-    if not encoding or (confidence < _GUESS and not encoding.startswith("Windows")):
-        return "Windows-1252", False
-    is_western = sample.decode(encoding, "replace") == sample.decode("cp1252", "replace")
-    return encoding, confidence >= (_GUESS if is_western else _SURE)
 
 
 def is_card(text: str) -> bool:

@@ -152,7 +152,7 @@ def test_scripted_join_works_on_fresh_homes_and_late_node_renews(directory, type
             for home in homes
         ]
         for join in joins:
-            join.stdin.write(line.encode("utf-16" if join is joins[0] else "ascii"))
+            join.stdin.write(line.encode("utf-8-sig" if join is joins[0] else "ascii"))
             join.stdin.close()
         names = []
         for join in joins:

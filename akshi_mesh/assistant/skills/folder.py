@@ -4,11 +4,11 @@ The files may come from anyone. Symlinks within a skill are never followed, beca
 the owner's private key into a reference file.
 """
 
-import codecs
 import hashlib
 import os
 import re
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -18,6 +18,7 @@ from akshi_mesh.assistant.skills.front_matter import fields_of
 from akshi_mesh.errors import UsageError
 from sandbox.errors import InvalidAgent
 from sandbox.formats.plain_text import truncate
+from sandbox.formats.text_encoding import UncertainEncoding, document_encoding
 from sandbox.rules.skill_pins import SKILL_NAME, SKILLS_MAX
 from sandbox.runtimes.files import read_file, walk_folder
 from sandbox.runtimes.python.source import HOME_MARK
@@ -61,8 +62,12 @@ class SkillFolder:
     @cached_property
     def texts(self) -> dict[str, str]:
         """The files that a model can read, by relative path."""
-        decoded = {path: _text_of(data) for path, data in self.files.items() if path.isprintable()}
-        return {path: text for path, text in decoded.items() if text is not None}
+        texts = {}
+        for path, data in self.files.items():
+            with suppress(UncertainEncoding):  # the owner is told which files are unreadable
+                if path.isprintable() and (text := _text_of(data)) is not None:
+                    texts[path] = text
+        return texts
 
     @property
     def has_scripts(self) -> bool:
@@ -123,7 +128,10 @@ def read_skill(folder: Path) -> SkillFolder:
     except OSError as failure:
         raise InvalidSkill(f"could not read {failure.filename}: {failure.strerror}") from failure
     data = files.pop(_main_file(folder), None)
-    text = None if data is None else _text_of(data)
+    try:
+        text = None if data is None else _text_of(data)
+    except UncertainEncoding as uncertain:
+        raise InvalidSkill(f"{MAIN}: {uncertain}; save it as UTF-8") from uncertain
     if data is None or text is None:
         raise InvalidSkill(
             f"{MAIN} must be a regular text file of at most {TEXT_BYTES_MAX >> 10} KiB"
@@ -165,12 +173,11 @@ def _read_files(folder: Path) -> tuple[dict[str, bytes], list[str], list[str]]:
 
 
 def _text_of(data: bytes) -> str | None:
-    """Decode a file as editors save it. Return None if it is binary or too long."""
+    """Decode a file. Return None if it is binary or too long. Raises UncertainEncoding."""
     if len(data) > TEXT_BYTES_MAX:
         return None
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
-        text = data.decode("utf-16" if is_utf16 else "utf-8-sig")
+        text = data.decode(document_encoding(data))
     except UnicodeDecodeError:
-        text = data.decode("cp1252", errors="replace")
+        return None
     return None if "\0" in text else text.replace("\r\n", "\n")

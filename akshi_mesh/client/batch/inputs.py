@@ -24,12 +24,12 @@ from akshi_mesh.errors import UsageError
 from identity.blobs import BLOB_BYTES_MAX
 from sandbox.errors import MalformedInput
 from sandbox.formats import guest_json
-from sandbox.reader.text import csv_delimiter, encoding_of, is_text
+from sandbox.formats.text_encoding import SAMPLE_BYTES, UncertainEncoding, document_encoding
+from sandbox.reader.text import csv_delimiter, is_text
 
-SAMPLE_BYTES: Final = 32 << 10  # for detecting the encoding
 _ANY_DELIMITER: Final = re.compile(r'[,;\t|"]')
 _TOO_LARGE: Final = f"an input is limited to {BLOB_BYTES_MAX >> 20} MiB"
-_AS_UTF8: Final = "save the file as UTF-8, or name its encoding, as in --encoding cp1252"
+_AS_UTF8: Final = "save the file as UTF-8, or name its encoding with --encoding"
 _KEEP_QUOTES: Final = "if the quotes are part of the text, add --keep-quotes"
 _HINTS: Final = {
     "lines": "put one input on each line",
@@ -124,10 +124,14 @@ class InputFile:
             if len(sample) >= SAMPLE_BYTES:
                 break
         self.file.seek(0)
-        encoding, is_sure = encoding_of(start, sample or start)
-        if not is_sure:
-            raise self._error(first, f"the text is not UTF-8, and may be {encoding}", _AS_UTF8)
-        if not encoding.startswith("utf"):
+        try:
+            # The lines of UTF-16 cannot be picked as bytes.
+            encoding = document_encoding(sample if sample and b"\0" not in start else start)
+        except UncertainEncoding as uncertain:
+            why = f"the text is not UTF-8, and may be {uncertain.guess}"
+            hint = f"save it as UTF-8, or name its encoding, as in --encoding {uncertain.guess}"
+            raise self._error(first, why, hint) from None
+        if not encoding.lower().startswith("utf"):
             self.note(f"reading {self.name} as {encoding}; --encoding overrides this")
         return encoding
 

@@ -30,6 +30,7 @@ from identity.errors import MalformedKey
 from identity.files import make_private_directory, write_private
 from identity.keys import SEED_BYTES, Did, SigningKey
 from identity.membership import Appointment, appoint, check_tags
+from sandbox.formats.text_encoding import NotUtf8, decode_utf8
 
 KEY_FILE: Final = "fleet_key.pem"
 NAME_DEFAULT: Final = "fleet"
@@ -171,12 +172,14 @@ def _read_key(path: Path) -> SigningKey:
     try:
         with path.open("rb") as file:
             data = file.read(keys.FILE_BYTES_MAX)
-        text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
+        text = decode_utf8(data)
         pem = "".join(f"{line.strip()}\n" for line in text.strip().splitlines())
         return SigningKey(keys.read_pem(pem.encode(), None, path=str(path)))
     except OSError as failure:
         raise BadRequest(f"{path}: {failure.strerror}") from failure
-    except (MalformedKey, UnicodeError) as failure:
+    except NotUtf8 as failure:
+        raise BadRequest(f"{path} is not a {KEY_FILE}: {failure}") from failure
+    except MalformedKey as failure:
         raise BadRequest(f"{path} is not a {KEY_FILE}") from failure
 
 

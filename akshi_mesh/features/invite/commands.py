@@ -1,6 +1,5 @@
 """The `invite` and `join` commands."""
 
-import codecs
 import shlex
 import sys
 import time
@@ -28,6 +27,7 @@ from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.errors import ELSEWHERE
 from akshi_mesh.transport.limits import THROUGH
 from sandbox.formats.hints import run_on
+from sandbox.formats.text_encoding import NotUtf8, decode_utf8
 
 LINK_WAIT_S: Final = 3.0  # the link to a new peer opens only after the join
 SHORT_DIGITS = 12
@@ -401,8 +401,11 @@ def _pasted(chars_max: int) -> str:
     if not hasattr(sys.stdin, "buffer"):  # a caller of `main` replaced stdin with a text stream
         return sys.stdin.read(chars_max)
     data = sys.stdin.buffer.read(4 * chars_max)  # a character has at most 4 bytes
-    is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return data.decode("utf-16" if is_wide else "utf-8-sig", errors="replace")
+    try:
+        return decode_utf8(data)
+    except NotUtf8 as failure:
+        why = f"could not read the invitation: line {failure.line}: {failure}"
+        raise UsageError(why) from failure
 
 
 def _typed_agents(session: Session, joined: Joined) -> set[str]:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Final, Self
 
 from sandbox.errors import MalformedInput
+from sandbox.formats.text_encoding import UncertainEncoding, document_encoding
 
 # A Markdown list item: its indentation, a bullet or number, an optional checkbox, and its text.
 LIST_ITEM: Final = re.compile(
@@ -161,18 +162,11 @@ def indent_of(line: str) -> int:
 
 
 def _encoding_of(data: bytes) -> str:
-    """Guess the encoding of a file without a byte order mark."""
-    if b"\0" in data:
-        return "utf-16-be" if data[::2].count(0) > data[1::2].count(0) else "utf-16-le"
-    text = data.decode(errors="surrogateescape")
-    invalid = len(re.findall(r"[\udc80-\udcff]", text))
-    valid = len(text) - len(text.encode("ascii", "ignore")) - invalid
-    if valid >= 5 * invalid:  # UTF-8, perhaps with a few corrupt bytes
-        return "utf-8"
-    # Western text (cp1252) has few non-ASCII bytes in a row. Other legacy encodings, such as GBK,
-    # have long runs or are partly valid UTF-8 by chance. Treating such a file as ASCII preserves
-    # its bytes, but allows only ASCII to be added.
-    return "ascii" if valid or re.search(rb"[\x80-\xff]{4}", data) else "cp1252"
+    """Return the encoding of a file without a byte order mark."""
+    try:
+        return document_encoding(data)
+    except UncertainEncoding:
+        return "ascii"  # this preserves the file's bytes, but allows only ASCII to be added
 
 
 def _last_outer_item(lines: Sequence[str]) -> re.Match[str] | None:

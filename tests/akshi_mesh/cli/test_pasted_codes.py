@@ -139,11 +139,18 @@ def test_command_reads_a_recovery_code_from_mail(monkeypatch):
     assert read_recovery_key(None).did == recovery_key(recovery_code(1)).did
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_command_reads_an_invitation_from_mail(monkeypatch, encoding):
     data = quoted_mail(invitation(1)).encode(encoding)
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(data)))
     assert _read_invitation(None) == invitation(1)
+
+
+def test_invitation_in_utf16_is_refused_with_the_cause(monkeypatch):
+    data = quoted_mail(invitation(1)).encode("utf-16")
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(data)))
+    with pytest.raises(UsageError, match="saved as utf-16"):
+        _read_invitation(None)
 
 
 def test_command_accepts_a_did_with_a_period_although_its_parser_does_not(tmp_path, capsys):

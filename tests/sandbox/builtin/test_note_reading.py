@@ -14,7 +14,7 @@ __all__ = ["desk"]
 NOTE = "# Shop\n\n## Dairy\n- café  \n\n| a   | b |\n|-----|---|\n| 1   | 2 |\n"
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_writable_note_is_shown_as_it_is(desk, encoding):
     desk.grants |= {"writable": ["/notes"], "has_documents_rules": True}
     desk.note("Shop.md", NOTE.replace("\n", "\r\n").encode(encoding))

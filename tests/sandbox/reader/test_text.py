@@ -11,7 +11,7 @@ from sandbox.reader.frames import ReadRequest
 from sandbox.reader.serve import Reading
 from tests.sandbox.reader.in_process import answer_for, read
 
-GERMAN = "Die Kündigung ist im März fällig."
+GERMAN = "Die Kündigung für die Wohnung ist spätestens im März fällig."
 
 
 @pytest.mark.parametrize(

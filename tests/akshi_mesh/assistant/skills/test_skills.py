@@ -51,11 +51,19 @@ def test_front_matter_of_any_text_yields_single_lines(text):
     assert all("\n" not in value for value in fields_of(f"---\nname: {text}\n---\n").values())
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_skill_saved_on_windows_reads_like_a_clean_one(tmp_path, encoding):
     (skill,), _ = find_skills(write_skill(tmp_path / "a", TEXT.replace("\n", "\r\n"), encoding))
     assert (skill.name, skill.texts["SKILL.md"]) == ("tea", TEXT)
     assert skill.description == "Brews tea. Use when: asked for a café's tea"
+
+
+def test_skill_in_a_legacy_encoding_is_read_or_refused_but_never_garbled(tmp_path):
+    text = "---\nname: report\ndescription: Составляет отчёт за неделю\n---\nDo it\n"
+    (skill,), _ = find_skills(write_skill(tmp_path / "a", text, "cp1251"))
+    assert skill.description == "Составляет отчёт за неделю"
+    with pytest.raises(UsageError, match=r"may be .*save it as UTF-8"):
+        find_skills(write_skill(tmp_path / "b", "---\ndescription: Pay £5\n---\n", "cp1252"))
 
 
 def test_links_and_hidden_files_are_not_copied(tmp_path):

@@ -10,7 +10,7 @@ import pytest
 from akshi_mesh.client.batch import inputs
 from akshi_mesh.errors import UsageError
 
-CSV = "id,text\n1,Die Größe der Tür ist für uns völlig ungenügend\n2,\n"
+CSV = "id,text\n1,Die Miete für die Wohnung beträgt mehr als für die Gäste möglich wäre\n2,\n"
 ROWS = list(csv.DictReader(io.StringIO(CSV)))
 
 
@@ -41,6 +41,14 @@ def values(*args, **options):
 )
 def test_saved_csv_gives_the_clean_rows(content):
     assert values(content) == ROWS
+
+
+def test_hint_for_an_uncertain_encoding_names_the_guess():
+    text = "id;miasto\n1;Łódź\n2;Gdańsk\n"
+    with pytest.raises(UsageError) as caught:
+        values(text.encode("cp1250"))
+    guess = caught.value.hint.rpartition("--encoding ")[2]
+    assert values(text.encode("cp1250"), encoding=guess) == values(text)
 
 
 def test_row_is_marked_with_its_delimiter_and_its_cells_are_not_converted():

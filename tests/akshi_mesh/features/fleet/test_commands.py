@@ -32,7 +32,7 @@ def test_fleet_init_defaults_to_local_broker(typed, tmp_path, monkeypatch):
 def test_fleet_works_with_offline_key_that_can_appoint_new_registrar(typed, tmp_path):
     first = json.loads(typed("fleet", "init", *BROKER, "--json"))
     safe, key = tmp_path / "safe.pem", tmp_path / "hq/security/fleet_key.pem"
-    safe.write_text(key.read_text(), encoding="utf-16", newline="\r\n")
+    safe.write_text(key.read_text(), encoding="utf-8-sig", newline="\r\n")
     key.unlink()
     line = typed("fleet", "invite", "--tag", "gpu", "--uses", "10").strip()
     assert "itself" in typed("join", line, code=2)

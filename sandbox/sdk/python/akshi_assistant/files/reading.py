@@ -10,7 +10,6 @@ from akshi_values import Fault
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 _FILE_FAULTS = ("invalid", "not-allowed", "unavailable")
-_NON_LATIN_WORD = re.compile(rb"[\x80-\xff]{4}")  # Western words have fewer accents in a row
 
 
 def try_read(read: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T | None:
@@ -35,13 +34,8 @@ def note_text(path: str) -> str | None:
 
 
 def _decode_note(data: bytes) -> str | None:
-    """Decode valid Unicode or cp1252. Return None for anything else."""
+    """Decode valid Unicode. Return None for anything else, whose encoding the node detects."""
     try:
         return data.decode("utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8")
     except UnicodeError:
-        # The model's edits quote this text, so it must be cp1252 only if the node thinks so too.
-        # An agent cannot import the node's rule, which is in sandbox/formats/note_text.py.
-        has_utf8 = not data.decode(errors="ignore").isascii()
-        if has_utf8 or _NON_LATIN_WORD.search(data):
-            return None
-        return data.decode("cp1252", "replace")
+        return None

@@ -364,10 +364,13 @@ async def test_record_of_release_0_7_is_undone_if_its_place_is_certain(desk, lat
 
 async def test_undo_restores_the_encoding_of_a_note_that_lost_its_last_accent(desk):
     note = desk.folder / "Plan.md"
-    note.write_bytes(b"- caf\xe9\n- tea\n")
-    await desk.turn().edit("plan", "café", "")
+    line = "Составить отчёт за неделю"
+    saved = f"- {line}\n- tea\n".encode("cp1251")
+    note.write_bytes(saved)
+    await desk.turn().edit("plan", line, "")
+    assert note.read_bytes() == b"- tea\n"
     await desk.undo()
-    assert note.read_bytes() == b"- caf\xe9\n- tea\n"
+    assert note.read_bytes() == saved
 
 
 @pytest.mark.parametrize(

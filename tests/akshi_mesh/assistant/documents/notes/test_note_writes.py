@@ -13,20 +13,21 @@ import pytest
 from akshi_mesh.assistant.documents.notes import changes, service
 from akshi_mesh.assistant.documents.notes.folder import FolderFile
 from sandbox.assistant.calls.notes import WriteRequest
-from sandbox.assistant.markdown.note_text import NoteText
+from sandbox.assistant.markdown.note_text import NoteText, Splice
 from sandbox.assistant.rules.notes import changes_loaded_urls
 from sandbox.errors import ActFailed, MalformedInput
 from sandbox.kernel import libc, renames
 from tests.akshi_mesh.assistant.documents.notes.notes_desk import WEB
 from tests.sandbox.fakes import task
 
+FRENCH = "Nous préférons acheter les légumes à côté de la gare, où ils sont déjà préparés.\n\n"
 FORMS = {
     "crlf": lambda text: text.replace("\n", "\r\n").encode(),
     "cr": lambda text: text.replace("\n", "\r").encode(),
     "bom": lambda text: text.encode("utf-8-sig"),
     "utf-16": lambda text: codecs.BOM_UTF16_LE + text.replace("\n", "\r\n").encode("utf-16-le"),
     "utf-16 without a bom": lambda text: text.encode("utf-16-be"),
-    "windows-1252": lambda text: text.encode("cp1252"),
+    "windows-1252": lambda text: (FRENCH + text).encode("cp1252"),
     "no final newline": lambda text: text.rstrip().encode(),
     "decomposed": lambda text: unicodedata.normalize("NFD", text).encode(),
     "blank lines at the end": lambda text: f"{text}\n\n".encode(),
@@ -79,6 +80,16 @@ async def test_note_keeps_its_form_and_mode_and_undo_restores_every_byte(desk, f
         assert (desk.files(), note.stat().st_mode & 0o777) == ({note.name: form(state)}, 0o640)
         outcome = await desk.undo()
     assert outcome is None
+
+
+async def test_note_of_an_uncertain_encoding_keeps_its_bytes_and_accepts_ascii(desk):
+    note = desk.folder / "Shopping.md"
+    saved = "- żółty\n".encode("cp1250")
+    note.write_bytes(saved)
+    await desk.turn().append("shopping", "tea")
+    assert note.read_bytes() == saved + b"- tea\n"
+    with pytest.raises(MalformedInput, match="save it as UTF-8"):
+        NoteText.decode(saved).spliced(Splice(1, (), ("- crème\n",))).encode()
 
 
 @pytest.mark.parametrize(
