@@ -114,11 +114,8 @@ class JournalEngine(JournalWriter):
         self.erasures = JournalErasures(store, quotas, me, admission.may_erase, may_release)
         self.confirmations = ErasureConfirmations(store, me, self.trees)
         self.patches = PatchErasures(self.erasures, self._sign_erasure)
-        self.trees.attach(self.erasures, self._sign_rulings)
         self._signed: list[Effect] = []  # sends what `trees` has signed; see `_after_trees`
-        admission.is_tree_link.fill(self.trees.is_tree_link)
-        self._sharing.tree_marks.fill(self.trees.marks_for)
-        self.patches.is_retired_in_tree.fill(self.trees.is_retired)
+        self._attach_trees()
         self._step_at = now.mono_s
         receiver = EntryReceiver(
             store, admission, quotas, self.patches, self.trees, network=network
@@ -152,6 +149,12 @@ class JournalEngine(JournalWriter):
             store, self._sharing, self._transfer, *requests, self.tallies, me, random.random
         )
         self._deadline: float | None = None  # cached, since it is read after every commit
+
+    def _attach_trees(self) -> None:
+        self.trees.attach(self.erasures, self._sign_rulings)
+        self._sharing.admission.is_tree_link.fill(self.trees.is_tree_link)
+        self._sharing.tree_marks.fill(self.trees.marks_for)
+        self.patches.is_retired_in_tree.fill(self.trees.is_retired)
 
     @property
     def sharing(self) -> Sharing:
@@ -557,13 +560,15 @@ class JournalEngine(JournalWriter):
             self.tallies.keep_marks(link)
             self.trees.note_marks(link.peer)
 
-    def _confirm_unsynced(self, link: JournalLink) -> None:
+    def _note_progress(self, link: JournalLink) -> None:
+        """Act on what a digest has confirmed."""
         unsynced = self.retention.unsynced
         unsynced.confirm(link.shared, link.progress.size_of)
-        if above := [
-            name for name in link.journals if self.trees.links(name).upstream == link.peer
-        ]:
-            unsynced.confirm(above, link.progress.size_of, is_relayed=True)
+        for journal in sorted(link.journals):
+            if self.trees.links(journal).upstream == link.peer:
+                unsynced.confirm([journal], link.progress.size_of, is_relayed=True)
+                if link.is_level:
+                    self.trees.note_level(journal)
 
     def _on_entries(
         self, link: JournalLink, message: messages.Entries, now: Moment
@@ -592,7 +597,7 @@ class JournalEngine(JournalWriter):
                 return self._on_names(link, message)
             case messages.Digest():
                 effects = self._reconciler.on_digest(link, message, now)
-                self._confirm_unsynced(link)
+                self._note_progress(link)
                 self.confirmations.note_sharing(link)
                 self._store_marks(link)
                 if link.my_terms.permits and link.may_look(len(link.my_terms.permits)):

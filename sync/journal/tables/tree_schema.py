@@ -17,12 +17,15 @@ TREE_SCHEMA: Final = (
         source BLOB,                        -- the link that first delivered one of its logs
         first_link BLOB, first_ms INTEGER,  -- where and when it was first delivered or named
         inviter BLOB, name TEXT,
+        named_log BLOB, named_seq INTEGER,  -- the place of the inviter's first name for it
         upstream BLOB,                      -- the first node that it has named as its upstream
         label TEXT,                         -- what a downstream calls it, for the top
         own_name TEXT,                      -- the name that this node has signed
         was_neighbor INTEGER NOT NULL DEFAULT 0,
+        is_vetted INTEGER NOT NULL DEFAULT 0,   -- the upstream has had its turn to name it
         PRIMARY KEY (journal, node)
     ) STRICT, WITHOUT ROWID""",
+    "CREATE INDEX IF NOT EXISTS tree_unvetted ON tree_nodes (journal) WHERE NOT is_vetted",
     "CREATE INDEX IF NOT EXISTS tree_brought ON tree_nodes (journal, first_link)",
     "CREATE INDEX IF NOT EXISTS tree_neighbors ON tree_nodes (journal) WHERE was_neighbor",
     """CREATE TABLE IF NOT EXISTS tree_moved (  -- what a link last delivered of an orphan's log

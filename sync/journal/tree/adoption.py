@@ -199,7 +199,7 @@ class Adoption:
             (order, _unsaid(word), *budget, *place),
         )
         if isinstance(ruling, Naming):
-            facts.nodes.note_name(word.signer, ruling, word.peer, now_ms)
+            facts.nodes.note_name(word.signer, ruling, place, word.peer, now_ms)
             self.note_arrival(ruling.node)
         elif not isinstance(ruling, Cut):
             self.hiding.apply_ruling(facts, place, word.signer, ruling)

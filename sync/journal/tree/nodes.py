@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple
 
-from sync.journal.entry import KEY_BYTES
+from sync.journal.entry import KEY_BYTES, EntryPlace
 from sync.journal.tree.links import Role, TreeLinks
 from sync.journal.tree.rulings import Naming
 from sync.sql import SqlConnection
@@ -12,6 +12,7 @@ OF_NODE: Final = (  # the logs of the node ?2 and its agents in the journal ?1
     "l.journal = (SELECT id FROM journal_names WHERE name = ?1) AND l.author IN"
     " (SELECT ?2 UNION ALL SELECT author FROM journal_attestations WHERE node = ?2)"
 )
+_UNVETTED: Final = "tree_nodes INDEXED BY tree_unvetted WHERE journal = ? AND NOT is_vetted"
 
 
 class NodeRow(NamedTuple):
@@ -22,6 +23,7 @@ class NodeRow(NamedTuple):
     own_name: str | None = None
     was_neighbor: bool = False
     upstream: bytes | None = None
+    is_vetted: bool = False
 
     @property
     def is_in_tree(self) -> bool:
@@ -38,8 +40,8 @@ class TreeNodes:
 
     def row(self, node: bytes) -> NodeRow:
         sql = (
-            "SELECT source, inviter, name, label, own_name, was_neighbor, upstream FROM tree_nodes"
-            " WHERE journal = ? AND node = ?"
+            "SELECT source, inviter, name, label, own_name, was_neighbor, upstream, is_vetted"
+            " FROM tree_nodes WHERE journal = ? AND node = ?"
         )
         return NodeRow(*self._db.row(sql, (self._journal, node)) or ())
 
@@ -68,7 +70,7 @@ class TreeNodes:
         """Return the downstreams behind which `node` is. Only a cycle of links makes it two."""
         source = self.source(node)
         inviters = self.inviters(node)
-        claims = [source, *inviters]
+        claims = [source, *inviters] if self._is_vetted(node, links) else [*inviters]
         if self._is_near(node, source, links):
             claims = [node]
         elif self._is_outside(node, inviters, links):
@@ -93,9 +95,10 @@ class TreeNodes:
         """Return whether the entries of `node` reach this one from its upstream."""
         if node == links.upstream:
             return True
-        if node == self._me or node in links.peers or self._me in self.inviters(node):
+        inviters = self.inviters(node)
+        if links.upstream is None or node in links.peers or self._me in (node, *inviters):
             return False
-        return links.upstream is not None and self.source(node) == links.upstream
+        return self.source(node) == links.upstream or self._is_outside(node, inviters, links)
 
     def may_name(self, signer: bytes, node: bytes, peer: bytes, links: TreeLinks) -> bool:
         """Return whether the downstream `peer` may say that `signer` has invited `node`.
@@ -109,7 +112,26 @@ class TreeNodes:
         row = self.row(node)
         if row.upstream is not None:
             return row.upstream == signer
-        return row.inviter == signer if row.is_in_tree else source == peer
+        return (
+            row.inviter == signer
+            if row.is_in_tree
+            else source == peer and self._is_vetted(node, links)
+        )
+
+    def _is_vetted(self, node: bytes, links: TreeLinks) -> bool:
+        """Return whether being first to deliver `node` proves anything.
+
+        While this node is offline, and after a restore, a downstream can be first with the entries
+        of the whole tree. So this node first catches up with its upstream, which may name `node`.
+        """
+        return links.upstream is None or self.row(node).is_vetted
+
+    def has_unvetted(self) -> bool:
+        return bool(self._db.value(f"SELECT 1 FROM {_UNVETTED}", (self._journal,)))  # noqa: S608
+
+    def vet_all(self) -> list[bytes]:
+        sql = "UPDATE tree_nodes SET is_vetted = true WHERE journal = ? AND NOT is_vetted"
+        return [node for (node,) in self._db.rows(f"{sql} RETURNING node", (self._journal,))]
 
     def _fits_under(self, signer: bytes, node: bytes) -> bool:
         chain = [signer, *self.inviters(signer)]
@@ -120,7 +142,9 @@ class TreeNodes:
             return Role.SELF
         if links.is_neighbor(signer):
             return Role.UPSTREAM if signer == links.upstream else Role.DOWNSTREAM
-        if self.row(signer).is_in_tree:
+        row = self.row(signer)
+        # A visitor's name may still be on its way.
+        if row.is_in_tree or (row.upstream and self.row(row.upstream).is_in_tree):
             return Role.DISTANT
         source = None if signer in links.peers else self.source(signer)
         return Role.DISTANT if source and self.row(source).is_in_tree else Role.EQUAL
@@ -135,7 +159,9 @@ class TreeNodes:
         self._set(node, "source = ?", (is_older and self._earlier_relay(node)) or peer)
         return True
 
-    def note_name(self, signer: bytes, naming: Naming, peer: bytes, now_ms: int) -> None:
+    def note_name(
+        self, signer: bytes, naming: Naming, place: EntryPlace, peer: bytes, now_ms: int
+    ) -> None:
         """Record a `naming` that was adopted on the word of `peer`. A key keeps its inviter."""
         node = naming.node
         self._note_first(node, peer, now_ms)
@@ -150,6 +176,8 @@ class TreeNodes:
         is_free = row.inviter in (None, signer) or row.upstream == signer
         if is_free and self._fits_under(signer, node):
             self._set(node, "inviter = ?, name = ?", signer, naming.name)
+            if row.inviter != signer:
+                self._set(node, "named_log = ?, named_seq = ?", *place)
 
     def count_brought(self, peer: bytes) -> int:
         sql = "SELECT count(*) FROM tree_nodes WHERE journal = ? AND first_link = ?"
@@ -181,14 +209,23 @@ class TreeNodes:
         rows = self._db.rows(f"{sql} WHERE journal = ? AND was_neighbor", (self._journal,))
         return frozenset(node for (node,) in rows)
 
-    def brought_after(self, peer: bytes, after_ms: int) -> list[bytes]:
-        """Return the nodes of which this one first heard through `peer`, after that time."""
+    def new_after(self, after_ms: int) -> dict[bytes, bytes]:
+        """Map the authors of which this node first heard after that time to their sources."""
         rows = self._db.rows(
-            "SELECT node FROM tree_nodes WHERE journal = ? AND first_link = ?2 AND first_ms > ?3"
-            " AND node NOT IN (?2, ?4) AND NOT was_neighbor ORDER BY first_ms, node",
-            (self._journal, peer, after_ms, self._me),
+            "SELECT node, source FROM tree_nodes WHERE journal = ? AND first_ms > ? AND node <> ?"
+            " AND source NOT NULL AND NOT was_neighbor ORDER BY first_ms, node",
+            (self._journal, after_ms, self._me),
         )
-        return [node for (node,) in rows]
+        return dict(rows)
+
+    def confirmed_invitees(self) -> list[tuple[bytes, bytes, EntryPlace, int]]:
+        """Return (node, inviter, place of its name, first heard) where both sides have said so."""
+        rows = self._db.rows(
+            "SELECT node, inviter, named_log, named_seq, first_ms FROM tree_nodes WHERE journal = ?"
+            " AND upstream = inviter AND node <> ? AND NOT was_neighbor",
+            (self._journal, self._me),
+        )
+        return [(node, by, EntryPlace(log, seq), at_ms) for node, by, log, seq, at_ms in rows]
 
     def _note_first(self, node: bytes, peer: bytes, at_ms: int) -> None:
         sql = "INSERT OR IGNORE INTO tree_nodes (journal, node, first_link, first_ms)"

@@ -1,6 +1,6 @@
 """Turn "undo what this node did after that time" into cuts. Spec: docs/spec/trees.md §5."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import takewhile
 from typing import Final
@@ -116,6 +116,30 @@ class RemovalPlanner:
         first, *rest = self._cuts(request.node, _Boundary(request.after_ms), request.sizes)
         return [replace(first, cause=place), *rest]
 
+    def latecomers(self) -> list[Cut]:
+        """Return cuts for the authors that a thief invited, but that arrived only after its cut.
+
+        They come over other links, or return after a restore.
+        """
+        standing = self.facts.state.standing
+        own = {
+            adopted.cut.node: adopted
+            for of_node in standing.by_node.values()
+            for adopted in of_node
+            if adopted.signer == self.facts.me and adopted.cut.after_ms is None
+        }
+        cuts = []
+        for node, inviter, named_at, first_ms in (
+            self.facts.nodes.confirmed_invitees() if own else ()
+        ):
+            if inviter not in own or node in own or node in self.facts.state.links.peers:
+                continue
+            cut = own[inviter]
+            if cut.covers(named_at) and first_ms > wall_of(cut.time):
+                is_secondary = cut.cut.cause in standing.deciders
+                cuts.append(Cut(node, {}, cut.cut.cause if is_secondary else cut.place))
+        return cuts
+
     def _after_entry(self, place: EntryPlace) -> _Boundary:
         log = self._store.log(place.log)
         data = log and (
@@ -130,19 +154,25 @@ class RemovalPlanner:
     def _cuts(self, node: bytes, boundary: _Boundary, floor: Mapping[bytes, int]) -> list[Cut]:
         sizes = self._sizes(node, boundary)
         sizes.update((log_id, max(size, sizes.get(log_id, 0))) for log_id, size in floor.items())
-        cuts = [Cut(node, sizes)]
-        brought = self.facts.nodes.brought_after(node, boundary.after_ms)
-        suspects = {node, *brought}
-        for author in brought:
-            # After a restore, every author seems new. One with an earlier entry is not.
-            if author in self.facts.state.links.peers or self._sizes(author, boundary):
+        return [Cut(node, sizes), *(Cut(key, {}) for key in self._new_authors(node, boundary))]
+
+    def _new_authors(self, node: bytes, boundary: _Boundary) -> Iterator[bytes]:
+        """Yield the authors that `node` has brought or invited since the boundary."""
+        facts = self.facts
+        sources = facts.nodes.new_after(boundary.after_ms)
+        brought = {key for key, link in sources.items() if link == node}
+        for author in sources:
+            if author == node or author in facts.state.links.peers:
                 continue
-            inviters = self.facts.nodes.inviters(author)
-            below_me = list(takewhile(lambda key: key != self.facts.me, inviters))
-            is_vouched = self.facts.me in inviters or not suspects.issuperset(inviters[-1:])
-            if node in below_me or not is_vouched:
-                cuts.append(Cut(author, {}))
-        return cuts
+            inviters = facts.nodes.inviters(author)
+            is_invited = node in takewhile(lambda key: key != facts.me, inviters)
+            is_invited &= author in brought or facts.nodes.row(author).upstream in inviters[:1]
+            # Another branch may have invited an author that happened to come over this link.
+            is_vouched = facts.me in inviters or not brought.issuperset(inviters[-1:])
+            is_suspect = is_invited or (author in brought and not is_vouched)
+            # After a restore, every author seems new. One with an earlier entry is not.
+            if is_suspect and not self._sizes(author, boundary):
+                yield author
 
     def _sizes(self, node: bytes, boundary: _Boundary) -> dict[bytes, int]:
         sizes = ((log.id, self._size(log, boundary)) for log in self.facts.logs_of(node))
@@ -162,10 +192,16 @@ class RemovalPlanner:
         )
 
     def _dated_by(self, log: Log, at_ms: int, start: int, end: int) -> int:
-        """Return the first index in a range whose entry is dated after `at_ms`, or else `end`."""
-        sql = f"SELECT min(seq) FROM {_STORED} WHERE seq >= ?3 AND seq < ?4 AND time >= ?5"  # noqa: S608
-        first: int | None = self._db.value(sql, (log.row, log.id, start, end, time_at(at_ms + 1)))
-        return end if first is None else first
+        """Return the end of the leading entries in a range that are dated by `at_ms`.
+
+        A tombstone has no date, so it is kept only if such an entry follows it.
+        """
+        span = f"FROM {_STORED} WHERE seq >= ?3 AND seq < ?4"
+        values = (log.row, log.id, start, end, time_at(at_ms + 1))
+        first_late = self._db.value(f"SELECT min(seq) {span} AND time >= ?5", values)
+        end = end if first_late is None else first_late
+        last = self._db.value(f"SELECT max(seq) {span}", (log.row, log.id, start, end))
+        return int(max(start, min(log.removed, end)) if last is None else last + 1)
 
     def _entries(self, cut: Cut, log: Log) -> int:
         if log.name.journal != self.facts.journal:

@@ -13,14 +13,13 @@ LOGS_MAX: Final = 256  # per part of a cut or request; they take 12 of an entry'
 PARTS_MAX: Final = 256  # a node starts a log in each run, so this allows 65,536 runs
 RETIRED: Final = "*"  # this text retires the record ID in its entry's tag
 NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,63}")
-_KEY: Final = "([0-9a-f]{64})"
-_NUMBER: Final = "(0|[1-9][0-9]{0,14})"
-_PLACE: Final = "[0-9a-f]{32}:[0-9]+"
-_SIZES: Final = f"(?: ([1-9][0-9]{{0,2}})/([1-9][0-9]{{0,2}}))?((?: {_PLACE})*)"
-_NAMING: Final = re.compile(f"name {_KEY} ({NAME.pattern})( above)?")
-_REQUEST: Final = re.compile(f"remove {_KEY} {_NUMBER}{_SIZES}")
-_CUT: Final = re.compile(f"cut {_KEY} (-|{_PLACE}){_SIZES}")
-_APPLY: Final = re.compile(f"apply ({_PLACE})-{_NUMBER}")
+_NAMING: Final = re.compile(r"name ([0-9a-f]{64}) ([A-Za-z0-9_][A-Za-z0-9._-]{0,63})( above)?")
+_CUT: Final = re.compile(
+    r"(cut|remove) ([0-9a-f]{64}) ([0-9a-f:-]{1,46})"
+    r"(?: ([1-9][0-9]{0,2})/([1-9][0-9]{0,2}))?((?: [0-9a-f]{32}:[0-9]+)*)"
+)
+_APPLY: Final = re.compile(r"apply ([0-9a-f]{32}:[0-9]+)-([1-9][0-9]{0,14})")
+_TIME: Final = re.compile(r"0|[1-9][0-9]{0,14}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,21 +118,26 @@ def parse_ruling(tag: str, text: str) -> Ruling | Apply:
         if not start < stop <= start + APPLIED_MAX:
             raise JournalError(f"an apply must name 1 to {APPLIED_MAX} rulings")
         return Apply(log, start, stop)
-    if found := _REQUEST.fullmatch(text):
-        return _cut(found, None, int(found[2]))
     if found := _CUT.fullmatch(text):
-        return _cut(found, None if found[2] == "-" else EntryPlace.parse(found[2]), None)
+        return _cut(found)
     return Erasure(EntryPlace.parse(text))
 
 
-def _cut(found: re.Match[str], cause: EntryPlace | None, after_ms: int | None) -> Cut:
-    part = int(found[3] or 1)
-    parts = int(found[4] or 1)
-    if found[3] and not (part <= parts and 1 < parts <= PARTS_MAX):
+def _cut(found: re.Match[str]) -> Cut:
+    cause = after_ms = None
+    if found[1] == "cut":
+        cause = None if found[3] == "-" else EntryPlace.parse(found[3])
+    elif _TIME.fullmatch(found[3]):
+        after_ms = int(found[3])
+    else:
+        raise JournalError(f"invalid time {found[3]!r} in a request")
+    part = int(found[4] or 1)
+    parts = int(found[5] or 1)
+    if found[4] and not (part <= parts and 1 < parts <= PARTS_MAX):
         raise JournalError(f"invalid part {part}/{parts} of a cut")
-    listed = found[5].split()
+    listed = found[6].split()
     sizes = dict(map(EntryPlace.parse, listed))
     is_in_range = all(0 < size <= SIZE_MAX for size in sizes.values())
     if not (is_in_range and len(sizes) == len(listed) <= LOGS_MAX):
         raise JournalError(f"a cut must list at most {LOGS_MAX} different logs, with valid sizes")
-    return Cut(bytes.fromhex(found[1]), sizes, cause, after_ms, part, parts)
+    return Cut(bytes.fromhex(found[2]), sizes, cause, after_ms, part, parts)

@@ -65,6 +65,7 @@ class JournalTrees:
         self._has_position: Callable[[str], bool] = lambda _journal: False
         self._states: dict[str, TreeState] = {}
         self._unnamed: set[str] = set()  # journals whose neighbors may lack a name
+        self._caught_up: set[str] = set()  # journals whose new nodes can now be vetted
         self._must_review = False
         self._clock = RunningClock(self._db, now.mono_s)
         self.now = now
@@ -223,6 +224,12 @@ class JournalTrees:
             if state.is_read_only != self._is_marked(journal, peer, Mark.READ_ONLY):
                 self._review(journal, state.standing)
 
+    def note_level(self, journal: str) -> None:
+        """Note that this node has all that its upstream has in `journal`."""
+        if self._nodes(journal).has_unvetted():
+            self._caught_up.add(journal)
+            self.is_due = True
+
     def has_room_for(self, name: LogName, peer: bytes) -> bool:
         """Return False if `peer` has brought too many nodes to add that of the new log `name`."""
         journal = base_journal(name.journal)
@@ -294,6 +301,7 @@ class JournalTrees:
         self.is_due = (
             self._read_step()
             or self._judge_step()
+            or self._vet_step()
             or self._revisit_step()
             or self._sign_step()
             # This comes last, because any of the others may bring an entry back.
@@ -321,6 +329,15 @@ class JournalTrees:
         journal = self._db.value("SELECT journal FROM tree_claims WHERE outcome IS NULL LIMIT 1")
         return bool(journal) and self._adoption.judge_claims(self._facts(journal), self.now.wall_ms)
 
+    def _vet_step(self) -> bool:
+        if not self._caught_up:
+            return False
+        journal = min(self._caught_up)
+        self._caught_up.remove(journal)
+        for node in self._nodes(journal).vet_all():
+            self._adoption.note_arrival(node)
+        return True
+
     def _revisit_step(self) -> bool:
         row = self._db.row("SELECT log, start FROM tree_stale LIMIT 1")
         if row and (log := self._store.log(row[0])):
@@ -332,11 +349,15 @@ class JournalTrees:
     def _sign_step(self) -> bool:
         for journal in self._active():
             facts = self._facts(journal)
-            texts = [*self._missing_names(facts), *self._adoption.take_unsaid(facts)]
+            planner = RemovalPlanner(facts, self.now.wall_ms)
+            texts = [
+                *self._missing_names(facts),
+                *self._adoption.take_unsaid(facts),
+                *planner.latecomers(),
+            ]
             if texts:
                 self._sign(journal, list(map(str, texts)))
                 return True
-            planner = RemovalPlanner(facts, self.now.wall_ms)
             for request in facts.state.standing.requests():
                 if self._answers(facts, request.cut.node):
                     self._sign_cuts(journal, planner.answer(request.cut, request.place))

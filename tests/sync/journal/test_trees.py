@@ -435,6 +435,37 @@ def test_after_a_restore_dates_stand_in_for_arrivals(tree):
     tree.assert_shown(["honest"], tree.hq, tree.north)
 
 
+@pytest.mark.parametrize("returns_first", [True, False])
+def test_after_a_restore_a_cut_covers_the_authors_that_the_thief_invited(tree, returns_first):
+    backup = tree.north.database.image()
+    at_ms = tree.moment()
+    tree.invite(tree.n1, tree.extra)
+    tree.add(tree.extra, "puppet")
+    tree.cut(tree.north, tree.n1)
+    tree.north.database.restore(backup)
+    tree.restart(tree.north)
+    tree.settle(30) if returns_first else tree.cut(tree.hq, tree.north)
+    assert len(tree.remove(tree.north, tree.n1, at_ms).new_authors) == returns_first
+    tree.link(tree.hq, tree.north)
+    tree.assert_shown([], tree.hq, tree.north)
+
+
+def test_a_laptop_that_refills_its_restored_depot_cannot_claim_other_branches():
+    tree = Tree(is_linked=False)
+    tree.invite(tree.hq, tree.north)
+    tree.invite(tree.north, tree.n1)
+    backup = tree.north.database.image()
+    tree.invite(tree.hq, tree.south)
+    tree.add(tree.south, "entry")
+    tree.cut(tree.hq, tree.north)
+    tree.north.database.restore(backup)
+    tree.restart(tree.north)
+    tree.settle(30)
+    tree.rule(tree.n1, Cut(tree.south.id, {}))
+    tree.link(tree.hq, tree.north)
+    tree.assert_shown(["entry"], tree.hq, tree.north)
+
+
 def test_a_restored_node_adopts_its_own_cut_again(tree):
     at_ms = steal(tree, tree.n1)
     backup = tree.north.database.image()
