@@ -25,7 +25,7 @@ from sync.journal.differences import OTHERS, Difference
 from sync.journal.engine import JournalEngine
 from sync.journal.link import TallyVerdict
 from sync.journal.remedies import Advice, Remedy
-from sync.journal.tree.rulings import Cut
+from sync.journal.tree.rulings import NodeCut
 from sync.storage.database import Database
 
 NAMED_MAX: Final = 3  # authors in one sentence, where a DID takes 56 characters
@@ -130,7 +130,7 @@ class DifferenceReports:
             ruling.node: peer
             for peer in sorted(links.peers - links.neighbors)
             for _, ruling in trees.waiting(journal, peer)
-            if isinstance(ruling, Cut) and self.engine.rejections.may_write(journal, peer)
+            if isinstance(ruling, NodeCut) and self.engine.rejections.may_write(journal, peer)
         }
 
     def _is_acknowledged(self, advice: Advice) -> bool:

@@ -40,7 +40,7 @@ from identity.keys import Did
 from sync.journal.engine import STEP_PAUSE_S
 from sync.journal.entry import EntryPlace
 from sync.journal.rejections import void_places
-from sync.journal.tree.rulings import Cut, Ruling
+from sync.journal.tree.rulings import NodeCut, Ruling
 from sync.journal.unsynced import CHECKED_MAX
 
 if TYPE_CHECKING:
@@ -116,7 +116,7 @@ class ErasureReviews:
         rulings = {} if who == "self" else waiting_rulings(self._engine, journal, signer)
         is_tree = self._engine.trees.is_tree(journal) and who != "self"
         if not is_tree:  # its erasures are released one by one, and then count as the owner's
-            rulings = {at: ruling for at, ruling in rulings.items() if isinstance(ruling, Cut)}
+            rulings = {at: ruling for at, ruling in rulings.items() if isinstance(ruling, NodeCut)}
 
         def select(reader: JournalReader) -> PlaceList:
             void = () if is_tree else void_places(reader.database, journal, signer)
@@ -217,7 +217,7 @@ class ErasureReviews:
                 }
             )
             await trio.lowlevel.checkpoint()
-        removed = {ruling.node for ruling in rulings.values() if isinstance(ruling, Cut)}
+        removed = {ruling.node for ruling in rulings.values() if isinstance(ruling, NodeCut)}
         return {
             "review": review,
             "journal": journal,

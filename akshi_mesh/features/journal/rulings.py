@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 from sync.journal.by_arrival import places_by_arrival
 from sync.journal.entry import EntryPlace
-from sync.journal.tree.rulings import Cut, Erasure, Retirement, Ruling
+from sync.journal.tree.rulings import EntryErasure, NodeCut, Retirement, Ruling
 from sync.storage.database import Database
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ def waiting_rulings(
     """Return the rulings of `signer` that are not adopted here, and would change something."""
 
     def is_done(ruling: Ruling) -> bool:
-        if isinstance(ruling, Erasure):
+        if isinstance(ruling, EntryErasure):
             return engine.erasures.is_erased(journal, ruling.target)
         return isinstance(ruling, Retirement) and engine.patches.is_retired(journal, ruling.record)
 
@@ -34,9 +34,9 @@ def hidden_by(database: Database, journal: str, rulings: Iterable[Ruling]) -> It
     )
     kept: dict[bytes, dict[bytes, int]] = {}  # the sizes in each node's latest cut
     for ruling in rulings:
-        if isinstance(ruling, Erasure) and database.value(sql, (*ruling.target, journal)):
+        if isinstance(ruling, EntryErasure) and database.value(sql, (*ruling.target, journal)):
             yield ruling.target
-        elif isinstance(ruling, Cut):
+        elif isinstance(ruling, NodeCut):
             earlier_parts = kept.get(ruling.node, {}) if ruling.part > 1 else {}
             kept[ruling.node] = {**earlier_parts, **ruling.sizes}
     for node, sizes in kept.items():

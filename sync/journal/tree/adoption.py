@@ -17,16 +17,29 @@ from sync.errors import JournalError
 from sync.journal.entry import ERASURES, Entry, EntryPlace
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Log
-from sync.journal.tree.cuts import AdoptedCut, Standing, standing_of
+from sync.journal.tree.cuts import AdoptedCut, CutsInForce, standing_of
 from sync.journal.tree.facts import StoredFacts
 from sync.journal.tree.hiding import Hiding
 from sync.journal.tree.links import Role
-from sync.journal.tree.rules import IGNORED, Outcome, Word, judge
-from sync.journal.tree.rulings import Apply, Cut, Erasure, Naming, Retirement, Ruling, parse_ruling
+from sync.journal.tree.rules import IGNORED, ClaimOutcome, PeerWord, judge
+from sync.journal.tree.rulings import (
+    Apply,
+    EntryErasure,
+    Naming,
+    NodeCut,
+    Retirement,
+    Ruling,
+    parse_ruling,
+)
 from sync.sql import SqlConnection
 
 STEP_MAX: Final = 256  # records or claims per step, which takes up to about 50 ms
-_KINDS: Final = {Erasure: "erasure", Retirement: "retirement", Naming: "naming", Cut: "cut"}
+_KINDS: Final = {
+    EntryErasure: "erasure",
+    Retirement: "retirement",
+    Naming: "naming",
+    NodeCut: "cut",
+}
 _CLAIM: Final = "INSERT OR IGNORE INTO tree_claims (log, seq, peer, journal)"
 _AGAIN: Final = "UPDATE tree_claims SET outcome = NULL, awaits = NULL"
 
@@ -37,7 +50,7 @@ class Adoption:
 
     store: JournalStore
     hiding: Hiding
-    on_standing: Callable[[str, Standing], None]
+    on_standing: Callable[[str, CutsInForce], None]
 
     def __post_init__(self) -> None:
         self._db = self.store.database
@@ -107,7 +120,7 @@ class Adoption:
         if isinstance(ruling, Naming) and ruling.is_above:
             facts.nodes.note_upstream(log.name.author, ruling.node)
             self.note_arrival(log.name.author)
-        target = ruling.target if isinstance(ruling, Erasure) else (None, None)
+        target = ruling.target if isinstance(ruling, EntryErasure) else (None, None)
         content = (entry.tag, entry.text, _KINDS[type(ruling)]) if ruling else ("", "", "malformed")
         self._db.execute(
             "INSERT OR IGNORE INTO tree_rulings (log, seq, journal, signer, time, tag, text, kind,"
@@ -166,10 +179,10 @@ class Adoption:
             assert not isinstance(ruling, Apply), "an apply is not stored as a ruling"
             word = _word(facts, peer, signer, place)
             verdict = judge(ruling, word, facts)
-            if verdict.outcome is Outcome.ADOPTED:
+            if verdict.outcome is ClaimOutcome.ADOPTED:
                 adopted.add(place)
                 self._adopt(facts, place, ruling, word, now_ms)
-                has_new_cuts |= isinstance(ruling, Cut)
+                has_new_cuts |= isinstance(ruling, NodeCut)
                 continue
             if not facts.state.standing.counts(signer, place):
                 verdict = IGNORED  # its signer was cut, which ends the warning
@@ -183,12 +196,12 @@ class Adoption:
         return bool(claims)
 
     def _adopt(
-        self, facts: StoredFacts, place: EntryPlace, ruling: Ruling, word: Word, now_ms: int
+        self, facts: StoredFacts, place: EntryPlace, ruling: Ruling, word: PeerWord, now_ms: int
     ) -> None:
         self._db.execute("DELETE FROM tree_claims WHERE log = ? AND seq = ?", place)
         order = 0
         budget: tuple[bytes | None, int | None] = (None, None)
-        if isinstance(ruling, Cut):
+        if isinstance(ruling, NodeCut):
             sql = "SELECT count(*) FROM tree_rulings WHERE journal = ? AND kind = 'cut'"
             order = self._db.value(f"{sql} AND adopted NOT NULL", (facts.journal,))
             if word.role is Role.DOWNSTREAM:
@@ -201,7 +214,7 @@ class Adoption:
         if isinstance(ruling, Naming):
             facts.nodes.note_name(word.signer, ruling, place, word.peer, now_ms)
             self.note_arrival(ruling.node)
-        elif not isinstance(ruling, Cut):
+        elif not isinstance(ruling, NodeCut):
             self.hiding.apply_ruling(facts, place, word.signer, ruling)
 
     # --- this node's word -------------------------------------------------------------------------
@@ -229,15 +242,15 @@ _FROM_TREE: Final = 1  # the values of `is_unsaid`
 _FROM_EQUAL: Final = 2
 
 
-def _unsaid(word: Word) -> int:
+def _unsaid(word: PeerWord) -> int:
     return {Role.SELF: 0, Role.EQUAL: _FROM_EQUAL}.get(word.role, _FROM_TREE)
 
 
-def _word(facts: StoredFacts, peer: bytes, signer: bytes, place: EntryPlace) -> Word:
+def _word(facts: StoredFacts, peer: bytes, signer: bytes, place: EntryPlace) -> PeerWord:
     links = facts.state.links
     role = facts.nodes.role_of(peer, links)
     may_write = role is Role.DOWNSTREAM and facts.policy.author_admitted(facts.journal, peer)
-    return Word(peer, role, signer, place, may_write=may_write, is_eraser=peer in links.erasers)
+    return PeerWord(peer, role, signer, place, may_write=may_write, is_eraser=peer in links.erasers)
 
 
 def words_for(places: Iterable[EntryPlace]) -> list[Apply]:
@@ -252,7 +265,7 @@ def words_for(places: Iterable[EntryPlace]) -> list[Apply]:
     return words
 
 
-def load_standing(database: SqlConnection, journal: str) -> Standing:
+def load_standing(database: SqlConnection, journal: str) -> CutsInForce:
     rows: Sequence[tuple[bytes, int, bytes, int, int, str]] = database.rows(
         "SELECT log, seq, signer, time, adopted, text FROM tree_rulings"
         " WHERE journal = ? AND kind = 'cut' AND adopted NOT NULL",
@@ -261,5 +274,5 @@ def load_standing(database: SqlConnection, journal: str) -> Standing:
     return standing_of(
         AdoptedCut(EntryPlace(log_id, seq), signer, time, order, cut)
         for log_id, seq, signer, time, order, text in rows
-        if isinstance(cut := parse_ruling("", text), Cut)
+        if isinstance(cut := parse_ruling("", text), NodeCut)
     )

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from sync.journal.entry import SIZE_MAX, EntryPlace
-from sync.journal.tree.rulings import Cut
+from sync.journal.tree.rulings import NodeCut
 
 ROUNDS_MAX: Final = 8  # as many as a path has levels
 
@@ -30,14 +30,14 @@ class AdoptedCut:
     signer: bytes
     time: int
     order: int
-    cut: Cut
+    cut: NodeCut
 
     def covers(self, place: EntryPlace) -> bool:
         return place.seq >= self.cut.sizes.get(place.log, 0)
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class CutsInForce:
     """The cuts and unanswered requests that are in force, by the node that they remove.
 
     `deciders` maps the place of each to the node that decided it, which for an answer is the signer
@@ -70,15 +70,15 @@ class Standing:
         cuts = (adopted for of_node in self.by_node.values() for adopted in of_node)
         return [adopted for adopted in cuts if adopted.cut.after_ms is not None]
 
-    def changed_nodes(self, other: "Standing") -> list[bytes]:
-        def places(standing: Standing, node: bytes) -> set[EntryPlace]:
+    def changed_nodes(self, other: "CutsInForce") -> list[bytes]:
+        def places(standing: CutsInForce, node: bytes) -> set[EntryPlace]:
             return {adopted.place for adopted in standing.by_node.get(node, ())}
 
         nodes = sorted({*self.by_node, *other.by_node})
         return [node for node in nodes if places(self, node) != places(other, node)]
 
 
-def standing_of(parts: Iterable[AdoptedCut]) -> Standing:
+def standing_of(parts: Iterable[AdoptedCut]) -> CutsInForce:
     """Return what is in force, given every adopted part of a cut or request in a journal."""
     cuts = _joined(parts)
     possible = list(cuts.values())
@@ -101,7 +101,7 @@ def standing_of(parts: Iterable[AdoptedCut]) -> Standing:
         if adopted.cut.after_ms is None or (adopted.place, adopted.cut.node) not in answered
     ]
     deciders = {adopted.place: _lineage(cuts, adopted)[-1].signer for adopted in in_force}
-    return Standing(dict(_by_node(in_force)), deciders)
+    return CutsInForce(dict(_by_node(in_force)), deciders)
 
 
 def _joined(parts: Iterable[AdoptedCut]) -> dict[EntryPlace, AdoptedCut]:

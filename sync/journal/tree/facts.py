@@ -11,7 +11,7 @@ from sync.journal.tables.rows import Log
 from sync.journal.tree.nodes import LEVELS_MAX, OF_NODE, TreeNodes
 from sync.journal.tree.policy import TreeState
 from sync.journal.tree.rules import Sides, Target
-from sync.journal.tree.rulings import Cut
+from sync.journal.tree.rulings import NodeCut
 
 # A node keeps all adopted cuts in memory, so each downstream may bring only this many for each
 # level of its branch. A thief who fills its own level cannot stop its inviter from cutting it.
@@ -46,7 +46,7 @@ class StoredFacts:
     def is_behind(self, node: bytes, peer: bytes) -> bool:
         return peer in self.nodes.branches(node, self._links)
 
-    def has_brought(self, peer: bytes, subject: EntryPlace | Cut) -> bool:
+    def has_brought(self, peer: bytes, subject: EntryPlace | NodeCut) -> bool:
         if isinstance(subject, EntryPlace):
             return self.nodes.has_moved(peer, subject.log, subject.seq, subject.seq + 1)
         logs = self.logs_of(subject.node)
@@ -75,7 +75,7 @@ class StoredFacts:
         is_agent = self.store.authors.vouched_by(node) is not None
         return not is_agent and self.nodes.may_name(signer, node, peer, self._links)
 
-    def budget_of(self, cut: Cut, signer: bytes, peer: bytes) -> int:
+    def budget_of(self, cut: NodeCut, signer: bytes, peer: bytes) -> int:
         """Return the signer's level below `peer`, or its complement for the cut of a new author.
 
         The authors that a thief has invented must not use up the room for later removals.
@@ -84,7 +84,7 @@ class StoredFacts:
         level = chain.index(peer) if peer in chain else LEVELS_MAX
         return ~level if cut.cause and not cut.sizes else level
 
-    def has_room_for(self, cut: Cut, signer: bytes, peer: bytes) -> bool:
+    def has_room_for(self, cut: NodeCut, signer: bytes, peer: bytes) -> bool:
         budget = self.budget_of(cut, signer, peer)
         ((count, size_bytes),) = self._db.rows(
             "SELECT count(*), total(octet_length(text)) FROM tree_rulings WHERE journal = ?"

@@ -16,11 +16,11 @@ from sync.journal.tables.handled import HandledTable
 from sync.journal.tables.rows import Log
 from sync.journal.tables.set_aside import SetAsideTable
 from sync.journal.tables.tombstones import OWNER
-from sync.journal.tree.cuts import Standing
+from sync.journal.tree.cuts import CutsInForce
 from sync.journal.tree.facts import StoredFacts, record_of
 from sync.journal.tree.nodes import OF_NODE, TreeNodes
 from sync.journal.tree.rules import Fate, Target, fate_of, is_destroyed_at_once
-from sync.journal.tree.rulings import Erasure, Retirement, parse_ruling
+from sync.journal.tree.rulings import EntryErasure, Retirement, parse_ruling
 
 CUT: Final = b"cut"
 STEP_MAX: Final = 256  # entries or rulings per step
@@ -56,7 +56,11 @@ class Hiding:
     # --- reasons ----------------------------------------------------------------------------------
 
     def apply_ruling(
-        self, facts: StoredFacts, place: EntryPlace, signer: bytes, ruling: Erasure | Retirement
+        self,
+        facts: StoredFacts,
+        place: EntryPlace,
+        signer: bytes,
+        ruling: EntryErasure | Retirement,
     ) -> None:
         """Apply an adopted ruling, or undo it if a cut covers it."""
         journal = facts.journal
@@ -121,14 +125,14 @@ class Hiding:
             " GROUP BY target_seq, log LIMIT ?",
             (log.id, start, end, facts.journal, REASONS_MAX * STEP_MAX),
         ):
-            erasure = Erasure(EntryPlace(log.id, target_seq), tag)
+            erasure = EntryErasure(EntryPlace(log.id, target_seq), tag)
             self.apply_ruling(facts, EntryPlace(source, seq), signer, erasure)
         cut_nodes = facts.state.standing.by_node
         if cut_nodes and not cut_nodes.keys().isdisjoint(self._keys(log)):
             # The batch may follow a gap, and that is no reason to visit its indexes.
             self._apply_cuts(facts, log, max(start, end - STEP_MAX), end)
 
-    def note_standing(self, journal: str, before: Standing, after: Standing) -> None:
+    def note_standing(self, journal: str, before: CutsInForce, after: CutsInForce) -> None:
         """Have `step` revisit the logs whose cuts have changed."""
         for node in after.changed_nodes(before):
             for name in (journal, journal + ERASURES):
@@ -159,7 +163,7 @@ class Hiding:
         self._db.execute(sql, (log.id, start, end))
         sql = f"SELECT seq, signer, tag, text FROM tree_rulings {span} AND adopted NOT NULL"  # noqa: S608
         for seq, signer, tag, text in self._db.rows(sql, (log.id, start, end)):
-            if isinstance(ruling := parse_ruling(tag, text), Erasure | Retirement):
+            if isinstance(ruling := parse_ruling(tag, text), EntryErasure | Retirement):
                 self.apply_ruling(facts, EntryPlace(log.id, seq), signer, ruling)
 
     def _apply_cuts(self, facts: StoredFacts, log: Log, start: int, end: int) -> int | None:

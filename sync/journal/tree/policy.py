@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 
 from sync.journal.messages import Policy
-from sync.journal.tree.cuts import Standing
+from sync.journal.tree.cuts import CutsInForce
 from sync.journal.tree.links import TreeLinks
 
 
@@ -22,7 +22,7 @@ class TreeState:
 
     journal: str
     links: TreeLinks = field(default_factory=TreeLinks)
-    standing: Standing = field(default_factory=Standing)
+    standing: CutsInForce = field(default_factory=CutsInForce)
     is_active: bool = False
     is_read_only: bool = False
     invited: frozenset[bytes] = frozenset()

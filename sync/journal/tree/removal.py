@@ -9,7 +9,7 @@ from sync.errors import JournalError, NotBelow
 from sync.journal.entry import Entry, EntryPlace, time_at, wall_of
 from sync.journal.tables.rows import Log
 from sync.journal.tree.facts import StoredFacts
-from sync.journal.tree.rulings import Cut
+from sync.journal.tree.rulings import NodeCut
 
 TOGETHER_MS: Final = 600_000  # one catch-up can take this long to deliver all logs of a node
 _STORED: Final = (  # the entries of the log with the row ID ?1 and the ID ?2, hidden or not
@@ -32,7 +32,7 @@ class Removal:
 
     journal: str
     node: bytes
-    cuts: tuple[Cut, ...]
+    cuts: tuple[NodeCut, ...]
     after_ms: int
     entries: int
     erasures: int
@@ -93,7 +93,7 @@ class RemovalPlanner:
             raise NotBelow(facts.journal, node)
         boundary = _Boundary(after) if isinstance(after, int) else self._after_entry(after)
         if is_request:
-            cuts = [Cut(node, self._sizes(node, boundary), after_ms=boundary.after_ms)]
+            cuts = [NodeCut(node, self._sizes(node, boundary), after_ms=boundary.after_ms)]
         else:
             cuts = self._cuts(node, boundary, {})
         logs = [(cut, log) for cut in cuts for log in self.facts.logs_of(cut.node)]
@@ -110,13 +110,13 @@ class RemovalPlanner:
             or any(marks.undated(log.id, log.size) > cut.sizes.get(log.id, 0) for cut, log in logs),
         )
 
-    def answer(self, request: Cut, place: EntryPlace) -> list[Cut]:
+    def answer(self, request: NodeCut, place: EntryPlace) -> list[NodeCut]:
         """Return the cuts that answer a request. They also keep what the requester had by then."""
         assert request.after_ms is not None, "only a request is answered"
         first, *rest = self._cuts(request.node, _Boundary(request.after_ms), request.sizes)
         return [replace(first, cause=place), *rest]
 
-    def latecomers(self) -> list[Cut]:
+    def latecomers(self) -> list[NodeCut]:
         """Return cuts for the authors that a thief invited, but that arrived only after its cut.
 
         They come over other links, or return after a restore.
@@ -137,7 +137,7 @@ class RemovalPlanner:
             cut = own[inviter]
             if cut.covers(named_at) and first_ms > wall_of(cut.time):
                 is_secondary = cut.cut.cause in standing.deciders
-                cuts.append(Cut(node, {}, cut.cut.cause if is_secondary else cut.place))
+                cuts.append(NodeCut(node, {}, cut.cut.cause if is_secondary else cut.place))
         return cuts
 
     def _after_entry(self, place: EntryPlace) -> _Boundary:
@@ -151,10 +151,13 @@ class RemovalPlanner:
         arrived_ms = self._store.marks.arrival_of(*place) or dated_ms
         return _Boundary(arrived_ms + TOGETHER_MS, dated_ms, place)
 
-    def _cuts(self, node: bytes, boundary: _Boundary, floor: Mapping[bytes, int]) -> list[Cut]:
+    def _cuts(self, node: bytes, boundary: _Boundary, floor: Mapping[bytes, int]) -> list[NodeCut]:
         sizes = self._sizes(node, boundary)
         sizes.update((log_id, max(size, sizes.get(log_id, 0))) for log_id, size in floor.items())
-        return [Cut(node, sizes), *(Cut(key, {}) for key in self._new_authors(node, boundary))]
+        return [
+            NodeCut(node, sizes),
+            *(NodeCut(key, {}) for key in self._new_authors(node, boundary)),
+        ]
 
     def _new_authors(self, node: bytes, boundary: _Boundary) -> Iterator[bytes]:
         """Yield the authors that `node` has brought or invited since the boundary."""
@@ -203,13 +206,13 @@ class RemovalPlanner:
         last = self._db.value(f"SELECT max(seq) {span}", (log.row, log.id, start, end))
         return int(max(start, min(log.removed, end)) if last is None else last + 1)
 
-    def _entries(self, cut: Cut, log: Log) -> int:
+    def _entries(self, cut: NodeCut, log: Log) -> int:
         if log.name.journal != self.facts.journal:
             return 0
         sql = f"SELECT count(*) FROM {_STORED} WHERE seq >= ?3"  # noqa: S608
         return int(self._db.value(sql, (log.row, log.id, cut.sizes.get(log.id, 0))))
 
-    def _erasures(self, cut: Cut, log: Log) -> int:
+    def _erasures(self, cut: NodeCut, log: Log) -> int:
         sql = (  # what an equal has erased stays erased
             "SELECT count(*) FROM tree_logs CROSS JOIN tree_rulings USING (log) WHERE log = ?"
             " AND role <> 'equal' AND seq >= ? AND kind = 'erasure' AND adopted NOT NULL"

@@ -9,30 +9,30 @@ from typing import Final, NamedTuple, Protocol
 
 from sync.journal.entry import EntryPlace
 from sync.journal.tree.links import Role
-from sync.journal.tree.rulings import Cut, Erasure, Naming, Retirement, Ruling
+from sync.journal.tree.rulings import EntryErasure, Naming, NodeCut, Retirement, Ruling
 
 
-class Outcome(StrEnum):
+class ClaimOutcome(StrEnum):
     ADOPTED = "adopted"
     REFUSED = "refused"  # both nodes warn
     WAITING = "waiting"  # for the entry or node that the ruling names
     IGNORED = "ignored"  # an honest neighbor may send it, so nobody is warned
 
 
-class Verdict(NamedTuple):
+class ClaimVerdict(NamedTuple):
     """An outcome, and the node or entry whose arrival could change it."""
 
-    outcome: Outcome
+    outcome: ClaimOutcome
     awaits: bytes | EntryPlace | None = None
 
 
-ADOPTED: Final = Verdict(Outcome.ADOPTED)
-REFUSED: Final = Verdict(Outcome.REFUSED)
-IGNORED: Final = Verdict(Outcome.IGNORED)
+ADOPTED: Final = ClaimVerdict(ClaimOutcome.ADOPTED)
+REFUSED: Final = ClaimVerdict(ClaimOutcome.REFUSED)
+IGNORED: Final = ClaimVerdict(ClaimOutcome.IGNORED)
 
 
 @dataclass(frozen=True, slots=True)
-class Word:
+class PeerWord:
     """A statement by `peer` that it has signed or adopted the ruling of `signer` at `place`."""
 
     peer: bytes
@@ -68,7 +68,7 @@ class Facts(Protocol):
     def is_behind(self, node: bytes, peer: bytes) -> bool:
         """Return whether `peer` is `node`, or was the first to deliver its entries or name it."""
 
-    def has_brought(self, peer: bytes, subject: EntryPlace | Cut) -> bool:
+    def has_brought(self, peer: bytes, subject: EntryPlace | NodeCut) -> bool:
         """Return whether `peer` brought an orphan's entry, or all entries that a cut of it covers.
 
         An *orphan* is a node whose inviter was removed, and that has joined another branch.
@@ -80,7 +80,7 @@ class Facts(Protocol):
     def may_name(self, signer: bytes, node: bytes, peer: bytes) -> bool:
         """Return whether `peer` may claim that `signer` has invited `node`."""
 
-    def has_room_for(self, cut: Cut, signer: bytes, peer: bytes) -> bool: ...
+    def has_room_for(self, cut: NodeCut, signer: bytes, peer: bytes) -> bool: ...
 
     def target(self, place: EntryPlace) -> Target | None: ...
 
@@ -88,9 +88,9 @@ class Facts(Protocol):
         """Return whether an equal's erasure has taken effect under the rules between equals."""
 
 
-def judge(ruling: Ruling, word: Word, facts: Facts) -> Verdict:
+def judge(ruling: Ruling, word: PeerWord, facts: Facts) -> ClaimVerdict:
     """Return whether this node adopts `ruling` on `word`."""
-    if isinstance(ruling, Cut) and ruling.node == facts.me:
+    if isinstance(ruling, NodeCut) and ruling.node == facts.me:
         return REFUSED if word.role is Role.DOWNSTREAM else IGNORED
     if word.role in (Role.SELF, Role.UPSTREAM):
         return ADOPTED
@@ -101,51 +101,53 @@ def judge(ruling: Ruling, word: Word, facts: Facts) -> Verdict:
     return IGNORED
 
 
-def _from_equal(ruling: Ruling, word: Word, facts: Facts) -> Verdict:
+def _from_equal(ruling: Ruling, word: PeerWord, facts: Facts) -> ClaimVerdict:
     """Pass on to the tree what an equal's own rights have already achieved on this node."""
-    if isinstance(ruling, Erasure):
+    if isinstance(ruling, EntryErasure):
         is_obeyed = facts.has_obeyed(word.signer, ruling.target)
-        return ADOPTED if is_obeyed else Verdict(Outcome.WAITING, ruling.target)
+        return ADOPTED if is_obeyed else ClaimVerdict(ClaimOutcome.WAITING, ruling.target)
     return ADOPTED if isinstance(ruling, Retirement) and word.is_eraser else IGNORED
 
 
-def _from_below(ruling: Ruling, word: Word, facts: Facts) -> Verdict:
+def _from_below(ruling: Ruling, word: PeerWord, facts: Facts) -> ClaimVerdict:
     if isinstance(ruling, Naming):
         return _name_from_below(ruling, word, facts)
     if not word.may_write:
         # A removal covers all journals of a link, including those that it may only read.
-        return IGNORED if isinstance(ruling, Cut) else REFUSED
+        return IGNORED if isinstance(ruling, NodeCut) else REFUSED
     if not (facts.is_behind(word.signer, word.peer) or facts.has_brought(word.peer, word.place)):
-        return Verdict(Outcome.REFUSED, word.signer)
+        return ClaimVerdict(ClaimOutcome.REFUSED, word.signer)
     if isinstance(ruling, Retirement):
         return ADOPTED if word.is_eraser else REFUSED
-    if isinstance(ruling, Erasure):
+    if isinstance(ruling, EntryErasure):
         return _erasure_from_below(ruling, word, facts)
     return _cut_from_below(ruling, word, facts)
 
 
-def _name_from_below(naming: Naming, word: Word, facts: Facts) -> Verdict:
+def _name_from_below(naming: Naming, word: PeerWord, facts: Facts) -> ClaimVerdict:
     if naming.is_above:
         return IGNORED
     if not facts.is_behind(word.signer, word.peer):
-        return Verdict(Outcome.IGNORED, word.signer)
+        return ClaimVerdict(ClaimOutcome.IGNORED, word.signer)
     is_valid = facts.may_name(word.signer, naming.node, word.peer)
-    return ADOPTED if is_valid else Verdict(Outcome.IGNORED, naming.node)
+    return ADOPTED if is_valid else ClaimVerdict(ClaimOutcome.IGNORED, naming.node)
 
 
-def _cut_from_below(cut: Cut, word: Word, facts: Facts) -> Verdict:
+def _cut_from_below(cut: NodeCut, word: PeerWord, facts: Facts) -> ClaimVerdict:
     # A downstream that could cut itself would withdraw its own patches that way.
     if cut.node == word.peer or not facts.has_room_for(cut, word.signer, word.peer):
         return REFUSED
     if facts.is_behind(cut.node, word.peer) or facts.has_brought(word.peer, cut):
         return ADOPTED
-    return Verdict(Outcome.REFUSED if facts.knows(cut.node) else Outcome.WAITING, cut.node)
+    return ClaimVerdict(
+        ClaimOutcome.REFUSED if facts.knows(cut.node) else ClaimOutcome.WAITING, cut.node
+    )
 
 
-def _erasure_from_below(erasure: Erasure, word: Word, facts: Facts) -> Verdict:
+def _erasure_from_below(erasure: EntryErasure, word: PeerWord, facts: Facts) -> ClaimVerdict:
     target = facts.target(erasure.target)
     if target is None:
-        return Verdict(Outcome.WAITING, erasure.target)
+        return ClaimVerdict(ClaimOutcome.WAITING, erasure.target)
     if erasure.record and word.is_eraser:
         is_its_patch = target.record == erasure.record and not target.is_delete
         if is_its_patch or not target.is_known:
@@ -154,7 +156,7 @@ def _erasure_from_below(erasure: Erasure, word: Word, facts: Facts) -> Verdict:
         return REFUSED
     if facts.is_behind(target.node, word.peer) or facts.has_brought(word.peer, erasure.target):
         return ADOPTED
-    return Verdict(Outcome.REFUSED, target.node)
+    return ClaimVerdict(ClaimOutcome.REFUSED, target.node)
 
 
 class Fate(Enum):

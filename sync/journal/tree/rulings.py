@@ -23,7 +23,7 @@ _TIME: Final = re.compile(r"0|[1-9][0-9]{0,14}")
 
 
 @dataclass(frozen=True, slots=True)
-class Erasure:
+class EntryErasure:
     """Erases the entry at `target`. `record` is the ID of the record that is erased as a whole."""
 
     target: EntryPlace
@@ -56,7 +56,7 @@ class Naming:
 
 
 @dataclass(frozen=True, slots=True)
-class Cut:
+class NodeCut:
     """Removes `node`. Only the first `sizes` entries of its logs count, and none of other logs.
 
     With `after_ms`, it is a *request*, which the inviter of `node` answers with a cut. A cut with a
@@ -80,13 +80,13 @@ class Cut:
         words += (str(EntryPlace(log, size)) for log, size in self.sizes.items())
         return " ".join(words)
 
-    def split(self) -> list["Cut"]:
+    def split(self) -> list["NodeCut"]:
         """Return the parts that fit in one entry each. Logs beyond the last part are left out."""
         sizes = list(self.sizes.items())[: LOGS_MAX * PARTS_MAX]
         starts = range(0, max(len(sizes), 1), LOGS_MAX)
         pieces = [dict(sizes[start : start + LOGS_MAX]) for start in starts]
         return [
-            Cut(self.node, piece, self.cause, self.after_ms, number, len(pieces))
+            NodeCut(self.node, piece, self.cause, self.after_ms, number, len(pieces))
             for number, piece in enumerate(pieces, 1)
         ]
 
@@ -103,13 +103,13 @@ class Apply:
         return f"apply {self.log.hex()}:{self.start}-{self.stop}"
 
 
-Ruling: TypeAlias = Erasure | Retirement | Naming | Cut
+Ruling: TypeAlias = EntryErasure | Retirement | Naming | NodeCut
 
 
 def parse_ruling(tag: str, text: str) -> Ruling | Apply:
     """Decode a record of an erasure log, or raise JournalError."""
     if tag:
-        return Retirement(tag) if text == RETIRED else Erasure(EntryPlace.parse(text), tag)
+        return Retirement(tag) if text == RETIRED else EntryErasure(EntryPlace.parse(text), tag)
     if found := _NAMING.fullmatch(text):
         return Naming(bytes.fromhex(found[1]), found[2], bool(found[3]))
     if found := _APPLY.fullmatch(text):
@@ -120,10 +120,10 @@ def parse_ruling(tag: str, text: str) -> Ruling | Apply:
         return Apply(log, start, stop)
     if found := _CUT.fullmatch(text):
         return _cut(found)
-    return Erasure(EntryPlace.parse(text))
+    return EntryErasure(EntryPlace.parse(text))
 
 
-def _cut(found: re.Match[str]) -> Cut:
+def _cut(found: re.Match[str]) -> NodeCut:
     cause = after_ms = None
     if found[1] == "cut":
         cause = None if found[3] == "-" else EntryPlace.parse(found[3])
@@ -140,4 +140,4 @@ def _cut(found: re.Match[str]) -> Cut:
     is_in_range = all(0 < size <= SIZE_MAX for size in sizes.values())
     if not (is_in_range and len(sizes) == len(listed) <= LOGS_MAX):
         raise JournalError(f"a cut must list at most {LOGS_MAX} different logs, with valid sizes")
-    return Cut(bytes.fromhex(found[2]), sizes, cause, after_ms, part, parts)
+    return NodeCut(bytes.fromhex(found[2]), sizes, cause, after_ms, part, parts)

@@ -19,20 +19,20 @@ from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Log
 from sync.journal.terms import LinkTerms, Mark
 from sync.journal.tree.adoption import STEP_MAX, Adoption, load_standing, words_for
-from sync.journal.tree.cuts import Standing
+from sync.journal.tree.cuts import CutsInForce
 from sync.journal.tree.facts import StoredFacts
 from sync.journal.tree.hiding import Hiding
 from sync.journal.tree.links import Role, TreeLinks
 from sync.journal.tree.nodes import OF_NODE, TreeNodes
 from sync.journal.tree.policy import TreePolicy, TreeState
 from sync.journal.tree.removal import Removal, RemovalPlanner
-from sync.journal.tree.rules import Outcome
+from sync.journal.tree.rules import ClaimOutcome
 from sync.journal.tree.rulings import (
     NAME,
     Apply,
-    Cut,
-    Erasure,
+    EntryErasure,
     Naming,
+    NodeCut,
     Retirement,
     Ruling,
     parse_ruling,
@@ -104,7 +104,7 @@ class JournalTrees:
             state = self._states[journal] = self._load(journal)
         return state
 
-    def _load(self, journal: str, standing: Standing | None = None) -> TreeState:
+    def _load(self, journal: str, standing: CutsInForce | None = None) -> TreeState:
         was_active = self._db.value("SELECT 1 FROM tree_journals WHERE journal = ?", (journal,))
         if not (was_active or self._has_position(journal)):
             return TreeState(journal)
@@ -158,7 +158,7 @@ class JournalTrees:
         for journal in sorted({*self.policy.mesh_journals(), *self._active()}):
             self._review(journal, before[journal].standing if journal in before else None)
 
-    def _review(self, journal: str, standing: Standing | None) -> None:
+    def _review(self, journal: str, standing: CutsInForce | None) -> None:
         state = self._states[journal] = self._load(journal, standing)
         if not state.is_active:
             return
@@ -187,7 +187,7 @@ class JournalTrees:
             ):
                 self._hiding.revisit(log_id, 0)
 
-    def _on_standing(self, journal: str, standing: Standing) -> None:
+    def _on_standing(self, journal: str, standing: CutsInForce) -> None:
         before = self.state(journal).standing
         self._hiding.note_standing(journal, before, standing)
         self.is_policy_stale |= before.by_node.keys() != standing.by_node.keys()
@@ -204,7 +204,7 @@ class JournalTrees:
             return Mark.DOWNSTREAM if peer in self.state(journal).invited else Mark(0)
         sql = "SELECT 1 FROM tree_claims WHERE outcome = ? AND journal = ? AND peer = ?"
         marks = Mark.DOWNSTREAM | (Mark.ERASER if peer in links.erasers else Mark(0))
-        is_refused = self._db.value(sql, (Outcome.REFUSED.value, journal, peer))
+        is_refused = self._db.value(sql, (ClaimOutcome.REFUSED.value, journal, peer))
         return marks | Mark.REFUSED if is_refused else marks
 
     def note_terms(self, peer: bytes, terms: LinkTerms) -> None:
@@ -439,7 +439,7 @@ class JournalTrees:
         self._db.execute("INSERT OR IGNORE INTO tree_journals VALUES (?, x'', x'')", (journal,))
         self._review(journal, None)
 
-    def _sign_cuts(self, journal: str, cuts: Sequence[Cut]) -> EntryPlace:
+    def _sign_cuts(self, journal: str, cuts: Sequence[NodeCut]) -> EntryPlace:
         first, *others = cuts
         places = self._sign(journal, list(map(str, first.split())))
         # A corrected time replaces the first cut, and must lift the others with it.
@@ -498,7 +498,7 @@ class JournalTrees:
     def refused(self, journal: str) -> dict[bytes, int]:
         """Count the rulings that this node has refused, by the downstream that sent them."""
         sql = "SELECT peer, count(*) FROM tree_claims WHERE outcome = ? AND journal = ? GROUP BY 1"
-        return dict(self._db.rows(sql, (Outcome.REFUSED.value, journal)))
+        return dict(self._db.rows(sql, (ClaimOutcome.REFUSED.value, journal)))
 
     def refused_by(self, journal: str) -> list[bytes]:
         """Return the upstream, if it has refused a ruling that this node signed or adopted."""
@@ -553,15 +553,15 @@ class JournalTrees:
     def waiting_cuts(self, journal: str, peer: bytes) -> set[bytes]:
         """Return the nodes that `peer` has cut, and this node has not."""
         cuts = (ruling for _, ruling in self.waiting(journal, peer, prefix="cut "))
-        return {cut.node for cut in cuts if isinstance(cut, Cut)}
+        return {cut.node for cut in cuts if isinstance(cut, NodeCut)}
 
     def _would_act(self, journal: str, ruling: Ruling) -> bool:
         """Return False for a ruling that is in effect, or could erase an entry nobody has seen."""
-        if isinstance(ruling, Erasure):
+        if isinstance(ruling, EntryErasure):
             log = self._store.shared_log(ruling.target.log, frozenset([journal]))
             exists = log is not None and ruling.target.seq < log.size
             return exists and not self._erasures.is_erased(journal, ruling.target)
-        if isinstance(ruling, Cut):
+        if isinstance(ruling, NodeCut):
             return ruling.node != self._me
         return isinstance(ruling, Retirement)
 

@@ -23,12 +23,12 @@ if TYPE_CHECKING:
     from testnet.world.trees.world import TreeWorld
 
 
-class Written(NamedTuple):
+class WrittenEntry(NamedTuple):
     site: Site
     record: str | None
 
 
-class Promise(NamedTuple):
+class EntryPromise(NamedTuple):
     """`holder` had the entry at `place`, and had been restored `restores` times by then."""
 
     place: EntryPlace
@@ -41,8 +41,8 @@ class TreeOracle:
 
     def __init__(self, world: "TreeWorld") -> None:
         self._world = world
-        self._written: dict[EntryPlace, Written] = {}
-        self._promises: list[Promise] = []
+        self._written: dict[EntryPlace, WrittenEntry] = {}
+        self._promises: list[EntryPromise] = []
         self.forged: set[EntryPlace] = set()
 
     def record_at(self, place: EntryPlace) -> str | None:
@@ -59,8 +59,8 @@ class TreeOracle:
             orders = stored.by_place(site, ORDERS)
             for place in _shown(site) - before:
                 record = Entry.tag_of(orders[place]) if place in orders else None
-                self._written[place] = Written(site, record)
-                self._promises.append(Promise(place, site, site.restores))
+                self._written[place] = WrittenEntry(site, record)
+                self._promises.append(EntryPromise(place, site, site.restores))
                 if is_forged:
                     self.forged.add(place)
 
@@ -71,7 +71,7 @@ class TreeOracle:
             for place in _shown(judge) & self._written.keys():
                 site, record = self._written[place]
                 if site is not story.liar or record is not None:
-                    self._promises.append(Promise(place, judge, judge.restores))
+                    self._promises.append(EntryPromise(place, judge, judge.restores))
 
     def problem(self) -> str:
         """Describe a violated rule, or return ""."""
@@ -126,7 +126,7 @@ def _shown(site: Site) -> set[EntryPlace]:
     return {place for journal in SHARED for place in stored.by_place(site, journal)}
 
 
-def _still_holds(promise: Promise) -> bool:
+def _still_holds(promise: EntryPromise) -> bool:
     """Return False if a restore, or a power cut before the fsync, has taken the entry."""
     sql = "SELECT 1 FROM journal_logs WHERE key = ? AND size > ?"
     holder = promise.holder

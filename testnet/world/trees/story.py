@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from sync.journal.engine import JournalEngine
 from sync.journal.entry import ERASURES, NONCE_BYTES, Entry, time_at
 from sync.journal.messages import Effect
-from sync.journal.tree.rulings import Cut, Erasure, Naming, Retirement, Ruling
+from sync.journal.tree.rulings import EntryErasure, Naming, NodeCut, Retirement, Ruling
 from testnet.world import stored
 from testnet.world.site import ORDERS
 from testnet.world.splits.causes import RECORDS
@@ -163,11 +163,11 @@ class TreeStory:
         for journal in SHARED:
             places = sorted(stored.by_place(site, journal))
             rulings: list[Ruling] = [Naming(key, "claimed") for key in others]
-            rulings += map(Erasure, self._dice.sample(places, len(places) * 2 // 3))
+            rulings += map(EntryErasure, self._dice.sample(places, len(places) * 2 // 3))
             for place in places if journal == ORDERS else ():
-                rulings.append(Erasure(place, world.tree_oracle.record_at(place) or CLEANED))
+                rulings.append(EntryErasure(place, world.tree_oracle.record_at(place) or CLEANED))
             rulings += map(Retirement, RECORDS)
-            rulings += (Cut(key, {}, after_ms=self._dice.choice((None, 0))) for key in others)
+            rulings += (NodeCut(key, {}, after_ms=self._dice.choice((None, 0))) for key in others)
             time = process.mesh.journals.clock.tick(process.now().wall_ms)
             entries = [self._entry(time, getattr(it, "record", ""), str(it)) for it in rulings]
             _run(process, partial(_sign, process, journal + ERASURES, entries))

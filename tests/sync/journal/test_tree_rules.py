@@ -7,32 +7,32 @@ import pytest
 
 from sync.journal.entry import SIZE_MAX, EntryPlace
 from sync.journal.tree import cuts
-from sync.journal.tree.cuts import AdoptedCut, Standing, standing_of
+from sync.journal.tree.cuts import AdoptedCut, CutsInForce, standing_of
 from sync.journal.tree.links import Role, TreeLinks
 from sync.journal.tree.policy import TreePolicy, TreeState
 from sync.journal.tree.rules import (
     ADOPTED,
     IGNORED,
     REFUSED,
+    ClaimOutcome,
+    ClaimVerdict,
     Fate,
-    Outcome,
+    PeerWord,
     Sides,
     Target,
-    Verdict,
-    Word,
     fate_of,
     is_destroyed_at_once,
     judge,
 )
-from sync.journal.tree.rulings import Cut, Erasure, Naming, Retirement
+from sync.journal.tree.rulings import EntryErasure, Naming, NodeCut, Retirement
 from tests.sync.journal_mesh import OpenPolicy
 
 ME, TOP, DEPOT, LAPTOP, OTHER = (bytes([number]) * 32 for number in range(1, 6))
 AT = EntryPlace(b"r" * 16, 0)
 ENTRY = EntryPlace(b"e" * 16, 7)
-BELOW = Word(DEPOT, Role.DOWNSTREAM, DEPOT, AT, may_write=True, is_eraser=False)
+BELOW = PeerWord(DEPOT, Role.DOWNSTREAM, DEPOT, AT, may_write=True, is_eraser=False)
 ERASER = replace(BELOW, is_eraser=True)
-RULINGS = [Erasure(ENTRY), Retirement("r"), Naming(OTHER, "x"), Cut(OTHER, {})]
+RULINGS = [EntryErasure(ENTRY), Retirement("r"), Naming(OTHER, "x"), NodeCut(OTHER, {})]
 
 
 @dataclass
@@ -72,7 +72,7 @@ def written_by(node, record=None, **more):
 
 
 def refused_until(node):
-    return Verdict(Outcome.REFUSED, node)
+    return ClaimVerdict(ClaimOutcome.REFUSED, node)
 
 
 # --- whose word counts ----------------------------------------------------------------------------
@@ -89,13 +89,13 @@ def test_own_and_upstream_words_count_and_a_distant_word_does_not(ruling):
 
 @pytest.mark.parametrize("role", Role)
 def test_no_word_removes_this_node(role):
-    verdict = judge(Cut(ME, {}), replace(BELOW, role=role), Known())
+    verdict = judge(NodeCut(ME, {}), replace(BELOW, role=role), Known())
     assert verdict == (REFUSED if role is Role.DOWNSTREAM else IGNORED)
 
 
 def test_an_equal_gains_nothing_from_the_tree():
     word = replace(BELOW, role=Role.EQUAL)
-    waiting = Verdict(Outcome.WAITING, ENTRY)
+    waiting = ClaimVerdict(ClaimOutcome.WAITING, ENTRY)
     assert [judge(ruling, word, Known()) for ruling in RULINGS] == [waiting, *[IGNORED] * 3]
     word = replace(word, is_eraser=True)
     verdicts = [judge(ruling, word, Known(is_obeyed=True)) for ruling in RULINGS]
@@ -104,14 +104,16 @@ def test_an_equal_gains_nothing_from_the_tree():
 
 def test_a_downstream_names_only_what_it_may_claim():
     assert judge(Naming(LAPTOP, "x"), BELOW, Known()) == ADOPTED
-    assert judge(Naming(OTHER, "x"), BELOW, Known()) == Verdict(Outcome.IGNORED, OTHER)
+    assert judge(Naming(OTHER, "x"), BELOW, Known()) == ClaimVerdict(ClaimOutcome.IGNORED, OTHER)
     assert judge(Naming(LAPTOP, "x", is_above=True), BELOW, Known()) == IGNORED
     stranger = replace(BELOW, signer=OTHER)
-    assert judge(Naming(LAPTOP, "x"), stranger, Known()) == Verdict(Outcome.IGNORED, OTHER)
+    assert judge(Naming(LAPTOP, "x"), stranger, Known()) == ClaimVerdict(
+        ClaimOutcome.IGNORED, OTHER
+    )
 
 
 def test_only_the_names_of_a_reader_count():
-    rulings = [Naming(LAPTOP, "x"), Cut(LAPTOP, {}), Erasure(ENTRY), Retirement("r")]
+    rulings = [Naming(LAPTOP, "x"), NodeCut(LAPTOP, {}), EntryErasure(ENTRY), Retirement("r")]
     word = replace(ERASER, may_write=False)
     verdicts = [judge(ruling, word, written_by(LAPTOP)) for ruling in rulings]
     assert verdicts == [ADOPTED, IGNORED, REFUSED, REFUSED]
@@ -120,23 +122,23 @@ def test_only_the_names_of_a_reader_count():
 def test_a_downstream_speaks_only_for_signers_behind_it():
     word = replace(BELOW, signer=OTHER)
     known = written_by(LAPTOP)
-    assert judge(Erasure(ENTRY), word, known) == refused_until(OTHER)
-    assert judge(Erasure(ENTRY), word, replace(known, brought=[AT])) == ADOPTED
+    assert judge(EntryErasure(ENTRY), word, known) == refused_until(OTHER)
+    assert judge(EntryErasure(ENTRY), word, replace(known, brought=[AT])) == ADOPTED
 
 
 def test_a_downstream_cuts_only_nodes_behind_it():
-    assert judge(Cut(LAPTOP, {}), BELOW, Known()) == ADOPTED
-    assert judge(Cut(LAPTOP, {}), BELOW, Known(has_room=False)) == REFUSED
-    assert judge(Cut(DEPOT, {}), BELOW, Known()) == REFUSED
-    assert judge(Cut(OTHER, {}), BELOW, Known()) == refused_until(OTHER)
-    assert judge(Cut(TOP, {}), BELOW, Known()) == Verdict(Outcome.WAITING, TOP)
-    assert judge(Cut(OTHER, {}), BELOW, Known(brought=[Cut(OTHER, {})])) == ADOPTED
+    assert judge(NodeCut(LAPTOP, {}), BELOW, Known()) == ADOPTED
+    assert judge(NodeCut(LAPTOP, {}), BELOW, Known(has_room=False)) == REFUSED
+    assert judge(NodeCut(DEPOT, {}), BELOW, Known()) == REFUSED
+    assert judge(NodeCut(OTHER, {}), BELOW, Known()) == refused_until(OTHER)
+    assert judge(NodeCut(TOP, {}), BELOW, Known()) == ClaimVerdict(ClaimOutcome.WAITING, TOP)
+    assert judge(NodeCut(OTHER, {}), BELOW, Known(brought=[NodeCut(OTHER, {})])) == ADOPTED
 
 
 @pytest.mark.parametrize(
     ("known", "verdict"),
     [
-        (Known(), Verdict(Outcome.WAITING, ENTRY)),
+        (Known(), ClaimVerdict(ClaimOutcome.WAITING, ENTRY)),
         (written_by(LAPTOP), ADOPTED),
         (written_by(LAPTOP, "r"), ADOPTED),
         (written_by(DEPOT), ADOPTED),
@@ -150,9 +152,9 @@ def test_a_downstream_cuts_only_nodes_behind_it():
     ],
 )
 def test_a_downstream_erases_only_behind_it_and_never_its_own_patches(known, verdict):
-    assert judge(Erasure(ENTRY), BELOW, known) == verdict
-    assert judge(Erasure(ENTRY, "r"), BELOW, known) == verdict
-    assert judge(Erasure(ENTRY), ERASER, known) == verdict
+    assert judge(EntryErasure(ENTRY), BELOW, known) == verdict
+    assert judge(EntryErasure(ENTRY, "r"), BELOW, known) == verdict
+    assert judge(EntryErasure(ENTRY), ERASER, known) == verdict
 
 
 @pytest.mark.parametrize(
@@ -167,7 +169,7 @@ def test_a_downstream_erases_only_behind_it_and_never_its_own_patches(known, ver
     ],
 )
 def test_an_eraser_erases_the_patches_of_the_record_that_it_names(known, is_adopted):
-    assert (judge(Erasure(ENTRY, "r"), ERASER, known) == ADOPTED) == is_adopted
+    assert (judge(EntryErasure(ENTRY, "r"), ERASER, known) == ADOPTED) == is_adopted
 
 
 def test_only_an_eraser_retires_an_id():
@@ -232,7 +234,7 @@ def in_force(*parts):
 
 
 def test_a_cut_covers_what_it_does_not_list():
-    standing = standing_of([signed(DEPOT, 0, Cut(LAPTOP, {ENTRY.log: 7}))])
+    standing = standing_of([signed(DEPOT, 0, NodeCut(LAPTOP, {ENTRY.log: 7}))])
     assert standing.counts(LAPTOP, EntryPlace(ENTRY.log, 6))
     assert standing.counts(OTHER, ENTRY)
     assert not standing.counts(LAPTOP, ENTRY)
@@ -243,73 +245,73 @@ def test_a_cut_covers_what_it_does_not_list():
 
 
 def test_a_request_hides_by_date_until_it_is_answered():
-    request = signed(TOP, 0, Cut(LAPTOP, {ENTRY.log: 7}, after_ms=100))
+    request = signed(TOP, 0, NodeCut(LAPTOP, {ENTRY.log: 7}, after_ms=100))
     standing = standing_of([request])
     assert standing.requests() == [request]
     assert [standing.decider([LAPTOP], ENTRY, at) for at in (None, 100, 101)] == [None, None, TOP]
     assert standing.decider([LAPTOP], EntryPlace(ENTRY.log, 6), 101) is None
-    answered = standing_of([request, signed(DEPOT, 0, Cut(LAPTOP, {}, request.place))])
+    answered = standing_of([request, signed(DEPOT, 0, NodeCut(LAPTOP, {}, request.place))])
     assert (answered.requests(), answered.decider([LAPTOP], ENTRY, 0)) == ([], TOP)
-    assert answered.changed_nodes(standing) == Standing().changed_nodes(standing) == [LAPTOP]
+    assert answered.changed_nodes(standing) == CutsInForce().changed_nodes(standing) == [LAPTOP]
     assert standing.changed_nodes(standing_of([request])) == []
 
 
 def test_a_request_covers_no_ruling_and_a_cut_of_another_node_does_not_answer_it():
-    request = signed(TOP, 0, Cut(DEPOT, {}, after_ms=0))
-    cut = signed(DEPOT, 0, Cut(LAPTOP, {}, request.place))
+    request = signed(TOP, 0, NodeCut(DEPOT, {}, after_ms=0))
+    cut = signed(DEPOT, 0, NodeCut(LAPTOP, {}, request.place))
     assert in_force(request, cut) == {request.place, cut.place}
 
 
 def test_an_answer_is_cut_with_its_request_and_the_earlier_cut_returns():
-    earlier = signed(DEPOT, 0, Cut(LAPTOP, {ENTRY.log: 9}))
-    request = signed(TOP, 0, Cut(LAPTOP, {}, after_ms=0))
-    answer = signed(DEPOT, 1, Cut(LAPTOP, {}, request.place))
-    puppet = signed(DEPOT, 2, Cut(OTHER, {}, answer.place))
+    earlier = signed(DEPOT, 0, NodeCut(LAPTOP, {ENTRY.log: 9}))
+    request = signed(TOP, 0, NodeCut(LAPTOP, {}, after_ms=0))
+    answer = signed(DEPOT, 1, NodeCut(LAPTOP, {}, request.place))
+    puppet = signed(DEPOT, 2, NodeCut(OTHER, {}, answer.place))
     assert in_force(earlier, request, answer, puppet) == {answer.place, puppet.place}
-    of_top = signed(DEPOT, 3, Cut(TOP, {}))
+    of_top = signed(DEPOT, 3, NodeCut(TOP, {}))
     assert in_force(earlier, request, answer, puppet, of_top) == {earlier.place, of_top.place}
 
 
 def test_an_answer_stays_until_the_corrected_request_is_answered():
-    first, second = (signed(TOP, seq, Cut(LAPTOP, {}, after_ms=seq)) for seq in range(2))
-    answer = signed(DEPOT, 0, Cut(LAPTOP, {}, first.place))
+    first, second = (signed(TOP, seq, NodeCut(LAPTOP, {}, after_ms=seq)) for seq in range(2))
+    answer = signed(DEPOT, 0, NodeCut(LAPTOP, {}, first.place))
     assert in_force(first, answer, second) == {answer.place, second.place}
 
 
 def test_a_later_cut_replaces_the_earlier_one_and_those_that_belong_to_it():
-    first = signed(DEPOT, 0, Cut(LAPTOP, {}))
-    puppet = signed(DEPOT, 1, Cut(OTHER, {}, first.place))
-    second = signed(DEPOT, 2, Cut(LAPTOP, {ENTRY.log: 9}))
-    of_another = signed(TOP, 0, Cut(LAPTOP, {}))
+    first = signed(DEPOT, 0, NodeCut(LAPTOP, {}))
+    puppet = signed(DEPOT, 1, NodeCut(OTHER, {}, first.place))
+    second = signed(DEPOT, 2, NodeCut(LAPTOP, {ENTRY.log: 9}))
+    of_another = signed(TOP, 0, NodeCut(LAPTOP, {}))
     assert in_force(second, first, puppet, of_another) == {second.place, of_another.place}
 
 
 def test_a_thief_cannot_lift_an_earlier_cut():
-    honest, lifted = (signed(DEPOT, seq, Cut(LAPTOP, {})) for seq in range(2))
-    of_thief = signed(TOP, 0, Cut(DEPOT, {DEPOT[:16]: 1}))
+    honest, lifted = (signed(DEPOT, seq, NodeCut(LAPTOP, {})) for seq in range(2))
+    of_thief = signed(TOP, 0, NodeCut(DEPOT, {DEPOT[:16]: 1}))
     assert in_force(honest, lifted, of_thief) == {honest.place, of_thief.place}
 
 
 @pytest.mark.parametrize("order", [-1, 1])
 def test_of_two_cuts_that_cover_each_other_the_later_one_wins(order):
-    first = signed(TOP, 0, Cut(DEPOT, {}))
-    second = signed(DEPOT, 0, Cut(TOP, {}), order=order)
+    first = signed(TOP, 0, NodeCut(DEPOT, {}))
+    second = signed(DEPOT, 0, NodeCut(TOP, {}), order=order)
     assert in_force(first, second) == {(second if order > 0 else first).place}
 
 
 def test_a_cut_does_not_cover_itself():
-    own = signed(DEPOT, 0, Cut(DEPOT, {}))
+    own = signed(DEPOT, 0, NodeCut(DEPOT, {}))
     assert in_force(own) == {own.place}
 
 
 @pytest.mark.parametrize("cause", [AT, EntryPlace(DEPOT[:16], 0)], ids=["unknown", "itself"])
 def test_a_cut_does_not_count_without_a_first_cause(cause):
-    assert not in_force(signed(DEPOT, 0, Cut(LAPTOP, {}, cause)))
+    assert not in_force(signed(DEPOT, 0, NodeCut(LAPTOP, {}, cause)))
 
 
 def test_a_long_chain_of_cuts_takes_bounded_rounds_and_keeps_its_first(monkeypatch):
     keys = [number.to_bytes(2) * 16 for number in range(500)]
-    chain = [signed(key, 0, Cut(cut, {})) for key, cut in pairwise(keys)]
+    chain = [signed(key, 0, NodeCut(cut, {})) for key, cut in pairwise(keys)]
     rounds = []
     survivors = cuts._survivors
     monkeypatch.setattr(cuts, "_survivors", lambda *args: rounds.append(1) or survivors(*args))
@@ -319,8 +321,8 @@ def test_a_long_chain_of_cuts_takes_bounded_rounds_and_keeps_its_first(monkeypat
 
 
 def test_the_parts_of_a_cut_count_only_together():
-    first = signed(DEPOT, 4, Cut(LAPTOP, {AT.log: 1}, part=1, parts=2))
-    second = signed(DEPOT, 5, Cut(LAPTOP, {ENTRY.log: 8}, part=2, parts=2))
+    first = signed(DEPOT, 4, NodeCut(LAPTOP, {AT.log: 1}, part=1, parts=2))
+    second = signed(DEPOT, 5, NodeCut(LAPTOP, {ENTRY.log: 8}, part=2, parts=2))
     assert not in_force(first)
     assert not in_force(first, signed(DEPOT, 6, second.cut))
     standing = standing_of([second, first])
@@ -355,7 +357,7 @@ def test_everyone_below_a_reader_is_a_reader():
 
 
 def test_a_removed_node_neither_reads_nor_erases():
-    standing = standing_of([signed(TOP, 0, Cut(OTHER, {}, after_ms=0))])
+    standing = standing_of([signed(TOP, 0, NodeCut(OTHER, {}, after_ms=0))])
     policy = policy_of(replace(STATE, standing=standing, former=frozenset([LAPTOP])))
     assert [policy.may_sync(key, "notes") for key in (TOP, OTHER)] == [True, False]
     assert [policy.may_erase("notes", key, is_member=True) for key in (TOP, OTHER)] == [True, False]

@@ -9,11 +9,18 @@ import pytest
 from sync.errors import JournalError
 from sync.journal.entry import SIZE_MAX, Entry, EntryPlace
 from sync.journal.tree import rulings
-from sync.journal.tree.rulings import LOGS_MAX, PARTS_MAX, Cut, parse_ruling
+from sync.journal.tree.rulings import LOGS_MAX, PARTS_MAX, NodeCut, parse_ruling
 from tests.vectors.load import vectors
 
 VECTORS = vectors("rulings")
 KEY = bytes(32)
+KINDS = {
+    "erasure": rulings.EntryErasure,
+    "retirement": rulings.Retirement,
+    "naming": rulings.Naming,
+    "cut": NodeCut,
+    "apply": rulings.Apply,
+}
 
 
 def decoded(name, value):
@@ -28,7 +35,7 @@ def decoded(name, value):
 def test_a_valid_vector_is_parsed_and_written(vector):
     fields = {name: decoded(name, value) for name, value in vector.items()}
     tag, text, kind = map(fields.pop, ("tag", "text", "kind"))
-    ruling = getattr(rulings, kind.title())(**fields)
+    ruling = KINDS[kind](**fields)
     assert (parse_ruling(tag, text), str(ruling)) == (ruling, text)
 
 
@@ -62,10 +69,10 @@ def test_any_text_is_refused_or_is_the_only_text_of_its_ruling():
 
 def test_each_part_of_the_largest_cut_fits_in_an_entry():
     sizes = {number.to_bytes(16): SIZE_MAX for number in range(LOGS_MAX * PARTS_MAX + 1)}
-    parts = Cut(KEY, sizes, EntryPlace(bytes(16), SIZE_MAX)).split()
+    parts = NodeCut(KEY, sizes, EntryPlace(bytes(16), SIZE_MAX)).split()
     assert [(part.part, len(part.sizes)) for part in parts[-2:]] == [(255, 256), (256, 256)]
     assert Entry(0, bytes(16), "", "", str(parts[-1])).encode()
     assert parse_ruling("", str(parts[-1])) == parts[-1]
-    assert Cut(KEY, {}).split() == [Cut(KEY, {})]
+    assert NodeCut(KEY, {}).split() == [NodeCut(KEY, {})]
     with pytest.raises(JournalError):
-        parse_ruling("", str(Cut(KEY, dict(list(sizes.items())[: LOGS_MAX + 1]))))
+        parse_ruling("", str(NodeCut(KEY, dict(list(sizes.items())[: LOGS_MAX + 1]))))

@@ -18,7 +18,7 @@ from sync.journal.remedies import Remedy
 from sync.journal.tables.arrival_marks import note_restore
 from sync.journal.tables.handled import REPORTS, EntryRange, HandledTable
 from sync.journal.tree import facts, rulings
-from sync.journal.tree.rulings import Apply, Cut, Erasure, Naming, Retirement
+from sync.journal.tree.rulings import Apply, EntryErasure, Naming, NodeCut, Retirement
 from sync.journal.writer import NewEntry
 from sync.keep import Keep
 from tests.sync.journal.erasing import erasure_log, numbered, remove_all
@@ -98,7 +98,7 @@ def test_read_only_is_inherited(tree):
     tree.add(tree.n1, "forged")
     assert [node.engine.trees.is_read_only("notes") for node in tree.sites] == [0, 1, 0, 1, 0]
     tree.assert_shown(["price"], tree.hq, tree.north)
-    tree.rule(tree.north, Erasure(place))
+    tree.rule(tree.north, EntryErasure(place))
     tree.assert_shown(["price"], tree.hq, tree.south)
 
 
@@ -196,7 +196,7 @@ def test_an_author_destroys_its_plain_entries_within_the_daily_limit(tree):
 
 def test_an_erasure_hides_an_entry_that_arrives_later(tree):
     place = tree.add(tree.hq, "first")
-    tree.rule(tree.hq, Erasure(EntryPlace(tree.add(tree.n1, "kept").log, 1)))
+    tree.rule(tree.hq, EntryErasure(EntryPlace(tree.add(tree.n1, "kept").log, 1)))
     tree.add(tree.n1, "late")
     tree.assert_shown(["first", "kept"], tree.north, tree.south)
     assert not tree.holding(place)
@@ -205,7 +205,7 @@ def test_an_erasure_hides_an_entry_that_arrives_later(tree):
 @pytest.mark.parametrize("victim", ["hq", "north", "s1", "n1"])
 def test_a_laptop_erases_no_patch(tree, victim):
     place = tree.add(getattr(tree, victim), "patch", record="r")
-    tree.rule(tree.n1, Erasure(place), Erasure(place, "r"), Retirement("r"))
+    tree.rule(tree.n1, EntryErasure(place), EntryErasure(place, "r"), Retirement("r"))
     tree.assert_shown(["patch"], tree.hq, tree.north, tree.south)
     assert not tree.north.engine.patches.is_retired("notes", "r")
     assert tree.north.engine.trees.refused("notes") == {tree.n1.id: 3}
@@ -218,8 +218,8 @@ def test_a_laptop_gains_no_right_by_inviting(tree):
     tree.invite(tree.n1, tree.extra)
     tree.n1.policy.erasers.add(tree.extra.id)
     tree.changed(tree.n1)
-    tree.rule(tree.extra, *(Erasure(place, "r") for place in places), Cut(tree.n1.id, {}))
-    tree.rule(tree.n1, Apply(erasure_log(tree.extra), 0, 10), Cut(tree.n1.id, {}))
+    tree.rule(tree.extra, *(EntryErasure(place, "r") for place in places), NodeCut(tree.n1.id, {}))
+    tree.rule(tree.n1, Apply(erasure_log(tree.extra), 0, 10), NodeCut(tree.n1.id, {}))
     tree.assert_shown(["hq", "n1"], tree.hq, tree.north)
 
 
@@ -227,13 +227,13 @@ def test_a_laptop_gains_no_right_by_inviting(tree):
 def test_a_laptop_cannot_claim_a_node_by_naming_it(tree, victim):
     victim = getattr(tree, victim)
     place = tree.add(victim, "entry")
-    tree.rule(tree.n1, Naming(victim.id, "mine"), Erasure(place), Cut(victim.id, {}))
+    tree.rule(tree.n1, Naming(victim.id, "mine"), EntryErasure(place), NodeCut(victim.id, {}))
     tree.assert_shown(["entry"], tree.hq, tree.north, tree.south)
     assert not tree.north.engine.trees.removed("notes")
 
 
 def test_a_laptop_cannot_claim_a_key_before_its_node_is_known(tree):
-    tree.rule(tree.n1, Naming(tree.extra.id, "mine"), Cut(tree.extra.id, {}))
+    tree.rule(tree.n1, Naming(tree.extra.id, "mine"), NodeCut(tree.extra.id, {}))
     tree.invite(tree.south, tree.extra)
     tree.add(tree.extra, "entry")
     tree.settle(30)
@@ -262,7 +262,7 @@ def test_a_depot_with_permission_erases_a_whole_record_but_destroys_only_its_bra
     tree.settle(30)
     assert [node.engine.trees.may_clean_up("notes") for node in tree.sites[:3]] == [1, 1, 0]
     tree.clean_up(tree.north, "r")
-    tree.rule(tree.north, Erasure(plain, "r"))
+    tree.rule(tree.north, EntryErasure(plain, "r"))
     tree.pass_time(3_601)
     tree.assert_shown(["plain"], tree.hq, tree.south, tree.s1)
     assert (tree.holding(near), tree.holding(far)) == (["n1"], ["hq", "south", "s1"])
@@ -288,7 +288,7 @@ def test_rulings_from_before_a_link_had_positions_apply_by_themselves():
     tree.clean_up(tree.hq, "r")
     tree.assert_shown(["patch"], tree.north)
     waiting = [ruling for _, ruling in tree.north.engine.trees.waiting("notes", tree.hq.id)]
-    assert waiting == [Retirement("r"), Erasure(place, "r")]
+    assert waiting == [Retirement("r"), EntryErasure(place, "r")]
     tree.invite(tree.hq, tree.north)
     tree.settle(30)
     tree.assert_shown([], tree.north)
@@ -357,7 +357,7 @@ def test_cutting_a_depot_keeps_the_laptops_that_were_known(tree):
     place = tree.add(tree.n1, "laptop")
     tree.invite(tree.north, tree.extra)
     tree.add(tree.extra, "puppet")
-    tree.rule(tree.north, Erasure(place), Cut(tree.n1.id, {}))
+    tree.rule(tree.north, EntryErasure(place), NodeCut(tree.n1.id, {}))
     tree.assert_shown(["honest", "forged", "puppet"], tree.hq)
     assert tree.remove(tree.hq, tree.north, at_ms).erasures == 1
     tree.assert_shown(["honest", "laptop"], tree.hq, tree.south, tree.s1)
@@ -391,7 +391,7 @@ def test_an_entry_that_was_destroyed_returns_from_a_peer(tree):
 
 def test_a_cut_ends_the_warning_about_refused_rulings(tree):
     at_ms = tree.moment()
-    tree.rule(tree.n1, Erasure(tree.add(tree.hq, "entry")))
+    tree.rule(tree.n1, EntryErasure(tree.add(tree.hq, "entry")))
     assert tree.north.engine.trees.refused("notes")
     tree.remove(tree.north, tree.n1, at_ms)
     assert not tree.north.engine.trees.refused("notes")
@@ -461,7 +461,7 @@ def test_a_laptop_that_refills_its_restored_depot_cannot_claim_other_branches():
     tree.north.database.restore(backup)
     tree.restart(tree.north)
     tree.settle(30)
-    tree.rule(tree.n1, Cut(tree.south.id, {}))
+    tree.rule(tree.n1, NodeCut(tree.south.id, {}))
     tree.link(tree.hq, tree.north)
     tree.assert_shown(["entry"], tree.hq, tree.north)
 
@@ -517,7 +517,9 @@ def test_a_flood_of_cuts_is_bounded_and_does_not_protect_the_thief(tree, monkeyp
         tree.append(tree.n1, ["puppet"], author=puppet.id)
         puppets.append(puppet.id)
     assert len(tree.north.texts(tree.now)) == 2 + 7
-    tree.rule(tree.n1, *(Naming(key, "p") for key in puppets), *(Cut(key, {}) for key in puppets))
+    tree.rule(
+        tree.n1, *(Naming(key, "p") for key in puppets), *(NodeCut(key, {}) for key in puppets)
+    )
     assert len(tree.hq.engine.trees.removed("notes")) == 3
     tree.remove(tree.north, tree.n1, at_ms)
     tree.assert_shown(["honest"], tree.hq)
@@ -659,7 +661,7 @@ def test_a_laptop_cannot_cut_the_agent_of_another_node(tree, has_written):
     texts = ["early"] if has_written else []
     for text in texts:
         tree.append(tree.hq, [text], author=agent.id)
-    tree.rule(tree.n1, Naming(agent.id, "mine"), Cut(agent.id, {}))
+    tree.rule(tree.n1, Naming(agent.id, "mine"), NodeCut(agent.id, {}))
     tree.append(tree.hq, ["late"], author=agent.id)
     tree.assert_shown([*texts, "late"], tree.hq, tree.north, tree.s1)
 
@@ -681,7 +683,7 @@ def test_the_new_depot_of_an_orphan_rules_only_on_what_it_delivered(tree):
     tree.settle(60)
     mistake = tree.add(tree.n1, "mistake")
     tree.erase(tree.n1, mistake)
-    tree.rule(tree.south, Erasure(old))
+    tree.rule(tree.south, EntryErasure(old))
     tree.remove(tree.south, tree.n1, 0)
     tree.assert_shown(["old"], tree.hq)
     assert tree.hq.engine.trees.refused("notes") == {tree.south.id: 2}
