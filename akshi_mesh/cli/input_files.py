@@ -35,7 +35,7 @@ def open_input_file(
     file_format: str | None,
     encoding: str | None,
     *,
-    keep_quotes: bool,
+    keep_quotes: bool | None,
     scratch: Path | None = None,
 ) -> InputFile:
     """Open `file`, or copy a pipe to the folder `scratch`. `formats` maps each extension."""

@@ -92,7 +92,10 @@ def batch_argv(node, name):
     output = node.home.with_name(f"{name}.out")
     if name == "program":
         return [node.python, "-I", "-c", PROGRAM, node.home, output]
-    return node.argv("task", "map", "self/clerk", output.with_name(name), "-o", output, "--jobs=1")
+    options = ["-o", output, "--jobs=1"]
+    if name == "quotes.tsv" and str(node.python) == sys.executable:  # the changelog's upgrade step
+        options.append("--no-keep-quotes")
+    return node.argv("task", "map", "self/clerk", output.with_name(name), *options)
 
 
 def results_of(node, name):

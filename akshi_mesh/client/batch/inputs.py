@@ -73,7 +73,7 @@ class InputFile:
     note: Callable[[str], object]  # reports what was guessed or skipped
     # Looks up the agent's input schema: empty if the agent is not typed, and None if unknown.
     input_schema: Callable[[], Mapping[str, Any] | None] = dict
-    keep_quotes: bool = False
+    keep_quotes: bool | None = None  # None refuses a TSV file that can be read both ways
     rerun_flags: str = " --restart"  # the flags needed to read the file differently
     header_line: int | None = None
     sheet_rows: Iterator[TableRow] | None = None  # of a workbook, which `read_sheet` has read
@@ -181,11 +181,10 @@ class InputFile:
 
     def _check_spanning_cell(self, names: list[str], cells: list[str]) -> None:
         lines = "\t".join(cells).rstrip("\r\n").replace("\r\n", "\n").split("\n")
-        if len(lines) > 1 < len(cells) and all(
-            line.count("\t") + 1 == len(cells) for line in lines
-        ):
+        has_full_lines = all(line.count("\t") + 1 == len(cells) for line in lines)
+        if self.keep_quotes is None and len(lines) > 1 and len(cells) > 1 and has_full_lines:
             why = f"a quoted cell spans {len(lines)} lines, each of which could also be a row"
-            hint = f"{_KEEP_QUOTES}; otherwise save the file with commas"
+            hint = f"{_KEEP_QUOTES}; otherwise add --no-keep-quotes"
             raise self._error(self.line, why, hint)
         for name, cell in zip(names or cells, cells, strict=False):
             if (breaks := cell.count("\n") or cell.count("\r")) and not self._has_noted_quotes:

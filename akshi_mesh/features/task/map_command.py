@@ -55,7 +55,12 @@ Format = Annotated[
     Option("--format", help="Format of FILE. Default: by its extension."),
 ]
 Encoding = Annotated[str | None, Option(metavar="NAME", help="Encoding of FILE, such as cp1252.")]
-KeepQuotes = Annotated[bool, Option(help="Treat double quotes in lines and cells as text.")]
+KeepQuotes = Annotated[
+    bool | None,
+    Option(
+        "--keep-quotes/--no-keep-quotes", help="Treat double quotes in lines and cells as text."
+    ),
+]
 Sheet = Annotated[str | None, Option(metavar="NAME", help="The sheet of a workbook.")]
 HeaderLine = Annotated[int | None, Option(min=1, help="The line or row with the column names.")]
 Jobs = Annotated[int, Option(min=1, max=JOBS_MAX, help="Maximum number of open tasks.")]
@@ -79,7 +84,7 @@ def map_inputs(
     path: Output,
     file_format: Format = None,
     encoding: Encoding = None,
-    keep_quotes: KeepQuotes = False,
+    keep_quotes: KeepQuotes = None,
     sheet: Sheet = None,
     header_line: HeaderLine = None,
     jobs: Jobs = JOBS,
@@ -232,7 +237,7 @@ def _open_inputs(
     file_format: str | None,
     encoding: str | None,
     *,
-    keep_quotes: bool,
+    keep_quotes: bool | None,
 ) -> "InputFile | list[Path]":
     from akshi_mesh.cli.input_files import WORKBOOK_FORMATS, open_input_file
 

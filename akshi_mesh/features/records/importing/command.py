@@ -61,6 +61,10 @@ Tidy = Annotated[
     ),
 ]
 Overwrite = Annotated[bool, Option(help="Write a changed cell over a later edit of its field.")]
+KeepQuotes = Annotated[
+    bool | None,
+    Option("--keep-quotes/--no-keep-quotes", help="Treat double quotes in cells as text."),
+]
 Sheet = Annotated[str | None, Option(metavar="NAME", help="The sheet of a workbook.")]
 Force = Annotated[bool, Option(help="Write every field, to resolve a conflict or undo a delete.")]
 Key = Annotated[str | None, Option(metavar="KEY", help="Write only once, if this is repeated.")]
@@ -89,7 +93,7 @@ def update_many(
     sheet: Sheet = None,
     header_line: HeaderLine = None,
     encoding: Annotated[str | None, Option(metavar="NAME", help="Such as cp1252.")] = None,
-    keep_quotes: Annotated[bool, Option(help="Treat double quotes in cells as text.")] = False,
+    keep_quotes: KeepQuotes = None,
     unescape: Annotated[bool, Option(help="The file is from `export`; keep its IDs.")] = False,
     skip_deleted: Annotated[bool, Option(help="Leave out the rows of deleted records.")] = False,
     stock_takes: StockTakes = None,

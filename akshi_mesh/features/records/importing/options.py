@@ -32,7 +32,7 @@ class ImportOptions:
     file: Path
     file_format: str | None = None
     encoding: str | None = None
-    keep_quotes: bool = False
+    keep_quotes: bool | None = None
     sheet: str | None = None
     header_line: int | None = None
     id_columns: Sequence[str] = ("id",)

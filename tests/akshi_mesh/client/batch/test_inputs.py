@@ -139,13 +139,10 @@ def test_any_written_table_is_read_back():
             for _ in range(3)
         ]
         text = io.StringIO()
-        delimiter = chance.choice(",;\t|")
-        if delimiter == "\t":  # with both, a cell can look like several rows
-            rows = [{name: cell.replace("\t", "") for name, cell in row.items()} for row in rows]
-        writer = csv.DictWriter(text, names, delimiter=delimiter)
+        writer = csv.DictWriter(text, names, delimiter=chance.choice(",;\t|"))
         writer.writeheader()
         writer.writerows(rows)
-        assert values(text.getvalue()) == rows
+        assert values(text.getvalue(), keep_quotes=False) == rows
 
 
 @pytest.mark.parametrize("file_format", ["lines", "jsonl", "csv"])

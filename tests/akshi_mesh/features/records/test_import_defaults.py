@@ -141,6 +141,8 @@ def test_later_edit_is_kept_unless_the_cell_has_changed_too(load, records, key):
 def test_stray_quotes_in_tsv_do_not_join_rows(load, records):
     rows = 'id\tname\n1\t"5 inch nail\n2\tscrew\n3\tbolt 3"\n4\tnut\n'
     assert "--keep-quotes" in load(rows, name="a.tsv", code=2).err
+    load(rows, "--no-keep-quotes", name="a.tsv")
+    assert len(values(records)) == 2
     load(rows, "--keep-quotes", name="a.tsv")
     assert len(values(records)) == 4
 
