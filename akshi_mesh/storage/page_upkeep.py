@@ -7,6 +7,7 @@ import trio
 
 from akshi_mesh.process.containment import contained
 from akshi_mesh.storage.erasure import PAUSE_S, Erasure
+from akshi_mesh.storage.upgrade_copies import upgrade_copies
 from sync.errors import DatabaseDamaged, StoreStopped
 from sync.storage import scrub
 from sync.storage.database import Database
@@ -45,7 +46,9 @@ def _is_cancelled() -> bool:
 
 async def scrub_after_erasures(database: Database, erasure: Erasure) -> NoReturn:
     """Remove the stale copies of erased rows from the unused parts of pages."""
-    if database.migrated:  # earlier releases have left theirs
+    # Earlier releases have left theirs. A command may have migrated the database, or the node was
+    # killed during this scrub, so each start repeats it until the copy from the upgrade is gone.
+    if upgrade_copies(database):
         await _scrub(database)
     while True:
         async with erasure.last_step():

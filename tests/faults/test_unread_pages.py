@@ -30,20 +30,38 @@ def test_node_stops_for_damage_in_a_page_that_it_does_not_need():
             assert node.type("fsck").code == 5
 
 
-def test_erasure_removes_the_stale_copies_that_sqlite_left_in_pages():
+def leave_stale_copies(path):
+    """Delete rows with the text "hunter2" that SQLite has moved before. Return the other rows."""
     rng = random.Random(1)
+    schema = "CREATE TABLE moved (key INTEGER PRIMARY KEY, text TEXT)"
+    with closing(Database.open(str(path), schemas=[schema])) as database:
+        with database.transaction():
+            for key in rng.sample(range(20_000), 20_000):
+                text = ("hunter2 " if key % 2 else "harmless") * rng.randrange(1, 40)
+                database.execute("INSERT INTO moved VALUES (?, ?)", (key, text))
+            database.execute("DELETE FROM moved WHERE key % 2")
+        kept = database.rows("SELECT * FROM moved")
+    assert b"hunter2" in path.read_bytes()
+    return kept
+
+
+def test_stale_copies_go_if_a_command_has_migrated_the_database():
     with world.directory() as directory:
         node = world.node(directory, "ann")
         path = node.home / "node.db"
-        schema = "CREATE TABLE moved (key INTEGER PRIMARY KEY, text TEXT)"
-        with closing(Database.open(str(path), schemas=[schema])) as database:
-            with database.transaction():
-                for key in rng.sample(range(20_000), 20_000):
-                    text = ("hunter2 " if key % 2 else "harmless") * rng.randrange(1, 40)
-                    database.execute("INSERT INTO moved VALUES (?, ?)", (key, text))
-                database.execute("DELETE FROM moved WHERE key % 2")
-            kept = database.rows("SELECT * FROM moved")
-        assert b"hunter2" in path.read_bytes()
+        leave_stale_copies(path)
+        upgrade_copy = path.with_name("node.db.format-35")
+        upgrade_copy.touch()
+        with world.running(node):
+            world.wait_until(lambda: b"hunter2" not in path.read_bytes(), "the scrub")
+        assert upgrade_copy.exists()
+
+
+def test_erasure_removes_the_stale_copies_that_sqlite_left_in_pages():
+    with world.directory() as directory:
+        node = world.node(directory, "ann")
+        path = node.home / "node.db"
+        kept = leave_stale_copies(path)
         with world.running(node):
             client = node.process.client
             client.erase("notes", client.append("notes", "mistake")["id"])
