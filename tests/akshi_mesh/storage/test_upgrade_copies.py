@@ -94,3 +94,16 @@ def test_running_operation_is_marked_for_a_crash_and_a_failed_one_is_not(databas
     with pytest.raises(LookupError):
         fail()
     assert not ErasureMark(database).is_set
+
+
+async def test_mark_stays_until_a_scrub_has_begun_after_the_last_erasure(database, nursery):
+    service = await started(database, nursery)
+    service.note_erasure()
+    await service.finish(wait_s=60)
+    async with service.last_step():
+        service.note_erasure()
+        await service.finish(wait_s=60)
+    assert ErasureMark(database).is_set
+    async with service.last_step():
+        pass
+    assert not ErasureMark(database).is_set

@@ -1,4 +1,4 @@
-"""Which tasks get an agent's draft."""
+"""Only a task that the owner sent directly can ask for unapproved code."""
 
 import json
 from types import SimpleNamespace
@@ -6,40 +6,30 @@ from types import SimpleNamespace
 import pytest
 
 from sandbox.agents.draft import DraftSlot, draft_message_id
-from sandbox.ports import TaskRun
 
-ME = "did:key:zMe"
-DRAFT_ID = draft_message_id("bafyone", "1f")
+ME = "did:key:me"
+PEER = "did:key:peer"
 
 
-def task(message_id=DRAFT_ID, sender=ME, chain=(), text=""):
-    message = json.dumps({"messageId": message_id, "parts": [{"text": text}]})
-    return TaskRun(bytes(32), "clerk", sender, sender, chain, message, 0)
+def task(*, sender=ME, chain=(), cid="new"):
+    message = json.dumps({"messageId": draft_message_id(cid, "nonce")})
+    return SimpleNamespace(sender=sender, chain=chain, message_json=message)
 
 
 @pytest.fixture
 def draft():
     draft = DraftSlot(ME)
-    draft.replace(SimpleNamespace(cid="bafyone", close=lambda: None))
+    draft.replace(SimpleNamespace(cid="new"))
     return draft
 
 
-@pytest.mark.parametrize(
-    "other",
-    [
-        task(sender="did:key:zPeer"),
-        task(chain=(f"{ME}/clerk",)),
-        task(message_id="1", text=DRAFT_ID),
-    ],
-    ids=["peer", "agent or client", "id in the text"],
-)
-def test_only_the_owners_direct_task_gets_the_draft(draft, other):
+def test_owners_task_gets_only_the_version_that_it_names(draft):
     assert draft.image_for(task()) is draft.image
-    assert not draft.is_requested_by(other)
-    assert draft.image_for(other) is None
+    assert draft.is_requested_by(task(cid="old"))
+    assert draft.image_for(task(cid="old")) is None
 
 
-def test_task_of_an_earlier_draft_gets_no_other_code(draft):
-    draft.replace(SimpleNamespace(cid="bafytwo", close=lambda: None))
-    assert draft.is_requested_by(task())
-    assert draft.image_for(task()) is None
+@pytest.mark.parametrize("origin", [{"sender": PEER}, {"chain": (ME, "client.editor")}])
+def test_draft_id_from_a_peer_or_a_client_is_ignored(draft, origin):
+    assert not draft.is_requested_by(task(**origin))
+    assert draft.image_for(task(**origin)) is None

@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 
 from sync.errors import DatabaseDamaged
+from sync.storage import log_link
 from sync.storage.database import Database
 
 ROWS = [(f"row {number} " * 50,) for number in range(100)]
@@ -63,3 +64,12 @@ def test_old_log_is_deleted_once_the_database_has_opened(inspected):
 def test_orderly_stop_leaves_only_the_database(tmp_path):
     running(tmp_path / "node.db").close()
     assert [file.name for file in tmp_path.iterdir()] == ["node.db"]
+
+
+def test_second_connection_leaves_the_file_of_a_running_node_unopened(tmp_path, monkeypatch):
+    """Closing it would release the locks that keep other processes from corrupting the file."""
+    with closing(running(tmp_path / "node.db")) as database:
+        locked = []
+        monkeypatch.setattr(log_link.fcntl, "lockf", lambda *arguments: locked.append(arguments))
+        database.reader().close()
+        assert locked == []

@@ -15,12 +15,17 @@ from tests.promises.world import wait_until
 pytestmark = pytest.mark.slow("processes")
 
 SOURCE = """
-import akshi
+import akshi, time
 
 def answer(task):
-    for entry in task.entries:
+    amounts = [int(entry.text) for entry in task.entries] or [int(task.text)]
+    for amount in amounts:
         for journal in "items", "private":
-            akshi.records(journal).update("sold", {"qty": akshi.Add(int(entry.text))})
+            akshi.records(journal).update("sold", {"qty": akshi.Add(amount)})
+    if 7 in amounts:
+        print("waits at the gate", flush=True)
+        while akshi.records("private").get("gate") is None:
+            time.sleep(0.1)
     return {}
 """
 CONFIG = """
@@ -142,3 +147,35 @@ def test_consumer_needs_a_choice_while_a_peer_is_offline(monkeypatch, choice, to
         assert backlog(shop) == 1
         shop.must("schedule", "run", "clerk", choice)
         wait_until(lambda: (backlog(shop), quantity(shop)) == (0, total), "the choice")
+
+
+def test_task_from_the_backup_does_not_commit_the_additions_that_have_returned(monkeypatch):
+    with shop_and_hub(monkeypatch, has_clerk=True) as (shop, hub):
+        shop.must("schedule", "add", "clerk", "--on-journal", "sales", "--entries")
+        sell(hub, 7)
+        wait_until(lambda: "gate" in shop.must("agents", "logs", "clerk").out, "staged additions")
+        back_up(shop)
+        shop.process.client.records("private").update("gate", {"qty": 1})
+        wait_until(lambda: quantity(hub) == 7, "the sale")
+
+        restore(shop)
+        wait_until(lambda: quantity(shop) == 7, "the returned addition")
+        shop.process.client.records("private").update("gate", {"qty": 1})
+        shop.must("schedule", "run", "clerk")
+        wait_until(lambda: quantity(shop, journal="private") == 7, "the unshared total")
+        assert (quantity(shop), backlog(shop)) == (7, 0)
+
+
+def test_consumer_needs_a_choice_if_an_addition_names_no_batch(monkeypatch):
+    with shop_and_hub(monkeypatch, has_clerk=True) as (shop, hub):
+        lose_two_sales(shop, hub)
+        shop.ask("self/clerk", "1000")
+        wait_until(lambda: quantity(hub) == 1_111, "the addition without a batch")
+        restore(shop)
+        wait_until(lambda: (backlog(shop), quantity(shop)) == (2, 1_111), "the returned entries")
+        refused = shop.type("schedule", "run", "clerk")
+        assert refused.code
+        assert "do not name the entries" in refused.err
+        shop.must("schedule", "run", "clerk", "--repeat")
+        wait_until(lambda: quantity(shop, journal="private") == 111, "the unshared total")
+        assert quantity(shop) == 1_111  # the additions that do name a batch still count once
