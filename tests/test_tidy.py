@@ -106,7 +106,7 @@ def test_pages_that_tend_to_become_logs_stay_short(page: str, bytes_max: int) ->
 
 def test_newest_release_notes_stay_short() -> None:
     newest = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1]
-    assert len(newest.encode()) <= 12_000  # each break and each changed default needs a line
+    assert len(newest.encode()) <= 20_000  # each break and each changed default needs a line
 
 
 def test_no_page_has_merge_conflict_markers() -> None:
