@@ -24,7 +24,7 @@ class Remedy(Enum):
     """What explains a difference, and ends it. `journal acknowledge` applies to all of them."""
 
     APPLY_ERASURES = auto()  # journal erase NAME --from SIGNER
-    APPLY_ERASURES_OF_OTHERS = auto()  # the same, with --others
+    APPLY_ERASURES_OF_OTHERS = auto()  # the same, which lists them first
     ACCEPT_ALL_WRITERS = auto()  # journal accept NAME --from PEER --all-writers
     REFETCH = auto()  # journal refetch NAME --author WHO --from PEER
     OWN_ENTRIES_REFUSED = auto()  # the peer shares the journal for writing, or erase --refused here
