@@ -78,6 +78,7 @@ class AnswerMemory:
         self._task_id = task_id
         self._new_from = math.inf  # no earlier attempt got past this call number
         self._marked: set[int] = set()
+        self._repeated: set[int] = set()  # of the calls in `_rewound`
         self._may_repeat: set[int] = set()  # see `allow_repeat`
         self._has_overlapped: dict[int, Callable[[], bool]] = {}  # for native agents' prompts
         self._ahead: dict[int, RememberedAnswer] = {}  # prefetched by `whole_from` for `recall`
@@ -122,6 +123,8 @@ class AnswerMemory:
         number = request.number
         if not self.may_have(number):
             return None
+        if self._rewound is not None:
+            self._repeated.add(number)
         found = self._ahead.pop(number, None) or self._store.recall(self._task_id, number)
         if found is None:
             # Only asynchronous calls leave gaps, so a missing blocking call marks the end of the
@@ -177,6 +180,15 @@ class AnswerMemory:
                 last = number
             number += 1
         return calls
+
+    def has_unrepeated(self) -> bool:
+        """Return whether `rewind` has left a call that was made, and has not been repeated."""
+        for number, digest in (self._rewound or {}).items():
+            if digest is not None and number not in self._repeated:
+                stored = self._store.recall(self._task_id, number)
+                if stored and not (stored.answer[:1] == _MARK or self._note_unsent(stored)):
+                    return True
+        return False
 
     def _note_unsent(self, stored: RememberedAnswer) -> bool:
         """Return whether a stored call was withdrawn, and add it to `given_up` if that is why."""

@@ -13,8 +13,8 @@ import trio
 
 from sandbox.agents.agent_context import AgentContext
 from sandbox.agents.attempt import Attempt
+from sandbox.agents.lasting_calls import ENDED_EARLY
 from sandbox.agents.task_context import TaskContext
-from sandbox.agents.task_steps import SKIPPED
 from sandbox.agents.worker_session import KillReason, WorkerBroken, WorkerSession
 from sandbox.agents.workspace import POLL_S
 from sandbox.audit import RECORDS_PER_S, AuditEvent, AuditRecord
@@ -72,7 +72,7 @@ class DataGuard:
         postgres = context.worker_lease.postgres if context.worker_lease else None
         if not (self.mounts or self.databases):
             outcome = await session.outcome(limits)
-            return self._explained(_skipped_step(session, outcome) or outcome, context)
+            return self._explained(_ended_early(session, outcome) or outcome, context)
         if postgres is not None and (interrupted := postgres.interruption()):
             return interrupted
         if refused := await self._admit(context) if self.mounts else self.refusal():
@@ -98,11 +98,11 @@ class DataGuard:
                 nursery.start_soon(postgres.delay_shutdown)
             outcome = await session.outcome(limits)
             nursery.cancel_scope.cancel()
-        skipped = _skipped_step(session, outcome)
+        early = _ended_early(session, outcome)
         if postgres is not None:
             has_failed_itself = isinstance(outcome, AttemptFailed) and _has_ended_itself(session)
-            await postgres.end(has_failed_itself=has_failed_itself and not skipped)
-        return self.refusal() or self._explained(skipped or outcome, context)
+            await postgres.end(has_failed_itself=has_failed_itself and not early)
+        return self.refusal() or self._explained(early or outcome, context)
 
     async def _admit(self, context: TaskContext) -> AttemptFailed | None:
         paths = " ".join(map(data_folders.jail_path, self.mounts))
@@ -165,16 +165,19 @@ def _has_ended_itself(session: WorkerSession[Attempt]) -> bool:
     return session.is_reusable and not is_cut_short
 
 
-def _skipped_step(
+def _ended_early(
     session: WorkerSession[Attempt], outcome: Outcome | WorkerBroken
 ) -> AttemptFailed | None:
-    """Return the failure of a replay that ended before a step of an earlier attempt, or None.
+    """Return the failure of a replay that skipped a step, or rejected before a call, or None.
 
-    Its own outcome could deny what that step did, as in "too late" for an order that is booked.
+    Its own outcome could deny what an earlier attempt did, as in "too late" for a booked order.
     """
     context = session.attempt.context
-    if context.is_cancelled or not (_has_ended_itself(session) and context.steps.has_skipped):
+    if context.is_cancelled or not _has_ended_itself(session):
+        return None
+    is_rejection = isinstance(outcome, AttemptFailed) and outcome.code == REJECTED_CODE
+    if not (context.steps.has_skipped or (is_rejection and context.answers.has_unrepeated())):
         return None
     if isinstance(outcome, AttemptFailed):
         context.log("error", f"the replay ended with: {outcome.why}")
-    return AttemptFailed("nondeterministic", SKIPPED)
+    return AttemptFailed("nondeterministic", ENDED_EARLY)

@@ -18,6 +18,10 @@ MISMATCH: Final = (
     " subtask, approval, question or sleep, use akshi.task.now() and akshi.task.random() instead"
     " of time and random, and do not let global variables decide which calls are made"
 )
+ENDED_EARLY: Final = (
+    "cannot replay the task: it ended before a step or a call of an earlier attempt. Read the"
+    " clock, and anything else that decides what the task does, in akshi.step"
+)
 _UNDONE_WRITES: Final = (
     "journal.append",
     "journal.append-to",

@@ -32,10 +32,6 @@ if TYPE_CHECKING:
 SETTLE_S: Final = 2.0  # a driver's goodbye, or a server's close, can trail the end of its step
 SETTLE_POLL_S: Final = 0.005
 NAMED_MAX: Final = 16  # steps that a failure names
-SKIPPED: Final = (
-    "cannot replay the task: it ended before a step that an earlier attempt had begun. Read the "
-    "clock, and anything else that decides whether a step runs, in a step of its own"
-)
 _CUT: Final = (
     "a database connection of the step {} ended before the server's answer, so the outcome of its "
     "statements is unknown"

@@ -51,6 +51,7 @@ class GateSite(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), _GateHandler)
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.gates: dict[str, threading.Event] = {}
+        self.posts: list[str] = []
 
     def waiting(self, name: str) -> str:
         """Return an agent's code that waits at the gate `name`."""
@@ -74,6 +75,10 @@ class _GateHandler(BaseHTTPRequestHandler):
         self.send_header("content-length", "6")
         self.end_headers()
         self.wfile.write(b"salary")
+
+    def do_POST(self) -> None:
+        self.server.posts.append(self.path)
+        self.do_GET()
 
     def log_message(self, *_: object) -> None:
         pass

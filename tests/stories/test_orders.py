@@ -251,3 +251,48 @@ def test_crash_of_the_agent_after_a_step_that_sent_sql_is_in_doubt(shop):
     assert type(failed) is OutcomeUnknown
     assert "exit code 1" in failed.task["why"]
     assert shop.orders("crashed") == 1
+
+
+@pytest.mark.parametrize("item", ["before_steps", "left_open"])
+def test_later_step_leaves_the_mark_of_sql_that_has_no_outcome(shop, item):
+    code = f"once({insert(item)})"
+    if item == "left_open":  # `together` catches the step's fault
+        body = f"[{code}, pool().sql('BEGIN')]"
+        code = f"together({body!r})"
+    task = own(shop, f"{code}, in_step('1'), {shop.site.waiting(item)}")
+    shop.site.wait_reached(item)
+    kill_node(shop)
+    shop.site.open(item)
+    failed = failure(task)
+    assert type(failed) is OutcomeUnknown
+    assert failed.task["result"]["metadata"]["code"] == "interrupted"
+    assert shop.orders(item) == 1
+
+
+def test_interrupted_step_does_not_repeat_its_post(shop):
+    code = f"get(urllib.request.Request('{shop.site.url}/wait/posted', method='POST'))"
+    task = own(shop, f"in_step({code!r}), reject('no answer')")
+    shop.site.wait_reached("posted")
+    kill_node(shop)
+    shop.site.open("posted")
+    assert type(failure(task)) is OutcomeUnknown
+    assert shop.site.posts.count("/wait/posted") == 1
+
+
+def test_replay_that_rejects_before_an_earlier_post_is_in_doubt(shop):
+    post = f"get(urllib.request.Request('{shop.site.url}/placed', method='POST'))"
+    is_in_time = f"process == {shop.own('process')!r}"
+    task = own(shop, f"[{post}, {shop.site.waiting('placed')}] if {is_in_time} else reject('late')")
+    shop.site.wait_reached("placed")
+    kill_node(shop)
+    shop.site.open("placed")
+    assert type(failure(task)) is OutcomeUnknown
+
+
+def test_replay_may_reject_instead_of_asking_for_its_decision_again(shop):
+    is_in_time = f"process == {shop.own('process')!r}"
+    task = own(shop, f"in_step('1'), decide('overdue of tea') if {is_in_time} else reject('late')")
+    request = request_for(shop, "overdue")
+    kill_node(shop)
+    shop.node.type("approvals", "approve", request)  # the task may have run again already
+    assert type(failure(task)) is Rejected
