@@ -200,6 +200,9 @@ class CallMemory(Protocol):
     def set_in_doubt(self, task_id: bytes, number: int, *, is_in_doubt: bool) -> None:
         """Record, in the open transaction, whether an irreversible call's outcome is unknown."""
 
+    def may_have_run(self, task_id: bytes) -> bool:
+        """Return whether a restored backup may lack some of the task's calls."""
+
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
         """Replace the stored result of the task's host call `number`, in the open transaction."""
 

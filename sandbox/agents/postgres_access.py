@@ -8,7 +8,8 @@ start of one long POST, which ends with the task, or with its step (`task_steps.
     first statement:  decide ──▶ retry mark, "in doubt", fsync ──▶ decide again ──▶ bytes pass
 
 The retry mark is a stored call that no attempt repeats. An attempt that finds one fails before the
-agent runs. A grant with `retry` omits the second line, and nothing else.
+agent runs. So does a task whose mark a restored backup may lack.
+A grant with `retry` omits the second line, and nothing else.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -61,14 +62,19 @@ class TaskPostgres:
         self._report = None if consumers is None else consumers.report_of(self._task.id)
 
     def interruption(self) -> AttemptFailed | None:
-        """Return the task's failure if an earlier attempt used a database. Raises PortRefused."""
+        """Return the task's failure if it may have used a database before. Raises PortRefused."""
         hashes = self._context.answers.earlier_calls().values()
         self._had_steps = any(digest and digest.startswith(STEP_HASH_PREFIX) for digest in hashes)
-        if not any(digest and digest.startswith(DATABASE_MARK) for digest in hashes):
+        is_marking = not all(grant.retry for grant in self._context.agent_context.spec.postgres)
+        if any(digest and digest.startswith(DATABASE_MARK) for digest in hashes):
+            why = postgres_admission.INTERRUPTED
+        elif is_marking and self._ports.memory.may_have_run(self._task.id):
+            why = postgres_admission.RESTORED
+        else:
             return None
         with self._ports.memory.transaction():
             self._ports.memory.set_in_doubt(self._task.id, _NO_CALL, is_in_doubt=True)
-        failure = AttemptFailed("interrupted", postgres_admission.INTERRUPTED)
+        failure = AttemptFailed("interrupted", why)
         with suppress(AuditUnavailable):  # the task fails anyway
             self._record(AuditEvent.UNKNOWN, failure.why, code=FaultCode.UNKNOWN.value)
         return failure

@@ -22,6 +22,10 @@ INTERRUPTED: Final = (
     "the task was interrupted after it had used a database, so the outcome of its statements is "
     "unknown, and it was not run again; check the database before you send it again"
 )
+RESTORED: Final = (
+    "the node was restored from a backup, so the task may have used a database already, and it was "
+    "not run again; check the database before you send it again"
+)
 OUTSIDE_STEP: Final = (
     "this task uses steps, so a replay would repeat SQL that runs outside one; move it into "
     "akshi.step"

@@ -238,7 +238,7 @@ class TaskReceiver:
     def cancel_here(
         self, task: ReceivedTask, now: Moment, *, why: str = "cancelled on its agent's node"
     ) -> list[Effect]:
-        """Cancel, on the owner's behalf, a task sent from one of their devices."""
+        """Cancel, on the owner's behalf, a paused task or one from their own devices."""
         return self._stop(task, why, now)
 
     def acknowledged(self, result: Outgoing) -> None:

@@ -79,6 +79,7 @@ DELETED_AT_ONCE: Final = 4_096  # results deleted per event loop step; takes 3 m
 # SQLite overwrites deleted data, so a batch also ends at this size.
 BYTES_DELETED_AT_ONCE: Final = 512 << 10
 _HAS_ACTED = -9  # in `task_calls_in_doubt`: the task has begun an irreversible call
+_MAY_HAVE_RUN = -8  # there too: a restore has lost what the task did after the backup
 # The number of an empty `task_calls` row that marks a task started before release 0.5. The task may
 # have caught the refusal of an upload over 512 KiB, so replay needs the same limit.
 OLD_UPLOADS_MARK: Final = -1
@@ -129,6 +130,10 @@ class RunningTasks:
                 "DELETE FROM tasks_running WHERE task_id NOT IN"
                 " (SELECT id FROM tasks_received WHERE finished_ms IS NULL)"
             )
+            self._db.execute(  # `forget` leaves those of a task that made no call
+                "DELETE FROM task_calls_in_doubt WHERE task_id NOT IN"
+                " (SELECT id FROM tasks_received WHERE finished_ms IS NULL)"
+            )
             rows = self._db.rows(
                 "SELECT task_id, deaths, calls, (SELECT count(*) FROM task_calls c"
                 " WHERE c.task_id = r.task_id AND number >= 0)"
@@ -176,13 +181,18 @@ class RunningTasks:
                 )
 
     def hold_unfinished(self, why: str) -> int:
-        """Pause every unfinished task until `task resume`, and return how many there are."""
+        """After a restore, pause every unfinished task until `task resume`. Return their number."""
         with self._db.transaction():
             self._db.execute(
                 "INSERT INTO tasks_running SELECT id, 0, 0, 0, ? FROM tasks_received"
                 " WHERE finished_ms IS NULL"
                 " ON CONFLICT DO UPDATE SET is_running = 0, held = excluded.held",
                 (why,),
+            )
+            self._db.execute(
+                "INSERT OR IGNORE INTO task_calls_in_doubt"
+                " SELECT id, ? FROM tasks_received WHERE finished_ms IS NULL",
+                (_MAY_HAVE_RUN,),
             )
             self._stop_jobs()
         return len(self.waiting())
@@ -203,7 +213,13 @@ class RunningTasks:
         if sent_ms >= self._restored_ms:
             return False
         self.hold(task_id, MAY_REPEAT)
+        self.set_in_doubt(task_id, _MAY_HAVE_RUN, is_in_doubt=True)
         return True
+
+    def may_have_run(self, task_id: bytes) -> bool:
+        """Return whether a restore paused the task, even if it has been resumed since."""
+        sql = "SELECT 1 FROM task_calls_in_doubt WHERE task_id = ? AND number = ?"
+        return bool(self._db.value(sql, (task_id, _MAY_HAVE_RUN)))
 
     def hold(self, task_id: bytes, why: str) -> None:
         """Pause a task that is not running, in the open transaction."""
@@ -451,14 +467,18 @@ class RunningTasks:
         """Return whether an irreversible call or an ended subtask has no known outcome.
 
         After a replay `has_diverged`, the agent cannot report what it did, so any of them counts.
+        A task that a restore has paused is in doubt until the owner resumes it.
         """
+        if task_id in self._held and self.may_have_run(task_id):
+            return True
         sql = (
-            "SELECT 1 FROM task_calls_in_doubt WHERE task_id = ?1 AND (?2 OR number <> ?3)"
+            "SELECT 1 FROM task_calls_in_doubt WHERE task_id = ?1"
+            " AND (?2 OR number NOT IN (?3, ?4))"
             " UNION ALL SELECT 1 FROM tasks_sent WHERE origin_task = ?1 AND"
             " (?2 OR result ->> '$.metadata.inDoubt'"
             " OR result ->> '$.metadata.code' IN ('unknown', 'interrupted')) LIMIT 1"
         )
-        return bool(self._db.value(sql, (task_id, has_diverged, _HAS_ACTED)))
+        return bool(self._db.value(sql, (task_id, has_diverged, _HAS_ACTED, _MAY_HAVE_RUN)))
 
     def _stored_bytes(self, task_id: bytes) -> int:
         total: int | None = self._db.value(

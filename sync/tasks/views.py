@@ -134,6 +134,10 @@ class TaskViews:
             return self._view_received(received)
         raise UnknownTask(task_id)
 
+    def paused(self, task_id: bytes) -> ReceivedTask | None:
+        """Return the received task `task_id` if it waits for the owner to resume or cancel it."""
+        return self._store.received.get(task_id) if self._store.running.why_held(task_id) else None
+
     def of_own_device(self, task_id: bytes) -> ReceivedTask | None:
         """Return the received task `task_id` if the node's owner sent it from another device.
 

@@ -112,6 +112,9 @@ class FakeNode:
     def set_in_doubt(self, task_id: bytes, number: int, *, is_in_doubt: bool) -> None:
         assert self._depth, "recorded outside of a transaction"
 
+    def may_have_run(self, task_id: bytes) -> bool:
+        return False
+
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
         assert self._depth, "concluded outside of a transaction"
         begun = self.state.calls[task_id, number]

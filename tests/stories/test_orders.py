@@ -1,5 +1,7 @@
 """An order reads PostgreSQL, waits for a person, and writes one row, whatever happens meanwhile."""
 
+import shutil
+
 import pytest
 
 from akshi_mesh.client import NotCompleted, OutcomeUnknown, Rejected
@@ -165,6 +167,50 @@ def test_orders_that_share_a_process_are_separated_parked_and_answered_in_any_or
             else:
                 assert task.result(wait_s=WAIT_S) == "7"
         assert [shop.orders(item) for item in items] == [0, 1, 1, 0, 1, 1]
+
+
+def test_restored_node_books_no_order_twice(tmp_path, monkeypatch):
+    """The backup does not know which orders were answered after it."""
+    (passphrase := tmp_path / "passphrase").write_text("correct horse")
+    passphrase.chmod(0o600)
+    with running_shop(clerk="", repeater="") as shop:
+        node = shop.node
+        shop.allow("repeater", "--retry")
+
+        def with_passphrase(command):
+            with monkeypatch.context() as patch:
+                patch.setenv("AKSHI_PASSPHRASE_FILE", str(passphrase))
+                node.must(command, str(tmp_path / "backup"))
+
+        def pending():
+            return node.must("approvals", "list", "--json").objects
+
+        items = "booked", "denied", "waiting", "dropped"
+        tasks = {item: send(shop, order(shop, item)) for item in items}
+        tasks["retried"] = send(shop, order(shop, "retried"), "repeater")
+        for item in tasks:
+            request_for(shop, item)
+        with_passphrase("backup")
+        answer(shop, "booked")
+        answer(shop, "denied", "deny")
+        assert tasks["booked"].result(wait_s=WAIT_S) == "7"
+        assert type(failure(tasks["denied"])) is Rejected
+        node.process.kill()
+        shutil.rmtree(node.home)
+        with_passphrase("restore")
+        node.start(listen=node.address)
+
+        # The owner answers all that is listed, and runs the commands that `status` suggests.
+        node.must("approvals", "approve", *(request["id"] for request in pending()))
+        node.must("task", "cancel", tasks["dropped"].id)
+        node.must("task", "resume", "--all")
+        assert tasks["retried"].result(wait_s=WAIT_S) == "7"
+        assert type(failure(tasks["dropped"])) is OutcomeUnknown
+        assert type(failure(tasks["waiting"])) is OutcomeUnknown
+        fresh = send(shop, order(shop, "fresh"))
+        answer(shop, "fresh")
+        assert fresh.result(wait_s=WAIT_S) == "7"
+        assert [shop.orders(item) for item in (*tasks, "fresh")] == [1, 0, 0, 0, 1, 1]
 
 
 def test_step_that_ends_beside_an_open_one_leaves_the_mark(shop):

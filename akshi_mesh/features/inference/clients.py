@@ -88,6 +88,9 @@ class _NoMemory:
     def set_in_doubt(self, task_id: bytes, number: int, *, is_in_doubt: bool) -> None:
         """Record nothing."""
 
+    def may_have_run(self, task_id: bytes) -> bool:  # noqa: ARG002 - protocol
+        return False
+
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
         """Discard the result."""
 

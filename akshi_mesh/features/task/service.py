@@ -530,10 +530,12 @@ class TaskService:
 
     def cancel(self, caller: Caller, task_id: str) -> TaskInfo:
         view = self.view(caller, task_id)
-        of_device = self.mesh.tasks.views.of_own_device(view.id)
+        received = self.mesh.tasks.views.of_own_device(view.id)
+        if view.role != "sent":
+            received = received or self.mesh.tasks.views.paused(view.id)
         with self.mesh.transaction():
-            if of_device is not None:
-                effects = self.mesh.tasks.receiver.cancel_here(of_device, self.clock())
+            if received is not None:
+                effects = self.mesh.tasks.receiver.cancel_here(received, self.clock())
             else:
                 effects = self.mesh.tasks.cancel(view.id, self.clock())
             self.mesh.after_commit(effects)

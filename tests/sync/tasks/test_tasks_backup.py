@@ -60,6 +60,13 @@ def test_task_lost_in_a_restore_is_held_on_request_and_later_tasks_run(holds: bo
 
     assert bob.begun == ([later] if holds else [lost, later])
     assert bob.store.running.load() == ({lost: MAY_REPEAT} if holds else {})
+    assert bob.store.running.may_have_run(lost) is holds
+    assert not bob.store.running.may_have_run(later)
+    assert bob.store.running.is_in_doubt(lost) is holds
+    with bob.db.transaction():
+        bob.store.running.release(lost)
+    assert bob.store.running.may_have_run(lost) is holds
+    assert not bob.store.running.is_in_doubt(lost)
 
 
 def test_task_that_a_restored_node_refuses_may_have_run() -> None:

@@ -77,6 +77,10 @@ class CallLog:
         self.running.set_in_doubt(task_id, number, is_in_doubt=is_in_doubt)
 
     @refuse_without_storage()
+    def may_have_run(self, task_id: bytes) -> bool:
+        return self.running.may_have_run(task_id)
+
+    @refuse_without_storage()
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
         with _refuse_over_limit():
             self.running.conclude(task_id, number, answer)
