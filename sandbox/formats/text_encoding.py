@@ -5,6 +5,7 @@ The jailed reader uses this module, and cannot import `sandbox.errors`.
 
 import codecs
 import re
+from contextlib import suppress
 from typing import Final
 
 SAMPLE_BYTES: Final = 32 << 10  # chardet's time grows with its input, and its answer hardly does
@@ -17,6 +18,9 @@ _OTHER_MARKS: Final = {
     "utf-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE),
 }
 _BEYOND_ASCII: Final = re.compile(rb"[\x80-\xff]|\x1b\$")  # ESC $ indicates ISO-2022-JP
+# What Excel saves CSV in, for the alphabets that chardet confuses in a short table.
+_OFFICE_ENCODINGS: Final = tuple(f"Windows-{page}" for page in (1252, 1250, 1254, 1257, 1251))
+_WORD_BEYOND_ASCII: Final = re.compile(rb"[A-Za-z]{0,12}[\x80-\xff][A-Za-z\x80-\xff]{0,11}")
 
 
 class NotUtf8(ValueError):
@@ -73,6 +77,32 @@ def document_encoding(data: bytes) -> str:
     if not found["encoding"] or found["confidence"] < _CONFIDENCE_MIN:
         raise UncertainEncoding(found["encoding"] or "utf-8")
     return found["encoding"]
+
+
+def possible_readings(data: bytes, guess: str) -> dict[str, str]:
+    """Return a few words of `data` in each likely encoding, for a person to choose from.
+
+    chardet's guess is wrong for a third of short French tables. The words are chosen so that
+    encodings which give different texts also show different words. Of equal ones, the first stays.
+
+    >>> possible_readings("Köln;Tür;Crème".encode("cp1252"), "Windows-1250")["Windows-1252"]
+    'Köln Crème'
+    """
+    readings = {guess: ""}
+    for name in _OFFICE_ENCODINGS:
+        with suppress(UnicodeDecodeError):
+            data.decode(name)
+            readings[name] = ""
+    for word in dict.fromkeys(_WORD_BEYOND_ASCII.findall(data[:SAMPLE_BYTES])):
+        longer = {
+            name: f"{words} {word.decode(name, 'replace')}" for name, words in readings.items()
+        }
+        if not readings[guess] or len({*longer.values()}) > len({*readings.values()}):
+            readings = longer
+    names: dict[str, str] = {}
+    for name, words in readings.items():
+        names.setdefault(words[1:], name)
+    return {name: words for words, name in names.items()}
 
 
 def _is_utf8(data: bytes) -> bool:

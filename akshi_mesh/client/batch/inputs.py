@@ -24,7 +24,12 @@ from akshi_mesh.errors import UsageError
 from identity.blobs import BLOB_BYTES_MAX
 from sandbox.errors import MalformedInput
 from sandbox.formats import guest_json
-from sandbox.formats.text_encoding import SAMPLE_BYTES, UncertainEncoding, document_encoding
+from sandbox.formats.text_encoding import (
+    SAMPLE_BYTES,
+    UncertainEncoding,
+    document_encoding,
+    possible_readings,
+)
 from sandbox.reader.text import csv_delimiter, is_text
 
 _ANY_DELIMITER: Final = re.compile(r'[,;\t|"]')
@@ -128,8 +133,10 @@ class InputFile:
             # The lines of UTF-16 cannot be picked as bytes.
             encoding = document_encoding(sample if sample and b"\0" not in start else start)
         except UncertainEncoding as uncertain:
-            why = f"the text is not UTF-8, and may be {uncertain.guess}"
-            hint = f"save it as UTF-8, or name its encoding, as in --encoding {uncertain.guess}"
+            why = "the text is not UTF-8, and its encoding is not certain"
+            readings = possible_readings(sample, uncertain.guess).items()
+            options = ", ".join(f"--encoding {name} for {words!r}" for name, words in readings)
+            hint = f"save it as UTF-8, or add the option whose text is right: {options}"
             raise self._error(first, why, hint) from None
         if not encoding.lower().startswith("utf"):
             self.note(f"reading {self.name} as {encoding}; --encoding overrides this")

@@ -4,6 +4,7 @@ import csv
 import io
 import json
 import random
+import re
 
 import pytest
 
@@ -43,12 +44,26 @@ def test_saved_csv_gives_the_clean_rows(content):
     assert values(content) == ROWS
 
 
-def test_hint_for_an_uncertain_encoding_names_the_guess():
-    text = "id;miasto\n1;Łódź\n2;Gdańsk\n"
+@pytest.mark.parametrize(
+    ("encoding", "cells"),
+    [
+        ("cp1250", "Łódź;Gdańsk"),
+        ("cp1250", "Plzeň;Kůň"),
+        ("cp1252", "à côté;Noël"),
+        ("cp1252", "Vis;Crème"),
+        ("cp1252", "Müller;Köln\n" * 20 + "Ø12;m²"),
+        ("cp1252", "Åsa;Malmö"),
+        ("cp1254", "Çelik;Işık"),
+    ],
+    ids=lambda value: value[:9],
+)
+def test_encoding_whose_words_look_right_in_the_hint_gives_the_text(encoding, cells):
+    text = f"a;b\n{cells}\n"
     with pytest.raises(UsageError) as caught:
-        values(text.encode("cp1250"))
-    guess = caught.value.hint.rpartition("--encoding ")[2]
-    assert values(text.encode("cp1250"), encoding=guess) == values(text)
+        values(text.encode(encoding))
+    offers = re.findall(r"--encoding (\S+) for '(.*?)'", caught.value.hint)
+    [right] = [name for name, words in offers if all(word in text for word in words.split())]
+    assert values(text.encode(encoding), encoding=right) == values(text)
 
 
 def test_row_is_marked_with_its_delimiter_and_its_cells_are_not_converted():
