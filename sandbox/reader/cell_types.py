@@ -79,16 +79,24 @@ def padded(number: str, number_format: str) -> str:
 
     >>> padded("21341234", "00000-0000"), padded("42", '"INV-"0000'), padded("5", '0 "kg"')
     ('02134-1234', 'INV-0042', '')
+    >>> padded("612345678", '0#" "##" "##" "##" "##')  # Excel's French telephone number
+    '06 12 34 56 78'
+    >>> padded("1200", "# #00"), padded("5", "00.##"), padded("5", "00;-#")
+    ('', '', '')
     """
     parts = _FORMAT_PART.findall(number_format.partition(";")[0])
-    chars = [char for _, _, char in parts]
-    is_amount = not _AMOUNT_SIGNS.isdisjoint(re.sub(r'\\.|"[^"]{0,255}"', "", number_format))
-    if chars.count("0") < 2 or is_amount or not number.isdigit() or _has_symbol(number_format):
+    places = [char for _, _, char in parts if char in ("0", "#")]
+    signs = _AMOUNT_SIGNS - {"#"} if places[:2] == ["0", "#"] else _AMOUNT_SIGNS
+    is_amount = not signs.isdisjoint(re.sub(r'\\.|"[^"]{0,255}"', "", number_format))
+    if len(places) < 2 or is_amount or not number.isdigit() or _has_symbol(number_format):
         return ""
-    digits = number.zfill(chars.count("0"))
-    extra = len(digits) - chars.count("0")  # the first zero shows all digits that are left over
-    places = iter([digits[: extra + 1], *digits[extra + 1 :]])
-    return "".join(next(places) if char == "0" else quoted + char for _, quoted, char in parts)
+    # A place without a digit shows its zero, or nothing if it is a `#`.
+    digits = [place.strip("#") for place in places[: -len(number)]] + list(number)
+    extra = len(digits) - len(places)  # the first zero shows all digits that are left over
+    shown = iter(["".join(digits[: extra + 1]), *digits[extra + 1 :]])
+    return "".join(
+        next(shown) if char in ("0", "#") else quoted + char for _, quoted, char in parts
+    )
 
 
 def currency_in(number_format: str) -> str:

@@ -46,7 +46,8 @@ _ESCAPED: Final = ("'=", "'+", "'-", "'@", "''")
 # What a spreadsheet saves for a formula that has failed, in several languages.
 _ERROR: Final = re.compile(
     r"#(?:N/[AD]|NV|[¡¿]?(?:DIV/0|NULL|NUM|REF|VALUE|NAME|SPILL|CALC|WERT|BEZUG|ZAHL|VALEUR|NOM"
-    r"|NOMBRE|VALOR)[!?])|Err:5[0-9]{2}"
+    r"|NOMBRE|VALOR|NUL|ÜBERLAUF|DIVISION/0|SAKNAS|VÄRDEFEL|REFERENS|NAMN|OGILTIGT|SKÄRNING"
+    r")[!?])|Err:5[0-9]{2}"
 )
 
 

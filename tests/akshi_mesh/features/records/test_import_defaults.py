@@ -150,7 +150,8 @@ def test_stray_quotes_in_tsv_do_not_join_rows(load, records):
 def test_excels_zero_booleans_and_errors_are_understood(load, records):
     load("id,n,ok\n1, $-   ,WAHR\n2,$5,FALSCH\n", "--type=n=number", "--type=ok=boolean")
     assert values(records) == {"1": {"n": 0, "ok": True}, "2": {"n": 5, "ok": False}}
-    assert "#DIV/0!" in load("id,other\n1,#DIV/0!\n", code=2).err
+    for error in ("#DIV/0!", "#DIVISION/0!", "#SAKNAS!", "#VÄRDEFEL!", "#NUL!", "#ÜBERLAUF!"):
+        assert error in load(f"id,other\n1,{error}\n", code=2).err
 
 
 def test_repeated_row_is_skipped_only_with_the_option(load, records):
