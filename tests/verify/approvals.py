@@ -17,7 +17,7 @@ from trio.testing import wait_all_tasks_blocked
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.features.agents.running.attempts import Attempts
 from akshi_mesh.features.agents.running.call_log import CallLog, ParkingAdapter
-from akshi_mesh.features.approvals import local, store
+from akshi_mesh.features.approvals import local, quotas, store
 from akshi_mesh.features.spend import service as spend
 from akshi_mesh.features.spend.kill_switch import KillSwitch
 from akshi_mesh.storage import audit_log
@@ -149,7 +149,7 @@ class PayingNode(Node):
         self._operators, self._paid = set(first["operators"]), dict(first["paid"])
         self._random, self._is_up = random.Random(0), False
         self._patches = [
-            patch.object(local, "PENDING_PER_AGENT_MAX", instance.constant("Room")),
+            patch.object(quotas, "PENDING_PER_AGENT_MAX", instance.constant("Room")),
             patch.object(running, "DEATHS_MAX", math.inf),  # else the owner must resume the task
             patch.object(worker_lease, "LINGER_S", 0),  # a task that waits is parked at once
             patch.object(AgentSpec, "keeps_slots", False),  # although both tasks have a worker
