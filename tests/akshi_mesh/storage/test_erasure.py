@@ -24,7 +24,7 @@ IN_FLIGHT = """
 """
 # Listed under "What remains" in docs/reference/agents.md.
 LISTED = """
-    consumer_copies journal_records journal_record_keys
+    consumer_copies journal_records journal_record_keys tree_bin
     audit journal_entries journal_unsealed memory_facts spend_ledger stored_schedules
 """
 # No text of a conversation.
@@ -61,6 +61,8 @@ WITHOUT_TEXT = """
     tasks_mark tasks_sponsored tasks_turn tasks_unsent task_calls_in_doubt unshown_confirmations
     task_lasting_calls acknowledged_differences own_writers_only peer_differences peer_marks
     permits informants discarded_by_peers discarded_entries kept_records
+    accepted_read_only arrival_gaps arrival_marks journal_returns tree_claims tree_clock
+    tree_history tree_journals tree_logs tree_moved tree_nodes tree_rulings tree_stale tree_words
 """
 MARKER = "zqx12345"
 
