@@ -286,7 +286,10 @@ class JournalTrees:
         for log, seq in due:
             place = EntryPlace(log.id, seq)
             self.is_due |= self._adoption.note_arrival(log.id, seq, seq + 1)
-            if data := self._store.tombstones.stored(log, seq):
+            data = self._store.tombstones.stored(log, seq)
+            if self._db.value("SELECT is_cut FROM tree_bin WHERE log = ? AND seq = ?", place):
+                data = self._store.bin.entry(place)  # no corrected time will bring it back
+            if data:
                 sql = "SELECT eraser FROM erasures WHERE log = ? AND seq = ? AND journal = ?"
                 sql += " AND +unapplied = 'valid'"
                 decider = self._db.value(sql, (*place, journal)) or self._me

@@ -435,6 +435,31 @@ def test_after_a_restore_dates_stand_in_for_arrivals(tree):
     tree.assert_shown(["honest"], tree.hq, tree.north)
 
 
+def test_an_undone_patch_that_is_erased_has_the_same_line_on_every_node(tree):
+    tree.remove(tree.north, tree.n1, steal(tree, tree.n1))
+    tree.settle(30)
+    tree.clean_up(tree.hq, "r")
+    tree.settle(30)
+    for node in tree.hq, tree.north, tree.south:
+        lines = node.engine.trees.view.history("notes", "r")
+        assert [(line.is_cut, line.decider) for line in lines] == [(False, tree.hq.id)] * 2
+
+
+def test_a_restored_depot_does_not_keep_what_the_request_withheld_from_it(tree):
+    backup = tree.north.database.image()
+    at_ms = steal(tree, tree.n1)
+    tree.cut(tree.north, tree.n1)
+    tree.cut(tree.hq, tree.north)
+    tree.remove(tree.hq, tree.n1, at_ms)
+    tree.north.database.restore(backup)
+    with tree.north.database.transaction():
+        note_restore(tree.north.database, tree.now.wall_ms)
+    tree.restart(tree.north)
+    tree.link(tree.hq, tree.north)
+    tree.settle(60)
+    tree.assert_shown(["honest"], tree.hq, tree.north, tree.south)
+
+
 @pytest.mark.parametrize("returns_first", [True, False])
 def test_after_a_restore_a_cut_covers_the_authors_that_the_thief_invited(tree, returns_first):
     backup = tree.north.database.image()
