@@ -268,8 +268,14 @@ class AsyncRecords(Generic[T]):
             return query.total(field, found["sum"])
         return query.groups(by, found["groups"], field)
 
-    async def history(self, record_id: str | UUID) -> builtins.list[RecordPatch]:
-        """Return the writes of a record that have not been erased, in order of arrival."""
+    async def history(
+        self, record_id: str | UUID, *, undone: bool = False
+    ) -> builtins.list[RecordPatch]:
+        """Return the writes of a record that count, in order of arrival.
+
+        With `undone`, the writes that were undone or erased in a tree of sites follow, each with
+        an `outcome`. Only the owner gets the `values` of an undone one.
+        """
         record_id = _id_text(record_id)
         patches: list[RecordPatch] = []
         after = None
@@ -277,9 +283,19 @@ class AsyncRecords(Generic[T]):
             page = await self._call(operations.history, self.journal, record_id, after=after)
             self._report_read(page)
             patches += (self._codec.patch(info, self.journal) for info in page["patches"])
+            if undone:
+                patches += map(self._undone_patch, page.get("undone", ()))
             after = page["after"]
             if after is None:
                 return patches
+
+    def _undone_patch(self, line: Mapping[str, Any]) -> RecordPatch:
+        values = line.get("values", {})
+        is_delete = values.get("_deleted") is True
+        unknown = {"originator_name": "", "is_file": False}  # its files are hidden
+        return self._codec.patch(
+            {**line, **unknown, "values": {} if is_delete else values, "is_delete": is_delete}
+        )
 
     def watch(self, *, after: str = "", wait: bool = True) -> ChangeStream[T]:
         """Yield every record, and then each change. It reconnects like `AsyncClient.follow`.
@@ -644,9 +660,9 @@ class Records(Generic[T]):
         """Return the exact sum of a field over the matching records. See `AsyncRecords.sum`."""
         return run_blocking(self._records.sum(field, *conditions, by=by))
 
-    def history(self, record_id: str | UUID) -> builtins.list[RecordPatch]:
+    def history(self, record_id: str | UUID, *, undone: bool = False) -> builtins.list[RecordPatch]:
         """Return the writes of a record. See `AsyncRecords.history`."""
-        return run_blocking(self._records.history(record_id))
+        return run_blocking(self._records.history(record_id, undone=undone))
 
     def watch(
         self, *, after: str = "", wait: bool = True

@@ -68,7 +68,7 @@ def test_one_command_at_the_top_undoes_a_laptop_whose_depot_is_offline():
             count(n1, "rope", 40)
             wait_stock({"rope": 40}, hq, south)
             stolen_at = this_moment()
-            count(n1, "rope", 0)
+            n1.must("records", "update", "stock", "rope", "qty:=0", "--by", "thief")
             wait_stock({"rope": 0}, hq, south)
             address = north.address
             north.process.stop()
@@ -89,13 +89,19 @@ def test_one_command_at_the_top_undoes_a_laptop_whose_depot_is_offline():
             wait_stock({"rope": 40, "tents": 7}, hq, north, south)
             assert "tents" not in stock(n1)
             last = hq.must("records", "history", "stock", "rope").out.splitlines()[-1]
-            assert "north/n1" in last
+            assert "north/n1 (thief)" in last
             assert "(undone by " in last
             assert last.endswith("qty=0")
             token = hq.must("client", "add", "app", "--allow=journal:stock", "--json").objects[0]
             with connect(home=hq.home, token=token["token"]) as client:
                 undone = client.call(records.history, "stock", "rope")["undone"]
+                assert len(client.records("stock").history("rope")) == 1
+                hidden = client.records("stock").history("rope", undone=True)[-1]
             assert [(line["outcome"], "values" in line) for line in undone] == [("undone", False)]
+            assert (hidden.outcome, hidden.values, hidden.by) == ("undone", {}, "thief")
+            with connect(home=hq.home) as owner:
+                kept, cut = owner.records("stock").history("rope", undone=True)
+            assert (kept.outcome, cut.decider, cut.values) == (None, "self", {"qty": 0})
 
             made = hq.must("invite", "--allow", "journal:stock")
             assert "new key" in n1.type("join", made.out.strip()).err

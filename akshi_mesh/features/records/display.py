@@ -23,8 +23,11 @@ def group_row(group: Mapping[str, Any]) -> Sequence[str]:
 def patch_row(patch: PatchInfo) -> Sequence[str]:
     pairs = _pairs(patch["values"], patch.get("applied", ()))
     change = "(deleted)" if patch["is_delete"] else pairs
-    user = f" ({shown_name(patch['by'])})" if "by" in patch else ""
-    return output.when(patch["at_ms"]), patch["writer"] + user, change
+    return output.when(patch["at_ms"]), _writer(patch), change
+
+
+def _writer(line: PatchInfo | UndoneInfo) -> str:
+    return line["writer"] + (f" ({shown_name(line['by'])})" if "by" in line else "")
 
 
 def history_row(line: PatchInfo | UndoneInfo) -> Sequence[str]:
@@ -33,7 +36,7 @@ def history_row(line: PatchInfo | UndoneInfo) -> Sequence[str]:
     undone = cast("UndoneInfo", line)
     pairs = _pairs(undone.get("values", {}), undone.get("applied", ()))
     change = f"({undone['outcome']} by {undone['decider']}) {pairs}"
-    return output.when(undone["at_ms"]), undone["writer"], change.rstrip()
+    return output.when(undone["at_ms"]), _writer(undone), change.rstrip()
 
 
 def field_cells(record: RecordInfo) -> list[tuple[str, str]]:

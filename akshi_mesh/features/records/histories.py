@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING, Final
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.features.records.operations import HistoriesPage, HistoryPage, RecordHistory
 from akshi_mesh.features.records.reading import PAGE_BYTES_MAX
+from sync.journal.tree.view import TreeView
 from sync.records.changes import is_id
+from sync.records.index import ROWS_MAX, RecordIndex, Steps
 
 if TYPE_CHECKING:
     from akshi_mesh.features.records.service import RecordService
@@ -29,7 +31,9 @@ async def histories_page(
     await records.drive(journal, index.follow())
     first_id = ""
     within = None
-    if after is not None:
+    if after is None:
+        await records.drive(journal, _add_undone_records(index))
+    else:
         cursor = _CURSOR.fullmatch(after)
         sql = "SELECT id FROM journal_records WHERE journal = ? AND number = ?"
         row = index.database.row(sql, (journal, int(cursor[1]))) if cursor else None
@@ -56,3 +60,16 @@ async def histories_page(
             if within is None:
                 break
     return {"histories": histories, "after": None}
+
+
+def _add_undone_records(index: RecordIndex) -> Steps[None]:
+    """Number the records whose patches were all hidden before the index had seen any."""
+    view = TreeView(index.database)
+    after = ""
+    while record_ids := view.records_with_history(index.journal, after, ROWS_MAX):
+        index.database.execute(
+            "INSERT OR IGNORE INTO journal_records (journal, id) SELECT ?, value FROM json_each(?)",
+            (index.journal, json.dumps(record_ids)),
+        )
+        after = record_ids[-1]
+        yield

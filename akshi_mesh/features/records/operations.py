@@ -198,7 +198,7 @@ class PatchInfo(TypedDict):
 class UndoneInfo(TypedDict):
     """A patch that a ruling has erased, or has undone with its writer's removal.
 
-    Only the owner gets the `values` of an undone patch, and an erased one has none.
+    Only the owner gets the `values` of an undone patch. An erased one has no `values` and no `by`.
     """
 
     place: str
@@ -207,6 +207,7 @@ class UndoneInfo(TypedDict):
     at_ms: int
     outcome: Literal["undone", "erased"]
     decider: str
+    by: NotRequired[str]
     values: NotRequired[dict[str, Any]]
     applied: NotRequired[list[str]]
 

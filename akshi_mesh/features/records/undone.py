@@ -29,9 +29,11 @@ def undone_patches(
             outcome="undone" if line.is_cut else "erased",
             decider=reader.writer_of(line.decider),
         )
-        if with_values and line.data is not None and number >= len(lines) - VALUES_MAX:
-            text = Entry.parse(line.data).text
-            if patch := Patch.parse(text):
+        text = None if line.data is None else Entry.parse(line.data).text
+        if text is not None and (patch := Patch.parse(text)):
+            if patch.by is not None:
+                info["by"] = patch.by
+            if with_values and number >= len(lines) - VALUES_MAX:
                 info["values"] = json.loads(text)["set"]
                 info["applied"] = patch.applied
         found.append(info)

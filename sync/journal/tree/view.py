@@ -98,6 +98,11 @@ class TreeView:
     def is_hidden(self, place: EntryPlace) -> bool:
         return bool(self._rows("SELECT 1 FROM tree_bin WHERE log = ? AND seq = ?", *place))
 
+    def records_with_history(self, journal: str, after: str, limit: int) -> list[str]:
+        """Return the next IDs that have a line, in order."""
+        sql = "SELECT DISTINCT record FROM tree_history WHERE journal = ? AND record > ? ORDER BY 1"
+        return [record for (record,) in self._rows(f"{sql} LIMIT ?", journal, after, limit)]
+
     def history(self, journal: str, record_id: str | None) -> list[HistoryLine]:
         """Return the lines of one record or of all, by record and time."""
         only = "" if record_id is None else "AND h.record = ?"

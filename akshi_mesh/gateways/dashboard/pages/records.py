@@ -15,7 +15,7 @@ async def record(view: View) -> Response:
     record_id = view.query.get("id", "")
     found = (await view.call(operations.get, name, record_id))["record"]
     history = await view.call(operations.history, name, record_id, after=view.query.get("after"))
-    if found is None and not history["patches"]:
+    if found is None and not history["patches"] and "undone" not in history:
         raise NotFound(f"journal {name!r} has no record {record_id!r}")
     notes = notes_to_show(history)
     return view.page(

@@ -109,7 +109,8 @@ class RecordPatch:
     """One write in a record's history. `author` is its signer's DID, and `writer` its name.
 
     For a change to a counter or a set, `values` has the `Add`, `Include` or `Exclude`. `by` is
-    the application's user, as the writing node claims.
+    the application's user, as the writing node claims. If the write no longer counts, `outcome`
+    is "undone" or "erased", and `decider` names the node that decided so.
     """
 
     values: dict[str, Any]
@@ -121,6 +122,8 @@ class RecordPatch:
     is_file: bool
     is_delete: bool
     by: str | None = None
+    outcome: str | None = None
+    decider: str | None = None
 
 
 def from_info(kind: Callable[..., T], info: Mapping[str, Any], **replaced: Any) -> T:
@@ -199,7 +202,8 @@ class RecordCodec:
         typed = self._each_typed({name: values[name] for name in values if name not in applied})
         for name in applied:
             typed[self._stored(name).attribute] = operation_of(values[name])
-        return from_info(RecordPatch, info, values=typed, by=info.get("by"))
+        optional = {name: info.get(name) for name in ("by", "outcome", "decider")}
+        return from_info(RecordPatch, info, values=typed, **optional)
 
     def stored_name(self, name: str) -> str:
         """Return the name under which a field is stored. A leading "-" of `order_by` stays."""
