@@ -4,15 +4,14 @@ import pytest
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.features.invite import journal_rights
-from akshi_mesh.features.invite import operations as invitations
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.records import operations as records
 from akshi_mesh.features.trust import operations as trust
 from akshi_mesh.process.machine_clock import now
 from sync.journal.entry import EntryPlace
-from sync.journal.view import JournalView
 from tests.akshi_mesh.features.files.linked_nodes import WAIT_S, nodes, until
 from tests.akshi_mesh.features.invite.world import HOUR_MS
+from tests.akshi_mesh.features.journal.sites import join, links, shows
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -22,24 +21,6 @@ METERED = "[mesh]\nmetered = true\n"
 @pytest.fixture(autouse=True)
 def _patient_join(monkeypatch):
     monkeypatch.setattr(journal_rights, "NAMES_WAIT_S", WAIT_S)
-
-
-async def join(child, parent, *, invite=None, **options):
-    until_ms = parent.node.trust.now_ms() + HOUR_MS
-    invite = {"name": child.name, "allow": ["journal:stock"]} | (invite or {})
-    made = await parent.node.call(invitations.make, until_ms=until_ms, **invite)
-    joined = await child.node.call(invitations.join, made.line, name=parent.name, **options)
-    for journal in joined.follows:
-        await until(lambda journal=journal: links(parent, journal).is_neighbor(child.key))
-    return joined
-
-
-def links(member, journal="stock"):
-    return member.node.mesh.journals.trees.links(journal)
-
-
-async def shows(member, count, journal="stock"):
-    await until(lambda: JournalView(member.node.database).counts(journal)["entries"] == count)
 
 
 async def knows(member, *paths):
