@@ -20,6 +20,7 @@ _OTHER_MARKS: Final = {
 _BEYOND_ASCII: Final = re.compile(rb"[\x80-\xff]|\x1b\$")  # ESC $ indicates ISO-2022-JP
 # What Excel saves CSV in, for the alphabets that chardet confuses in a short table.
 _OFFICE_ENCODINGS: Final = tuple(f"Windows-{page}" for page in (1252, 1250, 1254, 1257, 1251))
+_WORDS_SHOWN_MIN: Final = 3  # one word may be a single letter, which looks right in any alphabet
 _WORD_BEYOND_ASCII: Final = re.compile(rb"[A-Za-z]{0,12}[\x80-\xff][A-Za-z\x80-\xff]{0,11}")
 
 
@@ -86,18 +87,18 @@ def possible_readings(data: bytes, guess: str) -> dict[str, str]:
     encodings which give different texts also show different words. Of equal ones, the first stays.
 
     >>> possible_readings("Köln;Tür;Crème".encode("cp1252"), "Windows-1250")["Windows-1252"]
-    'Köln Crème'
+    'Köln Tür Crème'
     """
     readings = {guess: ""}
     for name in _OFFICE_ENCODINGS:
         with suppress(UnicodeDecodeError):
             data.decode(name)
             readings[name] = ""
-    for word in dict.fromkeys(_WORD_BEYOND_ASCII.findall(data[:SAMPLE_BYTES])):
+    for count, word in enumerate(dict.fromkeys(_WORD_BEYOND_ASCII.findall(data[:SAMPLE_BYTES]))):
         longer = {
             name: f"{words} {word.decode(name, 'replace')}" for name, words in readings.items()
         }
-        if not readings[guess] or len({*longer.values()}) > len({*readings.values()}):
+        if count < _WORDS_SHOWN_MIN or len({*longer.values()}) > len({*readings.values()}):
             readings = longer
     names: dict[str, str] = {}
     for name, words in readings.items():
