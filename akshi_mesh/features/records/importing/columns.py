@@ -18,11 +18,11 @@ from sandbox.formats import guest_json
 from sync.records.patch import DELETED
 
 if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
-    from akshi_schema.cell_readings import amount_readings
+    from akshi_schema.cell_readings import amount_readings, is_currency
     from akshi_schema.cells import cell_to_json
     from akshi_schema.convert import Mismatch, folded
 else:
-    from sandbox.sdk.python.akshi_schema.cell_readings import amount_readings
+    from sandbox.sdk.python.akshi_schema.cell_readings import amount_readings, is_currency
     from sandbox.sdk.python.akshi_schema.cells import cell_to_json
     from sandbox.sdk.python.akshi_schema.convert import Mismatch, folded
 
@@ -42,6 +42,8 @@ _JSON_TYPES: Final = {
     **dict.fromkeys(("", "decimal text", *_TEXT_TYPES), "text"),
 }
 _NUMBER_LETTERS: Final = "nsm"  # see docs/spec/reader.md
+# A leading zero or plus sign, or an exponent without the sign that programs write, as in 12E3.
+_CODE: Final = re.compile(r"[0+][0-9].*|[0-9]+[eE][0-9]+", re.DOTALL)
 _ESCAPED: Final = ("'=", "'+", "'-", "'@", "''")
 # What a spreadsheet saves for a formula that has failed, in several languages.
 _ERROR: Final = re.compile(
@@ -131,6 +133,8 @@ class TableColumn:
 
     def __post_init__(self) -> None:
         self.is_guessed = not self.kind
+        is_open_sheet = self.is_guessed and not self.delimiter
+        self._may_have_amounts = is_open_sheet or self.kind in {"mixed", "decimal text"}
         kind = self.kind.removesuffix(" text")
         number_kind = kind if kind in _NUMBER_KINDS else "numeric"
         self._numbers = NumberColumn(number_kind, self.delimiter, self.options.decimal_mark)
@@ -156,9 +160,7 @@ class TableColumn:
             self._has_times |= ":" in text
         elif self.kind in {"date", "datetime"}:
             self._dates.observe(text)
-        elif self.kind in {*_NUMBER_KINDS, "mixed", "decimal text"} or not (
-            self.kind or self.delimiter
-        ):
+        elif self.kind in _NUMBER_KINDS or (self._may_have_amounts and _is_amount(text)):
             self._numbers.observe(text)
         self._has_codes |= cell.letter == "p" or (text[0] == "0" and text[1:].isdigit())
         if self._candidates and not (self.kind or self.is_id):
@@ -178,7 +180,7 @@ class TableColumn:
             elif self._letters - {"t"}:
                 self.kind = {"d": dates, "b": "boolean"}.get("".join(self._letters), "mixed")
         if self.is_guessed or self.kind == "mixed":
-            self._dates = DateColumn(dates)
+            self._dates = DateColumn(dates, self.options.date_order)
 
     @property
     def has_cells(self) -> bool:
@@ -211,7 +213,8 @@ class TableColumn:
             if text is None:  # an export has no other form for these
                 return stored.value if stored.is_file or stored.value == "" else None
             is_shown = cell.text == stored.value or is_exported_form(text, stored.value)
-            if is_shown and not self.is_declared:
+            is_reread = bool(self.options.decimal_mark) and isinstance(stored.value, float)
+            if is_shown and not (self.is_declared or is_reread):
                 return stored.value
         else:
             stored = None
@@ -239,6 +242,9 @@ class TableColumn:
             return False  # the user asks for a conversion
         if self.kind in {"date", "datetime"} and value and value[:10] != str(stored)[:10]:
             return False  # the column has settled the order of day and month
+        has_two_readings = len(set(amount_readings(text.strip())[0].values())) > 1
+        if has_two_readings and type(value) in {int, float} and abs(value) >= 1_000:
+            return False  # the column has settled that the separator in 1,234 groups thousands
         is_equal = value == stored and not isinstance(value, bool) and not isinstance(stored, bool)
         return is_equal or is_saved_form(text, stored)
 
@@ -276,24 +282,31 @@ class TableColumn:
         """Return the type of one cell, which is its column's unless that allows several."""
         if self.kind not in {"mixed", "decimal text"}:
             return self.kind
-        is_code = text[0] in "0+" and text[1:2].isdigit()
         if self.kind == "decimal text":
-            return "decimal" if not is_code and amount_readings(text.strip())[0] else "text"
+            return "decimal" if _is_amount(text) else "text"
         if not self.delimiter:
             kinds = dict.fromkeys(_NUMBER_LETTERS, "numeric") | {"b": "boolean", "d": "date"}
             if cell.letter in kinds:
                 return kinds[cell.letter]
             # A number or a date that was typed or pasted as text means the same as its neighbors.
-            if "n" in self._letters and not is_code and amount_readings(text.strip())[0]:
+            if "n" in self._letters and _is_amount(text):
                 return "numeric"
             return "date" if "d" in self._letters and is_written_date(text) else "text"
-        if not is_code and amount_readings(text.strip())[0]:
+        if _is_amount(text):
             return "numeric"
+        if _CODE.fullmatch(text.strip()):
+            return "text"
         try:  # an export writes JSON in such a column
             _structured("json", text)
         except BadCell:
             return "text"
         return "json"
+
+
+def _is_amount(text: str) -> bool:
+    """Return whether a cell that may also be text is an amount, and not a code such as 2XXL."""
+    readings, unit = amount_readings(text.strip())
+    return bool(readings) and (not unit or is_currency(unit)) and not _CODE.fullmatch(text.strip())
 
 
 def kind_like(stored: Mapping[str, Sequence[str]], name: str) -> str:

@@ -18,11 +18,13 @@ else:
 _CHARS_MAX: Final = 80  # a spreadsheet leaves longer text alone
 _DIGITS_KEPT: Final = 15
 _DIGITS_SHOWN_MIN: Final = 9  # Excel's default format shows 11 characters of a fraction
+_EXPONENT_DIGITS_SHOWN: Final = 6  # by the default format, which drops trailing zeros
 _NUMBER: Final = re.compile(r"[+-]?[0-9]+(?:[.,][0-9]+)?(?:[eE][+-]?[0-9]{1,3})?")
 _SAVED_NUMBER: Final = re.compile(r"-?(?:0|[1-9][0-9]*)(?:[.,][0-9]*[1-9])?")
 SCIENTIFIC: Final = re.compile(r"-?[0-9](?:[.,][0-9]+)?[eE][+-][0-9]{2,3}")
 _ISO_DAY: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
 _CLOCK: Final = re.compile(r"([0-9]{1,2}):([0-9]{2})(?::([0-9]{2}))?")
+_ZONE: Final = re.compile(r"[Z+-]")
 _TWO_PARTS: Final = re.compile(r"([0-9]{1,4}|[a-z]{3,9})[-/. ]{0,2}([0-9]{1,4}|[a-z]{3,9})")
 
 
@@ -48,7 +50,7 @@ def is_saved_form(cell: str, stored: object) -> bool:
         is_translated = text not in {"yes", "no", "1", "0"}
         return cell.isupper() and is_translated and BOOLEANS.get(text) == (original == "true")
     if _NUMBER.fullmatch(original) and _NUMBER.fullmatch(text):
-        return _is_same_number(text, Decimal(original.replace(",", ".")))
+        return "e" not in cell and _is_same_number(text, Decimal(original.replace(",", ".")))
     if _ISO_DAY.match(original):
         return _is_same_time(text, original)
     return _is_same_clock(text, original) or _is_made_a_date(text, original)
@@ -62,6 +64,8 @@ def _is_same_number(text: str, original: Decimal) -> bool:
     _, digits, exponent = saved.as_tuple()
     error = abs(saved - original)
     shown = sum(map(str.isdigit, text))
+    if is_scientific and len(digits) != 3:  # three digits are the scientific format, 0.00E+00
+        exponent = min(int(exponent), saved.adjusted() + 1 - _EXPONENT_DIGITS_SHOWN)
     if is_scientific or (int(exponent) < 0 and shown >= _DIGITS_SHOWN_MIN):
         return 2 * error <= Decimal(1).scaleb(int(exponent))
     # Excel replaces the further digits of a long integer by zeros, and LibreOffice rounds them.
@@ -74,6 +78,8 @@ def _is_same_time(text: str, original: str) -> bool:
     original_days, original_clock = date_readings(original)
     if original_days.get("") not in days.values():
         return False
+    if _ZONE.search(clock) or _ZONE.search(original_clock):  # a spreadsheet leaves it as text
+        return clock == original_clock
     if clock and text.count(":") == 1:  # the default format has no seconds
         return clock[:5] == (original_clock or "00:00")[:5]
     return (clock or "00:00:00") == (original_clock or "00:00:00")

@@ -23,6 +23,7 @@ from akshi_mesh.features.records.importing.options import ImportOptions
 from akshi_mesh.features.records.importing.totals import (
     Suspicion,
     Verdicts,
+    has_total_word,
     judge,
     label_of,
     suspicion_of,
@@ -183,6 +184,9 @@ class TableReader:
         place = self._findings.place(self._source.header.line)
         why = f"the number of cells is {len(row.cells)}, but the header in {place} has "
         hint = "if that is not the header, add --header-line; otherwise correct the row"
+        if not self._source.delimiter:  # a sheet's cells cannot have slipped into other columns
+            number = len(row.cells)
+            hint += f", or add --rename {number}=NAME or --skip-column {number}"
         self._findings.add_problem(row.line, f"{why}{len(self._headers)}", hint)
         return False
 
@@ -208,11 +212,10 @@ class TableReader:
             is_skipped = is_sum or suspicion is not Suspicion.WORD
         elif suspicion is Suspicion.REMARK:
             is_skipped = options.is_tidy and not options.unescape
-            is_skipped &= 0 < self._verdicts.last_record < line
+            is_skipped &= 0 < self._verdicts.last_record < line and self._verdicts.is_prose_proof
         else:
-            is_certain = is_sum and suspicion is Suspicion.LABEL
-            is_certain |= suspicion is Suspicion.FORMULA and self._verdicts.is_formula_proof
-            is_skipped = options.is_tidy and is_certain
+            is_skipped = options.is_tidy and self._is_total(line, data)
+            is_skipped &= not self._is_exported(TableRow(line, data[0]))
         described = _described(TableRow(line, data[0]), suspicion)
         if is_skipped:
             self._findings.add_note(line, "total", f"skipped {described}")
@@ -221,19 +224,34 @@ class TableReader:
             self._findings.add_note(line, "total", text)
         return is_skipped
 
+    def _is_total(self, line: int, data: Any) -> bool:
+        if data[3] != Suspicion.FORMULA:
+            return data[3] == Suspicion.LABEL and line in self._verdicts.sums
+        row = TableRow(line, *data[:3])
+        # A row with an ID and a name may be a set, whose price adds up those of its parts.
+        is_named = bool(self._id_cell(row)) and any(
+            cell.strip() and letter == "t" and index != self._ids[0].index
+            for index, (cell, letter) in enumerate(zip(row.cells, row.kinds, strict=True))
+        )
+        return self._verdicts.is_formula_proof and (has_total_word(label_of(row)) or not is_named)
+
+    def _is_exported(self, row: TableRow) -> bool:
+        return self._options.unescape and bool(self._id_cell(row))
+
     def doubt(self, line: int, data: Any) -> str:
         """Return why a row that is not skipped may still not be a record, or else ""."""
         if not data[3] or not self._options.is_tidy:
             return ""
         row = TableRow(line, data[0])
         label = quoted(label_of(row))
-        if self._options.unescape and self._id_cell(row):  # an export has only records
-            return ""
+        if self._is_exported(row):  # an export has only records, unless a total was added to it
+            is_total = self._is_total(line, data)
+            return f"{label} may be a total that was added to the export" if is_total else ""
         if data[3] == Suspicion.WORD:
             is_sum = line in self._verdicts.sums
             return f"{label} may be a total, because it has the sum of other rows" if is_sum else ""
         if data[3] == Suspicion.FORMULA:
-            return f"{label} may be a total, but other rows have the formula of a sum too"
+            return f"{label} may be a total, because it has the formula of a sum"
         if data[3] == Suspicion.REMARK:
             return f"{label} may be a remark, because the rest of its row is empty"
         return f"{label} is named like a total, but does not have the sum of the other rows"
