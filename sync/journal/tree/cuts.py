@@ -100,7 +100,7 @@ def standing_of(parts: Iterable[AdoptedCut]) -> CutsInForce:
         for adopted in _in_force(cuts, counting)
         if adopted.cut.after_ms is None or (adopted.place, adopted.cut.node) not in answered
     ]
-    deciders = {adopted.place: _lineage(cuts, adopted)[-1].signer for adopted in in_force}
+    deciders = {adopted.place: _decider(_lineage(cuts, adopted)) for adopted in in_force}
     return CutsInForce(dict(_by_node(in_force)), deciders)
 
 
@@ -160,6 +160,17 @@ def _lineage(cuts: Mapping[EntryPlace, AdoptedCut], adopted: AdoptedCut) -> list
     while len(lineage) < 3 and (cause := lineage[-1].cut.cause) and cause in cuts:
         lineage.append(cuts[cause])
     return lineage
+
+
+def _decider(lineage: Sequence[AdoptedCut]) -> bytes:
+    """Return the signer of the request that a cut answers, or else its own.
+
+    A signer can name any cause, and must not put the blame on another node that way.
+    """
+    root = lineage[-1]
+    answers = [cut for cut in lineage[:-1] if cut.cut.node == root.cut.node]
+    is_answer = any(cut.signer == lineage[0].signer for cut in answers)
+    return root.signer if is_answer and root.cut.after_ms is not None else lineage[0].signer
 
 
 def _by_node(cuts: Iterable[AdoptedCut]) -> defaultdict[bytes, list[AdoptedCut]]:

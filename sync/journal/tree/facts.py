@@ -1,6 +1,7 @@
 """Look up in the database what `rules.py` needs to know."""
 
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Final
 
 from sync.journal.content import PATCH_MARK, erasable_record
@@ -48,7 +49,12 @@ class StoredFacts:
 
     def has_brought(self, peer: bytes, subject: EntryPlace | NodeCut) -> bool:
         if isinstance(subject, EntryPlace):
-            return self.nodes.has_moved(peer, subject.log, subject.seq, subject.seq + 1)
+            if not self.nodes.has_moved(peer, subject.log, subject.seq, subject.seq + 1):
+                return False
+            log = self.store.log(subject.log)
+            return log is not None and self._may_move(self.store.authors.node_of(log.name.author))
+        if not self._may_move(subject.node):
+            return False
         logs = self.logs_of(subject.node)
         kept = [(log, subject.sizes.get(log.id, 0)) for log in logs]
         has_any = any(self.nodes.has_moved(peer, log.id, log.size, log.size) for log in logs)
@@ -57,11 +63,16 @@ class StoredFacts:
             for log, size in kept
         )
 
+    def _may_move(self, node: bytes) -> bool:
+        """Return False for this node and its peers, which are behind no link but their own."""
+        return not self.nodes.is_near(node, self.nodes.source(node), self._links)
+
     def is_orphan(self, node: bytes) -> bool:
         state = self.state
         if not (state.standing.by_node or state.former):
             return False
-        inviters = self.nodes.inviters(node)
+        # Removing the upstream leaves the nodes below this one where they are.
+        inviters = takewhile(lambda key: key != self.me, self.nodes.inviters(node))
         return any(key in state.standing.by_node or key in state.former for key in inviters)
 
     def logs_of(self, node: bytes) -> list[Log]:
@@ -126,9 +137,8 @@ class StoredFacts:
 
     def sides(self, signer: bytes, author_node: bytes) -> Sides:
         links = self._links
-        # A branch that was removed since is still below this node.
         branches = self.nodes.branches(signer, links)
-        is_signer_below = bool(branches) or self.me in self.nodes.inviters(signer)
+        is_signer_below = bool(branches) or self.nodes.was_below(signer, links)
         return Sides(
             signer,
             self.me,

@@ -71,7 +71,7 @@ class TreeNodes:
         source = self.source(node)
         inviters = self.inviters(node)
         claims = [source, *inviters] if self._is_vetted(node, links) else [*inviters]
-        if self._is_near(node, source, links):
+        if self.is_near(node, source, links):
             claims = [node]
         elif self._is_outside(node, inviters, links):
             claims = []  # a laptop that visits another branch can be first to deliver its entries
@@ -84,7 +84,7 @@ class TreeNodes:
         above = {links.upstream, *self.inviters(self._me)}
         return not above.isdisjoint([node, *inviters])
 
-    def _is_near(self, node: bytes, source: bytes | None, links: TreeLinks) -> bool:
+    def is_near(self, node: bytes, source: bytes | None, links: TreeLinks) -> bool:
         """Return whether `node` is this node or a peer. A fleet's member has no trust entry."""
         if node == self._me or node in links.peers or links.is_neighbor(node):
             return True
@@ -98,7 +98,22 @@ class TreeNodes:
         inviters = self.inviters(node)
         if links.upstream is None or node in links.peers or self._me in (node, *inviters):
             return False
-        return self.source(node) == links.upstream or self._is_outside(node, inviters, links)
+        if self.source(node) == links.upstream:
+            return True
+        # The top can name any key. That must not let it destroy what came from below.
+        rows = map(self.row, (node, *inviters))
+        is_confirmed = all(row.upstream == row.inviter for row in rows)
+        return is_confirmed and self._is_outside(node, inviters, links)
+
+    def was_below(self, node: bytes, links: TreeLinks) -> bool:
+        """Return whether `node` is in a branch of this node, even if that link has ended."""
+        if self._me in self.inviters(node):
+            return True
+        source = self.source(node)
+        if source is None or self.row(source).inviter != self._me:
+            return False
+        is_near = self.is_near(node, source, links)
+        return not (is_near or self._is_outside(node, self.inviters(node), links))
 
     def may_name(self, signer: bytes, node: bytes, peer: bytes, links: TreeLinks) -> bool:
         """Return whether the downstream `peer` may say that `signer` has invited `node`.
@@ -107,7 +122,7 @@ class TreeNodes:
         The node must have confirmed it, or else that link must have delivered the node.
         """
         source = self.source(node)
-        if self._is_near(node, source, links) or not self._fits_under(signer, node):
+        if self.is_near(node, source, links) or not self._fits_under(signer, node):
             return False
         row = self.row(node)
         if row.upstream is not None:

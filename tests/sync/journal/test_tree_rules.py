@@ -286,6 +286,13 @@ def test_a_later_cut_replaces_the_earlier_one_and_those_that_belong_to_it():
     assert in_force(second, first, puppet, of_another) == {second.place, of_another.place}
 
 
+@pytest.mark.parametrize("after_ms", [None, 0], ids=["cut", "request"])
+def test_a_cut_cannot_be_blamed_on_the_signer_of_an_unrelated_cause(after_ms):
+    unrelated = signed(TOP, 0, NodeCut(OTHER, {}, after_ms=after_ms))
+    blaming = signed(DEPOT, 0, NodeCut(LAPTOP, {}, unrelated.place))
+    assert standing_of([unrelated, blaming]).decider([LAPTOP], ENTRY, 0) == DEPOT
+
+
 def test_a_thief_cannot_lift_an_earlier_cut():
     honest, lifted = (signed(DEPOT, seq, NodeCut(LAPTOP, {})) for seq in range(2))
     of_thief = signed(TOP, 0, NodeCut(DEPOT, {DEPOT[:16]: 1}))
