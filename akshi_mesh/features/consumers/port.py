@@ -34,7 +34,6 @@ class ConsumerAdapter:
         self._redaction = redaction
         self._outcomes = outcomes or BatchOutcomes(journals.consumers)
         self._consumers = journals.consumers
-        self._reports = journals.store.tombstones.reports
 
     def page(
         self,
@@ -54,7 +53,8 @@ class ConsumerAdapter:
         if self._consumers.remaining(consumer, ranges) != ranges:
             raise ActFailed(FaultCode.UNAVAILABLE, "some of this task's entries were removed")
         if ranges and ranges[0].log == REPORTS:
-            erased = self._reports.between(journal, ranges[0].start, ranges[-1].stop)
+            handled = self._consumers.handled
+            erased = handled.erased(consumer.name, journal, ranges[0].start, ranges[-1].stop)
             end = start + count_of(ranges)
             page = {"place": list(map(str, erased)), "text": []}
             return page_response(

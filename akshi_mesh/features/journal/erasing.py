@@ -29,6 +29,7 @@ from akshi_mesh.transport.errors import DialFailed
 from sync.engine import SyncEngine
 from sync.journal.entry import EntryPlace, check_name
 from sync.journal.erasures import ERASED_MAX
+from sync.journal.tree.facts import record_of
 from sync.journal.tree.view import TreeView
 from sync.journal.view import JournalView
 
@@ -78,7 +79,7 @@ class JournalEraser:
             raise NotFound(f"no journal {journal!r} on this node", hint="akshi-node journal list")
         places = await self._places(journal, names)
         erasures = self._engine.erasures
-        own = [place for place in places if erasures.is_own(erasures.locate(journal, place))]
+        own = [place for place in places if self._is_erased_everywhere(journal, place)]
         stored = await self.ask(lambda reader: [reader.stored(journal, place) for place in places])
         entries = [
             ErasedEntry(
@@ -98,6 +99,18 @@ class JournalEraser:
         notes = self.notes(journal) if own and is_erased else ()
         return ErasureReport(journal, entries, peers, self.old_copies(), former, notes)
 
+    def _is_erased_everywhere(self, journal: str, place: EntryPlace) -> bool:
+        """Return whether this node has signed the erasure of its own entry, or would sign it."""
+        erasures, store, trees = self._engine.erasures, self._engine.store, self._engine.trees
+        if not erasures.is_own(erasures.locate(journal, place)):
+            return False
+        is_top = trees.links(journal).upstream is None
+        if is_top or store.tombstones.source_of(journal, place, erasures.me):
+            return True
+        if hidden := store.bin.entry(place):  # the upstream would refuse a ruling in these cases
+            return record_of(hidden) is None and not trees.is_read_only(journal)
+        return not erasures.is_erased(journal, place)
+
     def notes(self, journal: str) -> tuple[str, ...]:
         """Return why the peers of an erasure in `journal` may be incomplete."""
         return (_KEEPERS_UNKNOWN,) if journal in self._unlisted else ()
@@ -111,12 +124,18 @@ class JournalEraser:
         """Erase all of the entries or none, and wait briefly for the connected peers."""
         targets = (await self.report(journal, names)).entries
         places = [EntryPlace.parse(target.place) for target in targets]
-        shown = [target for target in targets if not target.is_erased]
+        shown = [
+            target
+            for target in targets
+            if not target.is_erased and (target.everywhere or not target.is_hidden)
+        ]
         self.check_entries(journal, shown, is_signed=False)
         with self.mesh.transaction():
             if self._engine.trees.links(journal).upstream is not None:
                 # A hidden copy needs no new ruling, which the upstream might refuse.
-                hidden = [EntryPlace.parse(target.place) for target in targets if target.is_erased]
+                hidden = [
+                    EntryPlace.parse(target.place) for target in targets if target not in shown
+                ]
                 self.mesh.after_commit(self._engine.destroy_hidden(journal, hidden, now()))
                 places = [EntryPlace.parse(target.place) for target in shown]
             if places:

@@ -122,7 +122,8 @@ class HandledTable:
             "SELECT name, batch FROM consumers WHERE journal = ?", (journal,)
         ):
             sql = "SELECT 1 FROM consumer_handled WHERE consumer = ? AND log = ? AND stop > ?"
-            # A task that is being told right now may already have read the report.
+            # A task that is being told right now may already have read the report. Otherwise,
+            # `erased` tells it, or its successor.
             is_being_told = batch.startswith(REPORTS) and report < int.from_bytes(batch[-8:])
             if not (is_being_told or self._db.value(sql, (consumer, REPORTS, report))):
                 continue
@@ -136,6 +137,23 @@ class HandledTable:
                     if first < end:
                         sql = "INSERT INTO consumer_handled VALUES (?, ?, ?, ?)"
                         self._db.execute(sql, (consumer, place.log, first, end))
+
+    def erased(self, consumer: str, journal: str, start: int, stop: int) -> list[EntryPlace]:
+        """Return the places that a consumer must be told of, for a range of reports.
+
+        A void report is told only if its entry will follow. The consumer then drops any earlier
+        copy first, and never has the entry twice.
+        """
+        sql = (
+            "SELECT stop > ?3 FROM consumer_handled WHERE consumer = ?1 AND log = ?2"
+            " AND start <= ?3 ORDER BY start DESC LIMIT 1"
+        )
+        places = (
+            place
+            for place, is_void in ErasureReports(self._db).between(journal, start, stop)
+            if not (is_void and self._db.value(sql, (consumer, *place)))
+        )
+        return list(dict.fromkeys(places))
 
     def dequeue(self, consumer: str, log: bytes) -> None:
         sql = "DELETE FROM consumer_pending WHERE consumer = ? AND log = ?"
