@@ -20,6 +20,8 @@ OPERATORS: Final = ("==", "<", "<=", ">", ">=", "in", "prefix", "has")
 _OPERATOR: Final = re.compile(r"[!<=>~]{1,3}|(?<=\s)(?:in|prefix|has)(?=\s)")
 # Python or SQL that is not JSON: single quotes, a constant, or a second condition.
 _FOREIGN: Final = re.compile(r"^(?:'.*'|True|False|None)$|\s(?i:and|or)\s+\w+\s*[<=>]")
+# A number with a comma, or a date that ends in its year. As text, 9,50 is greater than 10,00.
+_LOCAL_FORM: Final = re.compile(r"-?\d[\d.]*,[\d,.]*\d|(?:\d\d?[./-]){2}\d{4}")
 _SYNTAX: Final = (
     "write FIELD OPERATOR VALUE in quotes, as in 'qty < 5'; "
     f"the operators are {' '.join(OPERATORS)}"
@@ -43,6 +45,10 @@ class TypedCondition:
         try:
             value = guest_json.read(text)
         except MalformedInput:
+            if operator[0] in "<>" and _LOCAL_FORM.fullmatch(text):
+                why = f"{word[:60]!r} would compare text, letter by letter"
+                hint = "write it like 1200.50 or 2027-06-01; to compare text, add double quotes"
+                raise UsageError(why, hint=hint) from None
             value = text
             as_text = text
         else:

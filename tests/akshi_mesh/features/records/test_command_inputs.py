@@ -161,3 +161,11 @@ def test_number_that_a_float_would_round_is_refused():
     with pytest.raises(UsageError, match="would be rounded"):
         TypedCondition.parse("price >= 40.000000000000000321")
     assert TypedCondition.parse("sku prefix 40.000000000000000321").value.endswith("321")
+
+
+@pytest.mark.parametrize("value", ["10,00", "-1.200,50", "1,200", "01.06.2027", "6/1/2027"])
+def test_range_refuses_a_local_number_or_date_unless_it_is_quoted(value):
+    with pytest.raises(UsageError, match="letter by letter"):
+        TypedCondition.parse(f"p > {value}")
+    assert TypedCondition.parse(f'p > "{value}"').value == value
+    assert TypedCondition.parse(f"p == {value}").value == value
