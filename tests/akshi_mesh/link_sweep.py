@@ -52,7 +52,7 @@ async def give_work(work, sender, receiver, *, has_journal=True):
 
 
 def stop_syncing(node):
-    node.mesh.journals._sharing._policy.may_sync = lambda *_: False
+    node.mesh.journals.trees.policy.owner.may_sync = lambda *_: False
     node.mesh.handle_journal_event(PolicyChanged())
 
 
