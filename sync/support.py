@@ -17,7 +17,7 @@ from enum import Enum
 from typing import Final
 
 from identity.keys import Did
-from identity.trust import Scope
+from identity.trust import NOTHING, Scope
 from sync.errors import PeerTooOld
 from sync.messages import Hello
 from sync.sql import SqlConnection
@@ -152,12 +152,18 @@ class PeerSupport:
 
         An older node would reject `peer:DID`, and a pool may have one. Any other node only gets
         those that name it or a node in the chain, so a supplier does not learn of the others.
+
+        One that names a node in the chain marks capabilities that the token does not have. Without
+        the mark they would count on the token's own node, so they never travel without it.
         """
         if peer == self._me:
             return scope
+        hops = {hop.partition("/")[0] for hop in chain}
         nodes: set[str] = set()
         if not (is_pool or self.lacks(peer, Feature.PEER_CAPS)):
-            nodes = {str(Did(peer)), *(hop.partition("/")[0] for hop in chain)}
+            nodes = {str(Did(peer)), *hops}
+        elif any(cap.names_peer and cap.scope in hops for cap in scope.caps):
+            return NOTHING
         caps = frozenset(cap for cap in scope.caps if not cap.names_peer or cap.scope in nodes)
         return Scope(caps, scope.spend)
 
