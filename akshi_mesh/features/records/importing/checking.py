@@ -30,7 +30,7 @@ from akshi_mesh.features.records.importing.stored import is_same_value, stored_r
 from akshi_mesh.features.records.importing.tables import TOTAL_HINT, TableReader
 from akshi_mesh.features.records.operations import UPDATES_MAX, ImportObstacle, JournalSurvey
 from sync.errors import JournalError
-from sync.records.changes import checked_values, make_patches
+from sync.records.changes import checked_values, is_id, make_patches
 from sync.records.merge import MergedRecord
 from sync.records.patch import PATCH_BYTES_MAX
 
@@ -112,6 +112,7 @@ class _NamedRow(NamedTuple):
     data: Any
     id: str
     bare_id: str
+    written_id: str
     doubt: str
 
 
@@ -136,6 +137,7 @@ class _Conversion:
             while chunk := list(islice(staged, UPDATES_MAX)):
                 rows = [row for numbered in chunk if (row := self._named(*numbered))]
                 wanted = [row.id for row in rows] + [row.bare_id for row in rows if row.bare_id]
+                wanted += [row.written_id for row in rows if is_id(row.written_id)]
                 wanted += [padded for row in rows for padded in self.ids.with_zeros(row.id)]
                 records = stored_records(self.node, self.journal, wanted)
                 for row in rows:
@@ -156,13 +158,17 @@ class _Conversion:
             doubt = self.reader.doubt(line, data)
         parts, bare_id = self.reader.read_id(line, data)
         try:
-            return _NamedRow(number, line, data, self.ids.read(parts), bare_id, doubt)
+            record_id = self.ids.read(parts)
+            written_id = self.ids.as_written(parts)
+            return _NamedRow(number, line, data, record_id, bare_id, written_id, doubt)
         except (UsageError, JournalError) as failure:
             self._refuse(line, UsageError(doubt, hint="add --skip-totals") if doubt else failure)
             return None
 
     def _stage(self, row: _NamedRow, records: Mapping[str, ImportObstacle]) -> None:
-        record_id = self.ids.choose(row.line, row.id, row.bare_id, records)
+        # Cleaning depends on the file's other IDs, and must not turn a row to another record.
+        named = row.written_id if row.written_id in records else row.id
+        record_id = self.ids.choose(row.line, named, row.bare_id, records)
         record = records.get(record_id)
         if row.doubt and not record:
             raise UsageError(row.doubt, hint=TOTAL_HINT)

@@ -1,7 +1,7 @@
 """Find the record that a row's ID means, and refuse duplicates."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from akshi_mesh.errors import UsageError
@@ -15,6 +15,11 @@ from sync.records.changes import check_id
 _FRACTION: Final = re.compile(r"-?[0-9]+\.[0-9]+")
 _EXACT_MAX: Final = 2**53
 _ID_HINT: Final = "give each row an ID, or name another column with --id"
+
+
+def _joined(parts: Iterable[str]) -> str:
+    """Join the parts of an ID. The escapes keep "a/b" and "c" apart from "a" and "b/c"."""
+    return "/".join(part.replace("%", "%25").replace("/", "%2F") for part in parts)
 
 
 class IdReader:
@@ -49,9 +54,8 @@ class IdReader:
         """Return the ID that a row names. Raises UsageError or JournalError."""
         texts = list(map(self._text, parts, self._options.id_columns))
         text = texts[0]
-        if len(texts) > 1:  # the escapes keep "a/b" and "c" apart from "a" and "b/c"
-            cleaned = map(self._key, texts) if self._options.clean_ids else texts
-            text = "/".join(part.replace("%", "%25").replace("/", "%2F") for part in cleaned)
+        if len(texts) > 1:
+            text = _joined(map(self._key, texts) if self._options.clean_ids else texts)
         if not self._options.clean_ids:
             return check_id(text)
         stored = self._stored_ids(text, check_id(self._key(text)))
@@ -59,6 +63,10 @@ class IdReader:
             why = f"the ID {quoted(text)} could be any of the records {quoted_all(stored)}"
             raise UsageError(why, hint="delete all but one of them")
         return stored[0]
+
+    def as_written(self, parts: Sequence[object]) -> str:
+        """Return an ID of several parts without cleaning them, or "" if it has only one."""
+        return _joined(map(self._text, parts, self._options.id_columns)) if len(parts) > 1 else ""
 
     def _text(self, part: object, column: str) -> str:
         if type(part) is float and part.is_integer() and abs(part) < _EXACT_MAX:

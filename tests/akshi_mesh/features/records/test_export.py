@@ -109,3 +109,9 @@ def test_integer_that_an_import_refuses_is_exact_and_gets_a_note(file_format):
     result, data = exported({"a": {"x": [10**30]}, "b": {"x": [2**62, "9" * 30]}}, file_format)
     assert str(10**30).encode() in data
     assert "refuse 1 " in result.notes()[-1]
+
+
+@pytest.mark.parametrize("sign", "=+-@\uff1d\uff0b\uff0d\uff20")
+def test_formula_gets_an_apostrophe_after_each_delimiter_and_line_break(sign):
+    for separator in ",;\t\r\n":
+        assert escaped(f"a{separator}{sign}b") == f"a{separator}'{sign}b"

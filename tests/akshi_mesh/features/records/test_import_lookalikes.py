@@ -115,3 +115,34 @@ def test_last_column_of_a_sheet_without_a_header_can_be_named(load, records):
     assert "--rename 3=NAME" in load(book, code=2, **XLSX).err
     load(book, "--rename=3=b", **XLSX)
     assert records.values() == {"1": {"a": 2, "b": 3}}
+
+
+def test_edit_that_has_changed_the_type_of_its_field_stays(load, records):
+    load("id,n\na,5\n")
+    records.update("a", {"n": 7})
+    load("id,n\na,5\n")
+    assert records.values() == {"a": {"n": 7}}
+
+
+def test_padded_id_updates_its_own_record_before_that_of_the_bare_number(load, records):
+    records.update("42", {"n": 0})
+    records.update("INV-0042", {"n": 0})
+    load(workbook(["id", "n"], [(42, '"INV-"0000'), 1]), **XLSX)
+    assert records.values() == {"42": {"n": 0}, "INV-0042": {"n": 1}}
+
+
+def test_id_of_several_columns_updates_the_record_that_has_it_exactly(load, records):
+    ids = ["--id=app", "--id=version"]
+    load("app,version,n\na,1,x\na,1.0,x\na,1.1,x\n", *ids)
+    load("app,version,n\na,1.0,y\n", *ids)
+    found = {record_id: fields["n"] for record_id, fields in records.values().items()}
+    assert found == {"a/1": "x", "a/1.0": "y", "a/1.1": "x"}
+
+
+def test_edit_is_compared_with_the_last_import_and_not_the_first(load, records):
+    load("id,n\na,first\n")
+    load("id,n\na,last\n")
+    records.update("a", {"n": "edited"})
+    load("id,n\na,last\n")
+    assert records.values() == {"a": {"n": "edited"}}
+    assert "--overwrite" in load("id,n\na,first\n", code=2).err
