@@ -55,7 +55,7 @@ def tests() -> list[str]:
         "tests/akshi_mesh/assistant/documents/notes/test_*.py",
         *(f"tests/identity/test_{name}.py" for name in ("attestation", "author", "revocation")),
         *(f"tests/identity/test_{name}.py" for name in ("inference_right", "membership")),
-        "tests/identity/test_eraser_right.py",
+        *(f"tests/identity/test_{name}.py" for name in ("eraser_right", "positions")),
         "tests/sync/journal/test_tree_rul*.py",
         *(
             f"tests/identity/test_*{name}.py"

@@ -243,3 +243,9 @@ def test_replay_disregards_the_values_that_a_class_adds_to_an_update():
 
     assert compared(initial={"ref": "a"}, derived={"n": 3}) == compared()
     assert compared(initial={"ref": "a"}, force=True) != compared()
+
+
+def test_all_pages_of_a_listing_have_the_same_query():
+    first, second = (request("record-list", order_by="a", after=at).call for at in ("", "next"))
+    assert first.query == second.query
+    assert first.query["order_by"] == "a"

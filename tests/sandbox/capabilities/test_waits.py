@@ -71,6 +71,14 @@ async def test_reply_at_the_timeout_counts_unless_the_question_was_withdrawn(
     assert await AskSender("[]", may_end).perform(context, "") == result
 
 
+async def test_withdrawing_a_started_call_gives_it_up_also_in_a_replay():
+    call, context = AskSender.read({"withdraw": 3}), MagicMock()
+    assert await call.perform(context, "") == NO_REPLY
+    context.give_up.assert_not_called()
+    call.answered(context, NO_REPLY)  # a replay calls only this
+    context.give_up.assert_called_once_with(3)
+
+
 async def test_question_with_a_file_is_asked_on_a_node_without_blobs():
     context = asking(waited="yes")
     context.ports.blobs = None

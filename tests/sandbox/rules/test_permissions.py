@@ -239,3 +239,9 @@ def test_petname_is_resolved_only_as_the_node_of_an_agent_address():
     assert set(map(str, scope.caps)) == {f"a2a:{DID}/reader", "mcp:bob/read"}
     with pytest.raises(Malformed, match="a2a:bob"):
         read_scope(["a2a:bob"], None, store)
+
+
+def test_claimed_requester_spends_from_a_separate_total_for_each_sender():
+    senders = ("", "bob", "eve")
+    accounts = [Permissions("ann", claimed_by=sender).account for sender in senders]
+    assert accounts == ["ann", "ann through bob", "ann through eve"]

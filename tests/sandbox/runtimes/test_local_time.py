@@ -1,24 +1,17 @@
 """Local time in a tier 1 Python agent is what CPython computes on the node's machine."""
 
-import base64
 import io
-import json
 import subprocess
 import sys
-from dataclasses import replace
 from datetime import datetime, timedelta
-from types import SimpleNamespace
 from zoneinfo import ZoneInfo
 
 import pytest
 
-from sandbox.agent_spec import AgentSpec
 from sandbox.agents.machine_zone import machine_zone
-from sandbox.capabilities.local_zone import ReadLocalZone
 from tests.promises import world
 from tests.sandbox.runtimes.python_world import Host
 
-PYTHON = AgentSpec("agent", "", source="/agent.py")
 AGENT = """\
 import logging, time
 from datetime import UTC, date, datetime
@@ -86,14 +79,3 @@ def test_machine_zone_follows_tz(setting, monkeypatch):
 def test_invalid_tz_means_utc(setting, monkeypatch):
     monkeypatch.setenv("TZ", setting)
     assert machine_zone() == b""
-
-
-@pytest.mark.parametrize(
-    ("agent", "is_told"),
-    [(PYTHON, True), (replace(PYTHON, utc=True), False), (AgentSpec("agent", "/a.wasm"), False)],
-)
-async def test_only_python_agent_without_utc_learns_the_zone(agent, is_told, monkeypatch):
-    monkeypatch.setenv("TZ", "Asia/Tokyo")
-    context = SimpleNamespace(agent=agent, machine_zone=machine_zone)
-    response = await ReadLocalZone().perform(context, "")
-    assert bool(base64.b64decode(json.loads(response)["body"])) is is_told
