@@ -185,7 +185,7 @@ simulate: $(DEV) ## simulate whole meshes with faults, and check that planted bu
 
 # Also runs the second implementation; see docs/explanation/proofs.md.
 # ONLY=Delivery selects tests by name. TLC_CACHE=off checks unchanged models again.
-# SHORT=1 skips the planted faults and the four longest model-based tests.
+# SHORT=1 skips the planted faults and the five longest model-based tests.
 verify: $(DEV) java $(TLC) $(VERIFY_JS) ## check the TLA+ models, and test the code against them
 	$(BIN)/python -m pytest -rfEP -k "$(ONLY)" --slow verify $(if $(SHORT),,--slow exhaustive)
 

@@ -17,6 +17,7 @@ from tests.verify import (
     erasures,
     journals,
     placing,
+    steps,
 )
 from tests.verify.tlc import HOLDS, MODELS, VIOLATED, Graph, Instance, states_found
 from tests.verify.walk import Differs, planted, walk
@@ -36,11 +37,12 @@ ALL = {
         erasures,
         journals,
         placing,
+        steps,
     )
 }
 
 # Each of these takes as long as all other walks of its model, or longer.
-LONG_WALKS = {"Delivery-2", "Delivery-3", "Journals-2", "Placing-1"}
+LONG_WALKS = {"Delivery-2", "Delivery-3", "Journals-2", "Placing-1", "Steps-2"}
 
 
 def each(field: str) -> pytest.MarkDecorator:
