@@ -1,4 +1,4 @@
-"""Find this node's entries that every peer refuses, and that none can have. See erasures.md §9.
+"""Find this node's entries that every peer refuses, and that none can have. See erasures.md §8.
 
 An unconfirmed entry is not always a refused one. A peer may be offline, or may have stored the
 entry just before it made this node a reader. Erasures are signed, so they would reach such a copy.

@@ -1,4 +1,4 @@
-"""Apply a peer's erasures of *other* authors' entries, for the owner. Spec: erasures.md §8.
+"""Apply a peer's erasures of *other* authors' entries, for the owner. Spec: erasures.md §7.
 
 An owner *rejects* a thief's entries by signing ordinary erasure records for them. Those records are
 void on every other node, because any writer could otherwise wipe a journal. They take effect only

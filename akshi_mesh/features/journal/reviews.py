@@ -5,7 +5,7 @@
     this node's refused entries ─┘
 
 Entries and erasures keep arriving while the owner reads, so the selection is never repeated. The
-node keeps the list in memory, and erases nothing that is not on it. Spec: erasures.md §8 and §9.
+node keeps the list in memory, and erases nothing that is not on it. Spec: erasures.md §7 and §8.
 """
 
 import secrets

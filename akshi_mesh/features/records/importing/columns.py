@@ -43,7 +43,7 @@ _JSON_TYPES: Final = {
 }
 _NUMBER_LETTERS: Final = "nsm"  # see docs/spec/reader.md
 # A leading zero or plus sign, or an exponent without the sign that programs write, as in 12E3.
-_CODE: Final = re.compile(r"[0+][0-9].*|[0-9]+[eE][0-9]+", re.DOTALL)
+_NUMERIC_CODE: Final = re.compile(r"[0+][0-9].*|[0-9]+[eE][0-9]+", re.DOTALL)
 _ESCAPED: Final = ("'=", "'+", "'-", "'@", "''")
 # What a spreadsheet saves for a formula that has failed, in several languages.
 _ERROR: Final = re.compile(
@@ -294,7 +294,7 @@ class TableColumn:
             return "date" if "d" in self._letters and is_written_date(text) else "text"
         if _is_amount(text):
             return "numeric"
-        if _CODE.fullmatch(text.strip()):
+        if _NUMERIC_CODE.fullmatch(text.strip()):
             return "text"
         try:  # an export writes JSON in such a column
             _structured("json", text)
@@ -306,7 +306,11 @@ class TableColumn:
 def _is_amount(text: str) -> bool:
     """Return whether a cell that may also be text is an amount, and not a code such as 2XXL."""
     readings, unit = amount_readings(text.strip())
-    return bool(readings) and (not unit or is_currency(unit)) and not _CODE.fullmatch(text.strip())
+    return (
+        bool(readings)
+        and (not unit or is_currency(unit))
+        and not _NUMERIC_CODE.fullmatch(text.strip())
+    )
 
 
 def kind_like(stored: Mapping[str, Sequence[str]], name: str) -> str:
