@@ -191,12 +191,18 @@ class UvCompiler:
         # Until a library is a direct requirement, only a URL keeps uv from asking the index for it.
         indirect = self._own_wheels.keys() - {library.name for library in wanted}
         limits += (f"{name} @ {self._own_wheels[name]}" for name in sorted(indirect))
-        # `environments` works only in a pyproject.toml, which --no-config would disable. The
-        # workspace table hides any parent project.
+        scoped = []
+        for scope, libraries in self._settings.scoped_overrides.items():
+            version = f', version = "{scope.version}"' if scope.version else ""
+            package = f'package = {{name = "{scope.name}"{version}}}'
+            scoped.append(f"{{{package}, dependencies = {json.dumps(lines(libraries))}}}")
+        # `environments` and scoped overrides work only in a pyproject.toml, which --no-config would
+        # disable. The workspace table hides any parent project.
         project = [
             '[project]\nname = "akshi-agent-libraries"\nversion = "0"',
             f"dependencies = {json.dumps(tied)}",
-            f"[tool.uv]\nenvironments = [{json.dumps(marker)}]" if marker else "",
+            f"[tool.uv]\noverride-dependencies = [{', '.join(scoped)}]",
+            f"environments = [{json.dumps(marker)}]" if marker else "",
             "[tool.uv.workspace]",
             _source_tables(self.needs, self._indexes),
             self._own_metadata,

@@ -31,7 +31,7 @@ from packaging.utils import canonicalize_name
 from uv import find_uv_bin
 
 from akshi_mesh.authoring.environments.lock import PYTHON_VERSION
-from akshi_mesh.authoring.environments.uv_project import EXCLUDE_NEWER, UvProject
+from akshi_mesh.authoring.environments.uv_project import EXCLUDE_NEWER, OverrideScope, UvProject
 from akshi_mesh.authoring.locks import PYLOCK, READERS, UV_LOCK, Pin
 from akshi_mesh.authoring.own_packages import OWN_NAMES, is_ours
 from akshi_mesh.authoring.package_index import bare_url
@@ -140,11 +140,15 @@ def _staleness(project: UvProject, needs: Requirements, python: SpecifierSet) ->
         return "does not cover this platform"
     # uv records no version for a requirement that has a path or URL.
     foreign = {library.name for library in needs.foreign}
-    pairs = (
+    settings = project.settings
+    overrides = _by_scope(manifest.get("overrides", []))
+    pairs = [
         (recorded, needs.wanted),
-        (manifest.get("constraints", []), project.settings.constraints),
-        (manifest.get("overrides", []), project.settings.overrides),
-    )
+        (_without_links(manifest.get("constraints", []), project), settings.constraints),
+        (_without_links(overrides.pop(None, []), project), settings.overrides),
+    ]
+    for scope in filter(None, {*overrides, *settings.scoped_overrides}):
+        pairs.append((overrides.get(scope, []), settings.scoped_overrides.get(scope, [])))
     for entries, declared in pairs:
         locked = _by_machine(map(_requirement, entries), foreign, python)
         wanted = _by_machine((library.requirement for library in declared), foreign, python)
@@ -152,6 +156,24 @@ def _staleness(project: UvProject, needs: Requirements, python: SpecifierSet) ->
             return "is out of date"
     is_current = _has_same_sources(project, needs, recorded) and _has_same_cutoff(project)
     return "" if is_current else "is out of date"
+
+
+def _by_scope(overrides: list[Table]) -> dict[OverrideScope | None, list[Table]]:
+    """Group the overrides that a lock records. Those that apply to every library are under None."""
+    found: dict[OverrideScope | None, list[Table]] = {}
+    for entry in overrides:
+        if "package" in entry:
+            scope = OverrideScope.parse(entry["package"])
+            found.setdefault(scope, []).extend(entry["dependencies"])
+        else:
+            found.setdefault(None, []).append(entry)
+    return found
+
+
+def _without_links(entries: list[Table], project: UvProject) -> list[Table]:
+    """Leave out the recorded entries for `UvSettings.links`, whose wheels are checked instead."""
+    linked = {canonicalize_name(link.name) for link in project.settings.links}
+    return [e for e in entries if not (e["name"] in linked and e.keys() & {"git", "url", *_PATHS})]
 
 
 def _requirement(entry: Table) -> Requirement:

@@ -6,6 +6,7 @@ narrow the choice among pip's indexes are copied, and the user is told about the
 """
 
 import hashlib
+import os
 import re
 import shlex
 from contextlib import suppress
@@ -14,6 +15,8 @@ from pathlib import Path
 from typing import Final
 
 from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+from packaging.version import Version
 
 from akshi_mesh.authoring.environments.lock import plain
 from akshi_mesh.authoring.foreign import find_workspace
@@ -35,6 +38,10 @@ UV_TOML: Final = "uv.toml"
 CONSTRAINTS: Final = "constraint-dependencies"
 OVERRIDES: Final = "override-dependencies"
 EXCLUDE_NEWER: Final = "exclude-newer"
+# uv reads these only from the project or script itself, and never from a configuration file.
+_PROJECT_SETTINGS: Final = frozenset(
+    {CONSTRAINTS, OVERRIDES, "exclude-dependencies", "environments", "required-environments"}
+)
 # Settings that are read elsewhere, or cannot change the versions of the main dependencies. Any
 # other setting is reported, including those that a later uv adds.
 _UNREPORTED: Final = re.compile(
@@ -42,6 +49,20 @@ _UNREPORTED: Final = re.compile(
     r"|dependency-groups|required-version|link-mode|compile-bytecode|add-bounds|no-cache"
     r"|(?:build|cache|python|publish|concurrent|extra-build|no-build-isolation)(?:-[a-z-]{1,40})?"
 )
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class OverrideScope:
+    """The library whose requirements an override replaces. An empty `version` means any."""
+
+    name: str
+    version: str
+
+    @classmethod
+    def parse(cls, package: Table) -> "OverrideScope":
+        """Raises a built-in exception if the table is malformed."""
+        version = str(Version(package["version"])) if "version" in package else ""
+        return cls(canonicalize_name(package["name"], validate=True), version)
 
 
 @dataclass(slots=True)
@@ -54,6 +75,7 @@ class UvSettings:
 
     constraints: list[WantedLibrary] = field(default_factory=list)
     overrides: list[WantedLibrary] = field(default_factory=list)
+    scoped_overrides: dict[OverrideScope, list[WantedLibrary]] = field(default_factory=dict)
     links: list[Requirement] = field(default_factory=list)
     indexes: list[str] = field(default_factory=list)
     exclude_newer: str = ""
@@ -73,16 +95,13 @@ class UvSettings:
     def _add(self, key: str, value: object) -> None:
         if key in (CONSTRAINTS, OVERRIDES) and isinstance(value, list):
             listed = self.constraints if key == CONSTRAINTS else self.overrides
-            for requirement in (Requirement(text) for text in value if isinstance(text, str)):
-                if is_ours(requirement.name):
-                    continue
-                if requirement.url:
-                    self.links.append(requirement)
+            for entry in value:
+                if key == OVERRIDES and isinstance(entry, dict):
+                    scope = OverrideScope.parse(entry["package"])
+                    for text in entry["dependencies"]:
+                        self._add_requirement(text, self.scoped_overrides.setdefault(scope, []))
                 else:
-                    plain(str(requirement.specifier))  # `===` accepts any string
-                    listed.append(WantedLibrary(requirement))
-            if not all(isinstance(text, str) for text in value):
-                self.ignored.add(key)
+                    self._add_requirement(entry, listed)
         elif key == "index" and isinstance(value, list):
             self.indexes += [str(index["url"]) for index in value if not index.get("explicit")]
         elif key == EXCLUDE_NEWER and re.fullmatch(r"[\w :.+-]{1,60}", str(value), re.ASCII):
@@ -90,11 +109,23 @@ class UvSettings:
         elif not _UNREPORTED.fullmatch(key):
             self.ignored.add(key)
 
+    def _add_requirement(self, text: str, listed: list[WantedLibrary]) -> None:
+        requirement = Requirement(text)
+        if is_ours(requirement.name):
+            return
+        if requirement.url:
+            self.links.append(requirement)
+        else:
+            plain(str(requirement.specifier))  # `===` accepts any string
+            listed.append(WantedLibrary(requirement))
+
     @property
     def text(self) -> str:
         """A string that changes with the applied settings, and is empty if there are none."""
         lines = [f"constraint {library.requirement}" for library in self.constraints]
         lines += [f"override {library.requirement}" for library in self.overrides]
+        for scope, libraries in self.scoped_overrides.items():
+            lines += [f"in {scope.name} {scope.version} {lib.requirement}" for lib in libraries]
         lines += [f"link {link}" for link in self.links]
         return "\n".join(sorted(lines)) + self.exclude_newer
 
@@ -129,20 +160,27 @@ class UvProject:
             header = table(toml_values(needs.text, file=main.name), "tool", "uv")
             lock = settings(folder, f"{main.name}.lock")
             lock_file = f"{main.name}.lock" if lock else ""
-            return cls(folder, UvSettings.parse(header), main.name, lock_file=lock_file, lock=lock)
+            applied = UvSettings.parse(_configuration(folder.resolve()) | header)
+            return cls(folder, applied, main.name, lock_file=lock_file, lock=lock)
         own = _optional(folder, PYPROJECT)
         root = find_workspace(folder)[0] if own else folder.resolve()
         is_root = root == folder.resolve()
         shared = own if is_root else _optional(root, PYPROJECT)
-        values = table(shared, "tool", "uv") | _optional(root, UV_TOML)
+        declared = table(shared, "tool", "uv")
+        values = _configuration(root)
+        values |= {key: declared[key] for key in declared.keys() & _PROJECT_SETTINGS}
         lock = settings(root, UV_LOCK) if own else {}
         groups = table(own, "dependency-groups")
         own_values = table(own, "tool", "uv")
         default_groups = own_values.get("default-groups", groups.get("dev"))
+        applied = UvSettings.parse(values)
+        package = str(table(own, "project").get("name", ""))
+        if any(scope.name == canonicalize_name(package) for scope in applied.scoped_overrides):
+            applied.ignored.add(f"{OVERRIDES} for the project itself")  # uv sees only a stand-in
         return cls(
             root,
-            UvSettings.parse(values),
-            package=str(table(own, "project").get("name", "")),
+            applied,
+            package=package,
             lock_file=UV_LOCK if lock else "",
             lock=lock,
             inherited={} if is_root else shared,
@@ -160,6 +198,23 @@ class UvProject:
     @property
     def lock_command(self) -> str:
         return f"uv lock --script {shlex.quote(self.script)}" if self.script else "uv lock"
+
+
+def _configuration(start: Path) -> Table:
+    """Return the settings in uv's configuration file for the folder `start`.
+
+    uv merges no files. It uses only the nearest `uv.toml` or `[tool.uv]` table, and even an empty
+    `uv.toml` hides the table beside it.
+    """
+    for folder in (start, *start.parents):
+        if os.path.lexists(folder / UV_TOML):
+            values = _optional(folder, UV_TOML)
+        elif "uv" in (tools := table(_optional(folder, PYPROJECT), "tool")):
+            values = table(tools, "uv")
+        else:
+            continue
+        return {key: values[key] for key in values.keys() - _PROJECT_SETTINGS}
+    return {}
 
 
 def _optional(folder: Path, file: str) -> Table:

@@ -27,6 +27,9 @@ WINDOWS = "py3-none-win_amd64"
 WORKSPACE = "[tool.uv.workspace]\nmembers = ['a*']\n"
 OVERRIDE = "[tool.uv]\noverride-dependencies = ['base==1.0']"
 CONSTRAINT = "[tool.uv]\nconstraint-dependencies = ['plain<2']\n"
+CUTOFF = "exclude-newer = '2021-06-01'\n"
+SCOPED = "[tool.uv]\noverride-dependencies = [{{package = {{{}}}, dependencies = ['{}']}}]"
+IN_PICKY = SCOPED.format("name = 'Picky', version = '1.0'", "base>=1")
 CONFLICTS = """[dependency-groups]
 old = ['picky']
 new = ['base>=1']
@@ -83,6 +86,60 @@ CASES = {
     "override": Case({P: project("picky", "base>=1", more=OVERRIDE)}, "base 1.0, picky 1.0"),
     "locked override": Case(
         {P: project("picky", "base>=1", more=OVERRIDE)}, "base 1.0, picky 1.0", "lock"
+    ),
+    "scoped override": Case({P: project("picky", more=IN_PICKY)}, "base 2.0, picky 1.0"),
+    "scoped override for another version": Case(
+        {P: project("picky", more=IN_PICKY.replace("1.0", "7.0"))}, "base 0.5, picky 1.0"
+    ),
+    "scoped override for the project": Case(
+        {P: project("base<1", "plain", more=SCOPED.format("name = 'app'", "base>=1"))},
+        "base 2.0, plain 2.0",
+        says="ignored.*for the project itself.*uv lock",
+        difference="Other resolver settings",
+    ),
+    "locked scoped override": Case(
+        {P: project("picky", more=IN_PICKY)}, "base 1.0, picky 1.0", "lock"
+    ),
+    "locked scoped override of a script": Case(
+        {"agent.py": script("picky", more=IN_PICKY)},
+        "base 1.0, picky 1.0",
+        "lock --script agent.py",
+    ),
+    "changed scoped override": Case(
+        {P: project("picky", more=IN_PICKY)},
+        "base 2.0, picky 1.0",
+        "lock",
+        {P: project("picky", more=IN_PICKY.replace(">=1", ">=2"))},
+        says="out of date",
+    ),
+    "removed scoped override": Case(
+        {P: project("picky", more=IN_PICKY)},
+        "base 0.5, picky 1.0",
+        "lock",
+        {P: project("picky")},
+        says="out of date",
+    ),
+    "uv.toml hides exclude-newer": Case(
+        {P: project("plain", more=f"[tool.uv]\n{CUTOFF}"), "uv.toml": ""}, "plain 2.0"
+    ),
+    "uv.toml hides exclude-newer from the lock": Case(
+        {P: project("plain", more=f"[tool.uv]\n{CUTOFF}"), "uv.toml": "link-mode = 'copy'"},
+        "plain 1.0",
+        "lock",
+    ),
+    "uv.toml does not hide a constraint": Case(
+        {P: project("plain", more=CONSTRAINT), "uv.toml": ""}, "plain 1.0"
+    ),
+    "constraint in uv.toml": Case(
+        {P: project("plain"), "uv.toml": CONSTRAINT.removeprefix("[tool.uv]")}, "plain 2.0"
+    ),
+    "uv.toml above the project": Case({P: project("plain"), "../uv.toml": CUTOFF}, "plain 1.0"),
+    "uv.toml above a project with settings": Case(
+        {P: project("plain", more="[tool.uv]\npackage = false"), "../uv.toml": CUTOFF}, "plain 2.0"
+    ),
+    "uv.toml beside a script": Case({"agent.py": script("plain"), "uv.toml": CUTOFF}, "plain 1.0"),
+    "constraint beside a script": Case(
+        {"agent.py": script("plain"), P: project(more=CONSTRAINT)}, "plain 2.0"
     ),
     "conflicts": Case({P: project("base", more=CONFLICTS)}, "base 1.0", "lock"),
     "added dependency": Case(

@@ -185,6 +185,32 @@ def test_override_does_not_let_a_namesake_win(agent, index, other, monkeypatch):
     assert not index.was_asked_for("plain")
 
 
+def test_scoped_override_does_not_let_a_namesake_win(agent, index, other, monkeypatch):
+    index.publish("plain", "9.0")
+    index.publish("base", needs=["plain<2"])
+    private = other.publish("plain", "2.0")
+    use_indexes(monkeypatch, index.url, other.url)
+    override = "{package = {name = 'base'}, dependencies = ['plain>1']}"
+    more = f"[tool.uv]\noverride-dependencies = [{override}]\n{SOURCE}{other.table}"
+    write(agent.parent, {P: project("base", more=more)})
+    assert update_lock(agent).libraries[1].hashes == (private,)
+
+
+def test_lock_with_an_override_by_url_is_current(agent, index, other):
+    index.publish("base", needs=["plain"])
+    other.publish("plain", "3.0")
+    (wheel,) = other.folder.iterdir()
+    more = f"[tool.uv]\noverride-dependencies = ['plain @ {wheel.as_uri()}']"
+    write(agent.parent, {P: project("base", more=more)})
+    uv(agent.parent, "lock")
+    with pytest.raises(NoWheel, match="plain must be built"):
+        update_lock(agent)
+    shutil.copytree(other.folder, agent.with_name("agent.tier2.wheels"))
+    notes = []
+    assert locked_here(agent, notes) == "base 1.0, plain 3.0"
+    assert notes == []
+
+
 @pytest.mark.parametrize("is_own_source", [False, True])
 def test_member_uses_the_index_of_its_workspace(agent, index, other, monkeypatch, is_own_source):
     private = other.publish("plain", "0.5")
@@ -287,6 +313,8 @@ def test_any_settings_or_lock_give_a_value(agent):
     shutil.rmtree(agent.parent)  # so that only our own reader runs, and not uv
     rng = random.Random(0)
     values = [1, True, "", "-x", "a @ b", "a===;", [], {}, [1], ["a<2", "("], [{"url": 1}], [[]]]
+    for package in ({"name": "a"}, {"name": 'a"'}, {"name": "a", "version": 1}, {}, "a"):
+        values += ([{"package": package, "dependencies": listed}] for listed in (["a"], [1], 1))
     keys = ["index", "exclude-newer", "constraint-dependencies", "override-dependencies", "x"]
     for _ in range(300):
         settings = UvSettings.parse({key: rng.choice(values) for key in rng.sample(keys, 3)})
