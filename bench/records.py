@@ -22,7 +22,7 @@ from bench.local_node import peak_mib, temporary_directory, tree_cpu_s
 from bench.node_commands import pid_of
 from bench.peers.programs import conda_program, idle_cpu_s, run_isolated
 from bench.peers.with_couchdb import UPDATES
-from testnet.processes import NodeProcess, mesh_journal, running_nodes
+from testnet.processes import COMMAND, NodeProcess, mesh_journal, running_nodes
 from testnet.workload import Workload
 
 COUCHDB: Final = "couchdb=3.3.1"
@@ -80,8 +80,11 @@ def _orders(count: int) -> Orders:
 
 
 @contextmanager
-def running_node(path: Path, name: str) -> Iterator[NodeProcess]:
+def running_node(
+    path: Path, name: str, command: tuple[str, ...] = COMMAND
+) -> Iterator[NodeProcess]:
     node = NodeProcess.create(name, path / name, mesh_journal(JOURNAL))
+    node.command = command
     with running_nodes([node], listen=LISTEN):
         yield node
 

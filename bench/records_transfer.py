@@ -1,11 +1,13 @@
 """Measure `records update-many` and `records export` on a CSV file, and on ten times as many rows.
 
 Times are per row, and include the start of the command. Memory is the peak of the command's own
-process, and the node's peak over both commands.
+process, and the node's peak over both commands. An import's CPU time is that of the command and
+the node together.
 """
 
 import csv
 import random
+import resource
 import subprocess
 import time
 from contextlib import suppress
@@ -13,13 +15,16 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from bench.figure import Promise, median_of
-from bench.local_node import peak_mib, temporary_directory
+from bench.figure import Promise, Sample, median_of
+from bench.local_node import peak_mib, temporary_directory, tree_cpu_s
 from bench.node_commands import pid_of
+from bench.previous_release import command_at
 from bench.records import JOURNAL, running_node
 from testnet.processes import NodeProcess
 
 ROWS: Final = 20_000
+COMPARED_ROWS: Final = 100_000
+BASELINE: Final = "0d406cc91"  # version 0.11, whose import checks fewer things
 POLL_S: Final = 0.02
 
 
@@ -36,7 +41,9 @@ def promises(scale: float, rounds: int) -> list[Promise]:
     count = round(ROWS * scale)
     sizes = cache(lambda: [(_at_size(10 * count), _at_size(count)) for _ in range(rounds)])
     cost = partial(partial, median_of, sizes)
+    against_release = partial(_import_cpu, round(COMPARED_ROWS * scale))
     return [
+        Promise("import_cpu_vs_release", "µs", 1.0, 0.7, against_release),
         Promise("import_time_growth", "µs", 1.2, 1.0, cost("import_us")),
         Promise("import_memory_growth", "MiB", 1.5, 1.1, cost("import_mib")),
         Promise("export_time_growth", "µs", 1.2, 1.0, cost("export_us")),
@@ -86,3 +93,23 @@ def _at_size(count: int) -> _TransferCosts:
             export_mib=export_mib,
             node_mib=peak_mib(pid_of(node)),
         )
+
+
+def _import_cpu(count: int) -> Sample:
+    with temporary_directory() as path:
+        source = path / "in.csv"
+        _write_rows(source, count)
+        return Sample(*(1e6 * _cpu_s(at, path, source) / count for at in ("HEAD", BASELINE)))
+
+
+def _cpu_s(commit: str, path: Path, source: Path) -> float:
+    with running_node(path, f"home-{commit}", command_at(commit, path)) as node:
+        pid = pid_of(node)
+
+        def used_s() -> float:
+            commands = resource.getrusage(resource.RUSAGE_CHILDREN)
+            return commands.ru_utime + commands.ru_stime + tree_cpu_s(pid)
+
+        before_s = used_s()
+        _run(node, "update-many", JOURNAL, str(source), "--type=qty=integer")
+        return used_s() - before_s
