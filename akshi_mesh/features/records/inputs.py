@@ -1,6 +1,7 @@
 """Parse the fields and IDs that commands take."""
 
 import re
+import shlex
 from collections.abc import Sequence
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Final
@@ -20,6 +21,7 @@ else:
 IDS_BYTES_MAX: Final = 16 << 20  # about 500,000 random IDs
 _AMOUNT: Final = re.compile(r"[+-]?[0-9]{1,40}(\.[0-9]{1,40})?")  # the node has the exact limits
 _SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
+_OPERATOR_SIGNS: Final = tuple("+-*/<>!")
 _SYNTAX: Final = "write text as status=done, and other values as JSON, as in hours:=2.5"
 
 
@@ -48,6 +50,7 @@ def parse_fields(words: Sequence[str] | None) -> Json:
         if word == "-" or word.lstrip().startswith("{"):
             found = _parse_json(given_text(word))
         elif equals:
+            _refuse_operator(name.removesuffix(":"), text, 'in a JSON object, as in {"A+": 5}')
             found = {name[:-1]: _parse_json(text)} if name.endswith(":") else {name: text}
         if not isinstance(found, dict):
             raise UsageError(f"could not read {word[:60]!r} as fields", hint=_SYNTAX)
@@ -55,6 +58,30 @@ def parse_fields(words: Sequence[str] | None) -> Json:
             raise UsageError(f"the field {min(repeated)!r} was given twice")
         fields |= found
     return fields
+
+
+def _refuse_operator(name: str, text: str, literal_form: str) -> None:
+    """Raise UsageError for a word such as ``fine+=5``, which would name the field ``fine+``."""
+    if not name.endswith(_OPERATOR_SIGNS):
+        return
+    sign = name[-1]
+    field = name[:-1].strip()[:60]
+    operand = text.strip()[:60]
+    if sign in "<>!":
+        hint = "to compare values, use `records find`"
+    elif sign in "*/":
+        hint = "write the result as NAME=TEXT or NAME:=JSON"
+    elif _AMOUNT.fullmatch(operand):
+        is_negative = (sign == "-") != operand.startswith("-")
+        amount = ("-" if is_negative else "") + operand.lstrip("+-")
+        hint = f"to change a counter, use --add {shlex.quote(f'{field}={amount}')}"
+    else:
+        flag = "--include" if sign == "+" else "--exclude"
+        hint = f"to change a set, use {flag} {shlex.quote(f'{field}={operand}')}"
+    raise UsageError(
+        f"could not read the field {name[:60]!r}: {sign}= is not an operator here",
+        hint=f"{hint}; if the name really ends in {sign}, write it {literal_form}",
+    )
 
 
 def _parse_json(text: str) -> Any:
@@ -93,6 +120,7 @@ def _parse_addition(word: str) -> tuple[str, object]:
     name, _, text = word.partition("=")
     if name.endswith(":"):
         return name[:-1], _parse_json(text)
+    _refuse_operator(name, text, "with :=, as in A+:=5")
     if not (name and _AMOUNT.fullmatch(text)):
         raise UsageError(f"invalid --add {word[:60]!r}: expected NAME=NUMBER, as in qty=-2")
     if "." not in text:

@@ -53,6 +53,7 @@ class TableReader:
         while len(self._headers) > 1 and not self._headers[-1]:
             self._headers.pop()
         self._unnamed: set[int] = set()  # columns that must stay empty
+        self._extra: set[int] = set()  # columns beyond the header that were refused
         self._skipped = {self._index("--skip-column", name) for name in options.skipped_columns}
         self._has_suspects = False
         self._verdicts = Verdicts()
@@ -181,14 +182,21 @@ class TableReader:
                 self._refuse_column(index, "has cells, but no name")
         if not is_short and not "".join(row.cells[len(self._headers) :]).strip():
             return True
+        if not self._source.delimiter:  # a sheet's cells cannot have slipped into other columns
+            self._refuse_extra_columns(row)
+            return False
         place = self._findings.place(self._source.header.line)
         why = f"the number of cells is {len(row.cells)}, but the header in {place} has "
         hint = "if that is not the header, add --header-line; otherwise correct the row"
-        if not self._source.delimiter:  # a sheet's cells cannot have slipped into other columns
-            number = len(row.cells)
-            hint += f", or add --rename {number}=NAME or --skip-column {number}"
         self._findings.add_problem(row.line, f"{why}{len(self._headers)}", hint)
         return False
+
+    def _refuse_extra_columns(self, row: TableRow) -> None:
+        for index in range(len(self._headers), len(row.cells)):
+            if row.cells[index].strip() and index not in self._extra:
+                self._extra.add(index)
+                why = f"has a cell in {self._findings.place(row.line)}, but no name"
+                self._refuse_column(index, why)
 
     def _id_cell(self, row: TableRow) -> str:
         index = self._ids[0].index

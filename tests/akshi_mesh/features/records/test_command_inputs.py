@@ -169,3 +169,37 @@ def test_range_refuses_a_local_number_or_date_unless_it_is_quoted(value):
         TypedCondition.parse(f"p > {value}")
     assert TypedCondition.parse(f'p > "{value}"').value == value
     assert TypedCondition.parse(f"p == {value}").value == value
+
+
+@pytest.mark.parametrize(
+    ("word", "form"),
+    [
+        ("fine+=5", "--add fine=5"),
+        ("fine += 2.50", "--add fine=2.50"),
+        ("fine+:=5", "--add fine=5"),
+        ("late fee-=5", "--add 'late fee=-5'"),
+        ("fine-=-5", "--add fine=5"),
+        ("tags+=new", "--include tags=new"),
+        ("tags-=old", "--exclude tags=old"),
+        ("fine*=2", "NAME=TEXT"),
+        ("qty>=5", "records find"),
+        ("status!=open", "records find"),
+    ],
+)
+def test_operator_is_refused_instead_of_becoming_part_of_a_name(word, form):
+    with pytest.raises(UsageError) as refusal:
+        parse_fields([word])
+    assert form in refusal.value.hint
+
+
+def test_name_that_ends_in_a_sign_can_be_written_as_json():
+    words = ['{"A+": 5}', "phone=+46", "a-b=c+=d"]
+    assert parse_fields(words) == {"A+": 5, "phone": "+46", "a-b": "c+=d"}
+    assert parse_operations(["A+:=5"], [], []) == {"A+": {"add": 5}}
+
+
+@pytest.mark.parametrize(("word", "form"), [("fine+=5", "fine=5"), ("fine-=5", "fine=-5")])
+def test_addition_with_an_operator_is_refused(word, form):
+    with pytest.raises(UsageError) as refusal:
+        parse_operations([word], [], [])
+    assert f"--add {form}" in refusal.value.hint

@@ -1,5 +1,6 @@
 """An import does not take a record for a total, a code for an amount, or an edit for no change."""
 
+import re
 from datetime import date
 
 import pytest
@@ -146,3 +147,12 @@ def test_edit_is_compared_with_the_last_import_and_not_the_first(load, records):
     load("id,n\na,last\n")
     assert records.values() == {"a": {"n": "edited"}}
     assert "--overwrite" in load("id,n\na,first\n", code=2).err
+
+
+@pytest.mark.parametrize("extra", [[3], [3, " "], [3, 4], ["", 4]])
+def test_hint_for_the_last_columns_of_a_sheet_works_at_the_first_try(load, records, extra):
+    book = workbook(["id", "a"], [1, 2, *extra])
+    hint = load(book, code=2, **XLSX).err
+    options = [f"--skip-column={number}" for number in re.findall(r"--skip-column (\d+)", hint)]
+    load(book, *options, **XLSX)
+    assert records.values() == {"1": {"a": 2}}
