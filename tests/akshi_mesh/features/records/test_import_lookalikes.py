@@ -5,6 +5,7 @@ from datetime import date
 
 import pytest
 
+from akshi_mesh.features.records import survey
 from tests.akshi_mesh.features.records import desk_importer
 from tests.akshi_mesh.features.records.importer import sheet_rows, workbook
 from tests.sandbox.reader.excel_files import xlsx
@@ -156,3 +157,18 @@ def test_hint_for_the_last_columns_of_a_sheet_works_at_the_first_try(load, recor
     options = [f"--skip-column={number}" for number in re.findall(r"--skip-column (\d+)", hint)]
     load(book, *options, **XLSX)
     assert records.values() == {"1": {"a": 2}}
+
+
+def test_row_that_has_the_sum_in_only_one_column_is_not_skipped_as_a_total(load):
+    rows = "id,pumps,staff\nShell,4,7\nBP,6,9\nTotal,10,12\n"
+    assert "--skip-totals" in load(rows, code=2).err
+
+
+def test_edits_stay_in_records_that_do_not_fit_into_one_answer(load, records, monkeypatch):
+    monkeypatch.setattr(survey, "ANSWER_BYTES_MAX", 1)
+    rows = "id,n\nc,imported\na,imported\nb,imported\n"
+    load(rows)
+    for record_id in "abc":
+        records.update(record_id, {"n": "edited"})
+    load(rows)
+    assert records.values() == {record_id: {"n": "edited"} for record_id in "abc"}
