@@ -334,7 +334,8 @@ class HttpConnection:
         self._timeout_s = timeout_s
         with _failures(timeout_s):
             framed = _framed(method, url, headers, len(body), requests_gzip=requests_gzip)
-            head = h11.Request(method=method, target=url.target, headers=framed)
+            encoded = [(name.encode(), value.encode()) for name, value in framed]
+            head = h11.Request(method=method, target=url.target, headers=encoded)
             # A server may answer and close before it has read the whole request.
             with suppress(trio.BrokenResourceError):
                 await self._send(head, body)

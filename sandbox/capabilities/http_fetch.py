@@ -17,6 +17,7 @@ import binascii
 import encodings.aliases
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -44,7 +45,15 @@ from sandbox.formats.stored_body import INLINE_BYTES_MAX, StoredBody
 from sandbox.hostcall import BodySink
 from sandbox.pacing.spans import current_traceparent
 from sandbox.rules.approvals import SHOWN_BYTES_MAX, UnsentField
-from sandbox.rules.endpoint import METHODS, URL_CHARS_MAX, WEB, EndpointRule, Url, named_rules
+from sandbox.rules.endpoint import (
+    METHODS,
+    URL_CHARS_MAX,
+    WEB,
+    EndpointRule,
+    ObjectUrl,
+    Url,
+    named_rules,
+)
 from sandbox.rules.labels import Egress, Flow, Label, Reach
 from sandbox.rules.permissions import Use
 from sandbox.rules.reserved_hosts import RESERVED_HOSTS
@@ -80,6 +89,9 @@ _COPY_KEY: Final = "decompressed"  # only occurs in approval requests
 # No underscore: many servers treat X_Api_Key and X-Api-Key as the same header.
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9-]{0,63}")
 _VALUE = re.compile(r"(?:[\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?)?")
+# An S3 object stores its headers, so they may also be metadata of any name, and text in UTF-8.
+_OBJECT_NAME = re.compile(r"(?ai)[a-z][a-z0-9-]{0,63}|x-amz-meta-[\w.-]{1,128}")
+_OBJECT_VALUE = re.compile(r"(?! )[^\x00-\x1f\x7f-\x9f\ud800-\udfff]*(?<! )")
 _PAYMENT = re.compile(r"[A-Za-z0-9_.:-]{1,128}")  # an id from spend.charge
 _BODILESS = frozenset({"GET", "HEAD"})
 _ASCII = "".join(map(chr, range(0x20, 0x7F)))
@@ -217,8 +229,11 @@ class OutboundRequest:
         return replace(covering[0], is_private=is_private, follows=follows)
 
 
-def read_fetch(table: Any) -> FetchRequest:
-    """Parse an HTTP request from a guest's JSON value. Raises `MalformedInput`."""
+def read_fetch(table: Any, *, is_for_s3: bool = False) -> FetchRequest:
+    """Parse an HTTP request from a guest's JSON value. Raises `MalformedInput`.
+
+    `is_for_s3` also accepts the keys and headers that only an S3 object may have.
+    """
     if not isinstance(table, dict):
         raise MalformedInput("expected an object with a url")
     if unknown := table.keys() - _KEYS:
@@ -239,9 +254,9 @@ def read_fetch(table: Any) -> FetchRequest:
     if not isinstance(as_page, bool) or (as_page and (method != "GET" or "payment" in table)):
         raise MalformedInput("as_page must be a boolean, and needs a GET without a payment")
     return FetchRequest(
-        Url.parse(url),
+        (ObjectUrl if is_for_s3 else Url).parse(url),
         method,
-        _read_headers(table.get("headers", {})),
+        _read_headers(table.get("headers", {}), is_for_s3=is_for_s3),
         body,
         _read_timeout(table.get("timeout_ms", TIMEOUT_MS_DEFAULT)),
         _read_payment(table.get("payment")),
@@ -290,11 +305,11 @@ def _read_body(table: dict[str, Any]) -> bytes:
     return body
 
 
-def _read_headers(headers: object) -> tuple[tuple[str, str], ...]:
+def _read_headers(headers: object, *, is_for_s3: bool) -> tuple[tuple[str, str], ...]:
     if not isinstance(headers, dict) or len(headers) > HEADERS_MAX:
         raise MalformedInput(f"expected headers as an object with at most {HEADERS_MAX} keys")
     for name, value in headers.items():
-        if not _NAME.fullmatch(name):
+        if not (_OBJECT_NAME if is_for_s3 else _NAME).fullmatch(name):
             raise MalformedInput(f"invalid header name {name[:64]!r}")
         if why := why_refused(name):
             raise MalformedInput(f"the header {name} {why}")
@@ -302,7 +317,7 @@ def _read_headers(headers: object) -> tuple[tuple[str, str], ...]:
             raise MalformedInput(
                 f"the header {name} must be a string of at most {HEADER_CHARS_MAX} characters"
             )
-        if not _VALUE.fullmatch(value):
+        if not (_OBJECT_VALUE if is_for_s3 else _VALUE).fullmatch(value):
             raise MalformedInput(
                 f"the header {name} must be printable ASCII without surrounding spaces"
             )
@@ -430,11 +445,17 @@ class Fetch(HostCall):
     encoding: BodyEncoding | None = None
     dropped_headers: tuple[str, ...] = ()  # the lowercase names that `completed` has removed
     secret_problem: Fault | None = None  # why `completed` could not get the request's secrets
+    why_only_s3: str = ""  # why the request is malformed, unless it turns out to be for S3
 
     @classmethod
     def read(cls, request: object) -> Self:
         table, encoding = _split_encoding(request)
-        return cls(read_fetch(table), encoding)
+        try:
+            return cls(read_fetch(table), encoding)
+        except MalformedInput as malformed:
+            with suppress(MalformedInput):
+                return cls(read_fetch(table, is_for_s3=True), encoding, why_only_s3=str(malformed))
+            raise
 
     def completed(self, context: CallContext) -> Self:
         """Remove the headers that a secret replaces.
@@ -544,6 +565,8 @@ class Fetch(HostCall):
     def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - override
         url = self.request.url
         method = self.request.method
+        if self.why_only_s3:
+            return Deny(FaultCode.INVALID, self.why_only_s3)
         if url.host in RESERVED_HOSTS:  # a rule with a wildcard must not send it to the network
             return Deny(
                 FaultCode.NOT_ALLOWED, f"{url.host} belongs to the node, which has no such URL"

@@ -18,7 +18,7 @@ from sandbox.rules.endpoint import EndpointRule
 from sandbox.rules.labels import Egress, Flow, Label, LabelRules, Reach
 from sandbox.rules.permissions import Use
 from sandbox.rules.s3_grants import BucketGrant, is_for_s3
-from sandbox.rules.s3_requests import S3Operation, S3Refusal, S3Request, recognize
+from sandbox.rules.s3_requests import RISKY_HEADERS, S3Operation, S3Refusal, S3Request, recognize
 from sandbox.rules.s3_signatures import AccessKey
 
 if TYPE_CHECKING:
@@ -95,13 +95,15 @@ class S3Fetch(Fetch):
 
     @property
     def risk_fields(self) -> tuple[str, ...]:
-        """The fields of an ordinary request, with one field for all allowlisted headers."""
+        """The fields of an ordinary request, with one field for all ordinary headers."""
         method = self.request.method
         if self.s3.operation is S3Operation.ABORT_UPLOAD:  # it deletes no object
             method = self.s3.verb
         fields = ["http_fetch.url", f"http_fetch.method.{method}"]
-        if self.request.headers:
+        names = {name.lower() for name, _ in self.request.headers}
+        if names - RISKY_HEADERS:
             fields.append("http_fetch.s3_headers")
+        fields += [f"http_fetch.headers.{name}" for name in sorted(names & RISKY_HEADERS)]
         if self.request.url.query:
             fields.append("http_fetch.query")
         if self.request.body or self.request.stored_body:

@@ -20,7 +20,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
-from typing import Final, Self
+from typing import ClassVar, Final, Self
 from urllib.parse import unquote_to_bytes
 
 from sandbox.errors import MalformedInput
@@ -74,6 +74,7 @@ class Url:
     port: int
     path: str = "/"
     query: str = ""
+    allows_double_encoding: ClassVar[bool] = False
 
     def __post_init__(self) -> None:
         if self.scheme not in PORTS:
@@ -82,7 +83,7 @@ class Url:
             raise MalformedInput(why, what="url", text=str(self))
         if not 1 <= self.port <= 65_535:
             raise MalformedInput("expected a port from 1 to 65535", what="url", text=str(self))
-        if why := _path_problem(self.path):
+        if why := _path_problem(self.path, self.allows_double_encoding):
             raise MalformedInput(why, what="url", text=str(self))
         if not _QUERY.fullmatch(self.query):
             raise MalformedInput(
@@ -124,6 +125,16 @@ class Url:
     def address(self) -> Address | None:
         """The host as an IP address, or None if it is a name."""
         return _address(self.host)
+
+
+class ObjectUrl(Url):
+    """The URL of an S3 object, whose key may itself contain escapes, as in `city=New%20York`.
+
+    Endpoint rules cannot judge such a path. `s3_requests.recognize` has to check it.
+    """
+
+    __slots__ = ()
+    allows_double_encoding = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -408,7 +419,7 @@ def _address(host: str) -> Address | None:
 
 
 @lru_cache(maxsize=1_024)
-def _path_problem(path: str) -> str | None:
+def _path_problem(path: str, allows_double_encoding: bool) -> str | None:
     if not _PATH.fullmatch(path):
         return "the path has characters that need %-encoding"
     try:
@@ -420,7 +431,7 @@ def _path_problem(path: str) -> str | None:
     for part in parts:
         if _UNSEEN.search(part) and not _SCOPED_NAME.fullmatch(part):
             return "the path contains an encoded slash, backslash or control character"
-        if _ENCODED.search(part):
+        if _ENCODED.search(part) and not allows_double_encoding:
             return "the path is percent-encoded twice"
         # Some servers remove parameters before they resolve the path, so `..;x` means `..` to them.
         if part.partition(";")[0] in {".", ".."}:

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
-from urllib.parse import quote
+from urllib.parse import quote, unquote_to_bytes
 
 from sandbox.errors import MalformedInput
 from sandbox.rules.endpoint import EndpointRule, Url, named_rules, segments
@@ -23,26 +23,52 @@ GRANTS_MAX: Final = 16  # per agent; each one takes one of the vault's 64 secret
 PREFIX_CHARS_MAX: Final = 256  # S3 allows 1,024 bytes for a whole key
 BUCKET: Final = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 _REGION: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
-# Backslashes separate folders on Windows, and a server might decode an escape a second time.
-_AMBIGUOUS: Final = re.compile(r"[\x00-\x1f\x7f\\]|%[0-9A-Fa-f]{2}")
+_SERVER_PATH: Final = re.compile(r"/|(?:/[A-Za-z0-9_.~-]+)+")
+_PERCENT_ESCAPE: Final = re.compile(r"%[0-9A-Fa-f]{2}")
+_AMBIGUOUS: Final = re.compile(r"[\x00-\x1f\x7f\\]")  # backslashes separate folders on Windows
+_FOLDER_SEPARATOR: Final = re.compile(r"[/\\]")
+_SEGMENT_END: Final = re.compile(r"[;?#\x00]")  # a server may ignore the rest of the segment
+_DOTS_AND_BLANKS: Final = ".+" + "".join(map(chr, range(0x21)))  # a form writes a space as +
+_OVERLONG_UTF8: Final = re.compile(r"[\xc0\xc1][\x80-\xbf]|\xe0[\x80-\x9f]|\xf0[\x80-\x8f]")
+_DECODINGS_MAX: Final = 8  # a URL inside a partition's name needs two
 
 
 def is_traversal(name: str) -> bool:
     """Return whether a server that keeps objects in files could read `name` as leaving a folder.
 
-    Some servers strip spaces or `;parameters` from a segment before they resolve it.
+    A server or its proxy might decode a name more than once. Decoding never removes a dot or a
+    separator, so a segment of dots that appears at any stage is still there after the last one.
 
-    >>> is_traversal("a/.. /b"), is_traversal("a/.b/..c")
-    (True, False)
+    >>> is_traversal("a/.. /b"), is_traversal("a/%252e./b"), is_traversal("a%20b/.c/..d")
+    (True, True, False)
     """
-    parts = (part.partition(";")[0] for part in name.split("/"))
-    has_dots = any("." in part and not part.strip(". ") for part in parts)
-    return has_dots or _AMBIGUOUS.search(name) is not None
+    decoded = _fully_decoded(name)
+    if decoded is None or _AMBIGUOUS.search(name):
+        return True
+    parts = (_SEGMENT_END.split(part, 1)[0] for part in _FOLDER_SEPARATOR.split(decoded))
+    has_dots = any("." in part and not part.strip(_DOTS_AND_BLANKS) for part in parts)
+    return has_dots or _OVERLONG_UTF8.search(decoded) is not None
 
 
 def is_plain_key(key: str) -> bool:
-    """Return whether every server reads the key or key prefix `key` literally."""
-    return not is_traversal(key) and "//" not in f"/{key}"
+    """Return whether every server keeps the key or key prefix `key` in its folder."""
+    if is_traversal(key) or "//" in key:
+        return False
+    return not (_fully_decoded(key) or "").startswith(("/", "\\"))
+
+
+def _fully_decoded(name: str) -> str | None:
+    """Decode `name` until it has no escape left, and return its bytes as Latin-1.
+
+    Return None if that takes too many rounds.
+    """
+    encoded = name.encode()
+    for _ in range(_DECODINGS_MAX):
+        decoded = unquote_to_bytes(encoded)
+        if decoded == encoded:
+            return decoded.decode("latin-1")
+        encoded = decoded
+    return None
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +77,7 @@ class BucketGrant:
 
     Attributes:
         path: `s3://BUCKET/` or `s3://BUCKET/PREFIX/`.
-        url: The origin of the S3 server.
+        url: The S3 server's origin, and the path below which it has its buckets, if any.
         secret: The name of the access key in the vault.
     """
 
@@ -67,7 +93,9 @@ class BucketGrant:
             url = Url.parse(self.url)
         except MalformedInput as malformed:
             raise MalformedInput(malformed.why, key="url") from malformed
-        if url.origin != self.url:
+        is_canonical = self.url == url.origin + url.path.removesuffix("/")
+        has_bucket = url.path.endswith(f"/{self.bucket}")
+        if has_bucket or not (is_canonical and _SERVER_PATH.fullmatch(url.path)):
             raise MalformedInput(f"expected only the server, as in {url.origin}", key="url")
         if f".{url.host}".endswith(f".{NATIVE_HOST}"):
             raise MalformedInput("this host is reserved for the node", key="url")
@@ -104,9 +132,18 @@ class BucketGrant:
     @property
     def key_url(self) -> Url:
         """The URL under which the vault has the access key. No request can reach it."""
-        server = quote(self.url.replace("://", "/"), safe="/:")
+        scheme, _, place = self.url.partition("://")
+        # No bucket starts with an underscore, so the server's path cannot be taken for one.
+        server = quote(f"{scheme}/{place.replace('/', '/_')}", safe="/:")
         path = f"/{server}/{self.bucket}/{quote(self.prefix)}"
         return Url("https", S3_KEYS_HOST, 443, path.removesuffix("/"))
+
+    def segments_of(self, url: Url) -> tuple[str, ...]:
+        """Return the bucket and the key's segments in `url`, or nothing if it is elsewhere."""
+        place = url.origin + url.path
+        if not f"{place}/".startswith(f"{self.url}/"):
+            return ()
+        return segments(place.removeprefix(self.url) or "/")
 
     def binding(self, agent: str) -> SecretBinding:
         """Return the vault's binding for the access key of `agent`.
@@ -127,8 +164,10 @@ def check_path(path: str) -> None:
     bucket, prefix = _split(path)
     if not (path.startswith(SCHEME) and BUCKET.fullmatch(bucket)):
         why = "expected s3://BUCKET/, with 3 to 63 lowercase letters, digits, dots or hyphens"
+    elif _PERCENT_ESCAPE.search(prefix):  # a server that decodes twice would use another folder
+        why = "a prefix cannot contain a %-escape; grant the folder above it"
     elif "*" in prefix or not prefix.isprintable() or not is_plain_key(prefix):
-        why = "a prefix must be printable, without *, //, \\, a %-escape, or a segment of dots"
+        why = "a prefix must be printable, without *, //, \\, or a segment of dots"
     elif len(prefix) > PREFIX_CHARS_MAX:
         why = f"the prefix exceeds {PREFIX_CHARS_MAX} characters"
     elif not path.endswith("/"):
@@ -158,7 +197,8 @@ def is_for_s3(
 
     A bucket without a grant stays reachable, unsigned, through an ordinary endpoint.
     """
-    buckets = {grant.bucket for grant in grants if grant.url == url.origin}
-    if not buckets:
+    named = {parts[0] for grant in grants if (parts := grant.segments_of(url))}
+    if not named:
         return False
-    return segments(url.path)[0] in buckets or not named_rules(endpoints, url, method)
+    is_granted = any(grant.bucket in named for grant in grants)
+    return is_granted or not named_rules(endpoints, url, method)

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from urllib.parse import parse_qsl, quote
 
 from sandbox.errors import MalformedInput
-from sandbox.rules.endpoint import Url, segments
+from sandbox.rules.endpoint import ObjectUrl, Url
 from sandbox.rules.s3_grants import SCHEME, BucketGrant, is_plain_key, is_traversal
 
 
@@ -41,14 +41,19 @@ class S3Operation(Enum):
 
 _READ_HEADERS: Final = re.compile(
     r"accept|content-type|range|if-(?:none-)?match|if-(?:un)?modified-since|x-amz-checksum-mode"
+    r"|x-amz-expected-bucket-owner"
 )
 # MinIO unpacks an archive with the metadata `snowball-auto-extract`, under the archive's own names.
 _WRITE_HEADERS: Final = re.compile(
     r"accept|cache-control|content-(?:disposition|language|type)|expires|if-(?:none-)?match"
-    r"|x-amz-meta-(?!snowball-|minio-).+|x-amz-mp-object-size|x-amz-storage-class"
+    r"|x-amz-meta-(?!(?:snowball|minio)[^a-z0-9]).+|x-amz-mp-object-size|x-amz-storage-class"
     r"|x-amz-server-side-encryption|content-md5|x-amz-sdk-checksum-algorithm"
     r"|x-amz-checksum-(?:algorithm|type|crc32|crc32c|crc64nvme|sha1|sha256)"
+    r"|x-amz-expected-bucket-owner|x-amz-server-side-encryption-bucket-key-enabled"
 )
+# A bucket's policy can publish or expire an object by its tags, and a KMS key may be a stranger's.
+RISKY_HEADERS: Final = frozenset({"x-amz-tagging", "x-amz-server-side-encryption-aws-kms-key-id"})
+_OWNERS_ACL: Final = ("x-amz-acl", "bucket-owner-full-control")
 _UPLOAD_ID: Final = re.compile(r"[A-Za-z0-9_+=~-][A-Za-z0-9_+=~./-]*")
 _NUMBER: Final = re.compile(r"[0-9]{1,9}")
 _NUMBERS: Final = frozenset({"list-type", "max-keys", "max-parts", "part-number-marker"})
@@ -66,6 +71,10 @@ class _Shape(NamedTuple):
     verb: str  # the first word of the allow rule; all but GET need `write`
     required: frozenset[str] = frozenset()
     optional: frozenset[str] = frozenset()
+
+    def fits(self, method: str, parameters: Mapping[str, str]) -> bool:
+        allowed = self.required | self.optional
+        return method == self.method and self.required <= parameters.keys() <= allowed
 
 
 _UPLOAD: Final = frozenset({"uploadId"})
@@ -131,7 +140,7 @@ class S3Request:
             key = _folder_of(self.key)
         else:
             key = self.key or self.grant.prefix
-        return replace(self.url, path=f"/{self.grant.bucket}/{quote(key)}", query="")
+        return _url_of(self.grant, key)
 
 
 def recognize(
@@ -143,7 +152,8 @@ def recognize(
     has_body: bool,
 ) -> S3Request:
     """Return what a path-style S3 request does, or raise S3Refusal unless `grants` allow that."""
-    bucket, *parts = segments(url.path)
+    at_server = [grant for grant in grants if grant.segments_of(url)]
+    bucket, *parts = at_server[0].segments_of(url) if at_server else ("", url.path[1:])
     key = "/".join(parts)
     parameters = _parameters_of(url.query)
     shape = _shape_of(method, parameters, has_key=bool(key))
@@ -154,10 +164,10 @@ def recognize(
     name = parameters.get("prefix", key)
     if "%2f" in url.path.lower() or not is_plain_key(name):
         raise S3Refusal(
-            "an S3 key cannot contain //, a backslash, a control character, a %-escape, or a "
-            "segment of dots"
+            "an S3 key cannot contain //, a backslash, a control character, or a segment of "
+            "dots, even one that is %-escaped"
         )
-    in_bucket = [grant for grant in grants if (grant.url, grant.bucket) == (url.origin, bucket)]
+    in_bucket = [grant for grant in at_server if grant.bucket == bucket]
     _check_positions(name, parameters)
     is_for_bucket = shape.operation is S3Operation.HEAD_BUCKET  # only shows that the bucket exists
     covering = [grant for grant in in_bucket if is_for_bucket or name.startswith(grant.prefix)]
@@ -170,9 +180,8 @@ def recognize(
     if not allowing:
         raise S3Refusal(f"{covering[0].path} is read-only for this agent; allow it with --write")
     grant = max(allowing, key=lambda grant: len(grant.prefix))
-    path = f"/{bucket}/{quote(key)}" if key else f"/{bucket}"
     query = "&".join(f"{word}={quote(parameters[word], safe='')}" for word in sorted(parameters))
-    return S3Request(grant, shape.operation, shape.verb, name, replace(url, path=path, query=query))
+    return S3Request(grant, shape.operation, shape.verb, name, _url_of(grant, key, query))
 
 
 def scope_of_target(target: str, url: Url, method: str) -> str:
@@ -182,9 +191,17 @@ def scope_of_target(target: str, url: Url, method: str) -> str:
     """
     if not target.startswith(SCHEME):
         return ""
-    bucket, *parts = segments(url.path)
-    shape = _shape_of(method, _parameters_of(url.query), has_key=any(parts))
-    return f"{shape.verb} {SCHEME}{bucket}"
+    bucket = target.removeprefix(SCHEME).partition("/")[0]
+    parameters = _parameters_of(url.query)
+    for shape in _SHAPES:  # no verb depends on whether the path has a key
+        if shape.fits(method, parameters):
+            return f"{shape.verb} {SCHEME}{bucket}"
+    raise S3Refusal(f"the node does not sign this {method} request")
+
+
+def _url_of(grant: BucketGrant, key: str, query: str = "") -> Url:
+    bucket = ObjectUrl.parse(f"{grant.url}/{grant.bucket}")
+    return replace(bucket, path=f"{bucket.path}/{quote(key)}" if key else bucket.path, query=query)
 
 
 def _folder_of(prefix: str) -> str:
@@ -212,8 +229,7 @@ def _parameters_of(query: str) -> dict[str, str]:
 
 def _shape_of(method: str, parameters: Mapping[str, str], *, has_key: bool) -> _Shape:
     for shape in _SHAPES:
-        fits = shape.required <= parameters.keys() <= shape.required | shape.optional
-        if fits and (shape.method, shape.has_key) == (method, has_key):
+        if shape.fits(method, parameters) and shape.has_key == has_key:
             return shape
     subject = "an object" if has_key else "a bucket"
     named = f" with ?{'&'.join(parameters)[:100]}" if parameters else ""
@@ -225,9 +241,11 @@ def _shape_of(method: str, parameters: Mapping[str, str], *, has_key: bool) -> _
 
 def _check_headers(shape: _Shape, headers: Iterable[tuple[str, str]]) -> None:
     allowed = _READ_HEADERS if shape.verb == "GET" else _WRITE_HEADERS
-    for name, _ in headers:
-        if not allowed.fullmatch(name.lower()):
-            raise S3Refusal(f"the node does not sign this S3 request with {name.lower()}")
+    for header, value in headers:
+        name = header.lower()
+        describes_object = name in RISKY_HEADERS or (name, value) == _OWNERS_ACL
+        if not (allowed.fullmatch(name) or (describes_object and shape.verb == "PUT")):
+            raise S3Refusal(f"the node does not sign this S3 request with {name}: {value[:64]}")
 
 
 def _check_values(parameters: Mapping[str, str]) -> None:

@@ -11,13 +11,18 @@ from html import escape
 from typing import Final
 
 XML_HEADERS: Final = (("content-type", "application/xml"),)
-# A code is a few capitalized words. The second letter rules out the ID of a key, such as AKIA….
-_CODE: Final = re.compile(rb"<Code>(X?[A-Z][a-z][A-Za-z0-9]{0,46})</Code>")
+# A code is a few capitalized words, which may follow the name of a service, as in `KMS.NotFound`.
+# Needing an early lowercase letter rules out the ID of a key, such as AKIA….
+_CODE: Final = re.compile(
+    rb"<Code>((?:[A-Z][A-Za-z]{1,7}\.)?[A-Z]{1,5}[a-z][A-Za-z0-9]{0,46})</Code>"
+)
 _ERROR: Final = re.compile(rb"<Error[ >]")
 _OBJECT_HEADER: Final = re.compile(
     r"accept-ranges|cache-control|content-(?:disposition|encoding|language|length|range|type)"
     r"|date|etag|expires|last-modified|x-amz-(?:checksum|meta)-.+"
     r"|x-amz-(?:bucket-region|mp-parts-count|server-side-encryption|storage-class|version-id)"
+    r"|x-amz-(?:delete-marker|expiration|missing-meta|restore|tagging-count)"
+    r"|x-amz-server-side-encryption-(?:aws-kms-key-id|bucket-key-enabled)"
 )
 
 

@@ -233,3 +233,26 @@ def test_data_of_a_bucket_may_not_go_to_its_namesake_on_another_server():
     other = replace(QUOTER, s3=(replace(GRANT, url="https://s4.example"),))
     made = call("GET /", other, url="https://s4.example/prices/2027/a")
     assert isinstance(verdict(made, other, label=label), NeedApproval)
+
+
+@pytest.mark.parametrize(
+    ("line", "headers", "why"),
+    [
+        ("GET /prices/2027/%2541", {}, "encoded twice"),
+        ("PUT /prices/2027/a", {"x-amz-meta-a_b": "c"}, "invalid header name"),
+        ("PUT /prices/2027/a", {"Content-Disposition": "ü"}, "printable ASCII"),
+    ],
+)
+def test_what_only_s3_allows_is_denied_to_other_requests(line, headers, why):
+    assert isinstance(verdict(call(line, headers=headers), QUOTER, label=CLEAN), Allow)
+    agent = replace(AGENT, endpoints=(EndpointRule.parse("s3.example"),))
+    assert why in verdict(call(line, agent, headers=headers), agent, label=CLEAN).reason
+
+
+@pytest.mark.parametrize(
+    "headers",
+    [{"x-amz-meta-a": "a\r\nb: c"}, {"x-amz-meta-a": "\x85"}, {"x-amz-meta-a:": ""}, {"a_b": ""}],
+)
+def test_header_of_an_object_cannot_become_another_header(headers):
+    with pytest.raises(MalformedInput):
+        call("PUT /prices/2027/a", headers=headers)

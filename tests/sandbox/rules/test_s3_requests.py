@@ -1,6 +1,8 @@
 """The node signs only the S3 requests that it recognizes, and only inside a granted prefix."""
 
 import posixpath
+import random
+import re
 from dataclasses import replace
 from urllib.parse import parse_qs, quote, unquote
 
@@ -9,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sandbox.errors import MalformedInput
-from sandbox.rules.endpoint import METHODS, Url
+from sandbox.rules.endpoint import METHODS, ObjectUrl
 from sandbox.rules.s3_grants import PREFIX_CHARS_MAX, BucketGrant, check_path
 from sandbox.rules.s3_requests import S3Operation, S3Refusal, recognize
 
@@ -22,7 +24,7 @@ WHOLE = replace(READ, path="s3://prices/")
 def recognized(line, grants=(WRITE,), headers=None, *, has_body=False):
     method, target = line.split(" ")
     pairs = tuple((headers or {}).items())
-    return recognize(grants, Url.parse(ORIGIN + target), method, pairs, has_body=has_body)
+    return recognize(grants, ObjectUrl.parse(ORIGIN + target), method, pairs, has_body=has_body)
 
 
 READS = {
@@ -133,6 +135,13 @@ def test_stored_key_keeps_its_place_in_the_vault():
         "GET /prices?prefix=2027/..%5C",
         "GET /prices?prefix=2027/%00",
         "GET /prices?prefix=2027/%252e%252e/",
+        "GET /prices/2027/%252e%252E/pay.csv",
+        "GET /prices/2027/a%252F..%25255C..%252Fpay.csv",
+        "GET /prices/2027/%25%2532%2565%252e/pay.csv",
+        "GET /prices/2027/..%2500",
+        "GET /prices/2027/..%253F",
+        "GET /prices/2027/%25c0%25ae%25c0%25ae/pay.csv",
+        f"GET /prices/2027/%{'25' * 20}41",
         "GET /prices?prefix=2027/%ff",
         "GET /prices?prefix=2027/&marker=2027/../",
         "GET /prices?prefix=2027/&continuation-token=2027/../a",
@@ -184,7 +193,7 @@ def test_other_operation_is_refused(line, grant):
     "header",
     [
         *("X-Amz-Copy-Source", "x-amz-acl", "x-amz-grant-read", "x-amz-object-lock-mode"),
-        *("x-amz-bypass-governance-retention", "x-amz-tagging", "x-amz-security-token"),
+        *("x-amz-bypass-governance-retention", "x-amz-meta-minio_x", "x-amz-security-token"),
         *("x-amz-website-redirect-location", "x-amz-content-sha256", "x-amz-date", "x-amz-trailer"),
         *("x-amz-rename-source", "x-amz-meta-snowball-auto-extract", "seaweed-x", "range"),
     ],
@@ -225,13 +234,13 @@ def test_request_is_rebuilt_from_what_was_checked():
     ("line", "grant", "path"),
     [
         ("GET /prices?prefix=2027/tea", READ, "/prices/2027/"),
-        ("GET /prices?prefix=2027", WHOLE, "/prices/"),
+        ("GET /prices?prefix=2027", WHOLE, "/prices"),
         ("GET /prices/2027/tea", READ, "/prices/2027/tea"),
         ("HEAD /prices", READ, "/prices/2027/"),
     ],
 )
 def test_senders_permission_must_cover_all_that_a_request_can_return(line, grant, path):
-    assert recognized(line, [grant]).permission_url == Url.parse(ORIGIN + path)
+    assert recognized(line, [grant]).permission_url == ObjectUrl.parse(ORIGIN + path)
 
 
 def test_longest_prefix_that_allows_the_request_is_chosen():
@@ -276,3 +285,87 @@ def test_any_request_is_refused_or_stays_in_the_prefix_on_a_lenient_server(
 def test_ordinary_key_reaches_the_server_unchanged(name):
     request = recognized(f"GET /prices/2027/{quote(name)}")
     assert unquote(request.url.path) == f"/prices/2027/{name}"
+
+
+@pytest.mark.parametrize(
+    "folder", ["New%20York", "Z%C3%BCrich", "2027%2F01", "https%3A%2F%2Fa.example", "5%25", "a%0Ab"]
+)
+def test_partition_with_escapes_is_read_and_listed(folder):
+    key = f"2027/city={folder}/0.parquet"
+    assert recognized(f"GET /prices/{quote(key)}").url.path == f"/prices/{quote(key)}"
+    assert recognized(f"GET /prices?prefix=2027/&marker={quote(key)}")
+    assert recognized(f"GET /prices?prefix={quote(key)}").key == key
+
+
+@pytest.mark.parametrize("path", ["s3://prices/New%20York/", "s3://prices/a/%2e%2e/"])
+def test_prefix_cannot_have_an_escape(path):
+    with pytest.raises(MalformedInput, match="escape"):
+        check_path(path)
+
+
+def test_key_cannot_become_an_absolute_path():
+    with pytest.raises(S3Refusal):
+        recognized("GET /prices/%252Fother/a", [WHOLE])
+
+
+def readings_of(path):
+    """Yield where lenient servers would look, which decode `path` once or more often."""
+    while True:
+        for ending in ("", "\0", "?", "#"):
+            kept = path.partition(ending)[0] if ending else path
+            parts = re.split(r"[/\\]", kept.replace("+", " "))
+            yield posixpath.normpath("/".join(part.partition(";")[0].strip() for part in parts))
+        if unquote(path) == path:
+            return
+        path = unquote(path)
+
+
+def test_no_accepted_key_leaves_its_prefix_however_often_it_is_decoded():
+    dice = random.Random(148)
+    pieces = ["..", "..", ".", "/", "/", "\\", " ", "+", ";", "?", "#", "\0", "\t", "%", "2e", "a"]
+    accepted = set()
+    for _ in range(5_000):
+        name = "".join(dice.choices(pieces, k=dice.randint(1, 6)))
+        for _ in range(dice.randrange(4)):
+            name = "".join(dice.choice([letter, f"%{ord(letter):02x}"]) for letter in name)
+        try:
+            request = recognized(f"PUT /prices/2027/{quote(name)}")
+        except MalformedInput:
+            continue
+        accepted.add(name)
+        assert unquote(request.url.path) == f"/prices/2027/{name}"
+        for reading in readings_of(request.url.path):
+            assert f"{reading}/".startswith("/prices/2027/"), name
+    assert sum(unquote(unquote(name)) != unquote(name) for name in accepted) > 500
+
+
+@pytest.mark.parametrize("acl", ["public-read", "private", "bucket-owner-full-control, a"])
+def test_only_acl_is_for_the_owner_of_the_bucket(acl):
+    assert recognized("PUT /prices/2027/a", headers={"x-amz-acl": "bucket-owner-full-control"})
+    with pytest.raises(S3Refusal, match="x-amz-acl"):
+        recognized("PUT /prices/2027/a", headers={"x-amz-acl": acl})
+
+
+BELOW_PATH = replace(WRITE, url=f"{ORIGIN}/storage/v1")
+
+
+def test_endpoint_may_have_a_path():
+    request = recognized("GET /storage/v1/prices/2027/a", [BELOW_PATH])
+    assert (request.key, request.url.path) == ("2027/a", "/storage/v1/prices/2027/a")
+    assert BELOW_PATH.endpoint.covers(request.permission_url, "GET")
+
+
+@pytest.mark.parametrize("start", ["", "/storage", "/storage/v12", "/storage/v1/v1"])
+def test_request_beside_the_path_of_the_endpoint_is_refused(start):
+    with pytest.raises(S3Refusal):
+        recognized(f"GET {start}/prices/2027/a", [BELOW_PATH])
+
+
+def test_key_of_an_endpoint_with_a_path_is_not_the_key_of_a_bucket():
+    assert BELOW_PATH.key_url != replace(WRITE, path="s3://storage/v1/prices/2027/").key_url
+
+
+@pytest.mark.parametrize("end", ["/", "/a/", "/a//b", "/a%20b", "/a?b", "/prices"])
+def test_ambiguous_endpoint_is_refused(end):
+    with pytest.raises(MalformedInput):
+        replace(READ, url=ORIGIN + end)

@@ -93,7 +93,7 @@ def test_key_is_bound_to_its_agent_at_a_place_that_no_request_can_reach():
             for prefix in ("", "..", "a//b", "*", "a%41", "\udcff")
         ),
         ("path", f"s3://prices/{'a' * 256}/"),
-        *(("url", url) for url in ("s3.example", "https://s3.example/a", "https://s3.example?a")),
+        *(("url", url) for url in ("s3.example", "https://s3.example/a/", "https://s3.example?a")),
         ("url", "https://blobs.akshi.internal"),
         ("url", "http://akshi.internal"),
         ("region", "eu/north"),

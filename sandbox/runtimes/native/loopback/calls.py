@@ -79,8 +79,6 @@ _OLD_UPLOAD_REFUSAL: Final = WebResponse(
     400, (("content-type", "text/plain"),), b"a request over %d bytes\n" % BODY_BYTES_MAX
 )
 
-Trailer = Callable[[], dict[str, str]]
-
 
 class OpenCall:
     """A host call in progress, whose output may be streamed before its result is known.
@@ -524,15 +522,27 @@ def _hash_of(call: Call) -> bytes:
     return call.replaced_hash or read_request(call, is_held=False).hash
 
 
-async def web(
-    request: WebRequest, calls: HostCalls, *, is_index: bool = False, trailer: Trailer = dict
-) -> WebResponse:
+async def web(request: WebRequest, calls: HostCalls, *, is_index: bool = False) -> WebResponse:
     """Perform a sandboxed agent's HTTP request through the node's `http_fetch` capability.
 
-    `is_index` means that the server is a package index, whose downloads are streamed. `trailer`
-    is called once the body has been read, and returns the headers that followed it.
+    `is_index` means that the server is a package index, whose downloads are streamed.
     """
     headers = {k: v for k, v in _headers(request).items() if k in INDEX_HEADERS or not is_index}
+    call = await start_fetch(request, calls, lambda: headers, is_index=is_index)
+    return await response_of(call, is_index=is_index)
+
+
+async def start_fetch(
+    request: WebRequest,
+    calls: HostCalls,
+    headers: Callable[[], dict[str, str]],
+    *,
+    is_index: bool = False,
+) -> OpenCall | None:
+    """Read the body of `request`, and start its host call. Return None if the body is too large.
+
+    `headers` is called after the body has been read, so that it can add a trailer.
+    """
     fetch: dict[str, object] = {
         "url": request.url,
         "method": request.method,
@@ -541,18 +551,23 @@ async def web(
     }
 
     def arguments() -> dict[str, object]:
-        return {**fetch, "headers": headers | trailer()}
+        return {**fetch, "headers": headers()}
 
     store = await calls.body_store() if len(request.body) > INLINE_BYTES_MAX else None
     if store is not None:
-        call = await _start_upload(arguments, request, calls, store)
-    elif len(request.body) > BODY_BYTES_MAX:
+        return await _start_upload(arguments, request, calls, store)
+    if len(request.body) > BODY_BYTES_MAX:
+        return None
+    if request.body:
+        fetch["body_base64"] = base64.b64encode(request.body).decode()
+    streams = is_index and request.method == "GET"
+    return await calls.start(_FETCH, json_cbor.dumps(arguments()), streams=streams)
+
+
+async def response_of(call: OpenCall | None, *, is_index: bool = False) -> WebResponse:
+    """Wait for the response to a call from `start_fetch`. Raises ActFailed."""
+    if call is None:
         return _OLD_UPLOAD_REFUSAL
-    else:
-        if request.body:
-            fetch["body_base64"] = base64.b64encode(request.body).decode()
-        streams = is_index and request.method == "GET"
-        call = await calls.start(_FETCH, json_cbor.dumps(arguments()), streams=streams)
     if call.body is not None and await call.body.next() is not None:
         return _streamed(call, call.body)
     result = json.loads(await call.answer())

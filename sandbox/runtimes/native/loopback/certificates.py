@@ -13,6 +13,7 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
 from sandbox.kernel import libc
+from sandbox.runtimes.native.loopback.server import LOOPBACK
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -72,13 +73,15 @@ class Authority:
             PrivateFormat,
         )
 
-        name: x509.GeneralName = x509.DNSName(host)
+        names: list[x509.GeneralName] = [x509.DNSName(host)]
         with suppress(ValueError):
-            name = x509.IPAddress(ip_address(host))
+            names = [x509.IPAddress(ip_address(host))]
+        if host == LOOPBACK:  # /etc/hosts resolves `localhost`, so the node only sees its address
+            names.append(x509.DNSName("localhost"))
         certificate = self._certificate(
             host,
             self._leaf_key,
-            (x509.SubjectAlternativeName([name]), False),
+            (x509.SubjectAlternativeName(names), False),
             (x509.ExtendedKeyUsage([x509.OID_SERVER_AUTH]), False),
             (x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), False),
         )

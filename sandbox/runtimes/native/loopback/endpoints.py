@@ -136,6 +136,7 @@ class Endpoints:
                 if len(request.body) > BODY_BYTES_MAX:
                     return refusal(TOO_LARGE)
                 return await self._serve_tools(request, tools_of_server(server, calls))
+            request = s3.in_path_style(self._agent, request)
             if s3.is_s3_request(self._agent, request):
                 return await s3.respond(request, calls, warn)
             self._credentials.report(request, warn)

@@ -6,18 +6,19 @@ authorized here: `sandbox.capabilities.s3_fetch` checks what remains.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
 from sandbox.agent_spec import AgentSpec
-from sandbox.capabilities.http_fetch import HEADER_CHARS_MAX
+from sandbox.capabilities.http_fetch import why_refused
 from sandbox.errors import STATUS_OF, ActFailed, Fault, FaultCode, MalformedInput
 from sandbox.formats import stored_body
 from sandbox.formats.aws_chunked import AwsChunkedDecoder
-from sandbox.rules.endpoint import Url
-from sandbox.rules.s3_grants import is_for_s3
+from sandbox.rules.endpoint import ObjectUrl, Url, named_rules
+from sandbox.rules.s3_grants import BUCKET, is_for_s3
 from sandbox.rules.s3_responses import XML_HEADERS, error_body
-from sandbox.runtimes.native.loopback.calls import HostCalls, web
+from sandbox.runtimes.native.loopback.calls import TASK_HEADER, HostCalls, response_of, start_fetch
 from sandbox.runtimes.native.loopback.server import BODY_BYTES_MAX, WebRequest, WebResponse
 
 _CHUNKED: Final = "aws-chunked"
@@ -25,7 +26,7 @@ _DECODED_LENGTH: Final = "x-amz-decoded-content-length"
 _DROPPED: Final = frozenset(
     {"x-amz-date", "date", "x-amz-content-sha256", "x-amz-trailer", _DECODED_LENGTH}
     | {"amz-sdk-invocation-id", "amz-sdk-request", "x-amzn-trace-id", "traceparent"}
-    | {"user-agent", "x-amz-user-agent", "x-amz-api-version", "x-amz-te"}
+    | {"user-agent", "x-amz-user-agent", "x-amz-api-version", "x-amz-te", TASK_HEADER}
 )
 # Clients retry on some codes, whatever the status. None of these is among them.
 _CODES: Final = {
@@ -51,13 +52,37 @@ def environment(agent: AgentSpec) -> dict[str, str]:
     }
 
 
+def in_path_style(agent: AgentSpec, request: WebRequest) -> WebRequest:
+    """Move the bucket of a request for `BUCKET.SERVER` into its path. Return others unchanged.
+
+    A host that the agent may reach without a key stays as it is. The rule `public web` does not
+    count for a granted bucket.
+    """
+    if not agent.s3:
+        return request
+    server = Url.parse(agent.s3[0].url)
+    bucket = request.host.removesuffix(f".{server.host}")
+    if bucket == request.host or not BUCKET.fullmatch(bucket):
+        return request
+    with suppress(MalformedInput):  # the gate refuses it
+        url = ObjectUrl.parse(request.url)
+        is_granted = any(grant.bucket == bucket for grant in agent.s3)
+        rules = named_rules(agent.endpoints, url, request.method) if is_granted else agent.endpoints
+        is_at_server = agent.s3[0].segments_of(replace(url, host=server.host))
+        if is_at_server and not any(rule.covers(url, request.method) for rule in rules):
+            base = server.path.removesuffix("/")
+            target = f"{base}/{bucket}{request.target.removeprefix(base)}"
+            return replace(request, host=server.host, target=target)
+    return request
+
+
 def is_s3_request(agent: AgentSpec, request: WebRequest) -> bool:
     if not agent.s3:
         return False
     try:
-        return is_for_s3(agent.s3, agent.endpoints, Url.parse(request.url), request.method)
+        return is_for_s3(agent.s3, agent.endpoints, ObjectUrl.parse(request.url), request.method)
     except MalformedInput:  # the gate refuses it, and the library should be able to show why
-        return replace(request, target="").url == agent.s3[0].url
+        return request.url.startswith(f"{agent.s3[0].url}/")
 
 
 async def respond(
@@ -66,9 +91,9 @@ async def respond(
     """Send `request` through the gate, and return a refusal as an S3 error."""
     try:
         _refuse_oversized(request)
-        _refuse_lost_metadata(request)
         plain, trailer = await _decoded(request)
-        return await web(plain, calls, trailer=trailer)
+        headers = _headers_of(plain)
+        return await response_of(await start_fetch(plain, calls, lambda: headers | trailer()))
     except MalformedInput as malformed:
         fault = Fault(FaultCode.INVALID, malformed.why)
     except ActFailed as refused:
@@ -86,13 +111,20 @@ def _refuse_oversized(request: WebRequest) -> None:
         raise MalformedInput(f"the object is {stored_body.TOO_LARGE}, as boto3's upload_file does")
 
 
-def _refuse_lost_metadata(request: WebRequest) -> None:
-    """Raise MalformedInput for metadata that `web` would silently drop from the request."""
-    for name, value in request.headers:
-        is_dropped = "_" in name or not value.isascii() or not 0 < len(value) <= HEADER_CHARS_MAX
-        if name.startswith("x-amz-meta-") and is_dropped:
-            why = "needs a name without underscores, and a short ASCII value that is not empty"
-            raise MalformedInput(f"the metadata {name[:64]} {why}")
+def _headers_of(request: WebRequest) -> dict[str, str]:
+    """Return every header that could change the object, so that the gate allows or refuses it."""
+    found: dict[str, str] = {}
+    for name, sent in request.headers:
+        if (name, sent) == ("content-encoding", "identity"):  # `start_fetch` would leave it out
+            raise MalformedInput("the Content-Encoding of an object must be gzip or deflate")
+        if why_refused(name) or not (sent or name.startswith("x-amz-meta-")):
+            continue
+        try:
+            value = sent.encode("latin-1").decode()
+        except UnicodeDecodeError as failure:
+            raise MalformedInput(f"the header {name[:64]} is not UTF-8") from failure
+        found[name] = f"{found[name]}, {value}" if name in found else value
+    return found
 
 
 async def _decoded(request: WebRequest) -> tuple[WebRequest, Callable[[], dict[str, str]]]:
@@ -116,7 +148,7 @@ async def _decoded(request: WebRequest) -> tuple[WebRequest, Callable[[], dict[s
                 return content
         return b""
 
-    # `web` only reads on if the start of the body is too large for a host call.
+    # `start_fetch` only reads on if the start of the body is too large for a host call.
     start = bytearray(decoder.feed(request.body))
     while len(start) <= BODY_BYTES_MAX:
         if not (content := await read_more()):

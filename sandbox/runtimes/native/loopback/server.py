@@ -321,7 +321,7 @@ class _RequestStream:
 
     async def _send_head(self, status: int, headers: tuple[tuple[str, str], ...]) -> None:
         encoded = [
-            (name.encode(), value.strip().encode("latin-1", "replace"))
+            (name.encode(), value.encode("latin-1", "replace").strip())
             for name, value in headers
             if _TOKEN.fullmatch(name)
         ]

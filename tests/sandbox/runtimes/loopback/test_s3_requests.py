@@ -4,20 +4,28 @@ import base64
 import gzip
 import http.client
 import re
+import ssl
 from contextlib import asynccontextmanager, closing
 from urllib.parse import quote
 from xml.etree import ElementTree
 
 import pytest
 import trio
+import trio.testing
 
 from identity.trust import Capability
 from sandbox.gate import BEGUN
 from sandbox.ports import RememberedAnswer
 from sandbox.rules.approvals import ApprovalRule
+from sandbox.rules.endpoint import EndpointRule
+from sandbox.rules.labels import LabelRules
 from sandbox.rules.s3_grants import BucketGrant
 from sandbox.rules.secrets import Injection
+from sandbox.runtimes.native.loopback import s3
+from sandbox.runtimes.native.loopback.certificates import Authority
+from sandbox.runtimes.native.loopback.server import LOOPBACK, WebRequest
 from tests.akshi_mesh.http.world import OK, OneSecret, answer, hang_up, saying, serving
+from tests.sandbox.fakes import spec
 from tests.sandbox.runtimes.loopback.web_proxy import proxy_to
 
 SECRET = "wJalrXUtnFEMI0K7MDENG0bPxRfiCY"
@@ -183,7 +191,16 @@ async def test_incomplete_chunked_body_is_not_sent():
     assert (response.status, server.connections) == (400, 0)
 
 
-@pytest.mark.parametrize("header", [{"x-amz-meta-made_by": "a"}, {"Content-Encoding": "br"}])
+@pytest.mark.parametrize(
+    "header",
+    [
+        {"Content-Encoding": "br"},
+        {"Content-Encoding": "identity"},
+        {"Content-Disposition": "a" * 5_000},
+        {"Content-Disposition": b"Pr\xfcf"},
+        {"x_amz_acl": "public-read"},
+    ],
+)
 async def test_object_is_not_stored_without_a_header_that_describes_it(header):
     async with serving(saying(OK)) as server, bucket_at(server) as proxy:
         response = await ask(proxy, "PUT /prices/2027/a", b"tea", header)
@@ -221,3 +238,88 @@ async def test_put_is_not_repeated_by_a_retry_with_another_date_and_id(was_cut_o
         async with bucket_at(server, node=proxy.node) as proxy:
             response = await ask(proxy, "PUT /prices/2027/a", b"tea", later)
     assert (response.status, len(server.requests)) == (status, 1)
+
+
+DESCRIBING = {
+    "x-amz-meta-made_by": "a",
+    "x-amz-meta-empty": "",
+    "content-disposition": "attachment; filename=Prüf.pdf; city=Città",
+}
+
+
+async def test_headers_that_describe_an_object_pass_in_both_directions():
+    lines = [f"{name}: {value}".encode().decode("latin-1") for name, value in DESCRIBING.items()]
+    owned = {"x-amz-acl": "bucket-owner-full-control", "x-amz-expected-bucket-owner": "1"}
+    headers = {name: value.encode() for name, value in (DESCRIBING | owned).items()}
+    async with serving(saying(answer(b"", *lines))) as server, bucket_at(server) as proxy:
+        response = await ask(proxy, "PUT /prices/2027/a", b"tea", headers)
+    assert server.headers.items() >= (DESCRIBING | owned).items()
+    returned = {name: response.getheader(name).encode("latin-1").decode() for name in DESCRIBING}
+    assert (returned, proxy.owner.questions) == (DESCRIBING, [])
+
+
+@pytest.mark.parametrize("name", ["x-amz-tagging", "x-amz-server-side-encryption-aws-kms-key-id"])
+async def test_tags_and_kms_key_need_approval(name):
+    async with serving(saying(OK)) as server, bucket_at(server) as proxy:
+        await ask(proxy, "PUT /prices/2027/a", b"tea", {name: "a=b"})
+    assert proxy.owner.shown["headers"][name] == server.headers[name] == "a=b"
+
+
+async def test_secret_in_a_partition_or_in_metadata_is_not_sent():
+    async with serving(saying(OK)) as server, bucket_at(server) as proxy:
+        key = await ask(proxy, f"PUT /prices/2027/a%2520{SECRET}", b"tea")
+        header = await ask(proxy, "PUT /prices/2027/a", b"", {"x-amz-meta-a_b": SECRET})
+    assert (key.status, header.status, server.connections) == (403, 403, 0)
+
+
+@pytest.mark.parametrize(
+    ("code", "shown"),
+    [
+        ("KMS.DisabledException", "KMS.DisabledException"),
+        ("KMS.KMSInvalidStateException", "KMS.KMSInvalidStateException"),
+        ("XMinioStorageFull", "XMinioStorageFull"),
+        ("AKIATEST", "400"),
+        ("AKIAIOSFODNNSEXAMPLE.Denied", "400"),
+    ],
+)
+async def test_error_code_is_passed_on_unless_it_could_be_a_key(code, shown):
+    said = answer(f"<Error><Code>{code}</Code></Error>".encode(), status="400 Bad Request")
+    async with serving(saying(said)) as server, bucket_at(server) as proxy:
+        assert f"<Code>{shown}</Code>".encode() in (await ask(proxy, "GET /prices/2027/a")).body
+
+
+@pytest.mark.parametrize(
+    ("url", "rule", "expected"),
+    [
+        ("https://prices.s3.example/v1/2027/a?b", "public web", "/v1/prices/2027/a?b"),
+        ("https://prices.s3.example/v1?prefix=2027/", "a.example", "/v1/prices?prefix=2027/"),
+        ("https://other.s3.example/v1/a", "a.example", "/v1/other/a"),
+        ("https://other.s3.example/v1/a", "public web", None),
+        ("https://prices.s3.example/v1/a", "prices.s3.example", None),
+        ("https://prices.s3.example/v12/a", "a.example", None),
+        ("https://prices.a.example/v1/a", "a.example", None),
+        ("http://prices.s3.example/v1/a", "a.example", None),
+    ],
+)
+def test_bucket_in_the_host_name_moves_to_the_path(url, rule, expected):
+    grant = BucketGrant("s3://prices/2027/", "https://s3.example/v1", "eu-north-1", "key")
+    rules = (EndpointRule.parse(rule),)
+    agent = spec(tier=2, command=("program",), endpoints=rules, s3=(grant,), labels=LabelRules())
+    scheme, _, host, target = url.split("/", 3)
+    request = WebRequest(scheme[:-1], host, 443 if "s" in scheme else 80, "GET", f"/{target}")
+    moved = s3.in_path_style(agent, request).url
+    assert moved == (f"https://s3.example{expected}" if expected else url)
+
+
+@pytest.mark.parametrize("host", ["localhost", LOOPBACK])
+async def test_certificate_for_loopback_has_both_of_its_names(host):
+    authority = Authority("quoter")
+    near, far = trio.testing.memory_stream_pair()
+    trusting = ssl.create_default_context(cadata=authority.pem)
+    client = trio.SSLStream(near, trusting, server_hostname=host)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(
+            trio.SSLStream(far, authority.context(LOOPBACK), server_side=True).do_handshake
+        )
+        await client.do_handshake()
+    assert ("DNS", "localhost") in client.getpeercert()["subjectAltName"]
