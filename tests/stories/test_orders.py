@@ -1,10 +1,17 @@
 """An order reads PostgreSQL, waits for a person, and writes one row, whatever happens meanwhile."""
 
+import random
 import shutil
+import sqlite3
+import sys
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 
+from akshi_mesh.cli.node_process import NodeProcess
 from akshi_mesh.client import NotCompleted, OutcomeUnknown, Rejected
+from akshi_mesh.features.approvals import operations as approvals
 from tests.postgres import needs_postgres
 from tests.promises.world import WAIT_S, wait_until
 from tests.sandbox.runtimes.native_world import needs_jail
@@ -88,6 +95,19 @@ def kill_node(shop):
     shop.node.start(listen=shop.node.address)
 
 
+def install_next_release(folder):
+    """Return the command of a copy of this code, with another path, version and SDK."""
+    root = Path(__file__).parents[2]
+    for package in ("akshi_mesh", "identity", "sandbox", "sync"):
+        shutil.copytree(root / package, folder / package)
+    with (folder / "sandbox/sdk/python/akshi/__init__.py").open("a") as sdk:
+        sdk.write("\nRELEASE = 99\n")
+    (metadata := folder / "akshi_mesh-99.0.0.dist-info").mkdir()
+    (metadata / "METADATA").write_text("Name: akshi-mesh\nVersion: 99.0.0\n")
+    run = "runpy.run_module('akshi_mesh', run_name='__main__')"
+    return sys.executable, "-I", "-c", f"import runpy, sys; sys.path[:0] = [{str(folder)!r}]; {run}"
+
+
 def failure(task):
     with pytest.raises(NotCompleted) as failed:
         task.result(wait_s=WAIT_S)
@@ -149,6 +169,88 @@ def test_order_waits_without_a_process_through_a_reload_and_a_kill(shop):
     finally:
         shop.server.sql("UPDATE stock SET quantity = 7 WHERE item = 'tea'")
     assert shop.orders("updated") == 1
+
+
+def test_orders_wait_through_an_update_of_the_agent_and_an_upgrade_of_the_node():
+    with running_shop(clerk="") as shop:
+        node = shop.node
+        tasks = {item: send(shop, order(shop, item)) for item in ("kept", "denied")}
+        tasks["writing"] = send(shop, order(shop, "writing", "committed"))
+        requests = {item: request_for(shop, item) for item in tasks}
+        wait_parked(shop, len(tasks))
+        answer(shop, "writing")
+        shop.site.wait_reached("writing")
+        (node.home.parent / "clerk.py").write_text(
+            "import akshi\ndef answer(task): return f'SDK {akshi.RELEASE}'\n"
+        )
+        node.must("agents", "reload", "clerk", "--approve")
+        shop.server.sql("UPDATE stock SET quantity = 6")
+
+        upgraded = NodeProcess("shop", node.process.home, node.process.config)
+        upgraded.command = install_next_release(node.home.parent / "release")
+        address = node.address
+        node.process.stop()
+        node.process = upgraded
+        node.start(listen=address)
+        assert upgraded.status["version"] == "99.0.0"
+        assert shop.own("") == "SDK 99"
+
+        shop.site.open("writing")
+        node.must("approvals", "approve", requests["kept"])
+        node.must("approvals", "deny", requests["denied"])
+        assert tasks["kept"].result(wait_s=WAIT_S) == "7"  # the old code, and the old read
+        assert type(failure(tasks["denied"])) is Rejected
+        assert type(failure(tasks["writing"])) is OutcomeUnknown
+        assert [shop.orders(item) for item in tasks] == [1, 0, 1]
+
+
+@pytest.mark.job("stories")
+def test_stored_hashes_of_a_waiting_order_never_change(shop):
+    """Tier 2 replays with the new release's SDK, so other hashes would fail waiting orders."""
+    given = (
+        "{'price': __import__('decimal').Decimal('3.50'), 'items': ('thé', 1, 0.5, None),"
+        " 'due': __import__('datetime').date(2030, 1, 2)}"
+    )
+    step = f"__import__('akshi').step(__import__('copy').copy, {given})"
+    task = own(shop, f"{step}, {step}, __import__('akshi').approval('hashes of thé', data={given})")
+    request_for(shop, "hashes")
+    with closing(sqlite3.connect(f"file:{shop.node.home / 'node.db'}?mode=ro", uri=True)) as stored:
+        query = "SELECT request_hash FROM task_calls WHERE task_id = ? ORDER BY number"
+        hashes = [digest.hex() for (digest,) in stored.execute(query, [bytes.fromhex(task.id)])]
+    answer(shop, "hashes", "deny")
+    assert type(failure(task)) is Rejected
+    assert hashes[::2] == [  # the others end a step, and are never matched
+        "616b7368693a207374657020c1a84a786700d7db56f2db2b776c313c7d173e63",
+        "616b7368693a2073746570203f12772b5c6c16e90bd298785e17425d96cc09b3",
+        "d02944c8dec381d7fa21a4bc1baa267c6ea55a12fd96332b30f3fb2265a562c9",
+    ]
+
+
+@pytest.mark.timeout(1_800)  # each order starts a process
+def test_300_orders_wait_without_a_process_and_are_answered_in_any_order():
+    with running_shop(clerk="") as shop:
+        tasks = {}
+        for number in range(300):
+            tasks[f"po{number}"] = send(shop, order(shop, f"po{number}"))
+            if len(tasks) % 10 == 0:
+                wait_parked(shop, len(tasks))
+        wait_until(lambda: not jailed_under(shop.node.pid), "the end of all processes")
+        client = shop.node.process.client
+        pending = client.call(approvals.list_)
+        items = random.Random(1).sample(list(tasks), len(tasks))
+        denied = items[::10]
+        for item in items:
+            (request,) = (info for info in pending if info["summary"].endswith(f" {item} of 7"))
+            decision = "deny" if item in denied else "approve"
+            client.call(
+                approvals.answer, [request["id"]], hashes=[request["hash"]], decision=decision
+            )
+            if item in denied:
+                assert type(failure(tasks[item])) is Rejected
+            else:
+                assert tasks[item].result(wait_s=WAIT_S) == "7"
+        rows = shop.server.sql("SELECT item FROM orders").split()
+        assert rows == [item for item in items if item not in denied]
 
 
 def test_orders_that_share_a_process_are_separated_parked_and_answered_in_any_order():
