@@ -95,7 +95,10 @@ def _note_tasks(given: DatabaseGiven) -> None:
         url = url_of(given.name)
         output.note(f"{given.agent} connects to {url}; to put that in a variable, add --url-env")
     if not given.retry:
-        output.note("a task that is interrupted after it has used the database fails")
+        output.note(
+            "a task that is interrupted after it has used the database fails, unless that SQL was "
+            "in an akshi.step that had finished"
+        )
     elif given.is_read_only:
         output.note("an interrupted task runs again, with its queries")
     else:
