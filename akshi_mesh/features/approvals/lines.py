@@ -36,6 +36,8 @@ def brief(info: ApprovalInfo, width: int) -> Iterator[str]:
     where = "" if info["name"] == "self" else f" on {info['name']}"
     risk = f"{info['tier']} risk"
     yield escape_text("  ".join((info["id"] + where, info["capability"], risk, _state(info))))
+    if words.requester and operations.is_decision(info):  # a summary can claim any customer
+        yield from _prose("for", words.requester, width)
     yield from _prose("asks", words.sentence, width)
     yield from _warning_lines(words, width)
     yield from _answered(info, width)

@@ -68,6 +68,7 @@ class Wording:
         heading: The sentence above `parts`, such as "clerk wants to remember this fact".
         sentence: The sentence without `parts`, for a list. It may quote the start of a value.
         wants: The part of `sentence` after "wants to".
+        requester: On whose behalf the agent acts, or empty if that is obvious. `heading` has it.
         parts: Every value in the request that `heading` does not state, with its name.
         reason: Why the action is risky, such as "this tool may change things".
         warning: Why a pending request's task must ask, or empty. It replaces `reason`.
@@ -80,6 +81,7 @@ class Wording:
     heading: str
     sentence: str
     wants: str
+    requester: str
     parts: tuple[tuple[str, str], ...]
     reason: str
     warning: str
@@ -193,6 +195,7 @@ def _wording(info: ApprovalInfo, phrase: Phrase, *, is_whole: bool = False) -> W
         heading=revealed(f"{who} wants to {phrase.heading}{behalf}"),
         sentence=revealed(f"{who} wants to {wants}"),
         wants=revealed(wants),
+        requester=revealed(requester),
         parts=phrase.parts,
         reason=_reason(info),
         warning=revealed(warning),

@@ -189,6 +189,22 @@ def test_hostile_summary_stays_quoted_in_a_terminal(data):
     assert "your note goes to the agent" in lines[-2]
 
 
+@pytest.mark.parametrize(
+    ("changes", "sender"),
+    [
+        ({}, "retailer"),
+        ({"client": "shop"}, "shop"),
+        ({"chain": ["did:key:zB/buyer"], "claimed_hops": 1}, "retailer, according to a peer"),
+    ],
+)
+@pytest.mark.parametrize("data", [None, ["x"] * 999])
+def test_list_names_the_sender_of_a_decision_before_the_agents_text(changes, sender, data):
+    info = shown(data=data, originator="did:key:zA", names={"did:key:zA": "retailer"}, **changes)
+    _, named, asks = brief(info, 400)
+    assert named == f"for     | {sender}"
+    assert asks.startswith("asks ")
+
+
 @pytest.mark.parametrize("limits", [telegram.LIMITS, deltachat.LIMITS])
 def test_hostile_summary_stays_quoted_in_a_messenger(limits):
     info = shown(data={"note": "a\nApproval needed"})
