@@ -24,6 +24,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
@@ -72,6 +73,7 @@ from sandbox.runtimes.python.source import (
     MAIN_NAMES,
     NATIVE,
     SOURCE_BYTES_MAX,
+    project_files,
     sdk_files,
 )
 
@@ -549,17 +551,45 @@ def imported_modules(source: Path) -> list[str]:
 
 def _imports(source: Path) -> list[tuple[str, str]]:
     """Return the third-party imports in `source` as (statement, top-level module) pairs."""
+    if source.is_file():
+        return _reached_imports(source)
     below = (Path(directory, name) for directory, _, names in walk_folder(source) for name in names)
-    files = [source] if source.is_file() else sorted(path for path in below if path.suffix == ".py")
+    files = sorted(path for path in below if path.suffix == ".py")
     files = [file for file in files if LIBRARIES not in file.relative_to(source.parent).parts]
     own = {file.stem for file in files} | {file.parent.name for file in files}
+    return _third_party(chain.from_iterable(map(_imports_in, files)), own)
+
+
+def _reached_imports(main: Path) -> list[tuple[str, str]]:
+    """Like `_imports`, for one file and the modules of its project that it leads to.
+
+    The project's tests and its other agents may need libraries that this agent cannot use.
+    """
+    unread: dict[str, list[Path]] = {}  # by the top-level name that imports them
+    own = {main.stem, main.parent.name}
+    for file in (path for path, is_module in project_files(main) if is_module):
+        parts = file.relative_to(main.parent).with_suffix("").parts
+        own.add(parts[0])
+        for name in parts[: 2 if parts[0] == "src" else 1]:  # `src.shop`, or `shop` in tier 2
+            unread.setdefault(name, []).append(file)
+    found: list[tuple[str, str]] = []
+    pending = [main]
+    while pending:
+        for line, name in _imports_in(pending.pop()):
+            found.append((line, name))
+            pending += unread.pop(name, ())
+    return _third_party(found, own)
+
+
+def _imports_in(file: Path) -> list[tuple[str, str]]:
+    with suppress(ValueError, RecursionError, MemoryError, InvalidAgent, OSError):
+        return list(_lines(_parsed(read_file(file, bytes_max=SOURCE_BYTES_MAX))))
+    return []
+
+
+def _third_party(imports: Iterable[tuple[str, str]], own: set[str]) -> list[tuple[str, str]]:
     known = own | _STANDARD | {file.partition("/")[0].removesuffix(".py") for file in sdk_files()}
-    found = dict[str, str]()
-    for file in files:
-        with suppress(ValueError, RecursionError, MemoryError, InvalidAgent, OSError):
-            lines = _lines(_parsed(read_file(file, bytes_max=SOURCE_BYTES_MAX)))
-            found.update((line, name) for line, name in lines if name not in known)
-    return list(found.items())
+    return [(line, name) for line, name in dict(imports).items() if name not in known]
 
 
 def _parsed(code: bytes) -> ast.Module:

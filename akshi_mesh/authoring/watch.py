@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from sandbox.runtimes.files import walk_folder
+from sandbox.runtimes.python.project import uses_project
 
 TASK_POLL_S: Final = 0.1  # polling interval for a running task and its files
 PAUSE_S: Final = 0.01  # one poll of a file takes 10 µs
@@ -17,8 +18,9 @@ _GENERATED: Final = frozenset({"__pycache__", "node_modules", "venv"})
 class FileWatch:
     """Watches `paths` for changes. It polls, because editors replace files in many ways.
 
-    In a directory, it watches the Python modules. With `every_file`, it watches all files except
-    hidden ones, backups of editors, bytecode and installed libraries.
+    In a directory, or in the project that a file uses, it watches the Python modules. With
+    `every_file`, it watches all files except hidden ones, backups of editors, bytecode and
+    installed libraries.
     """
 
     def __init__(self, paths: Sequence[Path], *, every_file: bool = False) -> None:
@@ -54,6 +56,8 @@ class FileWatch:
 
 
 def _states(path: Path) -> Iterator[tuple[str, int, int, int]]:
+    if uses_project(path):
+        path = path.parent
     if not path.is_dir():
         yield from _state(path)
         return

@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from io import BufferedReader
+from itertools import chain
 from pathlib import Path
 from typing import Final, Self
 
@@ -18,13 +19,21 @@ from akshi_mesh.authoring.environments.companions import (
     wheels_path,
 )
 from akshi_mesh.authoring.environments.lock import InvalidLock, Lock, lock_path, read_lock
+from akshi_mesh.authoring.requirements import PYPROJECT
 from akshi_mesh.process.home import Home
 from identity.cid import wasm_cid
 from identity.errors import NewerFormat
 from identity.file_format import check_format
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import InvalidAgent
-from sandbox.runtimes.python.source import FILES_MAX, HOME_MARK, MAIN_NAMES, loaded_files
+from sandbox.runtimes.python.project import uses_project
+from sandbox.runtimes.python.source import (
+    FILES_MAX,
+    HOME_MARK,
+    MAIN_NAMES,
+    loaded_files,
+    project_files,
+)
 
 FORMAT: Final = 1  # of a stored `SourceVersion`
 LARGE_BYTES: Final = 1 << 20  # a smaller file is hashed within a few milliseconds
@@ -98,7 +107,7 @@ def source_files(spec: AgentSpec) -> dict[str, Path]:
 
     These are the files that tier 1 would load, without bundled libraries, nodes' homes and granted
     folders. A directory that is itself within a granted folder contributes only its modules and
-    wheels. Even a single file brings the folders of `companions.py`.
+    wheels. Even a single file brings the folders of `companions.py`, and its `project_files`.
 
     Raises:
         InvalidAgent: The directory is a node's home, is nested too deeply or has too many files.
@@ -124,14 +133,20 @@ def _named_files(given: Path, private: set[Path]) -> Iterator[tuple[str, Path]]:
         return folder in private or _is_home(folder)
 
     source = Path(os.path.realpath(given))
+    root = source if source.is_dir() else source.parent
+    is_private = any(root.is_relative_to(folder) for folder in private)
+    excluded = {*private, lock_path(source)}  # only the lock's pins count
     if source.is_dir():
-        is_private = any(source.is_relative_to(folder) for folder in private)
-        excluded = {*private, lock_path(source)}  # only the lock's pins count
-        for path, is_module in loaded_files(source, skips):
-            if path not in excluded and (is_module or not is_private):
-                yield path.relative_to(source).as_posix(), path
+        files = loaded_files(source, skips)
     else:
         yield given.name, source
+        files = project_files(source, skips)
+        about = root / PYPROJECT  # for `importlib.metadata`
+        if uses_project(source) and about.is_file() and not about.is_symlink():
+            files = chain(files, [(about, False)])
+    for path, is_module in files:
+        if path not in excluded and (is_module or not is_private):
+            yield path.relative_to(root).as_posix(), path
     wheels = wheels_path(given)
     if not skips(wheels):
         yield from ((f"{wheels.name}/{path.name}", path) for path in wheel_files(wheels))

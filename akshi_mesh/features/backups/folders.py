@@ -223,7 +223,13 @@ def fingerprint(home: "Home", config: "Config") -> bytes:
 
 def _agent_files(home: "Home", config: "Config") -> Iterator[tuple[Path, FolderListing]]:
     """Yield the agents' folders and sources, and the files in them, each with its root."""
+    from sandbox.errors import InvalidAgent
+    from sandbox.runtimes.python.source import project_files
+
     sources = [Path(spec.path) for spec in config.agents if not spec.ships_with_node]
+    for main in list(sources):
+        with suppress(InvalidAgent, OSError):
+            sources += [file for file, _ in project_files(main)]
     for root in dict.fromkeys((*writable_folders(config), *sources)):
         with suppress(OSError):  # a missing path differs from an empty folder by yielding nothing
             status = root.stat()

@@ -363,7 +363,8 @@ def _set_code_path(edit: ConfigEdit, spec: "AgentSpec", path: str) -> None:
 
 def _code_files(spec: "AgentSpec", name: str) -> Iterator[tuple[str, Path]]:
     """Yield the stored name and path of an agent's code, and of the libraries beside a script."""
-    from sandbox.runtimes.python.source import LIBRARIES
+    from sandbox.runtimes.python.project import PROJECT_FILES
+    from sandbox.runtimes.python.source import LIBRARIES, project_files
 
     if spec.uses_runner:
         with suppress(InvalidAgent, OSError):  # an agent that cannot start is saved whole
@@ -371,6 +372,13 @@ def _code_files(spec: "AgentSpec", name: str) -> Iterator[tuple[str, Path]]:
             return
     path = Path(spec.path)
     yield name, path
+    shared: list[Path] = []
+    with suppress(InvalidAgent, OSError):
+        shared += (file for file, _ in project_files(path) if spec.is_own_python)
+    if shared:
+        marks = (path.with_name(mark) for mark in PROJECT_FILES)
+        for file in (*shared, *filter(Path.is_file, marks)):
+            yield str(PurePosixPath(name).parent / file.relative_to(path.parent)), file
     libraries = path.parent / LIBRARIES
     if spec.source and path.is_file() and libraries.is_dir() and not libraries.is_symlink():
         yield str(PurePosixPath(name).with_name(LIBRARIES)), libraries
@@ -389,8 +397,11 @@ def _runner_files(spec: "AgentSpec", name: PurePosixPath) -> list[tuple[str, Pat
     if path.is_dir():
         files = source_files(spec) | {lock.name: lock}
     else:
-        beside = source_files(spec) | {path.name: path, lock.name: lock}  # all start with its stem
-        files = {old.replace(path.stem, name.stem, 1): file for old, file in beside.items()}
+        beside = source_files(spec) | {path.name: path, lock.name: lock}
+        files = {}
+        for old, file in beside.items():
+            is_companion = old.startswith(f"{path.stem}.")
+            files[old.replace(path.stem, name.stem, 1) if is_companion else old] = file
         name = name.parent
     files |= {file: lock.with_name(file) for file in ("requirements.txt", "pyproject.toml")}
     return [

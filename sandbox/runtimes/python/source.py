@@ -6,7 +6,7 @@ with the node. The guest receives the modules as data, so nothing here runs or p
 
 import hashlib
 import json
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -19,6 +19,7 @@ from sandbox.errors import InvalidAgent
 from sandbox.rules.search_service import SearchService
 from sandbox.runtimes.files import read_file, walk_folder
 from sandbox.runtimes.python import released
+from sandbox.runtimes.python.project import uses_project
 
 RUNTIME: Final = Path(__file__).with_name("runtime.wasm.xz")
 GUEST: Final = Path(__file__).with_name("guest")  # its akshi_*.py are also passed as data
@@ -129,21 +130,22 @@ def read_source(
             _, file, text = own[module := f"{builtin.__name__}.{path.name}.settings"]
             own[module] = False, file, text + settings
     elif path.is_dir():
-        own = _modules_in(path)
+        own = _modules_in(path, loaded_files(path))
         main = next((name for name in MAIN_NAMES if (path / name).is_file()), None)
         if main is None:
             raise InvalidAgent(
                 str(path), why=f"the directory has no file {' or '.join(MAIN_NAMES)}"
             )
     else:
-        own = {path.stem: (False, path.name, _text(path))}
+        own = _modules_in(path.parent, project_files(path))
+        own[path.stem] = (False, path.name, _text(path))
         main = path.name
     if url:
         own["server"] = (False, "server.py", f"URL = {url!r}\nHIDE_THOUGHTS = {hide_thoughts}\n")
         own |= _a2a_format()
     libraries = (path if path.is_dir() else path.parent) / LIBRARIES
     if libraries.is_dir() and not libraries.is_symlink():
-        own = _modules_in(libraries) | own
+        own = _modules_in(libraries, loaded_files(libraries)) | own
     taken = sorted(own.keys() & _sdk().keys())
     if taken:
         raise InvalidAgent(str(path), why=f"the module name {taken[0]} is reserved by the SDK")
@@ -249,11 +251,34 @@ def loaded_files(
                 yield path, False
 
 
-def _modules_in(folder: Path) -> dict[str, Module]:
-    """Read the modules and data files under `folder`."""
+def project_files(
+    main: Path, skips: Callable[[Path], bool] = lambda _: False
+) -> Iterator[tuple[Path, bool]]:
+    """Like `loaded_files`, for the code of the project that the file `main` uses, if there is one.
+
+    That is the project's modules, and the data files inside its packages. Other files stay out,
+    because the owner has named only one file, and may keep private data beside it.
+    """
+    root = main.parent
+
+    def is_in_package(path: Path) -> bool:
+        folders = path.relative_to(root).parents[:-1]
+        return any((root / folder / "__init__.py").is_file() for folder in folders)
+
+    def has_no_code(folder: Path) -> bool:
+        return skips(folder) or not (folder.name.isidentifier() or is_in_package(folder))
+
+    if uses_project(main):
+        for path, is_module in loaded_files(root, has_no_code):
+            if is_module or is_in_package(path):
+                yield path, is_module
+
+
+def _modules_in(folder: Path, files: Iterable[tuple[Path, bool]]) -> dict[str, Module]:
+    """Read the modules and data files `files`, which are under `folder`."""
     modules: dict[str, Module] = {}
     size = 0
-    for path, is_module in loaded_files(folder):
+    for path, is_module in files:
         within = path.relative_to(folder)
         if is_module:
             name, module = _module(within, _text(path))

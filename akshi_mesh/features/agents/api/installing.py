@@ -269,11 +269,14 @@ async def name_for(
     name: str | None = None,
     inherit: bool = False,
     once: bool = False,
+    command: Sequence[str] = (),
 ) -> str:
     """Return the name that `add_file` would use, after the same checks of the name and path."""
     from akshi_mesh.features.agents.changes import create
 
-    return await agents.local.run(create.name_for, path, name, inherits=inherit, once=once)
+    return await agents.local.run(
+        create.name_for, path, name, inherits=inherit, once=once, command=command
+    )
 
 
 @operations.reads(offline=True, timeout_s=INSTALL_S)

@@ -46,17 +46,27 @@ class FileTerms:
     url_env: Sequence[str] = ()
 
 
-def name_for(node: EditedNode, path: str, name: str | None, *, inherits: bool, once: bool) -> str:
+def name_for(
+    node: EditedNode,
+    path: str,
+    name: str | None,
+    *,
+    inherits: bool,
+    once: bool,
+    command: Sequence[str] = (),
+) -> str:
     """Choose and validate the name of a new agent whose code is at `path`. Raises UsageError.
 
     `name` defaults to the file's stem, or to its directory's name if the stem is `agent`. With
-    `once`, the default is always the stem, and a `path` that another agent uses is refused.
+    `once`, the default is always the stem, and a `path` that another agent uses is refused,
+    unless both are programs, and `command` differs from the other's.
     `inherits` allows the new agent to take over the data of an earlier agent with this name.
     """
     source = _source(path)
     name = name or (source.parent.name if source.stem == "agent" and not once else source.stem)
     for spec in node.last_config().agents if once else ():
-        if spec.path == str(source):
+        is_other_program = spec.command and command and spec.command != tuple(command)
+        if spec.path == str(source) and not is_other_program:
             why = f"{source} is already configured as agent {spec.name} in {node.path()}"
             reload = f"akshi-node agents reload {spec.name} --approve"
             hint = f"use `agents allow` for permissions, or load its changed code: {reload}"
@@ -75,7 +85,8 @@ def from_file(
     Raises:
         UsageError, InvalidAgent: the agent cannot start; nothing was written.
     """
-    name = name_for(node, path, name, inherits=inherits, once=once)
+    command = terms.native.command if terms.native else ()
+    name = name_for(node, path, name, inherits=inherits, once=once, command=command)
     source = _source(path)
     allowed = read_allowed(checked_rights(node, terms.allow))
     spec_of(name, str(source), allowed)  # validates the allowlists

@@ -376,7 +376,10 @@ def _add_source(
         if spec.source == str(source):
             refuse_other_tier(spec, tier)
     directory = str(project.folder if project else source)
-    session.call(operations.name_for, directory, name=name, inherit=choices.inherits, once=True)
+    argv = project.command if project else ()
+    session.call(
+        operations.name_for, directory, name=name, inherit=choices.inherits, once=True, command=argv
+    )
     if project:
         return write_program(session, project, replace(choices, name=name))
     with LibraryAdvice(session, source, tier or 1).on_errors():

@@ -21,6 +21,7 @@ from akshi_mesh.authoring.start_check import NO_MODULE
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
+from sandbox.runtimes.python.project import is_project
 
 COST: Final = "a jailed process without WebAssembly, where one kernel bug is enough to escape"
 # Well-known modules that need tier 2, and their packages. Other package names are never guessed,
@@ -74,12 +75,17 @@ class LibraryAdvice:
         imported = imported_modules(self._source)
         missing = next((name for name in imported if f"{NO_MODULE} '{name}'" in failure), "")
         sibling = self._source.parent / missing
-        if missing and sibling.with_suffix(".py").exists():
+        is_beside = sibling.with_suffix(".py").exists() or (sibling / "__init__.py").exists()
+        if missing and is_beside and not is_project(sibling.parent):
             why = f"the agent gets only {self._source.name}, and not {missing} beside it"
-            return why, "put both into a directory whose main file is agent.py, and pass that"
+            return why, f"if {sibling.parent} holds only this project, create {PYPROJECT} there"
         steps = []
         native = [_NATIVE[name] for name in imported if name in _NATIVE]
         needs_tier_2 |= any(sign in failure for sign in _TIER_1_LIMITS)
+        root = self._source if self._source.is_dir() else self._source.parent
+        if missing and self._tier == 1 and (root / "src" / missing).is_dir():
+            needs_tier_2 = True  # only that tier imports from src/
+            missing = ""
         if not (missing or needs_tier_2):
             return "", ""
         requirements = requirements_of(self._source, allows_foreign=True)
@@ -88,8 +94,7 @@ class LibraryAdvice:
         if missing and missing not in {*_NATIVE, *listed}:
             unlisted.append(f"the package that provides {missing}")
         if missing and unlisted:
-            folder = self._source if self._source.is_dir() else self._source.parent
-            steps.append(f"add {' and '.join(unlisted)} to {folder / requirements.file}")
+            steps.append(f"add {' and '.join(unlisted)} to {root / requirements.file}")
         if self._tier == 2 or not needs_tier_2:
             why = f"{missing} is not among the agent's libraries" if steps else ""
             return why, ", then: ".join([*steps, typed_command()])
@@ -117,11 +122,12 @@ class LibraryAdvice:
         if not (project / PYPROJECT).exists():
             return None  # the folder may only be named after a library
         module = ".".join(file.relative_to(package.parent).with_suffix("").parts)
+        main = project / f"{file.stem}_agent.py"  # each agent of the project needs its own
         tier = " with --tier 2" if self._tier == 2 or project != package.parent else ""
         return (
             f"the agent gets only {file.name}, and not the package {package.name} around it",
-            f"write `import akshi` and `from {module} import answer` in {project / 'agent.py'}, "
-            f"and pass {project}{tier}",
+            f"write `import akshi` and `from {module} import answer` in {main}, "
+            f"and pass that file{tier}",
         )
 
 

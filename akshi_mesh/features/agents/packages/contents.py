@@ -33,6 +33,7 @@ from identity.trust import Capability
 from sandbox.agent_spec import MEMORY_MB_MAX, PACKAGE_MEMORY_MB, VERSION_PATTERN, AgentSpec
 from sandbox.formats.plain_text import replace_unprintable
 from sandbox.runtimes.files import WASM_BYTES_MAX, read_file
+from sandbox.runtimes.python.project import uses_project
 from sandbox.runtimes.python.source import LIBRARIES, MAIN_NAMES, NATIVE, read_source
 
 LOCK: Final = "requirements.lock"
@@ -112,8 +113,9 @@ def _python(source: Path, include: Sequence[str]) -> Contents:
     folder = source if source.is_dir() else source.parent
     files = {}
     left_out = []
+    is_alone = source != folder and not uses_project(source)
     for _, path, text in json.loads(read_source(source).order)["modules"].values():
-        is_own = _is_in(folder, path) if source == folder else path == source.name
+        is_own = path == source.name if is_alone else _is_in(folder, path)
         # The runtime marks data files with a leading NUL character.
         is_code = not text.startswith("\0") or path == LOCK
         if is_own and (is_code or any(_matches(path, pattern) for pattern in include)):
@@ -124,6 +126,7 @@ def _python(source: Path, include: Sequence[str]) -> Contents:
             library = folder / LIBRARIES / path
             data = b"" if path.endswith(NATIVE) else read_file(library, bytes_max=WASM_BYTES_MAX)
             files[f"{LIBRARIES}/{path}"] = data
+    files |= _project_mark(source)
     return Contents("" if source == folder else source.name, files, tuple(sorted(left_out)))
 
 
@@ -156,8 +159,17 @@ def _tier_2(spec: AgentSpec, include: Sequence[str]) -> Contents:
     files = {name: read_file(paths[name], bytes_max=CONTENT_BYTES_MAX) for name in packed}
     refuse_compiled(files)
     files[lock_path(source).name] = packed_lock(read_lock(source))
+    files |= _project_mark(source)
     left_out = tuple(sorted(paths.keys() - packed))
     return Contents("" if source.is_dir() else source.name, files, left_out)
+
+
+def _project_mark(source: Path) -> dict[str, bytes]:
+    """Return the file that makes a main file find its project's modules on another node too.
+
+    It is empty, because the project's own can have an index's URL and credentials.
+    """
+    return {"pyproject.toml": b""} if uses_project(source) else {}
 
 
 def assured_memory_mb(spec: AgentSpec) -> int:
@@ -266,7 +278,9 @@ def rights_of(spec: AgentSpec) -> frozenset[str]:
 def _project_version(spec: AgentSpec) -> str:
     with suppress(OSError, ValueError, KeyError, TypeError):
         if spec.source:
-            text = Path(spec.source, "pyproject.toml").read_text("utf-8-sig")
+            source = Path(spec.source)
+            folder = source.parent if uses_project(source) else source
+            text = (folder / "pyproject.toml").read_text("utf-8-sig")
             return str(tomllib.loads(text)["project"]["version"])
     return ""
 

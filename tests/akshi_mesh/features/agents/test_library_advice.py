@@ -17,7 +17,7 @@ def test_file_in_a_package_is_told_to_pass_the_project(tmp_path, capsys, below):
     said = " ".join(capsys.readouterr().err.split())
     assert "and not the package shop" in said
     assert f"from {below.removeprefix('src/').replace('/', '.')}.clerk import answer" in said
-    assert str(tmp_path / "agent.py") in said
+    assert str(tmp_path / "clerk_agent.py") in said
 
 
 @pytest.mark.parametrize("source", ["a.path = '../a'", "a.git = 'https://example.org/a'"])

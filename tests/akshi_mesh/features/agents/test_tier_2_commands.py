@@ -164,8 +164,7 @@ def test_agent_changes_its_tier_only_on_request_and_keeps_its_data(node, tmp_pat
 )
 def test_agent_that_cannot_answer_is_not_added(node, tmp_path, text, options, expected):
     tmp_path.chmod(0o755)
-    for name in ("helper.py", "requirements.txt"):
-        (tmp_path / name).touch()
+    (tmp_path / ("helper.py" if "helper" in text else "requirements.txt")).touch()
     (tmp_path / "broken.py").write_text(f"{text}\n{ECHO}")
     done = node.type("agents", "add", "broken.py", *options)
     assert (done.code, written(node, "broken")) == (2, None)
