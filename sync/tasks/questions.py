@@ -133,7 +133,7 @@ class _QuestionSide:
         if (same := self._table.by_reply_id(task.id, order.message_id)) is not None:
             if same.reply == message:
                 return message, None
-            why = f"message id {order.message_id!r} belongs to another reply"
+            why = f"the message id {order.message_id!r} was already used for another reply"
             raise SubmitRefused(why, hint="use a unique id for each new message")
         short = task.id.hex()[:8]
         question = self._table.open(task.id)

@@ -267,7 +267,11 @@ class TaskSender:
                 )
                 raise SubmitRefused(why, hint=hint)
             if not is_same_target or (same.body_hash != body_hash and order.given_id is None):
-                why = f"message id {message_id!r} belongs to task {same.id.hex()}"
+                # `message_id` may be a hash of the ID that the caller knows.
+                why = (
+                    f"the message id {order.given_id or order.message_id!r} was already used for "
+                    f"a different message, in task {same.id.hex()}"
+                )
                 raise SubmitRefused(why, hint=hint)
             return same.id
         return None

@@ -4,7 +4,7 @@ The CLI installs and tests a server in its own process, with the user's PATH. Op
 work in one of the node's threads, where prompting is not possible.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
@@ -48,8 +48,10 @@ class Dialog:
         del what
         return nullcontext()
 
-    def show(self, table: Mapping[str, Any], definitions: Mapping[str, str]) -> None:
-        """Show a server that has started, and its tools."""
+    def show(
+        self, table: Mapping[str, Any], definitions: Mapping[str, str], reads: Sequence[str]
+    ) -> None:
+        """Show a server that has started, and its tools. `reads` are those named as read-only."""
 
     def piped_line(self) -> str:
         return ""

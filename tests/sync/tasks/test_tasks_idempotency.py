@@ -41,9 +41,16 @@ def test_repeated_message_id_returns_same_task_unless_content_differs() -> None:
     first = ann.submit(bob, "hello", message_id="mine")
     assert ann.submit(bob, "hello", message_id="mine") == first
     assert ann.submit(bob, "hello", agent="other", message_id="mine") != first
-    with pytest.raises(errors.SubmitRefused, match="belongs to task"):
+    with pytest.raises(errors.SubmitRefused, match="'mine' was already used"):
         ann.submit(bob, "other words", message_id="mine")
     assert ann.tasks.views.ledger(bob.me).sent == 2
+
+
+def test_reused_id_of_a_client_is_quoted_as_the_client_gave_it() -> None:
+    ann, bob = pair()
+    first = ann.submit(bob, "tea", message_id="PO-17", client="shop")
+    with pytest.raises(errors.SubmitRefused, match=f"'PO-17' was already used .* {first.hex()}"):
+        ann.submit(bob, "coffee", message_id="PO-17", client="shop")
 
 
 def test_a_message_that_is_repeated_in_another_trace_is_the_same_task() -> None:

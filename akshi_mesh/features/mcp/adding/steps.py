@@ -310,7 +310,7 @@ class _Entry:
         for tool, why in refused.items():
             self._dialog.note(f"the tool {tool} is refused: {why}")
         require_tools([*new.reads, *(name for name in new.tools if "*" not in name)], texts)
-        self._dialog.show(edit.get(key_path), texts)
+        self._dialog.show(edit.get(key_path), texts, new.reads)
         rule = agent.approval.get(Capability.MCP)
         if rule is not None and rule.when == "always":
             self._dialog.note(

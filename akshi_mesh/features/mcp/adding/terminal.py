@@ -135,11 +135,15 @@ class _Terminal(Dialog):
         return output.progress(what)
 
     @output.ignoring_closed_pipes()
-    def show(self, table: Mapping[str, Any], definitions: Mapping[str, str]) -> None:
+    def show(
+        self, table: Mapping[str, Any], definitions: Mapping[str, str], reads: Sequence[str]
+    ) -> None:
         if self.as_json:
             return
+        # The owner's list replaces the server's annotations.
+        reads = reads or [name for name, text in definitions.items() if hints_reading(text)]
         output.print_table(
-            (name, "reads" if hints_reading(text) else "writes", _summary(text))
+            (name, "reads" if name in reads else "writes", _summary(text))
             for name, text in definitions.items()
         )
         for key in ("read", "write"):

@@ -66,6 +66,8 @@ def test_server_is_added_to_stopped_node_and_removed_from_running_node(node):
     readme = f'// mine\n{{"mcpServers": {{"x": {json.dumps(entry)},}}}}'.encode("utf-16")
     done = add(node, "tools", "--reads", "environment", "-", stdin=readme)
     assert (done.code, "clerk/tools was added" in done.out) == (0, True), done
+    rows = [line.split()[:2] for line in done.out.splitlines()]
+    assert [row[0] for row in rows if row[1:] == ["reads"]] == ["environment"]
     text = config(node).read_text()
     assert "# mine" in text
     assert TOKEN not in text + done.out + done.err

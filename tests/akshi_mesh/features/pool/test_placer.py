@@ -117,7 +117,7 @@ async def test_message_id_reuse_with_other_text_or_target_is_refused(autojump_cl
             ("hello", pool_key("ci"), "job"),
             ("hello", GPU, "direct"),
         ):
-            with pytest.raises(SubmitRefused, match="belongs to task"):
+            with pytest.raises(SubmitRefused, match="was already used"):
                 ann.submit(text, peer=peer, message_id=message_id)
         call = Origin(bytes(32), 7)
         assert ann.submit(origin=call) == ann.submit(origin=call)
