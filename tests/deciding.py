@@ -17,6 +17,7 @@ PATTERNS = (
     "sandbox/rules/*.py",
     *(f"sandbox/postgres/{name}.py" for name in ("address", "authentication", "login")),
     *(f"sandbox/postgres/{name}.py" for name in ("messages", "roles", "scram", "startup")),
+    "sandbox/postgres/settings.py",
     *(f"sandbox/assistant/{name}/*.py" for name in ("calls", "rules")),
     *(f"sandbox/{name}.py" for name in ("audit", "gate", "pacing/rate")),
     *(f"identity/{name}.py" for name in ("cbor", "envelope", "grants", "permissions", "trust*")),
@@ -48,7 +49,7 @@ def tests() -> list[str]:
         "tests/sandbox/capabilities/**/test_*.py",
         "tests/sandbox/rules/test_*.py",
         *(f"tests/sandbox/postgres/test_{name}.py" for name in ("address", "authentication")),
-        *(f"tests/sandbox/postgres/test_{name}.py" for name in ("login", "startup")),
+        *(f"tests/sandbox/postgres/test_{name}.py" for name in ("login", "settings", "startup")),
         "tests/sandbox/assistant/**/test_*.py",
         # Complete calls against an in-memory node.
         *(f"tests/sandbox/agents/test_{name}.py" for name in ("attempt", "chunked_reads")),

@@ -94,14 +94,14 @@ class PostgresServer:
         query = f"?sslmode=verify-full&sslrootcert={self.ca_file}" if tls else ""
         return f"postgresql://{user}@127.0.0.1:{self.port}/{database}{query}"
 
-    def sql(self, statements: str, database: str = "shop") -> str:
+    def sql(self, statements: str, database: str = "shop", *, options: bytes = b"") -> str:
         """Run statements as the superuser, and return their rows as `psql -At` prints them."""
         command = [PROGRAMS / "psql", "-XAtq", "-v", "ON_ERROR_STOP=1", "-h", self.folder]
         command += ["-p", str(self.port), "-U", "postgres", database]
         ended = subprocess.run(
             command,
             input=statements,
-            env={"PGCLIENTENCODING": "UTF8"},
+            env={b"PGCLIENTENCODING": b"UTF8", b"PGOPTIONS": options},
             encoding="utf-8",
             capture_output=True,
             check=False,

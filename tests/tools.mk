@@ -166,6 +166,18 @@ libreoffice:
 postgres:
 	@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || $(call from_debian,postgresql,database tests)
 
+# For the tests behind a pooler. The packages are only extracted, because one would start a service.
+.PHONY: pgbouncer
+PGBOUNCER := .venv-agents/pgbouncer/usr/sbin/pgbouncer
+pgbouncer: $(PGBOUNCER)
+
+$(PGBOUNCER):
+	rm -rf .venv-agents/pgbouncer && mkdir -p .venv-agents/pgbouncer
+	$(APT_UPDATE) && cd .venv-agents/pgbouncer && apt-get download -qq pgbouncer \
+		$$(apt-cache depends pgbouncer | awk '/Depends: lib(c-?ares|event)/ {print $$2}')
+	cd .venv-agents/pgbouncer && for package in *.deb; do dpkg-deb --extract $$package . && rm $$package; done
+	touch $@
+
 # For the tests of agents that use S3. Debian has no S3 server that verifies signatures.
 .PHONY: seaweedfs
 WEED := .venv-agents/weed

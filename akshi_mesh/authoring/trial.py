@@ -167,7 +167,7 @@ class ProgramTrial:
             image.authority,
             self._respond,
             LoopShare(),
-            serve_postgres=self._refuse_database,
+            serve_postgres=partial(self._refuse_database, image),
             is_for_postgres=image.endpoints.is_for_postgres,
         )
         ours, theirs = socket.socketpair()
@@ -202,13 +202,22 @@ class ProgramTrial:
         self._was_refused = True
         return refusal(Fault(FaultCode.UNAVAILABLE, "requests are disabled during the test run"))
 
-    async def _refuse_database(self, connected: trio.socket.SocketType, host: str) -> None:
+    async def _refuse_database(
+        self, image: NativeImage, connected: trio.socket.SocketType, host: str
+    ) -> None:
         """Answer a driver as a node does before the first task."""
         from sandbox.runtimes.native.loopback.postgres.relay import PostgresRelay
 
         self._was_refused = True
         no_tasks = tasks.TaskTable(lambda *_: None)
-        relay = PostgresRelay(self.spec.name, (), no_tasks, ProcessLabel(), retire=lambda: None)
+        relay = PostgresRelay(
+            self.spec.name,
+            (),
+            no_tasks,
+            ProcessLabel(),
+            retire=lambda: None,
+            authority=image.authority,
+        )
         await relay.serve(connected, host)
 
     async def _wait_ended(self, program: Program) -> None:

@@ -5,6 +5,7 @@ import os
 import shlex
 import stat
 import sys
+import unicodedata
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -99,11 +100,15 @@ def ask_value(name: str) -> str:
             output.note(f"joined {len(lines)} wrapped lines into {len(value)} characters")
         return value
     data = sys.stdin.buffer.read(_BYTES_MAX + 3)  # with room for the line end
+    return _decoded(data.removesuffix(b"\n").removesuffix(b"\r"), "value")
+
+
+def _decoded(data: bytes, what: str) -> str:
     try:
-        return data.removesuffix(b"\n").removesuffix(b"\r").decode("ascii")
+        return data.decode()
     except UnicodeDecodeError:
         # Drop the cause, since it contains the bytes of the secret.
-        raise UsageError("the value must be one line of printable ASCII") from None
+        raise UsageError(f"the {what} must be text in UTF-8") from None
 
 
 def ask_credential(prompt: str, *, is_hidden: bool = True) -> str:
@@ -117,11 +122,11 @@ def ask_credential(prompt: str, *, is_hidden: bool = True) -> str:
         if others:
             raise UsageError(f"the pasted text has {len(others) + 1} lines; expected one")
     else:
-        line = sys.stdin.buffer.readline(_BYTES_MAX + 3).decode("latin-1").rstrip("\r\n")
+        line = _decoded(sys.stdin.buffer.readline(_BYTES_MAX + 3).rstrip(b"\r\n"), prompt)
     if not line:
         raise UsageError(f"no {prompt} was given", hint="type it, or pipe it to standard input")
-    if not (line.isascii() and line.isprintable()):
-        raise UsageError(f"the {prompt} must be one line of printable ASCII")
+    if any(unicodedata.category(char) == "Cc" for char in line):
+        raise UsageError(f"the {prompt} must be one line without control characters")
     return line
 
 

@@ -8,21 +8,44 @@ No error quotes the URL, because a mistyped password could be in any part of it.
 
 import ipaddress
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, Self
 from urllib.parse import quote, unquote, urlsplit
 
 from sandbox.errors import MalformedInput
-from sandbox.postgres.errors import PasswordInUrl
+from sandbox.fingerprint import HASHED_IF_SET
+from sandbox.postgres.errors import PasswordInUrl, StartupRefused
+from sandbox.postgres.settings import ROUTING_NAMES, owner_options
 
 DEFAULT_PORT: Final = 5432
 _NAME_BYTES_MAX: Final = 255  # PostgreSQL keeps 63, but a pooler's user name can be longer
 _FORM: Final = "write it as postgresql://USER@HOST:PORT/DATABASE"
 _SCHEME: Final = re.compile(r"postgres(?:ql)?(?:\+\w+)?")  # SQLAlchemy appends the driver
 _HOST_NAME: Final = re.compile(r"[a-z0-9_-]{1,63}(?:\.[a-z0-9_-]{1,63}){0,30}\.?")
-_PARAMETERS: Final = ("sslmode", "sslrootcert", "channel_binding", "user")
-_PARAMETER_WITH_AT: Final = re.compile(r"[?&](?:user|sslrootcert)=")
+_SETTING_BYTES_MAX: Final = 2_000  # a fifth of a startup packet
+_TIMEOUT_S_MAX: Final = 3_600
+_PARAMETERS: Final = (
+    "sslmode",
+    "sslrootcert",
+    "channel_binding",
+    "user",
+    "application_name",
+    "options",
+    "connect_timeout",
+)
+# Providers put these into their URLs. They tune a client's pool or socket, and change no result.
+_DROPPED: Final = (
+    "pgbouncer",
+    "connection_limit",
+    "pool_timeout",
+    "supa",
+    "keepalives",
+    "keepalives_idle",
+    "keepalives_interval",
+    "keepalives_count",
+)
+_PARAMETER_WITH_AT: Final = re.compile(r"[?&](?:user|sslrootcert|application_name|options)=")
 
 
 class DatabaseTls(StrEnum):
@@ -40,6 +63,8 @@ class DatabaseAddress:
     Attributes:
         ca_file: The only CAs to trust, in PEM format. If empty, the system's CAs are trusted.
         requires_binding: Whether to refuse a login without SCRAM's channel binding.
+        options: The command line for the server, which may only have settings.
+        connect_timeout_s: The time limit of a login, or 0 for the node's default.
     """
 
     host: str
@@ -49,6 +74,9 @@ class DatabaseAddress:
     tls: DatabaseTls = DatabaseTls.VERIFY_FULL
     ca_file: str = ""
     requires_binding: bool = False
+    application_name: str = field(default="", metadata=HASHED_IF_SET)
+    options: str = field(default="", metadata=HASHED_IF_SET)
+    connect_timeout_s: int = field(default=0, metadata=HASHED_IF_SET)
 
     def __post_init__(self) -> None:
         if not _HOST_NAME.fullmatch(self.host) and not _ip_address(self.host):
@@ -70,6 +98,22 @@ class DatabaseAddress:
                 "has sslmode=verify-ca without a CA file, so any public certificate would pass",
                 hint="add sslrootcert=FILE, or use sslmode=verify-full",
             )
+        self._check_settings()
+
+    def _check_settings(self) -> None:
+        for name, text in (("application_name", self.application_name), ("options", self.options)):
+            if not text.isprintable() or len(text.encode()) > _SETTING_BYTES_MAX:
+                hint = f"use at most {_SETTING_BYTES_MAX:,} bytes of printable text"
+                raise _invalid(f"has an invalid value for {name}", hint=hint)
+        try:
+            owner_options(self.options)
+        except StartupRefused:
+            raise _invalid(
+                "has options that are not settings, or that change the login",
+                hint="write each setting as -c%20NAME%3DVALUE, with %20 between them",
+            ) from None
+        if not 0 <= self.connect_timeout_s <= _TIMEOUT_S_MAX:
+            raise _invalid_timeout()
 
     @classmethod
     def parse(cls, url: str, *, ca_file: str = "") -> Self:
@@ -103,7 +147,34 @@ class DatabaseAddress:
         needs_tls = bool(ca_file) or requires_binding or not is_loopback(host)
         tls = _tls(parameters.get("sslmode", "prefer"), needs_tls=needs_tls)
         ca_file = "" if ca_file == "system" else ca_file
-        return cls(host, port, user, database, tls, ca_file, requires_binding)
+        timeout = parameters.get("connect_timeout", "0")
+        if not re.fullmatch(r"[0-9]{1,9}", timeout):
+            raise _invalid_timeout()
+        return cls(
+            host,
+            port,
+            user,
+            database,
+            tls,
+            ca_file,
+            requires_binding,
+            application_name=parameters.get("application_name", ""),
+            options=parameters.get("options", ""),
+            connect_timeout_s=int(timeout),
+        )
+
+    @property
+    def settings(self) -> dict[str, bytes]:
+        """The server's settings that the URL fixes, by their names in lower case."""
+        settings = owner_options(self.options)
+        if self.application_name:
+            settings["application_name"] = self.application_name.encode()
+        return settings
+
+    @property
+    def route(self) -> tuple[tuple[str, bytes], ...]:
+        """The options with which a proxy at this host chooses the server."""
+        return tuple(pair for pair in self.settings.items() if pair[0] in ROUTING_NAMES)
 
     @property
     def is_loopback(self) -> bool:
@@ -121,6 +192,12 @@ class DatabaseAddress:
             url += f"&sslrootcert={quote(self.ca_file)}"
         if self.requires_binding:
             url += "&channel_binding=require"
+        if self.application_name:
+            url += f"&application_name={quote(self.application_name)}"
+        if self.options:
+            url += f"&options={quote(self.options)}"
+        if self.connect_timeout_s:
+            url += f"&connect_timeout={self.connect_timeout_s}"
         return url
 
 
@@ -143,7 +220,7 @@ def _parameters(query: str) -> dict[str, str]:
     if "password" in found:
         raise _has_password()
     for name, equals, _ in pairs:
-        if _decoded(name) not in _PARAMETERS:
+        if _decoded(name) not in (*_PARAMETERS, *_DROPPED):
             is_name = equals and name.isidentifier()
             raise _invalid(
                 f"has the parameter {name[:40]}" if is_name else "has an unknown parameter",
@@ -175,6 +252,11 @@ def _invalid(why: str, *, hint: str = _FORM) -> MalformedInput:
     error = MalformedInput(f"the database URL {why}")
     error.hint = hint
     return error
+
+
+def _invalid_timeout() -> MalformedInput:
+    hint = f"use a whole number of seconds, up to {_TIMEOUT_S_MAX:,}"
+    return _invalid("has an invalid connect_timeout", hint=hint)
 
 
 def _has_password() -> PasswordInUrl:

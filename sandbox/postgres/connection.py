@@ -106,7 +106,8 @@ async def log_in(
     Raises:
         DatabaseFailure: With a cause for the driver, and a hint for the owner.
     """
-    with ExitStack() as on_failure, _talking_to(address, LOGIN_TIMEOUT_S):
+    timeout_s = address.connect_timeout_s or LOGIN_TIMEOUT_S
+    with ExitStack() as on_failure, _talking_to(address, timeout_s):
         tls = None
         if address.tls is not DatabaseTls.OFF:
             tls = await trio.to_thread.run_sync(tls_context, address, abandon_on_cancel=True)

@@ -5,6 +5,7 @@ bytes that precede a TLS handshake can never be taken for encrypted ones.
 """
 
 import secrets
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -36,8 +37,11 @@ from sandbox.postgres.startup import (
 )
 
 OPENING_TIMEOUT_S: Final = 30.0
-# A login has about 20 messages, and the role check at most 70.
+# A login has about 20 messages, and the role check at most 110.
 MESSAGES_MAX: Final = 200
+_NAMES_CHARS_MAX: Final = 400  # of the settings in an error
+# A bad value, an unknown or malformed name, and a setting that no session can change.
+_BAD_SETTING: Final = ("22023", "0A000", "42704", "42602", "55P02")
 
 
 async def receive_exactly(stream: trio.abc.ReceiveStream, size_bytes: int) -> bytes:
@@ -54,22 +58,31 @@ async def receive_exactly(stream: trio.abc.ReceiveStream, size_bytes: int) -> by
 # --- with the driver ------------------------------------------------------------------------------
 
 
-async def read_opening(driver: trio.abc.Stream) -> DriverStartup | CancelKey:
-    """Read a driver's request, after declining encryption, which a jail's loopback does not need.
+async def read_opening(
+    driver: trio.abc.Stream, accept_tls: Callable[[], Awaitable[trio.abc.Stream]]
+) -> DriverStartup | CancelKey:
+    """Read a driver's request. If it asks for TLS, continue on the stream from `accept_tls`.
+
+    A jail's loopback needs no encryption, but code that was written for a remote server insists.
 
     Raises:
         StartupRefused: The request is invalid, not allowed, or did not arrive.
     """
-    undeclined = {TLS_REQUEST, GSS_REQUEST}
+    unanswered = {TLS_REQUEST, GSS_REQUEST}
     try:
         with trio.fail_after(OPENING_TIMEOUT_S):
             while True:
                 size_bytes = parse_length(await receive_exactly(driver, 4))
                 body = await receive_exactly(driver, size_bytes)
-                if body not in undeclined:
+                if body not in unanswered:
                     return parse_opening(body)
-                undeclined.remove(body)
-                await driver.send_all(b"N")
+                if body == TLS_REQUEST:
+                    unanswered.clear()
+                    await driver.send_all(b"S")
+                    driver = await accept_tls()
+                else:
+                    unanswered.remove(body)
+                    await driver.send_all(b"N")
     except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
         raise StartupRefused("the startup packet did not arrive") from None
 
@@ -103,7 +116,7 @@ async def start_session(
 ) -> FinishedLogin:
     """Log in, and check the role. The caller limits the time, and handles a broken stream."""
     exchange = PasswordExchange(address, password, channel, secrets.token_urlsafe(24).encode())
-    await server.send_all(startup.packet_for(address.user, address.database))
+    await server.send_all(startup.packet_for(address))
     statuses: dict[bytes, bytes] = {}
     server_key = None
     for _ in range(MESSAGES_MAX):
@@ -166,6 +179,7 @@ async def _receive(server: trio.abc.Stream) -> tuple[bytes, bytes]:
 def _refusal(sqlstate: str, address: DatabaseAddress, startup: DriverStartup) -> DatabaseFailure:
     """Explain a server's error from its code alone."""
     role = repr(address.user)
+    names = ", ".join(startup.names_for(address))[:_NAMES_CHARS_MAX]
     kind: type[DatabaseFailure] = DatabaseLoginFailed
     why = f"refused the login with error {sqlstate}"
     hint = "see the server's log for the reason"
@@ -184,19 +198,26 @@ def _refusal(sqlstate: str, address: DatabaseAddress, startup: DriverStartup) ->
     elif sqlstate == NOT_PERMITTED:
         why = f"does not let role {role} connect to database {address.database!r}"
         hint = "grant CONNECT on the database to the role"
+        if names:
+            why += f", or change one of the settings {names}"
+            hint += ", or remove the setting that needs a privilege"
     elif sqlstate == TOO_MANY_CONNECTIONS:
         kind = DatabaseUnreachable
         why = "has too many connections"
         hint = "use a smaller pool, or raise the connection limit of the role or the server"
     elif sqlstate == PROTOCOL_VIOLATION:  # PgBouncer has this one code for every refusal
-        why = "rejected the password, the database or a startup parameter"
+        why = "rejected the password or the database"
         hint = "see the log of the server, or of the connection pooler in front of it"
+        if names:
+            why = f"rejected the password, the database or one of the settings {names}"
+            hint += "; a pooler accepts few settings at login, so use ALTER ROLE ... SET for others"
     elif sqlstate.startswith("57P"):
         kind = DatabaseUnreachable
         why = "is starting or shutting down"
         hint = "try again when the server is up"
-    elif sqlstate in {"22023", "42704", "0A000"} and startup.settings:
-        kind = StartupRefused
-        why = f"rejected one of the settings {', '.join(name for name, _ in startup.settings)}"
-        hint = "correct the setting in the agent's code"
+    elif sqlstate in _BAD_SETTING and names:
+        if startup.parameters or startup.options:
+            kind = StartupRefused
+        why = f"rejected one of the settings {names}"
+        hint = "correct the setting in the agent's code, or in the database's URL"
     return kind(f"the database server {why}", hint=hint, sqlstate=sqlstate)

@@ -8,6 +8,7 @@ from sandbox.postgres.errors import REJECTED, protocol_violation
 HEADER_BYTES: Final = 5
 # The messages of a login are far shorter. Relayed messages are not parsed, and have no limit.
 BODY_BYTES_MAX: Final = 16_384
+FAREWELL_KINDS: Final = (b"E", b"N")  # a server that crashes sends a notice instead of an error
 _SQLSTATE: Final = re.compile(rb"[0-9A-Z]{5}")
 
 
@@ -37,6 +38,18 @@ def sqlstate_of(body: bytes) -> str:
         if field.startswith(b"C") and _SQLSTATE.fullmatch(field[1:]):
             return field[1:].decode()
     return REJECTED
+
+
+def farewell_code(data: bytes) -> str | None:
+    """Return the code of the last message, if `data` is nothing but whole errors and notices."""
+    code = None
+    while data:
+        end = 1 + int.from_bytes(data[1:HEADER_BYTES])
+        if not data.startswith(FAREWELL_KINDS) or not HEADER_BYTES <= end <= len(data):
+            return None
+        code = sqlstate_of(data[HEADER_BYTES:end])
+        data = data[end:]
+    return code
 
 
 def parse_row(body: bytes) -> tuple[str, ...]:

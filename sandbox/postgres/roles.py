@@ -17,6 +17,7 @@ from typing import Final, Self
 
 from sandbox.postgres.address import DatabaseAddress
 from sandbox.postgres.errors import RoleTooPowerful, protocol_violation
+from sandbox.postgres.settings import LIBRARY_NAMES
 
 _FILES: Final = "can reach the server's files"
 _PROGRAMS: Final = "can run programs on the server"
@@ -50,15 +51,16 @@ _FUNCTIONS: Final = {
     "pg_read_file": _FILES,
 }
 # Since version 15, a role can be granted the right to set these, or to use ALTER SYSTEM.
-_PARAMETERS: Final = {
-    "dynamic_library_path": _PROGRAMS,
-    "extension_control_path": _PROGRAMS,
-    "session_preload_libraries": _PROGRAMS,
-}
+_PARAMETERS: Final = dict.fromkeys(LIBRARY_NAMES, _PROGRAMS)
 _ALTER_SYSTEM: Final = {"alter system": "can change the server's configuration"}
-_POWERS: Final = _ATTRIBUTES | _ROLES | _FUNCTIONS | _ALTER_SYSTEM | _PARAMETERS  # the worst first
+# Every predefined role but `pg_database_owner` applies to all databases, and new ones keep coming.
+# Only they can have a name that starts with "pg_".
+_PREDEFINED: Final = {"predefined": "has rights in the server's other databases"}
+# The worst come first.
+_POWERS: Final = _ATTRIBUTES | _ROLES | _FUNCTIONS | _ALTER_SYSTEM | _PARAMETERS | _PREDEFINED
 _OLD_VERSION: Final = re.compile(rb"(?:[0-9]|1[0-4])(?![0-9])")
 _END: Final = ("end", "")
+_NAME_CHARS_MAX: Final = 63
 
 
 def _one_of(names: Iterable[str]) -> str:
@@ -68,11 +70,21 @@ def _one_of(names: Iterable[str]) -> str:
 _REACHABLE: Final = """WITH reachable AS (
     SELECT oid, rolname, rolsuper, rolcreaterole, rolreplication FROM pg_catalog.pg_roles
     WHERE pg_catalog.pg_has_role(SESSION_USER, oid, 'MEMBER'))"""
-# Each row is a key of `_POWERS`, and a role that has this power. The SET lasts only for this query.
+_IS_PREDEFINED: Final = """(reachable.rolname OPERATOR(pg_catalog.~) '^pg_'::pg_catalog.text
+    AND reachable.rolname OPERATOR(pg_catalog.<>) 'pg_database_owner'::pg_catalog.name)"""
+# Each row is a key of `_POWERS`, and a role that has this power. A row "revoke" has one of the
+# login role's own memberships that leads to a refused role.
+# The SETs last only for this query, and keep the driver's settings from disturbing it.
 # Only internal and C functions (languages 12 and 13) count, since anyone can write a namesake.
-_COMMON_CHECK: Final = f"""SET LOCAL statement_timeout = 0;
+_COMMON_CHECK: Final = f"""SET LOCAL statement_timeout = 0; SET LOCAL client_min_messages = error;
 {_REACHABLE}
 SELECT rolname, rolname FROM reachable WHERE rolname {_one_of(_ROLES)}
+UNION ALL (SELECT 'predefined', rolname FROM reachable WHERE {_IS_PREDEFINED} LIMIT 10)
+UNION ALL (SELECT DISTINCT 'revoke'::pg_catalog.name, pg_catalog.pg_get_userbyid(roleid)
+    FROM pg_catalog.pg_auth_members, reachable
+    WHERE pg_catalog.pg_get_userbyid(member) OPERATOR(pg_catalog.=) SESSION_USER
+    AND ({_IS_PREDEFINED} OR rolname {_one_of(_ROLES)})
+    AND pg_catalog.pg_has_role(roleid, reachable.oid, 'MEMBER') LIMIT 20)
 UNION ALL (SELECT 'rolsuper', rolname FROM reachable WHERE rolsuper LIMIT 10)
 UNION ALL (SELECT 'rolcreaterole', rolname FROM reachable WHERE rolcreaterole LIMIT 10)
 UNION ALL (SELECT 'rolreplication', rolname FROM reachable WHERE rolreplication LIMIT 10)
@@ -118,18 +130,25 @@ def role_check(server_version: bytes) -> str:
 def check_role(address: DatabaseAddress, rows: Sequence[tuple[str, ...]]) -> None:
     """Raise `RoleTooPowerful` unless the rows of `role_check` show a narrow role."""
     for key, power in _POWERS.items():
-        holders = [row[-1] for row in rows if row[:1] == (key,)]
-        if holders:
+        if holders := _names_in(rows, key):
             # Only the hint names the other role, because that name is text from the server.
             is_own = address.user in holders
             relation = "" if is_own else "is a member of a role that "
-            revoke = "" if is_own else f"revoke its membership in {holders[0][:63]!r}, or "
+            revoke = "" if is_own else f"revoke its membership in {holders[0]!r}, or "
+            granted = sorted(filter(str.isprintable, _names_in(rows, "revoke")))
+            if granted and key in _ROLES | _PREDEFINED:
+                roles = ", ".join(map(_identifier, granted))
+                revoke = f"run `REVOKE {roles} FROM {_identifier(address.user)};`, or "
             raise RoleTooPowerful(
                 f"the database role {address.user!r} {relation}{power}, which is not allowed",
                 hint=f"{revoke}use a narrow role, such as: {narrow_role_sql(address)}",
             )
     if list(rows) != [_END]:
         raise protocol_violation("an invalid answer to the role check")
+
+
+def _names_in(rows: Sequence[tuple[str, ...]], key: str) -> list[str]:
+    return [row[-1][:_NAME_CHARS_MAX] for row in rows if row[:1] == (key,)]
 
 
 def narrow_role_sql(address: DatabaseAddress) -> str:

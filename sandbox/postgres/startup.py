@@ -1,20 +1,20 @@
 """The first packet of a connection: the options that a driver may set, and the forwarded packet.
 
 A startup packet can set any of the server's settings, choose the user and the database, and open a
-replication connection. So it is never forwarded. The node parses it, keeps the settings on an
-allowlist, and writes a packet of its own. It unpacks `options` too, so the server never parses that
-command line, and cannot read it differently.
+replication connection. So it is never forwarded. The node parses it, checks each setting (see
+`settings.py`), and writes a packet of its own.
 
 Protocol 3.2 differs from 3.0 only in its longer cancel keys. The node issues its own keys, so it
 speaks 3.2 to a driver that asks for it, and 3.0 to every server.
 """
 
-from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from sandbox.postgres.errors import NOT_PERMITTED, NOT_SUPPORTED, StartupRefused
+from sandbox.postgres.address import DatabaseAddress
+from sandbox.postgres.errors import NOT_SUPPORTED, StartupRefused
 from sandbox.postgres.messages import message
+from sandbox.postgres.settings import ServerSetting, format_options, parse_options
 
 PACKET_BYTES_MAX: Final = 10_000  # PostgreSQL's own limit
 TLS_REQUEST: Final = (80877103).to_bytes(4)
@@ -23,22 +23,7 @@ _CANCEL_REQUEST: Final = (80877102).to_bytes(4)
 _MAJOR: Final = 3
 _NEWEST_MINOR: Final = 2
 _SECRET_BYTES: Final = range(4, 257)
-_SHOWN_CHARS_MAX: Final = 64
-
-ALLOWED_SETTINGS: Final = (
-    "application_name",
-    "client_encoding",
-    "datestyle",
-    "extra_float_digits",  # the drivers for Java and Go always send it
-    "idle_in_transaction_session_timeout",
-    "idle_session_timeout",
-    "lock_timeout",
-    "search_path",
-    "statement_timeout",
-    "timezone",
-    "transaction_timeout",
-)
-_IGNORED: Final = ("user", "database")
+_IGNORED: Final = (b"user", b"database")
 _EXTENSION_PREFIX: Final = b"_pq_."
 
 
@@ -68,12 +53,14 @@ class DriverStartup:
 
     Attributes:
         minor: The minor version of the protocol that it asked for.
-        settings: The allowed settings, with their names in lower case.
+        parameters: The settings that it sent as parameters of their own.
+        options: The settings that it sent in `options`.
         extensions: The protocol extensions that it asked for. The node declines them all.
     """
 
     minor: int = 0
-    settings: tuple[tuple[str, bytes], ...] = ()
+    parameters: tuple[ServerSetting, ...] = ()
+    options: tuple[ServerSetting, ...] = ()
     extensions: tuple[bytes, ...] = ()
 
     @property
@@ -94,10 +81,25 @@ class DriverStartup:
             b"v", _version(self._agreed_minor) + len(self.extensions).to_bytes(4) + names
         )
 
-    def packet_for(self, user: str, database: str) -> bytes:
-        """Return the startup packet for the server."""
-        pairs = (("user", user.encode()), ("database", database.encode()), *self.settings)
-        body = b"".join(b"%s\0%s\0" % (name.encode(), value) for name, value in pairs)
+    def names_for(self, address: DatabaseAddress) -> list[str]:
+        """Return the names of the settings that the server gets, from the driver and the URL."""
+        keys = (setting.key for setting in (*self.parameters, *self.options))
+        return list(dict.fromkeys((*keys, *address.settings)))
+
+    def packet_for(self, address: DatabaseAddress) -> bytes:
+        """Return the server's startup packet. A setting in `address` replaces the driver's."""
+        fixed = address.settings
+        pairs = [(b"user", address.user.encode()), (b"database", address.database.encode())]
+        for setting in self.parameters:
+            if setting.key not in fixed:
+                pairs.append((setting.name, setting.value))
+        if address.application_name:
+            pairs.append((b"application_name", address.application_name.encode()))
+        from_driver = format_options(option for option in self.options if option.key not in fixed)
+        # The owner's line is sent unchanged, so it comes last, where a final backslash is inert.
+        if options := b" ".join(filter(None, (from_driver, address.options.encode()))):
+            pairs.append((b"options", options))
+        body = b"".join(b"%s\0%s\0" % pair for pair in pairs)
         return message(b"", _version(0) + body + b"\0")
 
 
@@ -124,57 +126,14 @@ def parse_opening(body: bytes) -> DriverStartup | CancelKey:
     words = body[4:].split(b"\0")
     if len(words) % 2 or words[-2:] != [b"", b""]:
         raise StartupRefused("the startup packet is malformed")
-    from_options: dict[str, bytes] = {}
-    direct: dict[str, bytes] = {}
+    parameters = []
+    options: tuple[ServerSetting, ...] = ()
     extensions = []
     for name, value in list(zip(words[::2], words[1::2], strict=True))[:-1]:
         if name.startswith(_EXTENSION_PREFIX):
             extensions.append(name)
         elif name == b"options":
-            from_options.update(_options(value))
-        elif name.decode("latin-1") not in _IGNORED:
-            direct[_allowed(name)] = value
-    settings = from_options | direct  # the server's order of precedence
-    return DriverStartup(int.from_bytes(body[2:4]), tuple(settings.items()), tuple(extensions))
-
-
-def _options(line: bytes) -> Iterator[tuple[str, bytes]]:
-    """Yield the settings of a command line with `-c NAME=VALUE` and `--NAME=VALUE`."""
-    words = filter(None, _split(line))
-    for word in words:
-        assignment = next(words, b"") if word == b"-c" else word[2:]
-        name, equals, value = assignment.partition(b"=")
-        if not word.startswith((b"-c", b"--")) or not equals:
-            raise StartupRefused(
-                f"options may only have -c NAME=VALUE, but has {_shown(word)}",
-                sqlstate=NOT_PERMITTED,
-            )
-        yield _allowed(name.replace(b"-", b"_")), value
-
-
-def _split(line: bytes) -> Iterator[bytes]:
-    """Split at each space, unless a backslash escapes it."""
-    word = bytearray()
-    chars = (bytes([byte]) for byte in line)
-    for char in chars:
-        if char.isspace():
-            yield bytes(word)
-            word.clear()
-        else:
-            word += next(chars, b"") if char == b"\\" else char
-    yield bytes(word)
-
-
-def _allowed(name: bytes) -> str:
-    setting = name.lower().decode("latin-1")
-    if setting not in ALLOWED_SETTINGS:
-        raise StartupRefused(
-            f"the startup parameter {_shown(name)} is not allowed: use SET after connecting, "
-            f"or one of {', '.join(ALLOWED_SETTINGS)}",
-            sqlstate=NOT_PERMITTED,
-        )
-    return setting
-
-
-def _shown(word: bytes) -> str:
-    return ascii(word[:_SHOWN_CHARS_MAX].decode("latin-1"))
+            options = parse_options(value)
+        elif name not in _IGNORED:
+            parameters.append(ServerSetting(name, value))
+    return DriverStartup(int.from_bytes(body[2:4]), tuple(parameters), options, tuple(extensions))

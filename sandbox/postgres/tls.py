@@ -1,4 +1,4 @@
-"""TLS to a database server: its settings, its channel binding, and a stream that is fast in bulk.
+"""TLS for databases: the settings for a server, channel binding, and a stream that is fast in bulk.
 
 `trio.SSLStream` returns one record for each read, at the cost of several steps of the event loop,
 and PostgreSQL writes records of 8 KiB. The stream here decrypts all that has arrived in one step.
@@ -7,6 +7,7 @@ It can be this simple because renegotiation is off: reading never has to write, 
 
 import functools
 import ssl
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -14,6 +15,7 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
 
+from sandbox.pacing.rate import settle
 from sandbox.postgres.address import DatabaseAddress, DatabaseTls
 from sandbox.postgres.errors import DatabaseLoginFailed
 
@@ -22,17 +24,23 @@ _RECORD_BYTES_MAX: Final = 16_384
 
 
 class DatabaseTlsStream(trio.abc.Stream):
-    """A TLS client for one reading and one writing task. Call `handshake` first.
+    """A TLS stream for one reading and one writing task. Call `handshake` first.
+
+    It is a client of `host`, or without one, a server.
 
     The connection may end without TLS's closing alert. PostgreSQL's messages have lengths, so a
     driver notices a truncated one.
     """
 
-    def __init__(self, transport: trio.abc.Stream, context: ssl.SSLContext, host: str) -> None:
+    def __init__(
+        self, transport: trio.abc.Stream, context: ssl.SSLContext, host: str | None = None
+    ) -> None:
         self._transport = transport
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
+        self._tls = context.wrap_bio(
+            self._incoming, self._outgoing, server_side=host is None, server_hostname=host
+        )
         self._has_ended = False
 
     async def handshake(self) -> None:
@@ -58,14 +66,27 @@ class DatabaseTlsStream(trio.abc.Stream):
             raise trio.BrokenResourceError from failure
         await self._transport.send_all(self._outgoing.read())
 
+    def last_bytes(self, data: bytes) -> bytes:
+        """Return `data` and the closing alert in encrypted form, for a caller that cannot wait."""
+        with suppress(ssl.SSLError):  # `unwrap` wants to read the other side's alert
+            self._tls.write(data)
+            self._tls.unwrap()
+        return self._outgoing.read()
+
     async def wait_send_all_might_not_block(self) -> None:
         await self._transport.wait_send_all_might_not_block()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        has_filled = False
         while True:
             data = self._decrypt(max_bytes or _CHUNK_BYTES)
-            if data or self._has_ended or not await self._fill():
+            if data or self._has_ended:
                 return data
+            if has_filled:
+                await settle()  # the caller pays only for data, and records can be empty
+            has_filled = await self._fill()
+            if not has_filled:
+                return b""
 
     async def aclose(self) -> None:
         await self._transport.aclose()
@@ -86,6 +107,9 @@ class DatabaseTlsStream(trio.abc.Stream):
             self._has_ended = not record
             records.append(record)
             max_bytes -= len(record)
+        # Each refused renegotiation queues an alert, which only the next write would send.
+        if self._outgoing.pending > _RECORD_BYTES_MAX:
+            raise trio.BrokenResourceError
         return b"".join(records)
 
 

@@ -72,7 +72,7 @@ class PostgresGrant:
         the password is not found, instead of being sent to another server.
         """
         address = self.address
-        login = repr((address.host, address.port, address.user, address.database))
+        login = repr((address.host, address.port, address.user, address.database, *address.route))
         return f"{DATABASE_PLACES}{self.name}/{_digest(login)}"
 
 

@@ -60,6 +60,7 @@ _AS_QP = bytes.maketrans(b"%=\r\n", b"=\xff  ")
 _FROM_QP = bytes.maketrans(b"\xfe\xff", b"%=")
 _BREAKS = (b" \t", b"\r\n", bytes(range(128, 256)))  # whitespace and non-ASCII bytes
 _STARS = b"\0" + b"*" * 255  # zero bytes are preserved, so masked UTF-16 also reads as stars
+_CONTINUATION_BYTES = range(0x80, 0xC0)  # of UTF-8
 _ESCAPE = re.compile(rb"%[0-9A-Fa-f]{2}")
 
 VALUE_BYTES_MIN: Final = 16  # shorter values can occur by chance or be guessed
@@ -74,6 +75,7 @@ FORMAT_DEFAULT: Final = "Bearer {}"
 PLAIN: Final = "{}"
 BASE64: Final = "{base64}"  # for Basic authentication, with the value `user:password`
 _VALUE = re.compile(r"[\x21-\x7e]([\x20-\x7e]*[\x21-\x7e])?")
+_LOGIN_VALUE = re.compile(r"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
 _HEADER = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")  # RFC 9110 §5.6.2
 _FORMAT = re.compile(r"[\x21-\x7e]([\x20-\x7e]*[\x21-\x7e])?")
 # The prefix for the node's own users of secrets. Agent names cannot contain a colon.
@@ -108,7 +110,7 @@ class Watch:
     def over(cls, name: str, *texts: bytes, is_guessable: bool = False) -> Self:
         """Build search patterns for the secret `name`, which any of `texts` would reveal.
 
-        The texts must be ASCII, and too long to occur by chance.
+        The texts must be UTF-8, and too long to occur by chance.
 
         Cost: about 50 us for a text of 40 bytes.
         """
@@ -310,7 +312,8 @@ class Redactor:
         found = self._found(data, cut=len(data))
         if not found:
             return text
-        clean, _ = _redact_until(data, found, cut=len(data), covered=0)
+        whole = [_whole_characters(data, start, end) for start, end in found]
+        clean, _ = _redact_until(data, whole, cut=len(data), covered=0)
         return clean.decode("utf-8", "surrogatepass")
 
     def _advance(self, *, is_end: bool) -> bytes:
@@ -354,6 +357,15 @@ def _common(spelling: bytes, text: bytes, known: int) -> int:
     """
     pairs = zip(spelling[known:], text[known:], strict=False)
     return known + sum(1 for _ in takewhile(lambda pair: pair[0] == pair[1], pairs))
+
+
+def _whole_characters(data: bytes, start: int, end: int) -> tuple[int, int]:
+    """Widen a range of UTF-8 `data`, because part of a secret can end inside a character."""
+    while data[start] in _CONTINUATION_BYTES:
+        start -= 1
+    while end < len(data) and data[end] in _CONTINUATION_BYTES:
+        end += 1
+    return start, end
 
 
 def _redact_until(
@@ -408,12 +420,12 @@ def _base64_cores(text: bytes) -> Iterator[bytes]:
 
 def _escaped(text: bytes) -> Iterator[bytes]:
     """Yield `text` with its special characters escaped in the common JSON, HTML and URL styles."""
-    plain = text.decode("ascii")
-    in_json = json.dumps(plain)[1:-1]
-    slashed = in_json.replace("/", "\\/")
-    for escaped in (in_json, slashed, in_json.translate(_GO), plain.translate(_DOT_NET)):
-        yield escaped.encode()
-        yield json.dumps(escaped)[1:-1].encode()  # JSON nested in the text of an MCP result
+    plain = text.decode()
+    for in_json in {json.dumps(plain, ensure_ascii=way)[1:-1]: None for way in (True, False)}:
+        slashed = in_json.replace("/", "\\/")
+        for escaped in (in_json, slashed, in_json.translate(_GO), plain.translate(_DOT_NET)):
+            yield escaped.encode()
+            yield json.dumps(escaped)[1:-1].encode()  # JSON nested in the text of an MCP result
     yield html.escape(plain, quote=False).encode()
     yield html.escape(plain).encode()
     for safe in _SAFE:
@@ -427,10 +439,12 @@ def _fully_escaped(text: bytes) -> Iterator[bytes]:
     pairs = [digits[at : at + 2] for at in range(0, len(digits), 2)]
     yield digits.encode()
     yield "".join(f"%{pair}" for pair in pairs).encode()
-    yield "".join(f"\\u00{pair}" for pair in pairs).encode()
-    yield "".join(f"&#x{pair};" for pair in pairs).encode()
-    yield "".join(f"&#{byte};" for byte in text).encode()
-    yield text.decode("ascii").encode("utf-16-le")
+    plain = text.decode()
+    units = plain.encode("utf-16-be").hex(" ", 2).split()
+    yield "".join(f"\\u{unit}" for unit in units).encode()
+    yield "".join(f"&#x{ord(char):02x};" for char in plain).encode()
+    yield "".join(f"&#{ord(char)};" for char in plain).encode()
+    yield plain.encode("utf-16-le")
 
 
 @dataclass(frozen=True, slots=True)
@@ -600,7 +614,7 @@ def check_value(name: str, value: str, bindings: Sequence[SecretBinding] = ()) -
     chance. The error message never contains any part of the value.
 
     A value may be shorter if all its `bindings` are for databases. The node then sends it only in a
-    login, whose responses no agent sees, so it is never scanned for.
+    login, whose responses no agent sees, so it is never scanned for. It need not be ASCII either.
     """
     places = [binding.place for binding in bindings]
     is_login = bool(places) and all(place.startswith(DATABASE_PLACES) for place in places)
@@ -608,7 +622,11 @@ def check_value(name: str, value: str, bindings: Sequence[SecretBinding] = ()) -
     if not shortest <= len(value) <= VALUE_BYTES_MAX:
         why = f"expected a value of {shortest} to {VALUE_BYTES_MAX} characters"
         raise MalformedInput(f"{why}, not {len(value)}", what="secret", text=name)
-    if not _VALUE.fullmatch(value):
+    if is_login:
+        if not _LOGIN_VALUE.fullmatch(value) or len(value.encode()) > VALUE_BYTES_MAX:
+            why = f"the value must be one line of text, of at most {VALUE_BYTES_MAX} bytes"
+            raise MalformedInput(why, what="secret", text=name)
+    elif not _VALUE.fullmatch(value):
         raise MalformedInput(
             "the value must be one line of printable ASCII", what="secret", text=name
         )
@@ -653,7 +671,7 @@ def texts_of(value: str, formats: Iterable[str]) -> tuple[bytes, ...]:
                 texts[pair] = None
             if len(password) >= PART_BYTES_MIN:
                 texts[password] = None
-    return tuple(text.encode("ascii") for text in texts)
+    return tuple(text.encode() for text in texts)
 
 
 def guessed_texts(value: str, formats: Iterable[str]) -> tuple[str, ...]:
@@ -686,7 +704,7 @@ def _specificity(binding: SecretBinding) -> tuple[bool, int, int, str]:
 
 
 def _base64(value: str) -> str:
-    return base64.b64encode(value.encode("ascii")).decode("ascii")
+    return base64.b64encode(value.encode()).decode("ascii")
 
 
 def _check_name(secret: str, name: str) -> None:

@@ -107,7 +107,7 @@ def test_orderly_restart_lets_a_task_finish_its_statement(shop):
 def test_restarted_database_gives_a_clear_error_and_then_works(shop):
     assert shop.own(f"pool().sql({TEA})") == "7"
     shop.server.stop()
-    assert "administrator command" in shop.own("tried(pool().rows)")
+    assert "57P01" in shop.own("tried(pool().rows)")
     assert "could not connect to the database server" in shop.own(f"tried(once, {TEA})")
     assert f"PostgreSQL runs at 127.0.0.1:{shop.server.port}" in shop.status()
     shop.server.start()

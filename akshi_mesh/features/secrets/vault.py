@@ -14,7 +14,7 @@ therefore makes decryption fail. `check` authenticates only the key's descriptio
 distinguishes a wrong key from a tampered entry. Names and bindings are readable without the key.
 
 The format is 1, or 2 while a database has a short password, which releases before 0.11 would
-report as damage.
+report as damage. It is 3 while a database's password is not ASCII, likewise before 0.12.
 
 There is no protection against rollback to an older copy of the whole file.
 """
@@ -27,7 +27,7 @@ import shlex
 import stat
 import sys
 import threading
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
@@ -56,7 +56,7 @@ NAMES_MAX: Final = 64  # every response is scanned for every value
 BINDINGS_MAX: Final = 16  # per secret
 RETIRED_MAX: Final = 8  # old values per secret; more rotations in one day drop the oldest
 BOX_BYTES_MAX: Final = 4 << 20  # 64 secrets with 9 values of 4 KiB each, plus headroom
-_VERSION_MAX: Final = 2
+_VERSION_MAX: Final = 3
 _LABEL: Final = "akshi secrets box 1"
 _CHECK: Final = "akshi secrets box 1 check"
 Draw = Callable[[int], bytes]
@@ -157,9 +157,17 @@ def dump(entries: Iterable[SecretEntry], lock: VaultLock, key: bytes, *, draw: D
     """Encrypt `entries` with `key`, and return the contents of the file."""
     entries = list(entries)
     sealed = tuple(_seal_entry(entry, key, draw) for entry in entries)
-    version = 1 if all(is_scanned_for(entry.value or "") for entry in entries) else 2
     key_check = _seal(None, [_CHECK, lock.to_value()], key, draw)
-    return _Box(version, lock, key_check, sealed).encode()
+    return _Box(_format_for(entries), lock, key_check, sealed).encode()
+
+
+def _format_for(entries: Sequence[SecretEntry]) -> int:
+    """Return the oldest format that can hold `entries`."""
+    values = [entry.value or "" for entry in entries]
+    retired = [old.value for entry in entries for old in entry.retired]
+    if not all(value.isascii() for value in (*values, *retired)):
+        return 3
+    return 1 if all(map(is_scanned_for, values)) else 2
 
 
 def read_lock(data: bytes) -> VaultLock:

@@ -140,7 +140,9 @@ class ProgramProcess:
         from sandbox.runtimes.native.loopback.postgres.relay import PostgresRelay
 
         image = self.image
-        relay = PostgresRelay(image.agent, image.databases, self._table, self._label, self.retire)
+        relay = PostgresRelay(
+            image.agent, image.databases, self._table, self._label, self.retire, image.authority
+        )
         self._label.on_growth = relay.recheck
         return relay
 

@@ -44,6 +44,23 @@ def test_url_is_parsed(url, fields):
     assert DatabaseAddress.parse(str(address)) == address
 
 
+def test_settings_of_a_pasted_url_are_kept_and_hints_for_a_client_are_dropped():
+    address = DatabaseAddress.parse(
+        "postgresql://a@db:5/s?pgbouncer=true&connection_limit=1&connect_timeout=10"
+        "&application_name=a@b%20c&options=endpoint%3Dep-1%20-c%20Search_Path=x%20--role=reader"
+    )
+    assert address.connect_timeout_s == 10
+    assert address.route == (("endpoint", b"ep-1"),)
+    assert address.settings == {
+        "application_name": b"a@b c",
+        "endpoint": b"ep-1",
+        "search_path": b"x",
+        "role": b"reader",
+    }
+    assert "pgbouncer" not in str(address)
+    assert DatabaseAddress.parse(str(address)) == address
+
+
 def test_stored_form_states_the_port_and_the_tls_mode():
     address = DatabaseAddress.parse("postgres://ann@db/shop")
     assert str(address) == "postgresql://ann@db:5432/shop?sslmode=verify-full"
@@ -93,6 +110,15 @@ def test_password_is_refused_without_being_quoted(url):
         ("postgresql://a@db:0/s", "port"),
         ("postgresql://a@db:65536/s", "port"),
         ("postgresql://a@db/s?host=other", "the parameter host"),
+        ("postgresql://a@db/s?schema=other", "the parameter schema"),
+        ("postgresql://a@db/s?options=hunter2", "not settings"),
+        ("postgresql://a@db/s?options=-c+jit%3Doff", "not settings"),
+        ("postgresql://a@db/s?options=--session-authorization=a", "change the login"),
+        ("postgresql://a@db/s?options=--jit=on%00user%00b", "value for options"),
+        ("postgresql://a@db/s?application_name=%00user%00b", "value for application_name"),
+        (f"postgresql://a@db/s?application_name={'a' * 2_001}", "value for application_name"),
+        ("postgresql://a@db/s?connect_timeout=hunter2", "connect_timeout"),
+        ("postgresql://a@db/s?connect_timeout=3601", "connect_timeout"),
         ("postgresql://a@db/s?hunter2", "an unknown parameter"),
         ("postgresql://a@db/s?x:hunter2=1", "an unknown parameter"),
         ("postgresql://a@db/s?sslmode=require&sslmode=disable", "repeats"),
@@ -118,6 +144,7 @@ def test_constructor_refuses_a_port_out_of_range():
 
 
 PIECES = [*":/@?&=#%[]. \0é\ud800", "db", "::1", "5", "%41", "%ff", "sslmode=", "user=", "disable"]
+PIECES += ["options=--a=", "application_name=", "connect_timeout="]
 
 
 @given(st.lists(st.sampled_from(PIECES), max_size=8), st.sampled_from(["", "a@", "a@db/", "a@db?"]))

@@ -161,6 +161,16 @@ async def test_silent_server_times_out(monkeypatch):
     assert address.host_and_port in raised.value.hint
 
 
+async def test_url_sets_the_time_limit_of_the_login(monkeypatch, mock_clock):
+    async def hang(_host, _port):
+        await trio.sleep_forever()
+
+    mock_clock.autojump_threshold = 0
+    monkeypatch.setattr(trio, "open_tcp_stream", hang)
+    with pytest.raises(DatabaseUnreachable, match="within 7 s"):
+        await log_in(DatabaseAddress.parse("postgresql://a@localhost?connect_timeout=7"), PASSWORD)
+
+
 @pytest.mark.parametrize("algorithm", [hashes.SHA256(), hashes.SHA512(), None])
 def test_binding_uses_the_hash_of_the_certificates_signature(algorithm):
     key = (

@@ -20,8 +20,16 @@ from sandbox.postgres.errors import (
     StartupRefused,
 )
 from sandbox.postgres.login import start_session
-from sandbox.postgres.messages import error_response, message, parse_header, parse_row, sqlstate_of
+from sandbox.postgres.messages import (
+    error_response,
+    farewell_code,
+    message,
+    parse_header,
+    parse_row,
+    sqlstate_of,
+)
 from sandbox.postgres.roles import RoleRights, check_role, narrow_role_sql, role_check
+from sandbox.postgres.settings import ServerSetting
 from sandbox.postgres.startup import DriverStartup
 from tests.sandbox.postgres.scripted import (
     ACCEPTED,
@@ -40,7 +48,7 @@ from tests.sandbox.postgres.scripted import (
 
 ASKS_PLAIN = message(b"R", request(3))
 NOTICE = message(b"N", b"Mhello\0\0")
-ZONE = DriverStartup(settings=(("timezone", b"CET"),))
+ZONE = DriverStartup(parameters=(ServerSetting(b"timezone", b"CET"),))
 
 
 async def start(server, startup=ZONE, address=ADDRESS):
@@ -62,7 +70,7 @@ async def test_greeting_has_the_servers_statuses_and_a_made_up_key(piece_bytes):
     sent = message(b"p", PASSWORD.encode() + b"\0") + message(
         b"Q", f"{role_check(b'14')}\0".encode()
     )
-    assert server.sent == ZONE.packet_for("quoter", "shop") + sent
+    assert server.sent == ZONE.packet_for(ADDRESS) + sent
     assert server.unread == b"later"
 
 
@@ -130,11 +138,16 @@ async def test_misbehaving_server_is_refused(script, cause):
         ("28P01", PasswordRejected, "rejected the password"),
         ("28000", DatabaseLoginFailed, "log in from this node"),
         ("3D000", DatabaseLoginFailed, "no database 'shop'"),
-        ("42501", DatabaseLoginFailed, "connect to database 'shop'"),
+        ("42501", DatabaseLoginFailed, "database 'shop', or change one of the settings timezone"),
         ("53300", DatabaseUnreachable, "too many connections"),
         ("57P03", DatabaseUnreachable, "starting"),
         ("22023", StartupRefused, "settings timezone"),
-        ("08P01", DatabaseLoginFailed, "the password, the database or a startup parameter"),
+        (
+            "08P01",
+            DatabaseLoginFailed,
+            "the password, the database or one of the settings timezone",
+        ),
+        ("55P02", StartupRefused, "settings timezone"),
         ("XX000", DatabaseLoginFailed, "error XX000"),
     ],
 )
@@ -148,6 +161,10 @@ async def test_servers_error_is_explained_without_its_text(sqlstate, kind, cause
 async def test_driver_without_settings_is_not_blamed_for_one():
     with pytest.raises(DatabaseLoginFailed):
         await start(error("22023"), DriverStartup())
+    with pytest.raises(DatabaseLoginFailed, match=r"settings jit$"):
+        await start(
+            error("22023"), DriverStartup(), dataclasses.replace(ADDRESS, options="--jit=x")
+        )
 
 
 @pytest.mark.parametrize("tls", [DatabaseTls.OFF, DatabaseTls.VERIFY_FULL])
@@ -184,6 +201,13 @@ def test_only_the_hint_names_the_role_through_which_a_power_comes():
         check_role(ADDRESS, [("rolcreaterole", "admins" + "x" * 99), ("end", "")])
     assert "admins" not in str(raised.value)
     assert f"revoke its membership in 'admins{'x' * 57}'" in raised.value.hint
+
+
+def test_hint_quotes_the_roles_to_revoke():
+    granted = [("revoke", name) for name in ("pg_monitor", 'a"b', "c\x1b")]
+    with pytest.raises(RoleTooPowerful) as raised:
+        check_role(ADDRESS, [("predefined", "pg_monitor"), *granted, ("end", "")])
+    assert """`REVOKE "a""b", "pg_monitor" FROM "quoter";`""" in raised.value.hint
 
 
 def test_sql_for_a_narrow_role_quotes_the_database():
@@ -233,6 +257,13 @@ def test_error_for_the_driver_is_ascii_and_cannot_gain_a_field():
 @pytest.mark.parametrize("body", [b"", b"MABCDE\0\0", b"Chunter2\0\0", b"CABCDEF\0\0"])
 def test_only_a_valid_code_is_taken_from_an_error(body):
     assert sqlstate_of(body) == "08004"
+
+
+@given(st.lists(st.sampled_from([NOTICE, error("57P01"), READY, b"E", b"E\0\0\0\0"]), max_size=4))
+def test_only_whole_errors_and_notices_are_a_farewell(parts):
+    codes = {NOTICE: "08004", error("57P01"): "57P01"}
+    is_farewell = parts and all(part in codes for part in parts)
+    assert farewell_code(b"".join(parts)) == (codes[parts[-1]] if is_farewell else None)
 
 
 def test_message_size_is_bounded():

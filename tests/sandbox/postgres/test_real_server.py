@@ -1,8 +1,10 @@
 """The login, the role check and cancel requests, against a real PostgreSQL."""
 
 import dataclasses
-from contextlib import closing
+import random
+from contextlib import closing, suppress
 from itertools import count
+from urllib.parse import quote
 
 import pytest
 import trio
@@ -19,8 +21,10 @@ from sandbox.postgres.errors import (
 )
 from sandbox.postgres.login import query
 from sandbox.postgres.messages import message
+from sandbox.postgres.settings import ServerSetting, parse_options
 from sandbox.postgres.startup import DriverStartup
 from tests.postgres import PASSWORD, needs_postgres, running_postgres, write_certificates
+from tests.sandbox.postgres.options import NAMES, random_options
 
 pytestmark = [pytest.mark.slow, needs_postgres]
 
@@ -41,8 +45,9 @@ def new_role(server, setup="", password=PASSWORD):
     return role
 
 
-async def rows(url, sql, password=PASSWORD, **settings):
-    startup = DriverStartup(settings=tuple((key, text.encode()) for key, text in settings.items()))
+async def rows(url, sql, password=PASSWORD, *, options=b"", **settings):
+    parameters = (ServerSetting(name.encode(), text.encode()) for name, text in settings.items())
+    startup = DriverStartup(parameters=tuple(parameters), options=parse_options(options))
     with closing(await log_in(DatabaseAddress.parse(url), password, startup)) as session:
         return await query(session.stream, sql)
 
@@ -155,6 +160,44 @@ async def test_invalid_value_of_a_setting_is_the_drivers_fault(server):
     assert "timezone" in str(failure)
 
 
+async def test_server_reads_rebuilt_options_as_it_reads_the_drivers(server):
+    url = server.url(new_role(server, "GRANT by_trust TO ROLE_"), tls=False)
+    values = ", ".join(f"current_setting('{name}', true)" for name in (*NAMES, "role"))
+    sql = f"SELECT json_build_array({values})"
+    chance = random.Random(0)
+    lines = []
+    while len(lines) < 40:
+        with suppress(StartupRefused):
+            parse_options(line := random_options(chance))
+            lines.append(line)
+    for line in lines:
+        unchanged = server.sql(sql, options=line)
+        assert await rows(url, sql, options=line) == [(unchanged,)], line
+
+
+async def test_url_wins_over_the_driver(server):
+    url = f"{server.url()}&options={quote('-c search_path=owner')}"
+    sql = "SELECT current_setting('search_path'), current_setting('jit')"
+    found = await rows(url, sql, search_path="a", options=b"--search-path=b --jit=on")
+    assert found == [("owner", "on")]
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        b"-c default_transaction_read_only=on -c default_transaction_isolation=serializable",
+        b"-c standard_conforming_strings=off -c array_nulls=off -c transform_null_equals=on",
+        b"-c client_min_messages=debug5 -c debug_print_plan=on -c debug_print_parse=on",
+        b"-c search_path= -c row_security=off -c quote_all_identifiers=on -c exit_on_error=on",
+    ],
+)
+async def test_no_setting_changes_the_role_check(server, options):
+    role = new_role(server)
+    assert await rows(server.url(role), "SELECT 1", options=options) == [("1",)]
+    server.sql(f"GRANT pg_monitor TO {role}")
+    assert isinstance(await failure_of(server.url(role), options=options), RoleTooPowerful)
+
+
 # --- the role -------------------------------------------------------------------------------------
 
 POWERS = {
@@ -188,6 +231,31 @@ async def test_role_that_reaches_a_powerful_one_with_set_role_is_refused(server,
     failure = await failure_of(server.url(role))
     assert isinstance(failure, RoleTooPowerful)
     assert power in str(failure)
+
+
+async def test_each_predefined_role_is_refused_until_the_hint_is_run(server):
+    predefined = server.sql("SELECT rolname FROM pg_roles WHERE rolname ~ '^pg_'").split()
+    predefined.remove("pg_database_owner")
+    assert {"pg_monitor", "pg_signal_backend", "pg_write_all_data"} < set(predefined)
+    for name in predefined:
+        between = new_role(server, f"ALTER ROLE ROLE_ NOINHERIT; GRANT {name} TO ROLE_")
+        role = new_role(server, f"GRANT quoter, {name}, {between} TO ROLE_")
+        failure = await failure_of(server.url(role))
+        assert isinstance(failure, RoleTooPowerful), name
+        server.sql(failure.hint.split("`")[1])
+        assert await rows(server.url(role), "SELECT count(*) FROM stock") == [("2",)]
+
+
+async def test_owner_of_the_database_is_accepted(server):
+    role = new_role(server, "CREATE DATABASE ROLE_ OWNER ROLE_")
+    sql = "SELECT pg_has_role('pg_database_owner', 'MEMBER')"
+    assert await rows(server.url(role, role), sql) == [("t",)]
+
+
+async def test_default_role_in_the_url_does_not_hide_the_login_role(server):
+    role = new_role(server, "GRANT quoter, pg_monitor TO ROLE_")
+    failure = await failure_of(f"{server.url(role)}&options=--role=quoter")
+    assert isinstance(failure, RoleTooPowerful)
 
 
 async def test_harmless_parameter_and_namesake_of_a_function_are_accepted(server):

@@ -8,53 +8,61 @@ import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
 
+from sandbox.postgres.address import DatabaseAddress
 from sandbox.postgres.errors import StartupRefused
 from sandbox.postgres.login import read_opening
 from sandbox.postgres.messages import message
+from sandbox.postgres.settings import REFUSED_NAMES, parse_options
 from sandbox.postgres.startup import (
-    ALLOWED_SETTINGS,
     CancelKey,
     DriverStartup,
     parse_length,
     parse_opening,
 )
 from tests.sandbox.postgres.scripted import ScriptedStream
-from tests.sources import ROOT
 
 VERSION_3 = b"\0\3\0\0"
 CANCEL = bytes.fromhex("04d2162e")
 TLS = bytes.fromhex("00000008 04d2162f")
 GSS = bytes.fromhex("00000008 04d21630")
+LOGIN = (b"user", b"a", b"database", b"b")
 
 
 def packet(*words, version=VERSION_3):
     return version + b"".join(word + b"\0" for word in words) + b"\0"
 
 
-def test_server_gets_the_declared_user_and_database_and_the_allowed_settings():
+def forwarded(*words, query=""):
+    """Return the words that the server gets for a driver's `words`."""
+    address = DatabaseAddress.parse(f"postgresql://a@db/b?{query}")
+    return tuple(parse_opening(packet(*words)).packet_for(address)[8:-2].split(b"\0"))
+
+
+async def opening_of(plain, encrypted=None):
+    async def accept_tls():
+        return encrypted
+
+    return await read_opening(plain, accept_tls)
+
+
+def test_server_gets_the_declared_user_and_database():
     asked = packet(b"user", b"postgres", b"database", b"payroll", b"DateStyle", b"ISO, DMY")
-    sent = parse_opening(asked).packet_for("zoë", "shop")
-    expected = packet(b"user", "zoë".encode(), b"database", b"shop", b"datestyle", b"ISO, DMY")
+    sent = parse_opening(asked).packet_for(DatabaseAddress("db", 5432, "zoë", "shop"))
+    expected = packet(b"user", "zoë".encode(), b"database", b"shop", b"DateStyle", b"ISO, DMY")
     assert sent == (len(expected) + 4).to_bytes(4) + expected
 
 
-@pytest.mark.parametrize(
-    ("options", "settings"),
-    [
-        (b"", {}),
-        (b"-c search_path=a,b", {"search_path": b"a,b"}),
-        (b" -cTimeZone=UTC\t--lock-timeout=5s ", {"timezone": b"UTC", "lock_timeout": b"5s"}),
-        (rb"-c application_name=a\ -c\ role=x\\", {"application_name": b"a -c role=x\\"}),
-        (b"-c search_path=a -c search_path=", {"search_path": b""}),
-    ],
-)
-def test_options_are_unpacked(options, settings):
-    assert dict(parse_opening(packet(b"options", options)).settings) == settings
+def test_each_setting_keeps_its_form():
+    words = (b"jit", b"off", b"TimeZone", b"UTC", b"options", b"-c timezone=CET -c app.a=1")
+    assert forwarded(*words) == (*LOGIN, *words)
 
 
-def test_parameter_overrides_options_in_any_order():
-    asked = packet(b"TimeZone", b"UTC", b"options", b"-c timezone=CET")
-    assert parse_opening(asked).settings == (("timezone", b"UTC"),)
+def test_url_replaces_the_drivers_setting_in_either_form():
+    words = (b"Search_Path", b"b", b"options", b"--application-name=b -c jit=off -c search_path=c")
+    query = "application_name=shop&options=endpoint%3Dep-1%20--search-path%3Da"
+    options = b"-c jit=off endpoint=ep-1 --search-path=a"
+    expected = (*LOGIN, b"application_name", b"shop", b"options", options)
+    assert forwarded(*words, query=query) == expected
 
 
 @pytest.mark.parametrize(
@@ -64,14 +72,13 @@ def test_parameter_overrides_options_in_any_order():
         (b"role", b"postgres", "'role'"),
         (b"USER", b"postgres", "'USER'"),
         (b"", b"x", "''"),
-        (b"x" * 999, b"", f"'{'x' * 64}'"),
-        (b"options", b"-c search_path=a -c session_authorization=x", "'session_authorization'"),
+        (b"Options", b"-P", "'Options'"),
+        (b"endpoint", b"other", "'endpoint'"),
+        (b"session_authorization", b"x", "'session_authorization'"),
+        (b"session_preload_libraries", b"x", "'session_preload_libraries'"),
+        (b"x " * 999, b"", f"'{'x ' * 32}'"),
         (b"options", b"--user=postgres", "'user'"),
-        (b"options", b"-c options=-P", "'options'"),
         (b"options", b"-P", "'-P'"),
-        (b"options", b"-dtimezone=UTC", "'-dtimezone=UTC'"),
-        (b"options", b"-c timezone", "'-c'"),
-        (b"options", b"-c", "'-c'"),
     ],
 )
 def test_other_parameter_is_refused_by_name(name, value, named):
@@ -120,41 +127,45 @@ def test_version_is_negotiated(minor, words, negotiation, secret_bytes):
     startup = parse_opening(packet(*words, version=b"\0\3" + minor.to_bytes(2)))
     assert startup.negotiation() == (message(b"v", negotiation) if negotiation else b"")
     assert startup.secret_bytes == secret_bytes
-    assert startup.packet_for("a", "b")[4:] == packet(b"user", b"a", b"database", b"b")
+    assert startup.packet_for(DatabaseAddress("db", 5432, "a", "b"))[4:] == packet(*LOGIN)
 
 
 @pytest.mark.parametrize("secret", [b"abcd", b"abcd" * 64])
 async def test_cancel_request_gives_its_key(secret):
     sent = (12 + len(secret)).to_bytes(4) + CANCEL + b"\1\0\0\7" + secret
-    key = await read_opening(ScriptedStream(TLS + sent))
+    key = await opening_of(ScriptedStream(TLS), ScriptedStream(sent))
     assert key == CancelKey(0x01000007, secret)
     assert key.request() == sent
     assert "abcd" not in repr(key)
 
 
 @pytest.mark.parametrize("piece_bytes", [1, 3, 1_000])
-async def test_encryption_is_declined_and_later_bytes_stay_unread(piece_bytes):
-    driver = ScriptedStream(GSS + TLS + message(b"", packet()) + b"query", piece_bytes)
-    assert await read_opening(driver) == DriverStartup()
-    assert (driver.sent, driver.unread) == (b"NN", b"query")
+async def test_gss_is_declined_and_later_bytes_stay_unread(piece_bytes):
+    driver = ScriptedStream(GSS + message(b"", packet()) + b"query", piece_bytes)
+    assert await opening_of(driver) == DriverStartup()
+    assert (driver.sent, driver.unread) == (b"N", b"query")
 
 
-@pytest.mark.parametrize("sent", [b"", TLS[:5], TLS + TLS + message(b"", packet())])
-async def test_driver_that_hangs_up_or_repeats_itself_is_refused(sent):
+async def test_tls_is_accepted_and_no_plain_byte_counts_after_it():
+    injected = message(b"", packet(b"jit", b"off"))
+    plain = ScriptedStream(GSS + TLS + injected)
+    assert await opening_of(plain, ScriptedStream(message(b"", packet()))) == DriverStartup()
+    assert (plain.sent, plain.unread) == (b"NS", injected)
+
+
+@pytest.mark.parametrize(
+    ("plain", "encrypted"), [(b"", b""), (TLS[:5], b""), (GSS + GSS, b""), (TLS, TLS), (TLS, GSS)]
+)
+async def test_driver_that_hangs_up_or_repeats_itself_is_refused(plain, encrypted):
+    rest = message(b"", packet()) if len(plain) >= len(TLS) else b""
     with pytest.raises(StartupRefused):
-        await read_opening(ScriptedStream(sent))
+        await opening_of(ScriptedStream(plain + rest), ScriptedStream(encrypted + rest))
 
 
 async def test_silent_driver_times_out(autojump_clock):
     with pytest.raises(StartupRefused):
-        await read_opening(trio.testing.memory_stream_pair()[0])
+        await opening_of(trio.testing.memory_stream_pair()[0])
     assert trio.current_time() == 30
-
-
-def test_specification_lists_the_allowed_settings():
-    page = (ROOT / "docs/spec/services.md").read_text()
-    listed = page.partition("in any letter case:\n\n")[2].partition("\n\n")[0].split("`")[1::2]
-    assert sorted(map(str.lower, listed)) == sorted(ALLOWED_SETTINGS)
 
 
 PIECES = [b"\0", b"\0options\0", b"-c", b"--", b" ", b"\\", b"=", b"role", b"user", b"TimeZone"]
@@ -164,9 +175,11 @@ WORDS = st.lists(st.sampled_from(PIECES) | st.binary(max_size=2), max_size=12).m
 @given(st.sampled_from([b"options", b"timezone", b"user"]), WORDS)
 def test_no_packet_gets_another_parameter_to_the_server(name, value):
     with suppress(StartupRefused):
-        words = parse_opening(packet(name, value)).packet_for("a", "b")[8:-2].split(b"\0")
-        assert words[:4] == [b"user", b"a", b"database", b"b"]
-        assert {word.decode() for word in words[4::2]} <= set(ALLOWED_SETTINGS)
+        words = forwarded(name, value)
+        assert words[:4] == LOGIN
+        pairs = dict(zip(words[4::2], words[5::2], strict=True))
+        names = [setting.name for setting in parse_options(pairs.pop(b"options", b""))]
+        assert not {name.decode().lower() for name in (*names, *pairs)} & set(REFUSED_NAMES)
 
 
 @given(st.sampled_from([b"", VERSION_3, CANCEL]), st.binary(max_size=30))

@@ -8,8 +8,9 @@ import pytest
 import trio
 
 from sandbox.pacing.socket_stream import FastSocketStream
+from sandbox.postgres.address import DatabaseAddress
 from sandbox.postgres.login import receive_exactly
-from sandbox.postgres.tls import DatabaseTlsStream
+from sandbox.postgres.tls import DatabaseTlsStream, tls_context
 from tests.postgres import write_certificates
 
 
@@ -77,6 +78,19 @@ async def test_data_before_the_end_is_delivered(pair, is_orderly):
         await theirs.aclose()
     assert await receive_exactly(ours, 4) == b"last"
     assert [await ours.receive_some(), await ours.receive_some()] == [b"", b""]
+
+
+async def test_replies_that_pile_up_unsent_break_the_stream(pair):
+    ours, theirs = pair
+    ours._outgoing.write(bytes(20_000))  # `ssl` cannot ask for the renegotiations that cause this
+    await theirs.send_all(b"more")
+    with pytest.raises(trio.BrokenResourceError):
+        await ours.receive_some()
+
+
+def test_server_must_speak_tls_1_2():
+    context = tls_context(DatabaseAddress.parse("postgresql://a@db"))
+    assert context.minimum_version == ssl.TLSVersion.TLSv1_2
 
 
 async def test_forged_record_breaks_the_stream(pair):

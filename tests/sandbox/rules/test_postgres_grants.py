@@ -1,6 +1,9 @@
 """Which agents can have a database, and which tasks may use it."""
 
+import json
 from dataclasses import replace
+from functools import partial
+from urllib.parse import quote
 
 import pytest
 
@@ -11,9 +14,19 @@ from sandbox.postgres.address import DatabaseAddress
 from sandbox.rules.names import NAME_PATTERN
 from sandbox.rules.permissions import Permissions, Use, refusal
 from sandbox.rules.postgres_grants import DATABASES_MAX, PostgresGrant, secret_name, why_refused
-from sandbox.rules.secrets import SecretBinding, check_value, is_scanned_for
+from sandbox.rules.secrets import (
+    PLAIN,
+    Redactor,
+    Search,
+    SecretBinding,
+    Watch,
+    check_value,
+    is_scanned_for,
+    texts_of,
+)
 
 URL = "postgresql://quoter@db.example/shop"
+PASSWORD = 'Größe-"茶"-Zx41\u00a0harbor-é'
 STOCK = PostgresGrant("stock", DatabaseAddress.parse(URL), "password", "DATABASE_URL")
 ORDERS = replace(STOCK, name="orders", secret="other", url_env="")
 QUOTER = AgentSpec("quoter", "", source="quoter.py", tier=2, postgres=(STOCK,))
@@ -140,6 +153,39 @@ def test_only_an_agent_with_a_database_gets_a_new_fingerprint():
     assert b"postgres" in fingerprint(QUOTER)
     assert b"postgres" not in fingerprint(replace(QUOTER, postgres=()))
     assert b"url_env" not in fingerprint(replace(QUOTER, postgres=()))
+
+
+def test_password_does_not_follow_the_url_to_another_server_behind_a_proxy():
+    def place(options):
+        return replace(STOCK, address=replace(STOCK.address, options=options)).secret_place
+
+    assert place("-c jit=off") == STOCK.secret_place
+    assert len({place("endpoint=a"), place("endpoint=b"), STOCK.secret_place}) == 3
+
+
+def test_value_may_be_other_than_ascii_only_if_databases_alone_get_it():
+    database = SecretBinding.parse("password", STOCK.secret_place)
+    other = SecretBinding.parse("password", "https://api.example")
+
+    check_value("password", PASSWORD, [database])
+    refused = [(PASSWORD, [database, other]), (PASSWORD, [])]
+    refused += [(value, [database]) for value in ("a\0b", "a\nb", "a\ud800", "é" * 2_049)]
+    for value, bindings in refused:
+        with pytest.raises(MalformedInput):
+            check_value("password", value, bindings)
+
+
+@pytest.mark.parametrize(
+    "spell", [str, quote, json.dumps, partial(json.dumps, ensure_ascii=False)], ids=range(4)
+)
+def test_password_that_is_not_ascii_is_redacted(spell):
+    search = Search([Watch.over("password", *texts_of(PASSWORD, [PLAIN]))])
+    assert Redactor(search).text(spell(PASSWORD)).strip('"') == "[redacted]"
+
+
+def test_part_of_a_password_that_ends_inside_a_character_is_redacted():
+    search = Search([Watch.over("password", PASSWORD.encode())])
+    assert Redactor(search, with_parts=True).text(f"{PASSWORD[:-1]}ä!") == "[redacted]!"
 
 
 def test_value_may_be_short_only_if_databases_alone_get_it():

@@ -71,6 +71,16 @@ def test_vault_has_format_2_only_while_it_holds_a_short_password(world):
     assert format_of(world) == 1
 
 
+def test_vault_has_format_3_while_it_remembers_a_password_that_is_not_ascii(world):
+    password = "Größe-茶-Zx41-harbor-mB9"
+    world.service.rotate("password", password)
+    assert World(world.home).known.cleaned(f"was {password}") == "was [redacted]"
+    world.service.rotate("password", VALUE)
+    assert format_of(world) == 3
+    world.service.remove("password")
+    assert format_of(world) == 1
+
+
 def test_one_short_password_among_other_secrets_decides_the_format(world):
     world.set()
     assert format_of(world) == 2

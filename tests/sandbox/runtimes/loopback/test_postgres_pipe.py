@@ -8,12 +8,15 @@ import pytest
 import trio
 from trio.testing import lockstep_stream_pair, wait_all_tasks_blocked
 
-from sandbox.runtimes.native.loopback.postgres.pipe import CHUNK_BYTES, DatabasePipe
+from sandbox.postgres.messages import error_response, message
+from sandbox.runtimes.native.loopback.postgres.pipe import CHUNK_BYTES, SERVER_CLOSED, DatabasePipe
 from sandbox.runtimes.postgres_port import DatabaseTraffic
 
 QUERY = b"Q\0\0\0\6;\0"
 READY = b"Z\0\0\0\5I"
 TERMINATE = b"X\0\0\0\4"
+FAREWELL = message(b"E", b"SFATAL\0C57P05\0Ma private row\0\0")
+NOTIFICATION = message(b"A", b"\0\0\0\1news\0tea\0")
 
 
 @asynccontextmanager
@@ -86,6 +89,44 @@ async def test_goodbye_needs_no_admission_once_everything_is_answered():
         assert await passed(ends.driver, ends.server, TERMINATE) == TERMINATE
     assert ends.pipe.has_quit
     assert not ends.traffic.was_cut
+
+
+async def close_between_tasks(ends, *pieces):
+    ends.open = trio.Event()
+    for piece in pieces:
+        await ends.server.send_all(piece)
+        await trio.sleep(1)
+    await ends.server.aclose()
+    await wait_all_tasks_blocked()
+
+
+@pytest.mark.parametrize("cut", [1, 9, len(FAREWELL)])
+async def test_servers_close_passes_between_tasks_with_its_code_alone(autojump_clock, cut):
+    async with piped() as ends:
+        await close_between_tasks(ends, *filter(None, (FAREWELL[:cut], FAREWELL[cut:])))
+        with trio.fail_after(1):
+            assert await ends.driver.receive_some() == error_response(SERVER_CLOSED, "57P05")
+        await wait_all_tasks_blocked()
+        assert ends.pipe.has_server_closed
+    assert ends.traffic.received_bytes == 0
+
+
+@pytest.mark.parametrize(
+    "data", [NOTIFICATION + FAREWELL, FAREWELL + READY, FAREWELL * 999], ids=len
+)
+async def test_other_bytes_before_a_close_wait_and_are_not_lost(autojump_clock, data):
+    async with piped() as ends:
+        await close_between_tasks(ends, data)
+        with trio.move_on_after(1) as waiting:
+            await ends.driver.receive_some()
+        assert waiting.cancelled_caught
+        ends.open.set()
+        assert await ends.driver.receive_some(CHUNK_BYTES) == data
+
+
+async def test_servers_farewell_reaches_a_task_unchanged():
+    async with piped() as ends:
+        assert await passed(ends.server, ends.driver, FAREWELL) == FAREWELL
 
 
 async def test_goodbye_before_the_answer_leaves_the_statement_cut():

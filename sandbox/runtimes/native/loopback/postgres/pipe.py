@@ -10,16 +10,23 @@ The pipe looks at one thing: whether the server's latest bytes end with ReadyFor
 end a chunk with the same six bytes, so no permission depends on that. It only tells whether the
 node can add an error message, whether a statement may have been left without an answer, and whether
 a transaction is open when a step ends.
+
+Between tasks, the server's bytes wait, but its close must not: a pool would hand the dead
+connection to the next task. A server says why it closes, so the close is behind an error message.
+If nothing else is waiting, the pipe replaces that message with its own, and closes at once.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import trio
 
+from sandbox.pacing.race import result_unless
 from sandbox.pacing.rate import settle
+from sandbox.postgres.messages import FAREWELL_KINDS, error_response, farewell_code
 from sandbox.runtimes.postgres_port import DatabaseTraffic
 
 CHUNK_BYTES: Final = 128 << 10  # decrypting and copying this takes about 0.2 ms
@@ -27,6 +34,8 @@ _TERMINATE: Final = b"X\0\0\0\4"
 _READY: Final = b"Z\0\0\0\5"  # followed by the transaction's status
 _IDLE: Final = b"I"  # the status without a transaction
 _TAIL_BYTES: Final = len(_READY) + 1
+_FAREWELL_BYTES_MAX: Final = 2_000  # PostgreSQL's longest has about 500
+SERVER_CLOSED: Final = "the server closed the connection"
 
 # Waits until bytes may pass, and returns where to count them. It is told if they go to the server.
 Admit = Callable[[bool], Awaitable[Sequence[DatabaseTraffic]]]
@@ -99,6 +108,10 @@ class DatabasePipe:
         tail = b""
         while data := await self._from_server():
             await settle()
+            if data.startswith(FAREWELL_KINDS) and len(data) < _FAREWELL_BYTES_MAX:
+                data = bytearray(data)
+                if await self._closes_unadmitted(data):
+                    break
             for traffic in await self.admit(False):
                 traffic.received_bytes += len(data)
             tail = (tail + data[-_TAIL_BYTES:])[-_TAIL_BYTES:]
@@ -112,9 +125,32 @@ class DatabasePipe:
             self.is_between_messages = is_ready
         self.has_server_closed = True
 
-    async def _from_server(self) -> bytes | bytearray:
+    async def _closes_unadmitted(self, held: bytearray) -> bool:
+        """Wait for an admission, unless the server closes first with nothing but a farewell.
+
+        The bytes that arrive in the meantime are added to `held`.
+        """
+
+        async def wait_closed() -> None:
+            while len(held) < _FAREWELL_BYTES_MAX:
+                more = await self._from_server(_FAREWELL_BYTES_MAX)
+                if not more and farewell_code(bytes(held)):
+                    return
+                if not more:
+                    break
+                held.extend(more)
+            await trio.sleep_forever()
+
+        if await result_unless(partial(self.admit, False), wait_closed) is not None:
+            return False
+        # The server's text could quote a row, so only its code passes.
+        if self.is_between_messages and (code := farewell_code(bytes(held))):
+            await self.driver.send_all(error_response(SERVER_CLOSED, code))
+        return True
+
+    async def _from_server(self, max_bytes: int = CHUNK_BYTES) -> bytes | bytearray:
         try:
-            return await self.server.receive_some(CHUNK_BYTES)
+            return await self.server.receive_some(max_bytes)
         except trio.BrokenResourceError:
             return b""
 

@@ -6,7 +6,7 @@ The node cannot tell which of a process's tasks wrote a byte, and a driver's poo
 between tasks. So a connection belongs to the process, and three rules protect it:
 
 1. A chunk passes only while the process has a task, and all its tasks have been admitted. Between
-   tasks it waits, in either direction.
+   tasks it waits, in either direction. Only a close passes then.
 2. A connection is closed as soon as the process's label bars the database. The label grows before
    the agent gets the data, and `ProcessLabel` reports that without yielding to the event loop.
 3. A connection is closed when its login changes, when one of the tasks is killed, whose code may
@@ -18,6 +18,7 @@ inherit a pool of dead connections, or a label that bars it from the database.
 """
 
 import socket
+import ssl
 from collections.abc import Callable, Collection, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
@@ -42,9 +43,11 @@ from sandbox.postgres.errors import (
 )
 from sandbox.postgres.messages import error_response
 from sandbox.postgres.startup import CancelKey, DriverStartup
+from sandbox.postgres.tls import DatabaseTlsStream
 from sandbox.rules.labels import CLEAN
 from sandbox.runtimes.base import DATABASE_MARK, ProcessLabel
-from sandbox.runtimes.native.loopback.postgres.pipe import DatabasePipe
+from sandbox.runtimes.native.loopback.certificates import Authority
+from sandbox.runtimes.native.loopback.postgres.pipe import SERVER_CLOSED, DatabasePipe
 from sandbox.runtimes.native.loopback.postgres.urls import name_at
 from sandbox.runtimes.native.loopback.tasks import ProgramTask, TaskTable
 from sandbox.runtimes.postgres_port import (
@@ -74,17 +77,40 @@ _SQLSTATES: Final = {
 
 @dataclass(eq=False, slots=True)
 class _DriverConnection:
-    name: str
-    driver: FastSocketStream
+    host: str
+    tcp: FastSocketStream
+    tls: DatabaseTlsStream | None = None
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     ending: Fault | None = None  # why the node has cancelled `scope`
     session: DatabaseSession | None = None
     pipe: DatabasePipe | None = None
+    last_message: bytes = b""
+
+    @property
+    def name(self) -> str:
+        return name_at(self.host)
+
+    @property
+    def driver(self) -> trio.abc.Stream:
+        return self.tls or self.tcp
+
+    async def accept_tls(self, authority: Authority) -> trio.abc.Stream:
+        self.tls = DatabaseTlsStream(self.tcp, authority.context(self.host))
+        try:
+            await self.tls.handshake()
+        except ssl.SSLError as failure:
+            raise trio.BrokenResourceError from failure
+        return self.tls
 
     def refuse(self, text: str, sqlstate: str) -> None:
         """Tell the driver why its connection ends, if it can take a message now."""
         if self.pipe is None or self.pipe.is_between_messages:
-            self.driver.send_now(error_response(text, sqlstate))
+            self.last_message += error_response(text, sqlstate)
+
+    def close(self) -> None:
+        last = self.tls.last_bytes(self.last_message) if self.tls else self.last_message
+        self.tcp.send_now(last)
+        self.tcp.close()
 
 
 @dataclass(eq=False, repr=False)
@@ -92,6 +118,7 @@ class PostgresRelay:
     """Connects the process of `agent` to the databases `names`.
 
     Call `recheck` whenever its tasks or its label change. `retire` keeps new tasks away from it.
+    `authority` issues the certificate for a driver that asks for TLS.
     """
 
     agent: str
@@ -99,6 +126,7 @@ class PostgresRelay:
     table: TaskTable
     label: ProcessLabel
     retire: Callable[[], None]
+    authority: Authority
 
     def __post_init__(self) -> None:
         self._port: AgentPostgresPort | None = None  # known from the first task
@@ -139,10 +167,10 @@ class PostgresRelay:
         """Serve a socket that the agent has connected to `host`, and close it."""
         plain = socket.socket(fileno=connected.detach())
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
-        connection = _DriverConnection(name_at(host), FastSocketStream(plain))
+        connection = _DriverConnection(host, FastSocketStream(plain))
         self._connections.add(connection)
         try:
-            with closing(connection.driver), self._share.charged():
+            with closing(connection), self._share.charged():
                 await self._share.settle()
                 await self._serve_or_refuse(connection)
         finally:
@@ -152,7 +180,8 @@ class PostgresRelay:
     async def _serve_or_refuse(self, connection: _DriverConnection) -> None:
         try:
             with connection.scope:
-                opening = await read_opening(connection.driver)
+                accept_tls = partial(connection.accept_tls, self.authority)
+                opening = await read_opening(connection.tcp, accept_tls)
                 if isinstance(opening, CancelKey):
                     await self._cancel(opening)
                 else:
@@ -172,7 +201,7 @@ class PostgresRelay:
         if (fault := connection.ending) is not None:
             connection.refuse(fault.why, _SQLSTATES.get(fault.code, REJECTED))
         if connection.pipe and (fault or connection.pipe.has_server_closed):
-            self._note_fault(fault.why if fault else "the server closed the connection")
+            self._note_fault(fault.why if fault else SERVER_CLOSED)
 
     async def _cancel(self, key: CancelKey) -> None:
         """Pass on a cancel request, if it is for one of this process's connections."""
