@@ -13,7 +13,7 @@ import socket
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -64,8 +64,17 @@ class PlainAgent:
     python: Path
     command: tuple[str, ...] = ()
 
-    def run(self, parts: Sequence[dict[str, Any]], owner: str, call: HostCall) -> PlainOutcome:
-        """Run a task from `owner` in a new process, on this terminal. Raises UsageError."""
+    def run(
+        self,
+        parts: Sequence[dict[str, Any]],
+        owner: str,
+        call: HostCall,
+        variables: Mapping[str, str],
+    ) -> PlainOutcome:
+        """Run a task from `owner` in a new process, on this terminal. Raises UsageError.
+
+        `variables` take precedence over this process's environment.
+        """
         with ExitStack() as stack:
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
             ours, theirs = map(stack.enter_context, socket.socketpair())
@@ -76,7 +85,7 @@ class PlainAgent:
             (folder / "stdin").write_text(text_of(list(parts)), "utf-8")
             stdin = stack.enter_context((folder / "stdin").open("rb"))
             stdout = stack.enter_context((folder / "stdout").open("w+b"))
-            environment = self._environment(folder)
+            environment = self._environment(folder, variables)
             argv = self._argv(folder, environment["PATH"])
             try:
                 process = subprocess.Popen(
@@ -100,10 +109,10 @@ class PlainAgent:
             text = stdout.read().decode(errors="replace").removesuffix("\n")
             return outcome or PlainOutcome([{"text": text}])
 
-    def _environment(self, folder: Path) -> dict[str, str]:
-        environment = dict(os.environ)
+    def _environment(self, folder: Path, variables: Mapping[str, str]) -> dict[str, str]:
+        environment = {**os.environ, **variables}
         for name, first in (("PATH", self.python.parent), ("PYTHONPATH", folder)):
-            environment[name] = os.pathsep.join(filter(None, (str(first), os.environ.get(name))))
+            environment[name] = os.pathsep.join(filter(None, (str(first), environment.get(name))))
         # New bytecode would stop the same project on a node, which has not approved it.
         environment["PYTHONDONTWRITEBYTECODE"] = "1"
         environment["PYTHONUNBUFFERED"] = "1"

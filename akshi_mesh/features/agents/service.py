@@ -112,10 +112,11 @@ def module_problem(spec: AgentSpec, cid: str, *, approved: str | None) -> Module
 def _program_spec(
     name: str, folder: Path, allow: Sequence[str], native: NativeStart, node: "EditedNode"
 ) -> AgentSpec:
-    """Return the settings that `agents add` would give a program, without saving them."""
-    if not native.command or native.workspace:
-        raise BadRequest("native: expected a command, and no workspace")
-    refuse_program_folder(node.home, folder)
+    """Return the settings that `agents add` would give a native agent, without saving them."""
+    if native.workspace:
+        raise BadRequest("native: expected no workspace")
+    if native.command:  # other agents only see a copy of their source
+        refuse_program_folder(node.home, folder)
     return with_agent(node.edit(), name, folder, read_allowed(allow), **native.settings)
 
 

@@ -186,8 +186,8 @@ async def develop(
 
     `allow` lists its capabilities, such as ``journal`` or ``http_fetch:example.org``. With `tier`
     2, it runs as a jailed process, with the libraries in its lock file, and the directories in
-    `mount`. It may write to `writable_journals`, which `allow` must name too. With `native`, the
-    directory is a program.
+    `mount`. It may write to `writable_journals`, which `allow` must name too. `native` has a
+    program's command, and a native agent's environment.
     """
     return await agents.develop(
         agent,

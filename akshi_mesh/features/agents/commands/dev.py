@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
+from hashlib import sha256
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Annotated, Any, Final
 
@@ -128,15 +129,19 @@ def dev(
 
     An agent listed in runtime.toml keeps its configured permissions and data. Only this command's
     tasks run what you save, until you approve it with `agents reload NAME --approve`. Any other
-    agent exists only until the command exits, with the permissions from --cap.
+    agent exists only until the command exits, with the permissions from --cap. With --plain, a
+    listed agent keeps only its environment variables.
 
     Example: akshi-node agents dev clerk.py "good morning" --cap journal
     """
-    from akshi_mesh.features.agents.commands.dev_program import find_program
+    from akshi_mesh.features.agents.commands.dev_program import added_program, find_program
 
     source = Path(placed(str(source), base=Path.cwd()))
     if not source.exists():
         raise UsageError(f"{source}: no such file")
+    if program := added_program(session, source, name):
+        source = Path(program.source)
+        name = program.name
     project = find_program(session, source, name, command, tier)
     parts = _parts_of(text, data)
     allowed = from_here(session, allow or ())
@@ -149,7 +154,7 @@ def dev(
     once = once or check
     try:
         with some_node(session) as node:
-            loop = DevLoop(session, node, agent, parts, inherit=inherit)
+            loop = DevLoop(session, node, agent, parts, inherit=inherit, plain=plain)
             try:
                 failure = loop.run_plain(once=once) if plain else loop.run(once=once)
             finally:
@@ -255,6 +260,7 @@ class DevLoop:
         parts: list[dict[str, Any]],
         *,
         inherit: bool = False,
+        plain: bool = False,
     ) -> None:
         from akshi_mesh.authoring.environments.companions import models_path, wheels_path
         from akshi_mesh.authoring.runner import requirement_files
@@ -263,7 +269,18 @@ class DevLoop:
         source = agent.project.folder if agent.project else agent.source
         configured = [spec.name for spec in config.agents if spec.source == str(source)]
         self._name = agent.name or next(iter(configured), agent.source.stem)
-        self._is_configured = self._name in configured
+        self._given_name = self._name
+        if plain and self._name in configured:
+            # Unjailed code must get neither the agent's permissions and data, nor its callers.
+            self._name = f"{self._name[:60]}-dev"
+            output.note(
+                f"running as {self._name}, with the environment of {self._given_name}, but "
+                "without its data, and with only the permissions from --cap"
+            )
+        self._is_configured = not plain and self._name in configured
+        # The node knows a proxy by its path, so a fixed one lets the next run keep its data.
+        folder = session.home.cache_path.resolve() / "plain" / sha256(bytes(source)).hexdigest()
+        self._proxy = folder / "caller.py"
         self._session = session
         self._node = node
         self._agent = agent
@@ -287,7 +304,8 @@ class DevLoop:
         if not self._is_configured:
             refuse_journal_of_others(session, self._name, read_allowed(allow))
             if not inherit:
-                refuse_inheritance(session, self._name, source)
+                is_other = session.call(operations.was_another, self._name, str(source))
+                refuse_inheritance(session, self._name, self._proxy if is_other else source)
 
     def run(self, *, once: bool) -> OperatorError | None:
         """Run the agent after every file change until Ctrl-C, or `once` and return any failure."""
@@ -315,17 +333,21 @@ class DevLoop:
         """Like `run`, but outside the node and its sandbox (`agents dev --plain`)."""
         from akshi_mesh.features.agents.commands.dev_plain import NodeCalls, run_outside, run_plain
 
-        if self._is_configured:
-            raise UsageError(
-                f"--plain cannot be used because {self._name} is in runtime.toml; choose "
-                "another --name and pass --cap"
-            )
         project = self._agent.project
-        with closing(NodeCalls(self._node, self._name, self._grants())) as calls:
+        with closing(NodeCalls(self._node, self._name, self._grants(), self._proxy)) as calls:
             if self._tier == 1:
                 return run_plain(calls, self._source, self._parts, once=once)
             watch = None if once else self._watch
-            return run_outside(calls, self._source, project, self._parts, watch)
+            return run_outside(
+                calls, self._source, project, self._parts, watch, variables=self._environment
+            )
+
+    def _environment(self) -> dict[str, str]:
+        """Return the variables that runtime.toml gives this source, under whichever --name."""
+        agents = self._session.last_config().agents
+        specs = [spec for spec in agents if spec.source == str(self._source)]
+        named = [spec for spec in specs if spec.name == self._given_name]
+        return dict((named or specs)[0].environment) if specs else {}
 
     def _grants(self) -> dict[str, Any]:
         """Return the permissions for `develop`."""
@@ -336,10 +358,13 @@ class DevLoop:
 
         settings = self._grants()
         if project := self._agent.project:
-            settings["native"] = native_start(self._session, project, self._name)
+            environment = self._environment()
+            settings["native"] = native_start(self._session, project, self._name, environment)
         elif self._tier == 2:
             self._install()
             settings |= {"tier": 2, "mount": self._agent.mounts}
+            if environment := self._environment():
+                settings["native"] = operations.NativeStart((), environment=environment)
         self._node.call(operations.develop, self._name, str(self._source), **settings)
 
     def _install(self) -> str:

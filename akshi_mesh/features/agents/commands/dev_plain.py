@@ -8,10 +8,10 @@ proxy only serves the owner; otherwise anyone who could reach it would gain all 
 """
 
 import json
+import shutil
 import sys
-import tempfile
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
@@ -71,8 +71,13 @@ def run_outside(
     project: NativeProject | None,
     parts: Sequence[dict[str, Any]],
     watch: FileWatch | None,
+    *,
+    variables: Callable[[], Mapping[str, str]],
 ) -> CommandFailed | None:
-    """Run a tier 2 agent in the developer's environment: once, or after each change in `watch`."""
+    """Run a tier 2 agent in the developer's environment: once, or after each change in `watch`.
+
+    `variables` returns the agent's configured environment variables.
+    """
     if project and project.a2a_port() is not None:
         raise UsageError(
             "--plain cannot run an A2A server, because other programs could connect to it; start "
@@ -86,7 +91,7 @@ def run_outside(
     while True:
         modules = FileWatch([source])
         began_s = time.perf_counter()
-        outcome = agent.run(parts, calls.owner, calls.call_or_log)
+        outcome = agent.run(parts, calls.owner, calls.call_or_log, variables())
         if outcome.failure is None:
             _print_answer(outcome.parts, began_s)
         else:
@@ -141,27 +146,28 @@ class NodeCalls:
     """Forwards host function calls to a node, for an agent that runs outside it.
 
     Each call is sent as a task to the proxy agent `name`, which makes the call on the node.
-    `grants` holds the proxy's permissions, as arguments of `develop`.
+    `grants` holds the proxy's permissions, as arguments of `develop`. Its code is written to
+    `proxy`, which needs a folder of its own.
     """
 
-    def __init__(self, node: Client, name: str, grants: Mapping[str, Any]) -> None:
+    def __init__(self, node: Client, name: str, grants: Mapping[str, Any], proxy: Path) -> None:
         self.owner = node.call(node_operations.whoami)
         self._node = node
         self._name = name
         self._grants = grants
-        self._folder = tempfile.TemporaryDirectory()
+        self._proxy = proxy
         self._is_started = False
 
     def start(self) -> None:
         """Start the proxy, unless it runs. On a new node, this compiles the Python runtime."""
         if not self._is_started:
-            caller = Path(self._folder.name).resolve() / "caller.py"
-            caller.write_text(caller_of(self.owner))
-            self._node.call(operations.develop, self._name, str(caller), **self._grants)
+            self._proxy.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            self._proxy.write_text(caller_of(self.owner))
+            self._node.call(operations.develop, self._name, str(self._proxy), **self._grants)
             self._is_started = True
 
     def close(self) -> None:
-        self._folder.cleanup()
+        shutil.rmtree(self._proxy.parent, ignore_errors=True)
 
     def call_or_log(self, function: str, arguments: Sequence[object]) -> tuple[str, str]:
         """Like `call`, but print a log line here, where the developer sees it."""

@@ -20,6 +20,16 @@ from akshi_mesh.features.agents.operations import NativeStart
 from akshi_mesh.features.agents.rights import refuse_program_folder, with_agent
 from akshi_mesh.presentation.escape import escape_text
 from identity.trust import Capability
+from sandbox.agent_spec import AgentSpec
+
+
+def added_program(session: Session, file: Path, name: str | None) -> AgentSpec | None:
+    """Return the program that was added as `file`, and whose source is therefore its directory."""
+    for spec in session.last_config().agents:
+        is_beside = spec.source == str(file.parent) and name in (None, spec.name)
+        if is_beside and spec.command[1:] == (file.name,):
+            return spec
+    return None
 
 
 def find_program(
@@ -71,13 +81,17 @@ def install_program(session: Session, project: NativeProject) -> None:
     warn_of_outside_files(project.folder, project.command)
 
 
-def native_start(session: Session, project: NativeProject, name: str) -> NativeStart:
+def native_start(
+    session: Session, project: NativeProject, name: str, environment: dict[str, str]
+) -> NativeStart:
     """Return the settings that `agents add` would write. An A2A server is started to find its port.
 
     Raises:
         UsageError: the server cannot start.
     """
-    native = NativeStart(project.command, environment=environment_from(project.folder, ()))
+    native = NativeStart(
+        project.command, environment=environment or environment_from(project.folder, ())
+    )
     named_port = project.a2a_port()
     if named_port is None:
         return native

@@ -115,6 +115,46 @@ def test_plain_stops_in_breakpoint_and_serves_nobody_else(node, project, active,
     assert [path.name for path in project.iterdir()] == [file], "no lock and no bytecode"
 
 
+GREETERS = {
+    "sdk": (
+        "agent.py",
+        "import akshi, os\ndef answer(task):\n    return os.environ['GREETING'] + task.text\n",
+    ),
+    "program": ("main.py", "import os\nprint(os.environ['GREETING'] + input())\n"),
+}
+
+
+@pytest.mark.parametrize("kind", GREETERS)
+def test_added_agent_keeps_its_environment(node, project, active, monkeypatch, kind):
+    file, text = GREETERS[kind]
+    (project / file).write_text(text)
+    (project / "pyproject.toml").touch()
+    (project / ".env").write_text("GREETING=hej-\n")
+    node.must("agents", "add", str(project), "--name", kind, "--tier", "2", "--copy-env", ".env")
+    monkeypatch.setenv("GREETING", "shell-")
+    for options in (PLAIN, (*PLAIN, "--name", "other"), ("--tier", "2", "--name", "other")):
+        done = dev(node, project, "ada", *options, "--check")
+        assert "| hej-ada" in done.stdout, (options, done)
+    if kind == "program":
+        assert "| hej-ada" in dev(node, project / file, "ada", "--check").stdout
+    assert node.ask(f"self/{kind}", "bob")["text"] == "hej-bob"
+
+
+def test_plain_gives_an_added_agent_only_the_named_permissions(node, project, active):
+    (project / "agent.py").write_text(WRITER.replace('.open("orders")', ""))
+    node.must("agents", "add", str(project), "--name", "till", "--tier", "2", "--cap", "journal")
+    refused = dev(node, project, *PLAIN, "--check")
+    assert "till-dev has no capability journal" in refused.stdout
+    for text in ("first", "second"):  # the second run needs no --inherit
+        assert dev(node, project, text, *PLAIN, "--check", "--cap", "journal").returncode == 0
+    assert node.ask("self/till", "real")["text"] == "written"
+    assert "second" in node.must("journal", "read", "till-dev").out
+    assert "second" not in node.must("journal", "read", "till").out
+    stranger = project.with_name("stranger.py")
+    stranger.write_text(WRITER)
+    assert "--inherit" in dev(node, stranger, *PLAIN, "--check", "--name", "till-dev").stderr
+
+
 def test_plain_reports_a_bug_from_the_agents_first_frame(node, project, active):
     (project / "agent.py").write_text("def answer(task):\n    return str(1 / int(task.text))\n")
     done = dev(node, project, "0", *PLAIN, "--check")
