@@ -45,5 +45,7 @@ class NodeHooks:
         self.device_changes: list[Callable[[bytes], Iterable[DeviceChange]]] = []
         # Called with a journal's name, in each transaction of `journal remove` or of an erasure.
         self.on_journal_removed: list[Callable[[str], None]] = []
+        # Called with an agent's name, in a round of erasure after a fact of its memory is deleted.
+        self.on_fact_erased: list[Callable[[str], None]] = []
         # Called on a registrar when a member has joined or has started.
         self.on_member_seen: list[Callable[[], None]] = []

@@ -24,7 +24,6 @@ from akshi_mesh.features.agents import commands as agents
 from akshi_mesh.features.agents import operations as agent_api
 from akshi_mesh.features.agents.operations import LogLine
 from akshi_mesh.features.agents.running import agent_log
-from akshi_mesh.features.agents.running.agent_log import AgentLog
 from akshi_mesh.features.approvals import commands as approvals
 from akshi_mesh.features.approvals import operations as asked
 from akshi_mesh.features.audit import commands as audit
@@ -44,6 +43,7 @@ from akshi_mesh.program.main import explain
 from sandbox.agents.attempt import Attempt
 from sandbox.audit import AuditRecord
 from sandbox.hostcall import Call
+from tests.akshi_mesh.features.agents.logs import empty_log
 from tests.akshi_mesh.features.approvals.sample_requests import question
 from tests.akshi_mesh.features.audit.history import service_with_history as audit_history
 from tests.akshi_mesh.features.journal.world import journal_with
@@ -96,7 +96,7 @@ async def test_guest_log_line_is_escaped_and_truncated(
 ) -> None:
     logging(log_format)
     node = FakeNode()
-    node.log_guest_line = AgentLog().log_guest_line  # type: ignore[method-assign]
+    node.log_guest_line = empty_log().log_guest_line  # type: ignore[method-assign]
     attempt = Attempt(node.host_context().agent_context(spec()), task_run())
     said = words.replace("\ud800", "")  # a worker cannot send a lone surrogate
     await attempt.answer(Call(0, "task.log", ("error", said)))
@@ -117,7 +117,7 @@ def test_guest_cannot_add_field_to_log_line(
     logging("pretty")
     for blank in (" ", "\u00a0", "\u3000", "\u2003"):
         text = f"hi{blank}agent=root"
-        AgentLog().log_guest_line(agent="a", task_id=b"", level="info", text=text)
+        empty_log().log_guest_line(agent="a", task_id=b"", level="info", text=text)
         (line,) = capsys.readouterr().err.splitlines()
         assert line.endswith(f"text={text!r}")
 
@@ -318,7 +318,7 @@ def test_wrapped_log_output_never_starts_line_with_untrusted_text(
 ) -> None:
     as_on_a_terminal(monkeypatch, width)
     logging("pretty")
-    AgentLog().log_guest_line(agent="a", task_id=b"", level="info", text=LONG)
+    empty_log().log_guest_line(agent="a", task_id=b"", level="info", text=LONG)
     try:
         raise ValueError(f"x\nforged\n{LONG}")
     except ValueError:

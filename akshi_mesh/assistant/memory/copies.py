@@ -9,6 +9,7 @@ only stores a request, which survives a crash. A request is a row of `agent_reco
 counts the erasures that it covers.
 """
 
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -34,6 +35,7 @@ class RecordedCopies:
     """Collects the agents whose recordings may hold erased text, and deletes those recordings."""
 
     database: Database
+    on_fact_erased: Sequence[Callable[[str], None]] = ()  # see `NodeHooks`
     _erasing: trio.Lock = field(default_factory=trio.Lock, init=False)
 
     def fact_erased(self, agent: str) -> None:
@@ -56,6 +58,9 @@ class RecordedCopies:
             while request := self._next_request():
                 agent, kind, count = request
                 await self._drop_recordings(agent, _CALLS_BY_KIND[kind])
+                if kind == _FACT_ERASED:
+                    for listener in self.on_fact_erased:
+                        listener(agent)
                 # If more was erased in the meantime, the count has changed and the request stays.
                 with self.database.transaction():
                     sql = "DELETE FROM agent_records WHERE agent = ? AND kind = ? AND json = ?"

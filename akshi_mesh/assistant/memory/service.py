@@ -195,6 +195,7 @@ def _erase_recordings(node: "NodeContext", copies: RecordedCopies) -> None:
             copies.journal_erased(agent)
 
     node.hooks.on_journal_removed.append(journal_erased)
+    copies.on_fact_erased = node.hooks.on_fact_erased
     node.erasure.steps.append(copies.erase)
     if copies.is_pending():
         node.erasure.finish_soon()

@@ -19,6 +19,7 @@ from akshi_mesh.api.readiness import Lack
 from akshi_mesh.api.shapes import AgentInfo, Done
 from akshi_mesh.authoring.specs import allowance, spec_of, with_mounts
 from akshi_mesh.config.limits import with_default_limits
+from akshi_mesh.features.agents import log_store
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.database_status import database_infos
 from akshi_mesh.features.agents.history import erase_history
@@ -49,7 +50,6 @@ from sandbox.capabilities.spend import budget
 from sandbox.errors import AuditUnavailable, InvalidAgent, ModuleRefused, UnknownAgent
 from sandbox.ports import ModuleProblem
 from sandbox.rules.names import NAME_PATTERN
-from sandbox.rules.remedies import allow_command
 from sandbox.runtimes.python.source import shared_digest
 from sync.errors import DatabaseDamaged, StorageUnavailable, StoreError
 from sync.storage.database import Database
@@ -79,7 +79,7 @@ CREATE TABLE IF NOT EXISTS agent_modules (
     # The WebAssembly features enabled for each agent's component, separated by spaces.
     "CREATE TABLE IF NOT EXISTS agent_features (agent TEXT PRIMARY KEY, names TEXT) STRICT",
 )
-TABLES: Final = (*_OWN_TABLES, *LABELS_SCHEMA, *CODE_TABLES, REQUESTS)
+TABLES: Final = (*_OWN_TABLES, *LABELS_SCHEMA, *CODE_TABLES, REQUESTS, *log_store.TABLES)
 LINES_PER_STEP: Final = 16
 CHANGED_FILES_MAX: Final = 8  # named in one line of `status`
 
@@ -345,6 +345,7 @@ class StoppedAgents:
         assert self.conversations is not None
         found = self.files.purge(name)
         self.local.records.purge(name)
+        log_store.LogStore(self.components.database).delete_agent(name)
         label_store = LabelStore(self.components.database)
         label_store.keep_for_others(name, self.local.last_config().agents)
         label_store.purge(name)
@@ -662,7 +663,7 @@ class AgentService(StoppedAgents):
     async def logs(
         self, name: str, *, after: int, task: str, wait_s: float, limit: int | None
     ) -> list[LogLine]:
-        """Return an agent's buffered log lines, with secrets redacted."""
+        """Return an agent's recent log lines, with secrets redacted."""
         import trio
 
         self._spec(name)
@@ -672,7 +673,7 @@ class AgentService(StoppedAgents):
             text = self.cleaned(line.text)
             remedy = self.cleaned(line.remedy)
             task_id = line.task_id.hex()
-            command = "" if name in self._developed else self.cleaned(allow_command(line.missing))
+            command = "" if name in self._developed else self.cleaned(line.command)
             lines.append(
                 LogLine(line.number, line.at_ms, task_id, line.kind, text, remedy, command)
             )
@@ -761,6 +762,7 @@ def build_offline(node: "StoppedNode") -> StoppedAgents:
 
     def forget(name: str) -> None:
         specs.pop(name, None)
+        log_store.LogStore(node.database).delete_agent(name)
         node.config = agents.local.last_config()  # `--purge` must see that the agent is gone
 
     specs = {spec.name: spec for spec in node.config.agents}

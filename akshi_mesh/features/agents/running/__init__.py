@@ -7,6 +7,6 @@ subtasks.py         lets agents send tasks to other agents
 journal_adapter.py  lets agents use their journals
 on_cancel.py        forwards cancellations to remote A2A servers
 task_codes.py       keeps the code that each unfinished task started with
-agent_log.py        buffers agent output
+agent_log.py        keeps agent output
 needs.py            finds what an agent is missing
 """

@@ -22,6 +22,7 @@ from akshi_mesh.api.shapes import AgentInfo
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.agents.changes.local import EditedNode
+from akshi_mesh.features.agents.log_store import LogStore
 from akshi_mesh.features.agents.packages.files import AgentFiles
 from akshi_mesh.features.agents.packages.records import AgentRecords
 from akshi_mesh.features.agents.rights import ConfiguredAgents
@@ -40,6 +41,7 @@ from akshi_mesh.features.agents.running.task_codes import TaskCodes
 from akshi_mesh.features.agents.service import AgentService, ApprovedComponents
 from akshi_mesh.process.advisories import note_features
 from akshi_mesh.process.config_change import config_file
+from akshi_mesh.process.containment import contained
 from akshi_mesh.process.home import shared_cache
 from akshi_mesh.process.machine_clock import now, settled_ms, wall_ms
 from akshi_mesh.storage.audit_log import as_store_error
@@ -113,7 +115,9 @@ class AgentHost:
     def __post_init__(self) -> None:
         node = self.node
         self._adding = trio.Lock()  # one agent at a time
-        self._log = AgentLog()
+        self._log = AgentLog(
+            LogStore(node.database), node.cleaned, on_redacted=node.erasure.finish_soon
+        )
         self._components = ApprovedComponents(node.database, node.audit, wall_ms=wall_ms)
         self._records = self._open_records()
         self.databases = self._open_databases()
@@ -154,6 +158,7 @@ class AgentHost:
         node.early_runs += origins.hold_unchecked, self.supervisor.run, self.attempts.run
         node.warnings.append(origins.warnings)
         node.runs.append(origins.run)
+        self._maintain_log()
         node.agent_host = self
 
     async def precompile(self) -> None:
@@ -403,6 +408,35 @@ class AgentHost:
         self.node.task_erased.append(forget_task)
         self.node.hooks.on_journal_removed.append(forget_journal)
 
+    def _maintain_log(self) -> None:
+        """Store the agents' log lines, and delete those that may quote erased data."""
+        node = self.node
+
+        async def erase_task(_peer: bytes, task_id: bytes) -> None:
+            if received := node.tasks.received.get(task_id):
+                self._log.erase_task(task_id, received.agent)
+            elif not node.tasks.sent.get(task_id):
+                self._log.erase_task(task_id, None)
+
+        def erase_readers(journal: str) -> None:
+            for name, spec in node.agents.items():
+                if name == journal or spec.may_read_journal(journal):
+                    self._log.erase_agent(name)
+
+        async def run(*, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+            with contained("agent.log_unsaved"):
+                await self._log.delete_old(node.agents)
+            task_status.started()
+            await self._log.run()
+
+        node.early_runs.append(run)
+        node.task_erased.append(erase_task)
+        node.hooks.on_journal_removed.append(erase_readers)
+        node.hooks.on_fact_erased.append(self._log.erase_agent)
+        node.erasure.steps.append(partial(self._log.delete_old, node.agents))
+        node.secrets_changed.append(self._log.note_new_secrets)
+        self._log.note_new_secrets()  # one may have been set while the node was stopped
+
     def _approved_cids(self) -> set[str]:
         """Return the CIDs of all agents, even stopped ones, and of their rollbacks and drafts."""
         cids: set[str | None] = set()
@@ -437,7 +471,7 @@ class AgentHost:
             unfinished=node.tasks.received.unfinished,
             parked=lambda name: node.tasks.parked.counts[name],
             on_stop=on_stop,
-            on_removed=self._fail_tasks,
+            on_removed=self._end_removed,
             schedules=lambda: node.schedule.rules_by_agent(),
             configured=in_file.find,
             run_agent=self._run_agent,
@@ -480,9 +514,11 @@ class AgentHost:
             trial=trial,
         )
 
-    def _fail_tasks(self, agent: str, why: str) -> None:
+    def _end_removed(self, agent: str, why: str) -> None:
         with suppress(StorageUnavailable):  # the tasks then fail when they expire
             self.node.mesh.handle_task_event(AgentRemoved(agent, why))
+        with suppress(StorageUnavailable):  # the next round of erasure then deletes the lines
+            self._log.erase_agent(agent)
 
     async def _run_agent(self, spec: AgentSpec) -> None:
         """Start a new or reconfigured agent on the running node."""

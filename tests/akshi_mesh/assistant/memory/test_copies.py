@@ -36,9 +36,11 @@ async def test_only_recordings_that_may_hold_the_text_are_deleted(erased, agent,
         for task_id, trace in zip(task_ids, TRACES, strict=True):
             recordings.keep(task_id, trace)
     pass_time(1, ann, bob)
-    copies = RecordedCopies(bob.db)
+    told = []
+    copies = RecordedCopies(bob.db, [told.append])
     getattr(copies, erased)(agent)
     await copies.erase()
+    assert told == ([agent] if erased == "fact_erased" else [])
     assert tuple(filter(None, map(recordings.find, task_ids))) == TRACES[:kept]
 
 

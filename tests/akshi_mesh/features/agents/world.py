@@ -3,7 +3,6 @@
 from collections import Counter
 from dataclasses import replace
 
-from akshi_mesh.features.agents.running.agent_log import AgentLog
 from akshi_mesh.features.agents.service import AgentService, ApprovedComponents
 from akshi_mesh.storage.audit_log import SCHEMA as AUDIT_SCHEMA
 from akshi_mesh.storage.audit_log import AuditLog
@@ -17,6 +16,7 @@ from sandbox.pacing.rate import Rate
 from sandbox.rules.approvals import ApprovalRule
 from sandbox.rules.budget import Money, SpendPolicy
 from sync.storage.database import MEMORY, Database
+from tests.akshi_mesh.features.agents.logs import empty_log
 
 DID = Did.parse("did:key:z6MktKwz7Ge1Yxzr4JHavN33wiwa8y81QdcMRLXQsrH9T53b")
 READER = AgentSpec(
@@ -70,7 +70,7 @@ class World:
             {READER.name: READER},
             ApprovedComponents(self.database, audit, wall_ms=lambda: 7),
             self,  # type: ignore[arg-type]
-            AgentLog(wall_ms=lambda: 7),
+            empty_log(),
             did_of=lambda _: DID,
             audit=audit,
             unfinished=lambda _: 0,
