@@ -22,7 +22,7 @@ from sandbox.runtimes.files import read_file, walk_folder
 # Without one of these, a folder may be anything, such as the owner's home directory.
 PROJECT_FILES: Final = ("pyproject.toml", "requirements.txt")
 _MAIN_BYTES_MAX: Final = 16 << 20  # as much as all modules of an agent in tier 1
-_IMPORT: Final = re.compile(r"from +(\w+)[\w.]* +import\b|import +([\w., ]+)")
+_IMPORT: Final = re.compile(r"from +(\w[\w.]*) +import\b|import ([\w., ]+)")
 _ALWAYS_PROVIDED: Final = sys.stdlib_module_names | {"akshi"}
 
 
