@@ -53,6 +53,7 @@ from bench import (
     sync_costs,
     table,
     transfers,
+    tree_cleanup,
     waiting_tasks,
     week,
 )
@@ -106,6 +107,7 @@ def _long_promises(options: argparse.Namespace) -> Sequence[Promise]:
         *old_journals.PROMISES,
         *previous_release.PROMISES,
         *sync_costs.PROMISES,
+        *tree_cleanup.promises(options.long),
         *assistant_cost.promises(options.long),
         *waiting_tasks.promises(options.long, options.rounds),
         chat_wait.PROMISE,

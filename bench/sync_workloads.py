@@ -6,26 +6,32 @@ virtual time. A link's handshake, framing and keepalives are not counted. They a
 releases, and would only bring the ratios closer to 1.
 """
 
+import dataclasses
 import random
 import shutil
 import sys
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Any, Final
 
 from identity.envelope import NETWORK, Author
 from identity.keys import SigningKey
 from sync.clock import Moment
+from sync.journal import messages
 from sync.journal.engine import JournalEngine
 from sync.journal.messages import Effect, Received, SendSync
 from sync.journal.store import JournalStore
 from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
 from sync.journal.writer import JournalWriter
-from sync.messages import LinkUp
+from sync.messages import LinkDown, LinkUp
 from sync.storage.database import MEMORY, Database
+
+if TYPE_CHECKING:
+    from sync.journal.tree.links import TreeLinks
 
 JOURNAL: Final = "readings"
 START_MS: Final = 1_700_000_000_000
@@ -60,6 +66,9 @@ class _Site:
             now=now,
         )
 
+    def take_position(self, links: "TreeLinks") -> None:
+        self.engine.trees.use(lambda _journal: links, lambda _journal: True)
+
     def write(self, texts: list[str], now: Moment) -> list[Effect]:
         with self.database.transaction():
             self.engine.append_batch(JOURNAL, self.id, tag="n", texts=texts, originator="", now=now)
@@ -90,6 +99,16 @@ class _Site:
         return peer
 
 
+def _link_events(peer: bytes) -> list[Any]:
+    """Return the events of a new link between two nodes of the same release."""
+    events = [LinkUp(peer)]
+    # Without this event, a release up to 0.11 treats its peer as one without any feature.
+    if supports := getattr(messages, "PeerSupports", None):
+        features = [True] * (len(dataclasses.fields(supports)) - 1)
+        events.append(supports(peer, *features))
+    return events
+
+
 class _VirtualMesh:
     """Starts some sites, and delivers their messages."""
 
@@ -112,7 +131,25 @@ class _VirtualMesh:
         for site, peer in ((first, second), (second, first)):
             site.peers.add(peer.id)
             with site.database.transaction():
-                self.send(site, site.engine.handle(LinkUp(peer.id), self.now))
+                for event in _link_events(peer.id):
+                    self.send(site, site.engine.handle(event, self.now))
+
+    def invite(self, inviter: _Site, invited: _Site) -> None:
+        """Pair two sites as `invite` and `join` do, and leave them disconnected."""
+        if hasattr(inviter.engine, "trees"):  # before that, an invited link was like any other
+            from sync.journal.tree.links import TreeLinks
+
+            below = frozenset([invited.id])
+            above = frozenset([inviter.id])
+            inviter.take_position(TreeLinks(None, below, below, names={invited.id: "north"}))
+            invited.take_position(TreeLinks(inviter.id, peers=above, names={inviter.id: "hq"}))
+        self.link(inviter, invited)
+        self.run(15)
+        for site, peer in ((inviter, invited), (invited, inviter)):
+            if hasattr(site.engine, "trees"):
+                assert site.engine.trees.is_tree_link(JOURNAL, peer.id), "there is no tree"
+            with site.database.transaction():
+                site.engine.handle(LinkDown(peer.id), self.now)
 
     def run(self, seconds: float) -> None:
         """Deliver all messages, and run the engines' timers for `seconds`."""
@@ -134,11 +171,14 @@ class _VirtualMesh:
         self.now_s = max(self.now_s, end_s)
 
 
-def metered_day(_directory: Path) -> float:
+def metered_day(_directory: Path, *, is_invited: bool = False) -> float:
     """Return the bytes of a day on an idle metered link, including its first comparison."""
     station = _Site(1)
     base = _Site(2)
     mesh = _VirtualMesh([station, base])
+    if is_invited:
+        mesh.invite(base, station)
+        mesh.sent_bytes = 0
     for site, peer in ((station, base), (base, station)):
         site.engine.metering.peers[peer.id] = True
         site.write(["the only entry"], mesh.now)
@@ -148,11 +188,13 @@ def metered_day(_directory: Path) -> float:
     return mesh.sent_bytes
 
 
-def catch_up(_directory: Path) -> float:
+def catch_up(_directory: Path, *, is_invited: bool = False) -> float:
     """Return both sides' CPU microseconds for each entry that an empty node fetches."""
     writer = _Site(1)
     reader = _Site(2)
     mesh = _VirtualMesh([writer, reader])
+    if is_invited:  # the writer is below, because its upstream has more to track
+        mesh.invite(reader, writer)
     for _ in range(CATCH_UP_ENTRIES // 100):
         writer.write(["x" * 100] * 100, mesh.now)
     began_s = time.process_time()
@@ -223,9 +265,11 @@ def star(_directory: Path, *, is_acknowledged: bool = True) -> float:
 WORKLOADS: Final[dict[str, Callable[[Path], float]]] = {
     "metered_day": metered_day,
     "catch_up": catch_up,
+    "invited_metered_day": partial(metered_day, is_invited=True),
+    "invited_catch_up": partial(catch_up, is_invited=True),
     "restart": restart,
     "star": star,
-    "unacknowledged_star": lambda directory: star(directory, is_acknowledged=False),
+    "unacknowledged_star": partial(star, is_acknowledged=False),
 }
 
 if __name__ == "__main__":
