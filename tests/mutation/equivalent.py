@@ -340,4 +340,12 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "the number of words has just been checked",
     ),
+    ("sync/journal/tree/rulings.py", "NodeCut.split", "constant changed"): (
+        1,
+        "a range up to 1 or 2 in steps of 256 has only the start 0",
+    ),
+    ("sync/journal/tree/rulings.py", "_cut", "constant changed"): (
+        1,
+        "the pattern matches the part and the number of parts only together",
+    ),
 }

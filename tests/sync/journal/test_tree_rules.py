@@ -244,6 +244,13 @@ def test_a_cut_covers_what_it_does_not_list():
     assert [*sizes, standing.kept(OTHER, AT.log)] == [7, 0, SIZE_MAX]
 
 
+def test_of_several_cuts_the_shortest_prefix_is_kept():
+    parts = [
+        signed(key, 0, NodeCut(LAPTOP, {ENTRY.log: size})) for key, size in ((TOP, 7), (DEPOT, 3))
+    ]
+    assert standing_of(parts).kept(LAPTOP, ENTRY.log) == 3
+
+
 def test_a_request_hides_by_date_until_it_is_answered():
     request = signed(TOP, 0, NodeCut(LAPTOP, {ENTRY.log: 7}, after_ms=100))
     standing = standing_of([request])
@@ -293,6 +300,20 @@ def test_a_cut_cannot_be_blamed_on_the_signer_of_an_unrelated_cause(after_ms):
     assert standing_of([unrelated, blaming]).decider([LAPTOP], ENTRY, 0) == DEPOT
 
 
+def test_a_cut_that_names_another_cut_of_its_key_neither_ends_it_nor_blames_its_signer():
+    honest = signed(TOP, 0, NodeCut(LAPTOP, {ENTRY.log: 9}))
+    posing = signed(DEPOT, 0, NodeCut(LAPTOP, {ENTRY.log: 7}, honest.place))
+    assert in_force(honest, posing) == {honest.place, posing.place}
+    assert standing_of([honest, posing]).decider([LAPTOP], ENTRY, 0) == DEPOT
+
+
+def test_a_cut_with_a_longer_chain_of_causes_than_any_honest_one_does_not_count():
+    chain = [signed(DEPOT, 0, NodeCut(LAPTOP, {}))]
+    for seq, key in enumerate((OTHER, TOP, ME), 1):
+        chain.append(signed(DEPOT, seq, NodeCut(key, {}, chain[-1].place)))
+    assert in_force(*chain) == {cut.place for cut in chain[:3]}
+
+
 def test_a_thief_cannot_lift_an_earlier_cut():
     honest, lifted = (signed(DEPOT, seq, NodeCut(LAPTOP, {})) for seq in range(2))
     of_thief = signed(TOP, 0, NodeCut(DEPOT, {DEPOT[:16]: 1}))
@@ -311,6 +332,13 @@ def test_a_cut_does_not_cover_itself():
     assert in_force(own) == {own.place}
 
 
+def test_a_cut_that_covers_its_own_place_keeps_the_cuts_that_belong_to_it():
+    own = signed(DEPOT, 1, NodeCut(DEPOT, {}))
+    belonging = signed(TOP, 0, NodeCut(OTHER, {}, own.place))
+    covered = signed(DEPOT, 0, NodeCut(LAPTOP, {}), order=1)
+    assert in_force(own, belonging, covered) == {own.place, belonging.place}
+
+
 @pytest.mark.parametrize("cause", [AT, EntryPlace(DEPOT[:16], 0)], ids=["unknown", "itself"])
 def test_a_cut_does_not_count_without_a_first_cause(cause):
     assert not in_force(signed(DEPOT, 0, NodeCut(LAPTOP, {}, cause)))
@@ -325,6 +353,9 @@ def test_a_long_chain_of_cuts_takes_bounded_rounds_and_keeps_its_first(monkeypat
     found = in_force(*chain)
     assert [cut.place in found for cut in chain[:4]] == [True, False, True, False]
     assert len(rounds) == 2 * cuts.ROUNDS_MAX
+    rounds.clear()
+    assert in_force(chain[0]) == {chain[0].place}
+    assert len(rounds) == 2  # the estimates agree at once
 
 
 def test_the_parts_of_a_cut_count_only_together():

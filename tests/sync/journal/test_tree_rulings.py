@@ -76,3 +76,10 @@ def test_each_part_of_the_largest_cut_fits_in_an_entry():
     assert NodeCut(KEY, {}).split() == [NodeCut(KEY, {})]
     with pytest.raises(JournalError):
         parse_ruling("", str(NodeCut(KEY, dict(list(sizes.items())[: LOGS_MAX + 1]))))
+
+
+@pytest.mark.parametrize(("count", "parts"), [(1, 1), (LOGS_MAX, 1), (LOGS_MAX + 1, 2)])
+def test_a_cut_has_as_few_parts_as_it_needs_and_each_is_read_back(count, parts):
+    pieces = NodeCut(KEY, {number.to_bytes(16): 1 for number in range(count)}).split()
+    assert len(pieces) == parts
+    assert [parse_ruling("", str(piece)) for piece in pieces] == pieces
