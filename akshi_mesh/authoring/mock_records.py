@@ -110,6 +110,8 @@ class MockRecords:
                 return self._query(call, index)
             case calls.ListPatches():
                 entries = index.by_record.get(check_id(options["id"]), ())
+                if options["undone"]:  # a mock host is in no tree
+                    entries = ()
                 patches = [
                     patch_info(_placed(entry), entry.author, entry.at_ms) for entry in entries
                 ]

@@ -284,18 +284,10 @@ class AsyncRecords(Generic[T]):
             self._report_read(page)
             patches += (self._codec.patch(info, self.journal) for info in page["patches"])
             if undone:
-                patches += map(self._undone_patch, page.get("undone", ()))
+                patches += map(self._codec.undone_patch, page.get("undone", ()))
             after = page["after"]
             if after is None:
                 return patches
-
-    def _undone_patch(self, line: Mapping[str, Any]) -> RecordPatch:
-        values = line.get("values", {})
-        is_delete = values.get("_deleted") is True
-        unknown = {"originator_name": "", "is_file": False}  # its files are hidden
-        return self._codec.patch(
-            {**line, **unknown, "values": {} if is_delete else values, "is_delete": is_delete}
-        )
 
     def watch(self, *, after: str = "", wait: bool = True) -> ChangeStream[T]:
         """Yield every record, and then each change. It reconnects like `AsyncClient.follow`.

@@ -176,7 +176,9 @@ class SumRecords(QueryRecords):
 
 
 class ListPatches(RecordRead):
-    defaults: ClassVar[Json] = {"id": "", "after": ""}
+    """Return a page of a record's patches, or with `undone`, of those that no longer count."""
+
+    defaults: ClassVar[Json] = {"id": "", "after": "", "undone": False}
 
 
 class OpenEntryFile(RecordRead):

@@ -64,6 +64,7 @@ ALL = {
         assert orders.update_many({key: form}, versions={key: shown.version})[0].fields == ["note"]
         orders.delete(key)
         assert len(orders.history(key)) == 4
+        assert orders.history(key, undone=True) == orders.history(key)
     """,
     "classes": """
         fields = [("n", int), ("photo", akshi.RecordFile | None)]

@@ -20,6 +20,7 @@ from akshi_mesh.features.records.notes import write_notes
 from akshi_mesh.features.records.staged_index import PAGE_MAX, StagedIndex
 from akshi_mesh.features.records.task_queries import TaskQuery
 from akshi_mesh.features.records.task_reads import TaskReads
+from akshi_mesh.features.records.undone import undone_page
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from sandbox.capabilities import records as calls
 from sandbox.capabilities.base import CallContext
@@ -106,6 +107,8 @@ class RecordAdapter:
         return {"record": self._records.info(index.journal, record_id, record)}
 
     async def _history(self, context: CallContext, index: StagedIndex, options: Json) -> Json:
+        if options["undone"]:
+            return self._undone(context, index.journal, options)
         page = await self._records.reader.history(
             index.journal, options["id"], options["after"] or "0"
         )
@@ -113,6 +116,14 @@ class RecordAdapter:
         self._reads.note(context.task.id, [patch["place"] for patch in page["patches"]])
         staged = [] if page["after"] else index.staged(options["id"])
         return {"patches": [*page["patches"], *map(patch_info, staged)], "after": page["after"]}
+
+    def _undone(self, context: CallContext, journal: str, options: Json) -> Json:
+        reader = self._records.journals.reader()
+        lines, after = undone_page(reader, journal, check_id(options["id"]), options["after"])
+        if any("by" in line for line in lines):
+            # An erasure removes `by`, but the place of a cut patch counts as erased already.
+            self._reads.note_journal(context.task.id, journal)
+        return {"patches": lines, "after": after}
 
     async def _list(
         self, context: CallContext, index: StagedIndex, call: calls.ListRecords

@@ -1,10 +1,12 @@
 """Read names, the bin and history lines. This needs no engine, so a stopped node can use it."""
 
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from sync.journal.entry import EntryPlace
 from sync.journal.tree.nodes import LEVELS_MAX
 from sync.sql import SqlConnection
+
+LINES_MAX: Final = 5_000  # of one history, because a thief can write any number of patches
 
 
 class BinCount(NamedTuple):
@@ -17,15 +19,13 @@ class BinCount(NamedTuple):
 
 
 class HistoryLine(NamedTuple):
-    """An erased or cut patch. `data` is the encoded entry of a cut patch, for the owner alone."""
+    """An erased or cut patch."""
 
-    record: str
     place: EntryPlace
     author: bytes
     time: int
     decider: bytes
     is_cut: bool
-    data: bytes | None
 
 
 class TreeView:
@@ -103,16 +103,14 @@ class TreeView:
         sql = "SELECT DISTINCT record FROM tree_history WHERE journal = ? AND record > ? ORDER BY 1"
         return [record for (record,) in self._rows(f"{sql} LIMIT ?", journal, after, limit)]
 
-    def history(self, journal: str, record_id: str | None) -> list[HistoryLine]:
-        """Return the lines of one record or of all, by record and time."""
-        only = "" if record_id is None else "AND h.record = ?"
+    def history(self, journal: str, record_id: str, limit: int = LINES_MAX) -> list[HistoryLine]:
+        """Return the latest `limit` lines of a record, oldest first."""
         rows = self._rows(
-            "SELECT h.record, log, seq, author, h.time, h.decider, h.is_cut,"  # noqa: S608
-            " iif(h.is_cut, data, NULL) FROM tree_history h LEFT JOIN tree_bin USING (log, seq)"
-            f" WHERE h.journal = ? {only} ORDER BY h.record, h.time",
-            *([journal] if record_id is None else [journal, record_id]),
+            "SELECT log, seq, author, time, decider, is_cut FROM tree_history"
+            " WHERE journal = ? AND record = ? ORDER BY time DESC, log DESC, seq DESC LIMIT ?",
+            *(journal, record_id, limit),
         )
         return [
-            HistoryLine(record, EntryPlace(log, seq), author, time, decider, bool(is_cut), data)
-            for record, log, seq, author, time, decider, is_cut, data in rows
+            HistoryLine(EntryPlace(log, seq), author, time, decider, bool(is_cut))
+            for log, seq, author, time, decider, is_cut in reversed(rows)
         ]

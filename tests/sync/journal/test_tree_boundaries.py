@@ -61,7 +61,7 @@ def test_a_copy_that_its_owner_destroyed_does_not_return_when_the_ruling_is_cut(
     tree.assert_shown(["secret"], tree.n1)
     tree.assert_has(tree.north, [], erased=1)
     (line,) = tree.north.engine.trees.view.history("notes", "r")
-    assert line.data is None
+    assert tree.north.store.bin.entry(line.place) is None
 
 
 def test_withdrawing_consent_stops_the_timer_of_a_hidden_copy(tree):

@@ -132,7 +132,7 @@ def test_a_cleanup_at_the_top_hides_a_record_everywhere(tree):
     assert all(node.engine.patches.is_retired("notes", "r") for node in tree.sites)
     for node in tree.sites:
         (line,) = node.engine.trees.view.history("notes", "r")
-        assert (line.author, line.decider, line.data) == (tree.n1.id, tree.hq.id, None)
+        assert (line.author, line.decider, line.is_cut) == (tree.n1.id, tree.hq.id, False)
 
 
 def test_without_consent_only_other_branches_destroy_their_copies(tree):
@@ -312,9 +312,18 @@ def test_a_cut_undoes_later_entries_everywhere(tree):
     tree.add(tree.n1, "after its removal")
     honest = tree.sites[:3] + tree.sites[4:]
     tree.assert_shown(["honest"], *honest)
-    (line,) = tree.s1.engine.trees.view.history("notes", None)
-    assert (line.is_cut, line.decider, b"forged" in line.data) == (True, tree.north.id, True)
+    (line,) = tree.s1.engine.trees.view.history("notes", "r")
+    assert (line.is_cut, line.decider) == (True, tree.north.id)
+    assert b"forged" in tree.s1.store.bin.entry(line.place)
     assert tree.hq.engine.tallies.verdict(tree.north.id) is TallyVerdict.SAME
+
+
+def test_a_history_is_limited_to_its_latest_lines(tree):
+    at_ms = tree.moment()
+    places = [tree.add(tree.n1, "forged", record="r") for _ in range(3)]
+    tree.remove(tree.north, tree.n1, at_ms)
+    lines = tree.north.engine.trees.view.history("notes", "r", 2)
+    assert [line.place for line in lines] == places[1:]
 
 
 def test_a_request_hides_by_date_until_the_offline_depot_answers(tree):
@@ -349,7 +358,7 @@ def test_a_corrected_time_returns_entries_and_authors(tree):
     tree.assert_shown([], tree.hq, tree.north)
     tree.remove(tree.north, tree.n1, at_ms)
     tree.assert_shown(["invited", "honest"], tree.hq, tree.north, tree.s1)
-    assert len(tree.hq.engine.trees.view.history("notes", None)) == 1
+    assert len(tree.hq.engine.trees.view.history("notes", "r")) == 1
 
 
 def test_cutting_a_depot_keeps_the_laptops_that_were_known(tree):

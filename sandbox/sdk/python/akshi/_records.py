@@ -2,7 +2,7 @@
 
 import builtins
 import io
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Generic, TypeVar, get_args, get_type_hints, overload
 from uuid import UUID
 
@@ -185,15 +185,23 @@ class Records(Generic[T]):
             return query.total(field, found["sum"])
         return query.groups(by, found["groups"], field)
 
-    def history(self, record_id: str | UUID) -> builtins.list[RecordPatch]:
-        """Return the writes of a record that have not been erased, in the order of arrival."""
-        patches: list[RecordPatch] = []
+    def history(self, record_id: str | UUID, *, undone: bool = False) -> builtins.list[RecordPatch]:
+        """Return the writes of a record that count, in order of arrival.
+
+        With `undone`, the writes that were undone or erased in a tree of sites follow, each with
+        an `outcome`. Their `values` are empty, because only the owner may read those.
+        """
+        patches = [self._codec.patch(info, self.journal) for info in self._patches(record_id)]
+        if undone:
+            patches += map(self._codec.undone_patch, self._patches(record_id, undone=True))
+        return patches
+
+    def _patches(self, record_id: str | UUID, **options: bool) -> Iterator[Json]:
         after = ""
         while after is not None:
-            page = self._ask("history", id=_id_text(record_id), after=after)
-            patches += (self._codec.patch(info, self.journal) for info in page["patches"])
+            page = self._ask("history", id=_id_text(record_id), after=after, **options)
+            yield from page["patches"]
             after = page["after"]
-        return patches
 
     def update(
         self,

@@ -205,6 +205,15 @@ class RecordCodec:
         optional = {name: info.get(name) for name in ("by", "outcome", "decider")}
         return from_info(RecordPatch, info, values=typed, **optional)
 
+    def undone_patch(self, line: Mapping[str, Any]) -> RecordPatch:
+        """Convert the API's `UndoneInfo`."""
+        values = line.get("values", {})
+        is_delete = values.get("_deleted") is True
+        unknown = {"originator_name": "", "is_file": False}  # its files are hidden
+        return self.patch(
+            {**line, **unknown, "values": {} if is_delete else values, "is_delete": is_delete}
+        )
+
     def stored_name(self, name: str) -> str:
         """Return the name under which a field is stored. A leading "-" of `order_by` stays."""
         bare = name.removeprefix("-")
