@@ -11,18 +11,35 @@ In a tree, a node answers its upstream for its whole branch, and passes the ques
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import Final
+from dataclasses import dataclass, field, replace
+from typing import Final, NamedTuple
 
 from sync.hook import Hook
 from sync.journal.entry import BATCH_ENTRIES_MAX, ERASURES, EntryPlace, base_journal, is_erasures
 from sync.journal.link import JournalLink
-from sync.journal.messages import KEPT_MAX, AskApplied, Effect, ErasuresApplied
+from sync.journal.messages import KEPT_MAX, AskApplied, Effect, ErasuresApplied, Forecast
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Log
+from sync.journal.terms import Mark
+from sync.journal.tree.forecast import combined
 from sync.journal.tree.trees import JournalTrees
 
 ASKED_MAX: Final = 32  # erasure logs per reconciliation
+
+
+class Outlook(NamedTuple):
+    """What a neighbor has said about its branch's hidden copies of some entries.
+
+    Attributes:
+        wait_s: The running time after which the copies with a timer are gone.
+        is_complete: Every node has answered, and no copy outlasts `wait_s`.
+        needs_owner: A copy stays until its node's owner erases it. It may belong to an earlier
+            erasure, because a log is only confirmed up to an index.
+    """
+
+    wait_s: int
+    is_complete: bool
+    needs_owner: bool
 
 
 @dataclass(eq=False, repr=False)
@@ -43,17 +60,39 @@ class ErasureConfirmations:
         default_factory=lambda: Hook(lambda *_: False)
     )
     awaited: set[tuple[bytes, str]] = field(default_factory=set)
+    # By erasure log and neighbor. They are not stored, because each reconciliation asks again.
+    _forecasts: dict[tuple[bytes, bytes], Forecast] = field(default_factory=dict)
 
     def of(self, journal: str, places: Iterable[EntryPlace]) -> dict[bytes, bool]:
         """Map the peers that store our erasures of `places` to whether they have applied them."""
-        sources = (self.store.tombstones.source_of(journal, place, self.me) for place in places)
-        last_in_log = dict(sorted(filter(None, sources)))
+        last_in_log = self._last_in_logs(journal, places)
         sql = "SELECT peer, applied > ?2 FROM journal_confirmations WHERE log = ?1 AND size > ?2"
         answers: dict[bytes, list[bool]] = {}
         for source in last_in_log.items():
             for peer, is_applied in self.store.database.rows(sql, source):
                 answers.setdefault(peer, []).append(is_applied)
         return {peer: all(got) for peer, got in answers.items() if len(got) == len(last_in_log)}
+
+    def outlook(self, journal: str, places: Iterable[EntryPlace], peer: bytes) -> Outlook:
+        """Return when `peer` expects to confirm our erasures of `places`."""
+        sql = "SELECT 1 FROM journal_confirmations WHERE log = ? AND applied > ? AND peer = ?"
+        awaited = [
+            (seq, self._forecasts.get((log_id, peer), Forecast(0, 0)))
+            for log_id, seq in self._last_in_logs(journal, places).items()
+            if not self.store.database.value(sql, (log_id, seq, peer))
+        ]
+        return Outlook(
+            wait_s=max((told.wait_s for _, told in awaited), default=0),
+            is_complete=all(seq < told.timed for seq, told in awaited),
+            needs_owner=any(
+                told.untimed is not None and told.untimed <= seq for seq, told in awaited
+            ),
+        )
+
+    def _last_in_logs(self, journal: str, places: Iterable[EntryPlace]) -> dict[bytes, int]:
+        """Map our erasure logs to the index of the last record that names one of `places`."""
+        sources = (self.store.tombstones.source_of(journal, place, self.me) for place in places)
+        return dict(sorted(filter(None, sources)))
 
     def keeping(self, journal: str, record_id: str) -> set[bytes]:
         """Return the peers that keep, or may keep, patches of a record that we could not name."""
@@ -142,9 +181,24 @@ class ErasureConfirmations:
             (log.id, log.size),
         )
         applied = min(applied, self._first_ungranted(log), self.trees.first_unadopted(log))
-        if is_for_branch:
-            applied = min([applied, *self.trees.unconfirmed_below(log).values()])
-        return [link.send_effect(ErasuresApplied(log.id, log.size, applied, tuple(kept or ())))]
+        below = self.trees.unconfirmed_below(log) if is_for_branch else {}
+        applied = min([applied, *below.values()])
+        forecast = self._forecast(link, log, below) if applied < log.size else None
+        answer = ErasuresApplied(log.id, log.size, applied, tuple(kept or ()), forecast)
+        return [link.send_effect(answer)]
+
+    def _forecast(self, link: JournalLink, log: Log, below: Mapping[bytes, int]) -> Forecast | None:
+        """Return the forecast for this node and the downstreams `below`, if the peer reads one."""
+        journal = base_journal(log.name.journal)
+        # Release 0.11 would refuse the whole message, and it never sets these marks.
+        has_position = link.their_terms.marks_of(journal) & (Mark.UPSTREAM | Mark.DOWNSTREAM)
+        if not (has_position and self.trees.is_tree_link(journal, link.peer)):
+            return None
+        theirs = (
+            self._forecasts.get((log.id, peer), Forecast(confirmed, 0))
+            for peer, confirmed in below.items()
+        )
+        return combined([self.trees.forecast(log), *theirs])
 
     def pass_down(
         self, link: JournalLink, log_id: bytes, links: Mapping[bytes, JournalLink]
@@ -188,6 +242,10 @@ class ErasureConfirmations:
         applied = min(answer.applied, log.size)
         row = (log.id, link.peer, min(answer.size, log.size), applied)
         self.store.database.execute("REPLACE INTO journal_confirmations VALUES (?, ?, ?, ?)", row)
+        self._forecasts.pop((log.id, link.peer), None)
+        if answer.forecast:
+            timed = min(answer.forecast.timed, log.size)
+            self._forecasts[log.id, link.peer] = replace(answer.forecast, timed=timed)
         if not is_own:
             return
         self.awaited.discard(key)

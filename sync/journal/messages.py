@@ -311,6 +311,21 @@ class AskApplied(Record):
 
 
 @dataclass(frozen=True, slots=True)
+class Forecast(Record):
+    """When a branch of a tree destroys the copies that an erasure log has hidden.
+
+    Attributes:
+        timed: The number of leading records whose copies will all be gone after `wait_s`.
+        wait_s: Running time, since a bin does not age while its node is off.
+        untimed: The first record of which a copy stays until an owner erases it.
+    """
+
+    timed: Annotated[Size, 1]
+    wait_s: Annotated[Size, 2]
+    untimed: Annotated[Size | None, 3] = None
+
+
+@dataclass(frozen=True, slots=True)
 class ErasuresApplied(Record):
     """The sender has `size` records of an erasure log, and no entry of the first `applied`.
 
@@ -322,6 +337,7 @@ class ErasuresApplied(Record):
     size: Annotated[Size, 2]
     applied: Annotated[Size, 3]
     kept: Annotated[tuple[RecordId, ...], 4, OPTIONAL, Length(0, KEPT_MAX)] = ()
+    forecast: Annotated[Forecast | None, 5] = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -189,6 +189,9 @@ def test_without_consent_the_author_keeps_a_hidden_copy_until_its_owner_erases_i
             wait_stock({"L-17": None}, hq)
             wait_until(lambda: states() == {"north": "hidden"}, "the report")
             wait_stock({}, north)
+            assert (
+                "owner runs the same" in hq.must("records", "erase", "stock", "L-17", "--yes").out
+            )
             history = north.must("records", "history", "stock", "L-17").out
             assert "(erased by hq)" in history
             assert secret not in history
@@ -197,6 +200,18 @@ def test_without_consent_the_author_keeps_a_hidden_copy_until_its_owner_erases_i
             north.must("records", "erase", "stock", "L-17", "--yes")
             wait_until(lambda: not files_with(north, secret), "the end of the hidden copy")
             wait_until(lambda: states() == {"north": "confirmed"}, "the confirmation")
+
+
+def test_the_report_says_when_a_depot_destroys_its_copy_of_an_entry_from_above():
+    with world.directory() as path:
+        hq, north = nodes = [world.node(path, name) for name in ("hq", "north")]
+        with world.running(*nodes):
+            invite(hq, north)
+            count(hq, "L-17", 1)
+            wait_stock({"L-17": 1}, north)
+            erase = ("records", "erase", "stock", "L-17", "--yes")
+            times = ("within 14 d of", "within 13 d 23 h of")
+            wait_until(lambda: any(map(hq.must(*erase).out.__contains__, times)), "the time")
 
 
 @pytest.mark.parametrize(

@@ -16,6 +16,7 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import BadRequest, ControlError, Denied, NotFound
+from akshi_mesh.cli.output import duration
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.operations import (
     ErasedEntry,
@@ -27,6 +28,7 @@ from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.process.machine_clock import now
 from akshi_mesh.transport.errors import DialFailed
 from sync.engine import SyncEngine
+from sync.journal.confirmations import Outlook
 from sync.journal.entry import EntryPlace, check_name
 from sync.journal.erasures import ERASED_MAX
 from sync.journal.tree.facts import record_of
@@ -47,8 +49,6 @@ CHECK_S: Final = 0.05
 _ID: Final = re.compile(r"[0-9a-fA-F]{32}")
 _DETAILS: Final[dict[ErasureState, str]] = {
     "confirmed": "has erased its copy",
-    "hidden": "it or a node below it keeps a hidden copy for its `undo` time, 14 days by default,"
-    " or if its branch wrote that, until its owner runs the same command",
     "deferred": "has not applied the erasure; its owner must approve it, or has barred this node",
     "pending": "has not answered yet",
     "offline": "gets the erasure when it next syncs",
@@ -276,7 +276,11 @@ class JournalEraser:
             name = self.trust.name_of(peer)
             if name.startswith("did:"):
                 name = self._listed.get(journal, {}).get(peer, name)
-            found[peer] = ErasurePeer(name, state, _DETAILS[state])
+            if state == "hidden":
+                detail = _describe_hidden(self._engine.confirmations.outlook(journal, own, peer))
+            else:
+                detail = _DETAILS[state]
+            found[peer] = ErasurePeer(name, state, detail)
         return found
 
     async def former_peers(self, journal: str, current: Sequence[ErasurePeer]) -> tuple[str, ...]:
@@ -317,6 +321,21 @@ class JournalEraser:
 
     def _find(self, who: str) -> bytes:
         return self.mesh.me if who == "self" else self.trust.find(who)
+
+
+def _describe_hidden(outlook: Outlook) -> str:
+    if outlook.needs_owner:
+        return (
+            "it or a node below it keeps a hidden copy from this or an earlier erasure, until that "
+            "node's owner runs the same erase command there"
+        )
+    wait = f"within {duration(max(outlook.wait_s, 1))} of running time"
+    if outlook.is_complete:
+        return f"it and any nodes below it destroy their hidden copies {wait}"
+    unknown = "has not yet said when it destroys its copy; repeat this command later"
+    if outlook.wait_s:
+        return f"some hidden copies are destroyed {wait}, but a node in its branch {unknown}"
+    return f"it or a node below it {unknown}"
 
 
 def _with_ids(journal: str, ids: set[str], reader: JournalReader) -> dict[str, list[EntryPlace]]:

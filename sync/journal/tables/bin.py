@@ -60,6 +60,11 @@ class BinTable:
         found: int | None = self._db.value(sql, (journal,))
         return found
 
+    def last_since_ms(self, journal: str) -> int | None:
+        sql = "SELECT max(since_ms) FROM tree_bin WHERE journal = ? AND since_ms NOT NULL"
+        found: int | None = self._db.value(sql, (journal,))
+        return found
+
     def size_bytes(self, journal: str) -> int:
         sql = "SELECT total(size_bytes) FROM tree_bin WHERE journal = ?"
         return int(self._db.value(sql, (journal,)))

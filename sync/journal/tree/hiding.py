@@ -18,6 +18,7 @@ from sync.journal.tables.set_aside import SetAsideTable
 from sync.journal.tables.tombstones import OWNER
 from sync.journal.tree.cuts import CutsInForce
 from sync.journal.tree.facts import StoredFacts, record_of
+from sync.journal.tree.forecast import TimedCopies
 from sync.journal.tree.nodes import OF_NODE, TreeNodes
 from sync.journal.tree.rules import Fate, Target, fate_of, is_destroyed_at_once
 from sync.journal.tree.rulings import EntryErasure, Retirement, parse_ruling
@@ -52,6 +53,7 @@ class Hiding:
     def __post_init__(self) -> None:
         self._store = self.erasures.store
         self._db = self._store.database
+        self.timed = TimedCopies(self._db)
 
     # --- reasons ----------------------------------------------------------------------------------
 
@@ -237,6 +239,8 @@ class Hiding:
         sides = [facts.sides(reason.signer, target.node) for reason in reasons]
         is_timed = Fate.AFTER_UNDO in map(fate_of, sides)
         since_ms = self.clock()[1] if is_timed else None
+        for reason in () if is_timed else reasons:
+            self.timed.note_untimed(reason.place)
         row = Binned(*place, facts.journal, time, target.record, decider, not reasons, since_ms)
         self._store.bin.put(row, data)
         self._store.files.report(place)

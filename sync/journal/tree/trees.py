@@ -14,7 +14,7 @@ from sync.clock import Moment
 from sync.errors import JournalError
 from sync.journal.entry import ERASURES, Entry, EntryPlace, LogName, base_journal, is_erasures
 from sync.journal.erasures import JournalErasures
-from sync.journal.messages import Policy
+from sync.journal.messages import Forecast, Policy
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Log
 from sync.journal.terms import LinkTerms, Mark
@@ -515,6 +515,15 @@ class JournalTrees:
         if undo_ms is None or since_ms is None:
             return None
         return max(0, since_ms + undo_ms - self._running_ms())
+
+    def forecast(self, log: Log) -> Forecast:
+        """Return when this node destroys its copies of what an erasure log names."""
+        journal = base_journal(log.name.journal)
+        wait_ms = self.links(journal).undo_ms
+        if wait_ms is not None:
+            since_ms = self._store.bin.last_since_ms(journal)
+            wait_ms = 0 if since_ms is None else max(0, since_ms + wait_ms - self._running_ms())
+        return self._hiding.timed.forecast(log.id, self.first_unadopted(log), wait_ms)
 
     def holders(self, journal: str, place: EntryPlace) -> dict[bytes, bool]:
         """Map the peers of `journal` to whether they have confirmed this node's ruling."""

@@ -35,6 +35,9 @@ MESSAGES |= {
 }
 MESSAGES["discarded"] = messages.encode(messages.HeldEntries(LOG.id, 3, 0, (0, 1), (2,)))
 MESSAGES["kept"] = messages.encode(messages.ErasuresApplied(LOG.id, 1, 1, ("17",)))
+MESSAGES["forecast"] = messages.encode(
+    messages.ErasuresApplied(LOG.id, 2, 0, forecast=messages.Forecast(1, 60, 1))
+)
 
 
 def sealed(body: bytes, **fields: Any) -> bytes:
