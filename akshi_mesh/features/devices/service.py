@@ -413,6 +413,7 @@ def build(node: NodeContext) -> DevicesService:
     node.trust.add_check(service.entries.refuse_removed)
     node.trust.listen(service.trust_changed)
     node.trust.former_devices.fill(service.entries.former_devices)
+    node.trust.name_in_group.fill(service.entries.name_in_group)
     node.trust.limiting_devices.fill(service.entries.limits.chain)
     node.links.authenticator.is_owed_farewell.fill(service.dropped.is_owed)
     node.links.authenticator.farewell.fill(service.dropped.messages_for)

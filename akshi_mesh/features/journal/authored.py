@@ -1,6 +1,6 @@
 """Look up one node's entries for the owner, by order of arrival. Runs in the reader's thread."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
@@ -29,10 +29,17 @@ def require_journal(journals: "JournalService", journal: str) -> None:
 async def find_node(journals: "JournalService", journal: str, who: str) -> bytes:
     """Resolve a name or DID, even of a node that is not trusted. An agent stands for its node."""
     require_journal(journals, journal)
+    return await find_writer(journals, [journal], who)
+
+
+async def find_writer(journals: "JournalService", names: Sequence[str], who: str) -> bytes:
+    """Like `find_node`, for a writer of any of the journals `names`."""
     try:
         return find_in_trees(journals, who)
-    except NotFound:  # it may be a former member of a fleet
-        named = await journals.ask(lambda reader: reader.nodes_named(journal, who))
+    except NotFound:  # it may be a fleet's member that has left, or never linked to this node
+        named = await journals.ask(
+            lambda reader: {node for name in names for node in reader.nodes_named(name, who)}
+        )
         if len(named) != 1:
             raise
         return named.pop()

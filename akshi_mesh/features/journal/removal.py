@@ -14,15 +14,18 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
-from akshi_mesh.features.journal.authored import place_of
+from akshi_mesh.context.trusted_nodes import KnownMember
+from akshi_mesh.features.journal.authored import find_writer, place_of
 from akshi_mesh.features.journal.erasing import CHECK_S, CONFIRM_S
 from akshi_mesh.features.journal.operations import UndoneWrites, WriterRemoval
 from akshi_mesh.features.journal.reader import JournalReader
-from akshi_mesh.features.journal.tree_names import find_in_trees, name_in_trees
+from akshi_mesh.features.journal.tree_names import name_in_trees
 from akshi_mesh.process.machine_clock import now
-from identity.errors import TrustRefused
+from identity.errors import IdentityError, TrustRefused
 from identity.keys import Did
+from identity.membership import Membership
 from sync.errors import NotBelow
+from sync.journal.check import kept_membership
 from sync.journal.entry import EntryPlace
 from sync.journal.store import JournalStore
 from sync.journal.tree.view import TreeView
@@ -82,7 +85,7 @@ class WriterRemover:
             raise BadRequest("expected either a time or an entry")
         if after_ms is not None and not 0 <= after_ms <= now().wall_ms:
             raise BadRequest(f"the time must be in the past, such as {TIME_EXAMPLES}")
-        node = self._find(who)
+        node = await self._find(who)
         names = self._trees.journals_of(node)
         if not names:
             why = f"nothing to undo: {who[:80]} has not written to any journal here"
@@ -98,8 +101,9 @@ class WriterRemover:
             raise self._not_below(node)
         return self._describe(removals), removals
 
-    def _find(self, who: str) -> bytes:
-        node = self._mesh.me if who == "self" else find_in_trees(self.journals, who)
+    async def _find(self, who: str) -> bytes:
+        names = sorted(self._engine.store.journals())
+        node = self._mesh.me if who == "self" else await find_writer(self.journals, names, who)
         if node == self._mesh.me:
             raise Denied("a node cannot remove itself; run this on the node that invited it")
         return node
@@ -133,9 +137,22 @@ class WriterRemover:
             for removal in removals
         )
         signer = str(Did(self._mesh.me))
+        name = self.journals.reader().writer_of(node)
         return WriterRemoval(
-            str(Did(node)), self._name_of(node), removals[0].after_ms, undone, signer
+            *(str(Did(node)), name, removals[0].after_ms, undone, signer),
+            device_name=self._trust.name_in_group(node),
+            member_name=self._member_name(node),
         )
+
+    def _member_name(self, node: bytes) -> str | None:
+        """Return the name of a fleet's member that is not revoked, even if it never linked here."""
+        members = self._trust.members
+        member: KnownMember | Membership | None = members.last_of(node)
+        if member is None:
+            with suppress(IdentityError):  # `journal verify` reports it
+                database = self.journals.database
+                member = kept_membership(database, node, network=self.journals.network)
+        return member.name if member and not members.is_revoked(node) else None
 
     def _peers_of(self, journal: str, removed: bytes) -> set[bytes]:
         return self.journals.eraser.holders(journal) - {removed} - self._trees.removed(journal)

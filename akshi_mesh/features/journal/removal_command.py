@@ -93,4 +93,11 @@ def _report(session: Session, done: WriterRemoval) -> None:
         for undone in done.journals:
             erase = f"akshi-node journal erase {shlex.quote(undone.journal)} --from {done.signer}"
             output.hint(f"{run_on('each equal')} {erase}")
+    if done.device_name:
+        output.note(f"{done.name} is still one of your devices, and the others still trust it")
+        output.hint(f"akshi-node devices remove {shlex.quote(done.device_name)}")
+    if done.member_name:
+        output.note(f"{done.name} is still a member of its fleet, and keeps its other permissions")
+        revoke = f"akshi-node fleet revoke {shlex.quote(done.member_name)}"
+        output.hint(f"{run_on('the registrar')} {revoke}")
     output.note(f"if the time was wrong, repeat the command with {done.did} and another time")

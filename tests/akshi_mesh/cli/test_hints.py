@@ -439,6 +439,7 @@ ELSEWHERE = {  # other tests run these as printed
     "fleet members": "tests/stories/test_fleet.py",
     "fleet members --all": "tests/stories/test_fleet.py",
     "fleet members --home X": "tests/stories/test_fleet.py",
+    "fleet revoke X": "tests/promises/test_undo_between_equals.py",
     "fleet revoke NODE": "docs/howto/fleet.md",
     "fleet revoke --joined-by LINE": "docs/howto/fleet.md",
     "trust add PEER --tag X": "tests/stories/test_pools.py",

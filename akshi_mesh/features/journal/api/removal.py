@@ -41,6 +41,8 @@ class WriterRemoval:
         equals: the peers whose owners have to adopt it, with `journal erase --from`.
         outdated: the peers whose release ignores it.
         signer: the DID of this node.
+        device_name: its name in the owner's device group, if it is still in that.
+        member_name: its name in a fleet, if it is still a member, with the rights of its tags.
     """
 
     did: str
@@ -52,6 +54,8 @@ class WriterRemoval:
     waiting: tuple[str, ...] = ()
     equals: tuple[str, ...] = ()
     outdated: tuple[str, ...] = ()
+    device_name: str | None = None
+    member_name: str | None = None
 
 
 operations = Operations("journal")
