@@ -130,7 +130,7 @@ test-native-libraries: $(DEV) ## run twelve current libraries in tier 2, their e
 	$(BIN)/python -m pytest --slow libraries
 
 # Installs the drivers from the package index.
-test-services: $(DEV) postgres pgbouncer seaweedfs ## run unchanged database and S3 clients in tier 2, against real servers
+test-services: $(DEV) postgres pgbouncer seaweedfs minio ## run unchanged database and S3 clients in tier 2, against real servers
 	$(BIN)/python -m pytest --slow services
 
 # Needs micromamba, downloads about 600 MB, and takes several minutes.

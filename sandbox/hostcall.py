@@ -20,11 +20,14 @@ import struct
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
-from typing import Final, Protocol, Self
+from typing import TYPE_CHECKING, Final, Protocol, Self
 
 from sandbox.errors import Fault, FaultCode, ProtocolBroken
 from sandbox.formats import json_cbor
 from sandbox.formats.original import Original
+
+if TYPE_CHECKING:
+    from sandbox.capabilities.body_store import OnDownload
 
 TEXT_BYTES_MAX: Final = 1 << 20  # the maximum size of a host call, with two exceptions
 PROMPT_BYTES_MAX: Final = 9 << 20  # without its images: 8 MiB of text, and the keys around it
@@ -219,6 +222,8 @@ class Call:
     original: Original | None = field(default=None, compare=False, repr=False)
     # Receives a download's body, which is then left out of the result. Only the node can set it.
     sink: BodySink | None = field(default=None, compare=False, repr=False)
+    # Lets the agent read a large S3 object while it arrives. Only the node can set it.
+    on_download: "OnDownload | None" = field(default=None, compare=False, repr=False)
     # The node sets these two for a native agent's prompt; see `sandbox.agents.prompt_records`.
     has_overlapped: Callable[[], bool] | None = field(default=None, compare=False, repr=False)
     replaced_hash: bytes | None = None  # of the stored prompt that it matches by position

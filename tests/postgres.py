@@ -205,8 +205,8 @@ def _hand_over(folder: Path) -> None:
             os.chown(path, user, -1)
 
 
-def write_certificates(ca_file: Path, certificate_file: Path, key_file: Path) -> None:
-    """Write a new CA's certificate, and one that it has issued for 127.0.0.1, with its key."""
+def write_certificates(ca_file: Path, certificate_file: Path, key_file: Path, *hosts: str) -> None:
+    """Write a new CA's certificate, and one for 127.0.0.1 and `hosts` with its key."""
     ca_key = ec.generate_private_key(ec.SECP256R1())
     key = ec.generate_private_key(ec.SECP256R1())
     ca_name = x509.Name.from_rfc4514_string("CN=test CA")
@@ -215,7 +215,8 @@ def write_certificates(ca_file: Path, certificate_file: Path, key_file: Path) ->
     ca = x509.CertificateBuilder(ca_name, ca_name, ca_key.public_key(), 1, start, end)
     ca = ca.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
     name = x509.Name.from_rfc4514_string("CN=test server")
-    names = x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))])
+    address = x509.IPAddress(ipaddress.ip_address("127.0.0.1"))
+    names = x509.SubjectAlternativeName([address, *map(x509.DNSName, hosts)])
     leaf = x509.CertificateBuilder(ca_name, name, key.public_key(), 2, start, end)
     leaf = leaf.add_extension(names, critical=False)
     pem = serialization.Encoding.PEM

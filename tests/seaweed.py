@@ -69,7 +69,7 @@ def running_seaweed() -> Iterator[S3Server]:
         (folder / "s3.json").write_text(json.dumps({"identities": _identities()}))
         options = [f"-{server}.port{kind}" for server in _SERVERS for kind in ("", ".grpc")]
         options.append("-s3.port.https")
-        write_certificates(folder / "ca.pem", folder / "cert.pem", folder / "key.pem")
+        write_certificates(folder / "ca.pem", folder / "cert.pem", folder / "key.pem", "localhost")
         ports = {key: stack.enter_context(reserved_port()).getsockname()[1] for key in options}
         command = [PROGRAM, "server", "-s3", f"-dir={folder}", f"-s3.config={folder}/s3.json"]
         command += ["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false"]

@@ -194,6 +194,17 @@ $(WEED):
 	rm -r $@.package
 	@test -x $@ -o -z "$$AKSHI_TOOLCHAINS"
 
+# The second server of the S3 comparison.
+.PHONY: minio
+MINIO := .venv-agents/minio
+minio: $(MINIO)
+
+$(MINIO):
+	rm -rf $@.package && mkdir -p $@.package
+	micromamba create -q -y -p "$(CURDIR)/$@.package/conda" --override-channels -c conda-forge minio-server
+	cp $@.package/conda/bin/minio $@
+	rm -r $@.package
+
 # For the web research tests. The package starts no server.
 searx:
 	@command -v searx-run >/dev/null || $(call from_debian,searx,web research tests)

@@ -160,7 +160,7 @@ class Fetcher:
 
         Raises:
             PortRefused: The request failed. If the error code is `unknown`, the server may have
-                received it. With any other code, nothing was sent.
+                received it. With any other code, nothing was sent, or it only read from S3.
         """
         client = self._clients.get(request.agent)
         if client is None:
@@ -171,7 +171,8 @@ class Fetcher:
                 limit = _Timeout(scope, request.timeout_s)
                 return await self._fetch(request, client, context, limit)
         except (PortRefused, AuditUnavailable, trio.TooSlowError) as failure:
-            if isinstance(failure, PortRefused) and not context.has_left:
+            is_s3_read = request.s3 is not None and request.s3.verb == "GET"
+            if isinstance(failure, PortRefused) and (is_s3_read or not context.has_left):
                 raise
             code = FaultCode.UNKNOWN if context.has_left else FaultCode.UNAVAILABLE
             raise ActFailed(code, _why(failure, request)) from failure
@@ -329,9 +330,16 @@ class Fetcher:
                 size_bytes = await self._pass(request, url, response, body, limit)
                 return _Answer(status, raw, b"", size_bytes)
             if has_body and request.bodies is not None and sending.method != "HEAD":
-                _refuse_declared_size(raw)
+                _refuse_declared_size(raw, s3.bytes_max_of(request))
                 # `_store` limits the decompressed size. This also bounds input without output.
-                response.bytes_max = 2 * stored_body.BYTES_MAX
+                response.bytes_max = 2 * s3.bytes_max_of(request)
+                if s3.is_followed(response, request):
+                    client.bulk_share.take_over()
+                    self._require_searchable(request, url, status, raw)
+                    stored = await self._store(
+                        request, url, bytearray(), body, limit, followed=response
+                    )
+                    return _Answer(status, raw, b"", stored=stored)
             else:
                 response.bytes_max = BODY_BYTES_MAX
             start = bytearray()
@@ -351,23 +359,37 @@ class Fetcher:
         start: bytearray,
         body: AsyncIterator[bytes],
         limit: _Timeout,
+        *,
+        followed: HttpResponse | None = None,
     ) -> StoredBody:
         """Save a large response body to the task's body store, with secrets redacted.
 
-        `start` holds the bytes already read from `body`, and is cleared to free its memory.
+        `start` holds the bytes already read from `body`, and is cleared to free its memory. The
+        agent reads the body of the response `followed` from the store while it is being written.
         """
         assert request.bodies is not None
         redactor = self._secrets.redactor(request.agent, request.url, url)
         limit.restart()
-        with closing(request.bodies.writer(is_redacted=True)) as writer:
-            await _write_redacted(redactor, start, writer.write)
+        writer = request.bodies.writer(is_redacted=True, bytes_max=s3.bytes_max_of(request))
+
+        async def write(clean: bytes) -> None:
+            if request.s3:  # before the agent can read bytes that redaction has changed
+                s3.refuse_redacted(redactor)
+            await writer.write(clean)
+
+        with closing(writer):
+            if followed is not None and request.on_download is not None:
+                headers = _clean_headers(redactor, followed.headers)
+                headers |= s3.stored_encoding(redactor, followed.headers)
+                headers |= _declared_framing(redactor, followed.headers)
+                s3.refuse_redacted(redactor)
+                request.on_download(followed.status, headers, writer)
+            await _write_redacted(redactor, start, write)
             start.clear()
             async for piece in body:
-                await _write_redacted(redactor, piece, writer.write)
+                await _write_redacted(redactor, piece, write)
                 limit.count(piece)
-            await writer.write(redactor.finish())
-            if request.s3:
-                s3.refuse_redacted(redactor)
+            await write(redactor.finish())
             return await writer.finish()
 
     async def _pass(
@@ -541,11 +563,11 @@ def _may_compress(request: OutboundRequest, sending: _Sending) -> bool:
     return request.sink is not None or not may_write
 
 
-def _refuse_declared_size(raw: Headers) -> None:
+def _refuse_declared_size(raw: Headers, bytes_max: int) -> None:
     """Refuse an oversized response before reading it. h11 has validated Content-Length."""
     for name, value in raw:
-        if name.lower() == "content-length" and int(value) > stored_body.BYTES_MAX:
-            raise unusable(stored_body.TOO_LARGE)
+        if name.lower() == "content-length" and int(value) > bytes_max:
+            raise unusable(stored_body.too_large(bytes_max))
 
 
 async def _write_redacted(

@@ -2,7 +2,7 @@
 
 import hashlib
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Final
 from urllib.parse import quote
 
@@ -18,7 +18,7 @@ from akshi_mesh.http.client import (
 )
 from sandbox.capabilities.http_fetch import OutboundRequest
 from sandbox.capabilities.s3_fetch import access_key
-from sandbox.errors import ActFailed, FaultCode
+from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats import stored_body
 from sandbox.pacing.rate import settle
 from sandbox.ports import SecretsPort
@@ -32,7 +32,10 @@ from sandbox.rules.secrets import Redactor
 # S3 sends spaces while it completes a large upload, and then a few hundred bytes of XML.
 RESULT_BYTES_MAX: Final = 256 << 10
 LIST_BYTES_MAX: Final = 8 << 20  # a page has 1,000 keys of up to 3 KiB, or 10,000 on SeaweedFS
+BATCH_BYTES_MAX: Final = 2 << 20  # the keys of a request, each with an error
 TRIAL_S: Final = 30
+# A smaller object takes well under a second on a slow link, and its refusal can be an S3 error.
+FOLLOWED_BYTES_MIN: Final = 128 << 10
 _NOT_MODIFIED: Final = 304
 _WITHHELD: Final = "the S3 server refused the request; only its status and code are passed on"
 
@@ -91,11 +94,19 @@ async def short_answer(
     has_failed = response.status >= 300 and response.status != _NOT_MODIFIED
     if not (has_failed or is_list) and method in ("GET", "HEAD"):
         response.headers = s3_responses.object_headers(response.headers)
-        if method == "GET":
-            _refuse_declared_size(response.headers)
+        if method == "GET" and _declared_bytes(response) > (bytes_max := bytes_max_of(request)):
+            why = f"{stored_body.too_large(bytes_max)}, with Range"
+            raise ActFailed(FaultCode.INVALID, f"the object is {why}")
         return None
     response.bytes_max = LIST_BYTES_MAX if is_list else RESULT_BYTES_MAX
+    if request.s3.batch is not None:
+        response.bytes_max = BATCH_BYTES_MAX
     body = await response.read()
+    if request.s3.batch is not None and not has_failed:
+        with suppress(MalformedInput):  # S3 may send an error with status 200
+            return s3_responses.XML_HEADERS, s3_responses.batch_result(body)
+        if not s3_responses.is_error(body):
+            raise unusable("not the result of a batch delete")
     if has_failed or s3_responses.is_error(body):
         code = s3_responses.code_of(body) or str(response.status)
         return s3_responses.XML_HEADERS, s3_responses.error_body(code, _WITHHELD)
@@ -105,10 +116,22 @@ async def short_answer(
     return s3_responses.object_headers(response.headers), body
 
 
-def _refuse_declared_size(headers: Headers) -> None:
-    for name, value in headers:
-        if name.lower() == "content-length" and int(value) > stored_body.BYTES_MAX:
-            raise unusable(f"{stored_body.TOO_LARGE}, with Range or boto3's download_file")
+def bytes_max_of(request: OutboundRequest) -> int:
+    """Return the size limit of a response. A guest that cannot follow it needs it in memory."""
+    return stored_body.OBJECT_BYTES_MAX if request.on_download else stored_body.BYTES_MAX
+
+
+def is_followed(response: HttpResponse, request: OutboundRequest) -> bool:
+    """Return whether the agent gets an object while it arrives.
+
+    That needs a declared length, by which the agent's client notices an incomplete body.
+    """
+    return request.on_download is not None and _declared_bytes(response) >= FOLLOWED_BYTES_MIN
+
+
+def _declared_bytes(response: HttpResponse) -> int:
+    lengths = (value for name, value in response.headers if name.lower() == "content-length")
+    return int(next(lengths, 0))  # h11 has validated it
 
 
 def refuse_redacted(redactor: Redactor) -> None:
@@ -118,7 +141,8 @@ def refuse_redacted(redactor: Redactor) -> None:
     of a downloaded file.
     """
     if redactor.hits:
-        raise unusable("an S3 object or list that contains one of the node's secrets")
+        why = "the response is an S3 object or list that contains one of the node's secrets"
+        raise ActFailed(FaultCode.NOT_ALLOWED, why)
 
 
 def stored_encoding(redactor: Redactor, headers: Headers) -> dict[str, str]:

@@ -21,7 +21,7 @@ import trio
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.agent_context import AgentContext
 from sandbox.capabilities.base import Effect
-from sandbox.capabilities.http_fetch import body_sink
+from sandbox.capabilities.http_fetch import body_sink, on_download
 from sandbox.capabilities.inference.ask_model import on_text
 from sandbox.errors import (
     MalformedInput,
@@ -324,11 +324,13 @@ class WorkerSession(Generic[AnswererT]):
         # Ports find the callbacks for streamed model text and HTTP bodies in context variables.
         text_token = on_text.set(call.on_text)
         sink_token = body_sink.set(call.sink)
+        download_token = on_download.set(call.on_download)
         try:
             return await self.attempt.answer(call)
         finally:
             on_text.reset(text_token)
             body_sink.reset(sink_token)
+            on_download.reset(download_token)
 
     def _outcome_of_kill(self) -> Outcome | None:
         """Return the task's outcome if the node itself killed the worker, or else None."""

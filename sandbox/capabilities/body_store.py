@@ -1,10 +1,10 @@
 """The interface to a task's stored HTTP bodies. See `sandbox.formats.stored_body`."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Protocol
 
 from identity.blobs import PIECE_BYTES
-from sandbox.formats.stored_body import StoredBody
+from sandbox.formats.stored_body import BYTES_MAX, StoredBody
 
 
 class BodyWriter(Protocol):
@@ -15,14 +15,24 @@ class BodyWriter(Protocol):
     async def finish(self) -> StoredBody:
         """Complete the body, which must not be empty, and return its reference."""
 
+    async def follow(self, offset: int) -> bytes:
+        """Wait until the chunk at `offset` is written, and return it.
+
+        Return no bytes once the writer is closed. The last chunk is never returned.
+        """
+
     def close(self) -> None:
         """Discard the body unless it is complete."""
+
+
+# Takes the status and headers of a response, and the writer that is about to get its body.
+OnDownload = Callable[[int, Mapping[str, str], BodyWriter], None]
 
 
 class BodyStore(Protocol):
     """The large HTTP bodies of one task. Every method may raise `PortRefused`."""
 
-    def writer(self, *, is_redacted: bool = False) -> BodyWriter:
+    def writer(self, *, is_redacted: bool = False, bytes_max: int = BYTES_MAX) -> BodyWriter:
         """Start storing a new HTTP body.
 
         A body that contains a secret is refused. Set `is_redacted` to skip that check for data
@@ -39,7 +49,7 @@ class BodyStore(Protocol):
         """Give this task access to the body that another task's `writer` has finished."""
 
 
-def chunks_of(store: BodyStore, body: StoredBody) -> Iterator[bytes]:
-    """Yield `body` in chunks. Raises `PortRefused`."""
-    for offset in range(0, body.size_bytes, PIECE_BYTES):
+def chunks_of(store: BodyStore, body: StoredBody, *, start: int = 0) -> Iterator[bytes]:
+    """Yield `body` in chunks, from the offset `start`. Raises `PortRefused`."""
+    for offset in range(start, body.size_bytes, PIECE_BYTES):
         yield store.read(body, offset=offset, count=PIECE_BYTES)

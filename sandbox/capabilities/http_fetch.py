@@ -37,7 +37,7 @@ from sandbox.capabilities.base import (
     NodeState,
     require_port,
 )
-from sandbox.capabilities.body_store import BodyStore
+from sandbox.capabilities.body_store import BodyStore, OnDownload
 from sandbox.capabilities.confirmations import IS_CALL_APPROVED
 from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput, MissingRight, PortRefused
 from sandbox.formats import compressed_body, guest_json, json_cbor
@@ -72,6 +72,7 @@ SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})  # RFC 9110 §9.2.1
 ENCODING_KEY: Final = "content_encoding"
 
 body_sink: ContextVar[BodySink | None] = ContextVar("body_sink", default=None)  # set per call
+on_download: ContextVar[OnDownload | None] = ContextVar("on_download", default=None)  # likewise
 
 _INLINE_KEYS = frozenset({"body", "body_base64"})
 _KEYS = _INLINE_KEYS | {
@@ -192,6 +193,7 @@ class OutboundRequest:
             end. Unless this raises, the request is sent without `Content-Encoding`.
         on_cookie: Called if the final response sets a cookie, which the guest does not get.
         s3: Set if this is an S3 request, which is signed instead of getting a secret's header.
+        on_download: Called when a large S3 object starts to arrive, if the agent can follow it.
     """
 
     agent: str
@@ -213,6 +215,7 @@ class OutboundRequest:
     on_unchecked_body: Callable[[str], None] = lambda _why: None
     on_cookie: Callable[[], None] = lambda: None
     s3: S3Request | None = None
+    on_download: OnDownload | None = None
 
     def rule_for(self, url: Url, method: str) -> EndpointRule | None:
         """Merge all rules that allow `url` into one. Return None if there are none.
@@ -720,9 +723,9 @@ class Fetch(HostCall):
             on_unchecked_body=on_unchecked_body,
             on_cookie=partial(_warn_of_cookie, context),
         )
-        return await http.fetch(self.outbound(outbound))
+        return await http.fetch(self.outbound(outbound, context))
 
-    def outbound(self, request: OutboundRequest) -> OutboundRequest:
+    def outbound(self, request: OutboundRequest, context: CallContext) -> OutboundRequest:  # noqa: ARG002 - see `S3Fetch`
         """Return the request to send. `S3Fetch` overrides this."""
         return request
 

@@ -6,13 +6,23 @@ allow rules name the bucket, and the request is signed as it leaves. The call th
 or signature, which would expire during an approval and change the call's hash in a replay.
 """
 
+import base64
+import hashlib
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.base import Allow, CallContext, CallPreview, Deny, HostCall, NodeState
-from sandbox.capabilities.http_fetch import Fetch, FetchRequest, OutboundRequest, answer_of
-from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
+from sandbox.capabilities.body_store import BodyWriter
+from sandbox.capabilities.http_fetch import (
+    Fetch,
+    FetchRequest,
+    OutboundRequest,
+    answer_of,
+    on_download,
+)
+from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput, PortRefused
 from sandbox.formats import guest_json
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.rules.labels import Egress, Flow, Label, LabelRules, Reach
@@ -23,6 +33,8 @@ from sandbox.rules.s3_signatures import AccessKey
 
 if TYPE_CHECKING:
     from sandbox.ports import Ports, SecretsPort
+
+_OF_BODY: Final = ("content-", "x-amz-checksum-", "x-amz-sdk-checksum-")  # how such headers start
 
 
 def completed(call: HostCall, context: CallContext) -> HostCall:
@@ -44,7 +56,9 @@ def _recognized(agent: AgentSpec, request: FetchRequest) -> S3Request:
     if request.payment is not None or request.as_page:
         raise S3Refusal("an S3 request cannot have a payment or as_page")
     has_body = bool(request.body or request.stored_body)
-    return recognize(agent.s3, request.url, request.method, request.headers, has_body=has_body)
+    return recognize(
+        agent.s3, request.url, request.method, request.headers, has_body=has_body, body=request.body
+    )
 
 
 def access_key(
@@ -96,19 +110,33 @@ class S3Fetch(Fetch):
     @property
     def risk_fields(self) -> tuple[str, ...]:
         """The fields of an ordinary request, with one field for all ordinary headers."""
-        method = self.request.method
-        if self.s3.operation is S3Operation.ABORT_UPLOAD:  # it deletes no object
-            method = self.s3.verb
-        fields = ["http_fetch.url", f"http_fetch.method.{method}"]
+        fields = ["http_fetch.url", f"http_fetch.method.{self._rated_method}"]
         names = {name.lower() for name, _ in self.request.headers}
         if names - RISKY_HEADERS:
             fields.append("http_fetch.s3_headers")
         fields += [f"http_fetch.headers.{name}" for name in sorted(names & RISKY_HEADERS)]
+        if self.s3.batch is not None:  # its query and body only name what a DELETE has in its path
+            return tuple(fields)
         if self.request.url.query:
             fields.append("http_fetch.query")
         if self.request.body or self.request.stored_body:
             fields.append("http_fetch.body")
         return tuple(fields)
+
+    @property
+    def _rated_method(self) -> str:
+        """The method that has the request's effect. Aborting an upload deletes no object."""
+        is_misleading = self.s3.operation in (S3Operation.ABORT_UPLOAD, S3Operation.BATCH_DELETE)
+        return self.s3.verb if is_misleading else self.request.method
+
+    @property
+    def shown_arguments(self) -> tuple[str, ...] | None:
+        """For a batch delete, the body that the server would get, as readable text."""
+        if self.s3.batch is None:
+            return super(S3Fetch, self).shown_arguments
+        request = self.request
+        shown = {"url": str(request.url), "method": request.method, "body": str(self.s3.batch)}
+        return (guest_json.write({**shown, "headers": dict(request.headers)}),)
 
     def scope(self, target: str) -> str:  # noqa: ARG002 - override
         return self.s3.scope
@@ -127,7 +155,10 @@ class S3Fetch(Fetch):
         return Flow(label, exit)
 
     def use(self, target: str, state: NodeState) -> Use:
-        return replace(Fetch.use(self, target, state), url=self.s3.permission_url)
+        url, *more_urls = self.s3.permission_urls
+        method = self.s3.verb if self.s3.batch else self.request.method
+        use = Fetch.use(self, target, state)
+        return replace(use, url=url, method=method, more_urls=tuple(more_urls))
 
     def preview(self, agent: str, ports: "Ports") -> CallPreview:
         preview = CallPreview(fields=("http_fetch.secret",), secrets=(self.s3.grant.secret,))
@@ -142,7 +173,32 @@ class S3Fetch(Fetch):
             return guest_json.write(answer_of(404, {"content-length": "0"}, b"", str(self.s3.url)))
         return await Fetch.perform(self, context, target)
 
-    def outbound(self, request: OutboundRequest) -> OutboundRequest:
+    def outbound(self, request: OutboundRequest, context: CallContext) -> OutboundRequest:
         # The owner named this server, so it may have a private address. No redirect is followed.
         server = replace(EndpointRule.parse(self.s3.grant.url), is_private=True)
-        return replace(request, url=self.s3.url, rules=(server,), hop=None, sink=None, s3=self.s3)
+        request = replace(
+            request, url=self.s3.url, rules=(server,), hop=None, sink=None, s3=self.s3
+        )
+        if self.s3.batch is not None:
+            return _with_body(request, str(self.s3.batch).encode())
+        if (follow := on_download.get()) is None:
+            return request
+
+        def label_and_follow(status: int, headers: Mapping[str, str], writer: BodyWriter) -> None:
+            # The agent reads the object before the call ends, so the label cannot wait for that.
+            if isinstance(fault := context.labelled(""), Fault):
+                raise ActFailed(fault.code, fault.why)
+            follow(status, headers, writer)
+
+        return replace(request, on_download=label_and_follow)
+
+
+def _with_body(request: OutboundRequest, xml: bytes) -> OutboundRequest:
+    """Return `request` with another body, and the checksum that S3 requires for it."""
+    digest = hashlib.md5(xml, usedforsecurity=False).digest()
+    headers = [pair for pair in request.headers if not pair[0].lower().startswith(_OF_BODY)]
+    headers += [
+        ("content-type", "application/xml"),
+        ("content-md5", base64.b64encode(digest).decode()),
+    ]
+    return replace(request, headers=tuple(headers), body=xml)

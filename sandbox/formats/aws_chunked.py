@@ -12,7 +12,8 @@ from typing import Final
 from sandbox.errors import MalformedInput
 
 LINE_BYTES_MAX: Final = 256  # a size with a chunk's signature has 90
-CHUNKS_MAX: Final = 16_384  # S3 requires 8 KiB for each, so the largest body has 4,096
+CHUNKS_MAX: Final = 16_384  # and one more for each CHUNK_BYTES_MIN of content
+CHUNK_BYTES_MIN: Final = 8 << 10  # as S3 requires
 _SIZE: Final = re.compile(rb"([0-9A-Fa-f]{1,8})(?:;.*)?")
 _CHECKSUM: Final = re.compile(rb"(x-amz-checksum-[a-z0-9]+): ?([A-Za-z0-9+/=]+)")
 
@@ -32,6 +33,7 @@ class AwsChunkedDecoder:
         self._partial_line = b""
         self._unread_bytes = 0  # of the current chunk
         self._chunks = 0
+        self._content_bytes = 0
         self._trailer: dict[str, str] = {}
 
     def feed(self, data: bytes) -> bytes:
@@ -44,6 +46,7 @@ class AwsChunkedDecoder:
                 piece = data[at : at + self._unread_bytes]
                 content.append(piece)
                 self._unread_bytes -= len(piece)
+                self._content_bytes += len(piece)
                 at += len(piece)
             elif (end := data.find(b"\r\n", at, at + LINE_BYTES_MAX)) >= 0:
                 self._read_line(data[at:end])
@@ -64,7 +67,7 @@ class AwsChunkedDecoder:
     def _read_line(self, line: bytes) -> None:
         if self._expected is _Expected.SIZE and (size := _SIZE.fullmatch(line)):
             self._chunks += 1
-            if self._chunks > CHUNKS_MAX:
+            if self._chunks > CHUNKS_MAX + self._content_bytes // CHUNK_BYTES_MIN:
                 raise _malformed(f"has more than {CHUNKS_MAX} chunks")
             self._unread_bytes = int(size[1], 16)
             self._expected = _Expected.END_OF_CHUNK if self._unread_bytes else _Expected.TRAILER

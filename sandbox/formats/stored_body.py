@@ -11,18 +11,22 @@ from typing import Final, Self
 from sandbox.errors import MalformedInput
 
 BYTES_MAX: Final = 32 << 20  # the same as a task's file
+OBJECT_BYTES_MAX: Final = 1 << 30  # an S3 object of a native agent; one account's whole quota
 INLINE_BYTES_MAX: Final = 512 << 10  # a request body that still fits in a host call as base64
 READ_BYTES: Final = 96 << 10  # per host call, which then takes the node about a millisecond
 WRITE_BYTES: Final = 240 << 10  # larger than a read, because each write is audited
 READ_URL: Final = "http://blobs.akshi.internal/response/"
 WRITE_URL: Final = "http://blobs.akshi.internal/request/"
-# Guests such as `a2a_server.py` see the word "bytes" as the sign that a retry would fail too.
-TOO_LARGE: Final = (
-    f"over {BYTES_MAX >> 20} MiB ({BYTES_MAX} bytes), the limit for an HTTP body; "
-    "transfer it in parts"
-)
 
-_REFERENCE: Final = re.compile(r"(bafkrei[a-z2-7]{52})/([1-9][0-9]{0,7})")
+
+def too_large(bytes_max: int) -> str:
+    # Guests such as `a2a_server.py` see the word "bytes" as the sign that a retry would fail too.
+    size = f"{bytes_max >> 20} MiB ({bytes_max} bytes)"
+    return f"over {size}, the limit for an HTTP body; transfer it in parts"
+
+
+TOO_LARGE: Final = too_large(BYTES_MAX)
+_REFERENCE: Final = re.compile(r"(bafkrei[a-z2-7]{52})/([1-9][0-9]{0,9})")
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ Other releases parse the refusal messages built here (see `reason_texts.py`), so
 
 import hashlib
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
@@ -83,6 +83,7 @@ class Use:
         is_any: Permission for any target suffices, as when waiting for or canceling a
             subtask that was already allowed.
         is_payment: The call spends money, so the requester also needs a daily spending limit.
+        more_urls: The other URLs that one request acts on with `method`. Each must be allowed too.
     """
 
     capability: Capability
@@ -91,6 +92,7 @@ class Use:
     method: str = ""
     is_any: bool = False
     is_payment: bool = False
+    more_urls: tuple[Url, ...] = ()
 
     @property
     def names_journal(self) -> bool:
@@ -128,7 +130,8 @@ def refusal(
             return FaultCode.NOT_ALLOWED, f"{party.who} {party.gone}{_remedy(party, None)}"
         if use is None:
             continue
-        if not any(_allows(cap, use) for cap in party.caps):
+        uses = (use, *(replace(use, url=url) for url in use.more_urls))
+        if not all(any(_allows(cap, needed) for cap in party.caps) for needed in uses):
             more = _all_missing(party, use, agent) if agent and party.hint else ""
             return (
                 FaultCode.NOT_ALLOWED,

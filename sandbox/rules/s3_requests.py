@@ -14,10 +14,13 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
+from os.path import commonprefix
 from typing import Final, NamedTuple
 from urllib.parse import parse_qsl, quote
 
 from sandbox.errors import MalformedInput
+from sandbox.formats.s3_deletes import BatchDelete
+from sandbox.formats.stored_body import INLINE_BYTES_MAX
 from sandbox.rules.endpoint import ObjectUrl, Url
 from sandbox.rules.s3_grants import SCHEME, BucketGrant, is_plain_key, is_traversal
 
@@ -32,6 +35,7 @@ class S3Operation(Enum):
     HEAD_BUCKET = auto()
     PUT = auto()
     DELETE = auto()
+    BATCH_DELETE = auto()
     CREATE_UPLOAD = auto()
     UPLOAD_PART = auto()
     LIST_PARTS = auto()
@@ -87,6 +91,7 @@ _SHAPES: Final = (
     _Shape(S3Operation.HEAD_BUCKET, "HEAD", has_key=False, verb="GET"),
     _Shape(S3Operation.PUT, "PUT", has_key=True, verb="PUT"),
     _Shape(S3Operation.DELETE, "DELETE", has_key=True, verb="DELETE"),
+    _Shape(S3Operation.BATCH_DELETE, "POST", False, "DELETE", frozenset({"delete"})),
     _Shape(S3Operation.CREATE_UPLOAD, "POST", True, "PUT", frozenset({"uploads"})),
     _Shape(S3Operation.UPLOAD_PART, "PUT", True, "PUT", _UPLOAD | _PART),
     _Shape(S3Operation.LIST_PARTS, "GET", True, "PUT", _UPLOAD, _PAGE),
@@ -101,8 +106,9 @@ class S3Request:
 
     Attributes:
         verb: GET, PUT or DELETE. Every step of a multipart upload counts as PUT.
-        key: The object's key, or the prefix of a list.
+        key: The object's key, the prefix of a list, or the folder that has all keys of a batch.
         url: The URL to send, in the canonical form that a signature covers.
+        batch: What to send in place of the agent's body, if this is a batch delete.
     """
 
     grant: BucketGrant
@@ -110,6 +116,7 @@ class S3Request:
     verb: str
     key: str
     url: Url
+    batch: BatchDelete | None = None
 
     @property
     def target(self) -> str:
@@ -130,17 +137,19 @@ class S3Request:
         return self.operation is S3Operation.GET and not self.key.startswith(self.grant.prefix)
 
     @property
-    def permission_url(self) -> Url:
-        """The URL that the `http_fetch` permission of the task's sender must cover.
+    def permission_urls(self) -> tuple[Url, ...]:
+        """The URLs that the `http_fetch` permission of the task's sender must cover.
 
         Permissions match whole segments, but a list of `2027` returns `2027-private/` too. A list
         therefore counts as its prefix up to the last slash.
         """
+        if self.batch is not None:
+            return tuple(_url_of(self.grant, key) for key in self.batch.keys)
         if self.operation is S3Operation.LIST:
             key = _folder_of(self.key)
         else:
             key = self.key or self.grant.prefix
-        return _url_of(self.grant, key)
+        return (_url_of(self.grant, key),)
 
 
 def recognize(
@@ -150,8 +159,12 @@ def recognize(
     headers: Iterable[tuple[str, str]],
     *,
     has_body: bool,
+    body: bytes = b"",
 ) -> S3Request:
-    """Return what a path-style S3 request does, or raise S3Refusal unless `grants` allow that."""
+    """Return what a path-style S3 request does, or raise S3Refusal unless `grants` allow that.
+
+    `body` is empty if the body is too large for a host call.
+    """
     at_server = [grant for grant in grants if grant.segments_of(url)]
     bucket, *parts = at_server[0].segments_of(url) if at_server else ("", url.path[1:])
     key = "/".join(parts)
@@ -162,12 +175,17 @@ def recognize(
     if has_body and method == "DELETE":
         raise S3Refusal("an S3 DELETE request cannot have a body")
     name = parameters.get("prefix", key)
-    if "%2f" in url.path.lower() or not is_plain_key(name):
+    in_bucket = [grant for grant in at_server if grant.bucket == bucket]
+    batch = None
+    if shape.operation is S3Operation.BATCH_DELETE:
+        batch = _batch_of(body, in_bucket)
+        name = _folder_of(commonprefix(batch.keys))  # noqa: RUF071 - keys are not paths
+    names = batch.keys if batch else (name,)
+    if "%2f" in url.path.lower() or not all(map(is_plain_key, names)):
         raise S3Refusal(
             "an S3 key cannot contain //, a backslash, a control character, or a segment of "
             "dots, even one that is %-escaped"
         )
-    in_bucket = [grant for grant in at_server if grant.bucket == bucket]
     _check_positions(name, parameters)
     is_for_bucket = shape.operation is S3Operation.HEAD_BUCKET  # only shows that the bucket exists
     covering = [grant for grant in in_bucket if is_for_bucket or name.startswith(grant.prefix)]
@@ -175,13 +193,15 @@ def recognize(
         covering = [grant for grant in in_bucket if grant.prefix == f"{key}/"]
     if not covering:
         granted = ", ".join(grant.path for grant in grants) or "nothing"
-        raise S3Refusal(f"the request is outside the agent's S3 prefixes; it may use {granted}")
+        which = "any one of " if batch else ""
+        why = f"the request is outside {which}the agent's S3 prefixes; it may use {granted}"
+        raise S3Refusal(why)
     allowing = [grant for grant in covering if grant.write or shape.verb == "GET"]
     if not allowing:
         raise S3Refusal(f"{covering[0].path} is read-only for this agent; allow it with --write")
     grant = max(allowing, key=lambda grant: len(grant.prefix))
     query = "&".join(f"{word}={quote(parameters[word], safe='')}" for word in sorted(parameters))
-    return S3Request(grant, shape.operation, shape.verb, name, _url_of(grant, key, query))
+    return S3Request(grant, shape.operation, shape.verb, name, _url_of(grant, key, query), batch)
 
 
 def scope_of_target(target: str, url: Url, method: str) -> str:
@@ -202,6 +222,21 @@ def scope_of_target(target: str, url: Url, method: str) -> str:
 def _url_of(grant: BucketGrant, key: str, query: str = "") -> Url:
     bucket = ObjectUrl.parse(f"{grant.url}/{grant.bucket}")
     return replace(bucket, path=f"{bucket.path}/{quote(key)}" if key else bucket.path, query=query)
+
+
+def _batch_of(body: bytes, grants: Sequence[BucketGrant]) -> BatchDelete:
+    if not body:
+        size = f"{INLINE_BYTES_MAX >> 10} KiB"
+        raise S3Refusal(f"a batch delete needs a body of at most {size}; send fewer keys at once")
+    try:
+        batch = BatchDelete.parse(body)
+    except MalformedInput as malformed:
+        raise S3Refusal(malformed.why) from malformed
+    # To empty a folder, s3fs also deletes its name without the slash. For a granted prefix, that
+    # key is out of reach, and absent as far as the agent can tell (see `is_answered_locally`).
+    prefixes = tuple(grant.prefix for grant in grants)
+    keys = [key for key in batch.keys if key.startswith(prefixes) or f"{key}/" not in prefixes]
+    return replace(batch, keys=tuple(keys)) if keys else batch
 
 
 def _folder_of(prefix: str) -> str:
@@ -235,7 +270,7 @@ def _shape_of(method: str, parameters: Mapping[str, str], *, has_key: bool) -> _
     named = f" with ?{'&'.join(parameters)[:100]}" if parameters else ""
     raise S3Refusal(
         f"the node does not sign {method} of {subject}{named}; it signs get, head, list, put, "
-        "delete of one object, and multipart uploads"
+        "delete, and multipart uploads"
     )
 
 

@@ -10,6 +10,8 @@ from collections.abc import Iterable
 from html import escape
 from typing import Final
 
+from sandbox.formats.s3_deletes import outcomes_in
+
 XML_HEADERS: Final = (("content-type", "application/xml"),)
 # A code is a few capitalized words, which may follow the name of a service, as in `KMS.NotFound`.
 # Needing an early lowercase letter rules out the ID of a key, such as AKIA….
@@ -41,6 +43,22 @@ def error_body(code: str, message: str) -> bytes:
     """Return an error document that S3 clients display."""
     text = escape("".join(filter(str.isprintable, message)), quote=False)
     return f"<Error><Code>{code}</Code><Message>akshi: {text}</Message></Error>".encode()
+
+
+def batch_result(body: bytes) -> bytes:
+    """Return the result of a batch delete, in which a failure has only its key and its code.
+
+    Raises MalformedInput if `body` is not such a result.
+    """
+    elements = []
+    for outcome in outcomes_in(body):
+        if outcome.code is None:
+            elements.append(f"<Deleted>{outcome.fields}</Deleted>")
+        else:
+            code = code_of(outcome.code.encode()) or "Unknown"
+            reason = f"<Code>{code}</Code><Message>akshi: the S3 server kept this key</Message>"
+            elements.append(f"<Error>{outcome.fields}{reason}</Error>")
+    return f"<DeleteResult>{''.join(elements)}</DeleteResult>".encode()
 
 
 def object_headers(headers: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:

@@ -26,10 +26,12 @@ class S3User:
     project: Path
 
     @classmethod
-    def create(cls, node: world.Node, folder: Path, requirements: str) -> "S3User":
+    def create(
+        cls, node: world.Node, folder: Path, requirements: str, source: str = "s3_agent.py"
+    ) -> "S3User":
         project = folder / "quoter"
         project.mkdir()
-        shutil.copy(Path(__file__).with_name("s3_agent.py"), project / "agent.py")
+        shutil.copy(Path(__file__).with_name(source), project / "agent.py")
         (project / "requirements.txt").write_text(requirements)
         node.must("agents", "add", str(project), "--tier", "2", "--no-labels", "--no-trial")
         return cls(node, project)

@@ -126,10 +126,9 @@ def test_multipart_upload_arrives_whole(user, server):
     assert hashlib.sha256(server.request("GET", "prices/2027/parts")[1]).hexdigest() == digest
 
 
-def test_large_object_needs_download_file(user, server):
+def test_large_object_is_downloaded_in_parts(user, server):
     data = random.Random(2).randbytes(1_000_000) * 200
     server.put("prices/2027/large", data)
-    assert "download_file" in user.run("get", "prices", "2027/large")["error"]["Message"]
     assert user.run("download", "2027/large") == {"result": hashlib.sha256(data).hexdigest()}
 
 

@@ -90,6 +90,10 @@ def test_put_is_sent_once(user, server, interrupt, held):
         server.may_hang_up.set()
     task = node.process.client.call(wait, task["id"], wait_s=world.WAIT_S)
     assert task["state"] == "TASK_STATE_COMPLETED", task["why"]
-    error = json.loads(node.process.client.text_of(task))["error"]
-    assert (error["Code"], server.methods.count("PUT")) == ("OutcomeUnknown", 1)
+    outcome = json.loads(node.process.client.text_of(task))
+    if held == "PUT":
+        assert outcome["error"]["Code"] == "OutcomeUnknown"
+    else:  # boto3 retries the read
+        assert outcome == {"result": ""}
+    assert server.methods.count("PUT") == 1
     assert server.methods[-1] == held

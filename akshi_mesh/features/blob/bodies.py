@@ -13,7 +13,8 @@ from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.blobs import PIECE_BYTES
 from sandbox.capabilities.body_store import BodyWriter
 from sandbox.errors import FaultCode, PortRefused
-from sandbox.formats.stored_body import BYTES_MAX, TOO_LARGE, StoredBody
+from sandbox.formats.stored_body import BYTES_MAX, StoredBody, too_large
+from sandbox.pacing.signal import Signal
 from sandbox.ports import TaskRun
 
 RESERVED_BYTES: Final = 2 << 20  # quota is reserved in steps, because checking it takes up to 3 ms
@@ -22,10 +23,14 @@ RESERVED_BYTES: Final = 2 << 20  # quota is reserved in steps, because checking 
 class BlobBodyWriter:
     """Writes one HTTP body to the blob store. Implements `BodyWriter`."""
 
-    def __init__(self, store: BlobStore, upload: Upload) -> None:
+    def __init__(self, store: BlobStore, upload: Upload, bytes_max: int) -> None:
         self.upload = upload
         self.size_bytes = 0
         self._store = store
+        self._bytes_max = bytes_max
+        self._followable_bytes = 0
+        self._is_closed = False
+        self._changed = Signal()
         # The store completes a blob when it reaches its declared size. At least one byte stays in
         # this buffer, so that this cannot happen before `finish` has declared the real size.
         self._buffer = b""
@@ -33,17 +38,28 @@ class BlobBodyWriter:
     async def write(self, data: bytes) -> None:
         upload = self.upload
         self.size_bytes += len(data)
-        if self.size_bytes > BYTES_MAX:
-            raise PortRefused(FaultCode.INVALID, f"the body is {TOO_LARGE}")
+        if self.size_bytes > self._bytes_max:
+            raise PortRefused(FaultCode.INVALID, f"the body is {too_large(self._bytes_max)}")
         self._buffer += data
         with refuse_without_storage():
             if not upload.number:
                 await self._store.begin(upload)
             if self.size_bytes > upload.size:
-                await self._store.resize(upload, min(self.size_bytes + RESERVED_BYTES, BYTES_MAX))
+                reserved_bytes = min(self.size_bytes + RESERVED_BYTES, self._bytes_max)
+                await self._store.resize(upload, reserved_bytes)
             while len(self._buffer) > PIECE_BYTES:
                 await self._store.append(upload, self._buffer[:PIECE_BYTES])
                 self._buffer = self._buffer[PIECE_BYTES:]
+                self._followable_bytes += PIECE_BYTES
+                self._changed.notify()
+
+    async def follow(self, offset: int) -> bytes:
+        while offset >= self._followable_bytes and not self._is_closed:
+            await self._changed.watch().wait()
+        if self._is_closed:
+            return b""
+        with refuse_without_storage():
+            return self._store.read(self.upload.number, offset=offset)
 
     async def finish(self) -> StoredBody:
         with refuse_without_storage():
@@ -54,6 +70,8 @@ class BlobBodyWriter:
         return StoredBody(blob.cid, blob.size)
 
     def close(self) -> None:
+        self._is_closed = True
+        self._changed.notify()
         self._store.release(self.upload.number)
 
 
@@ -72,11 +90,11 @@ class TaskBodies:
     unfinished: dict[bytes, BlobBodyWriter]
 
     @refuse_without_storage()
-    def writer(self, *, is_redacted: bool = False) -> BlobBodyWriter:
+    def writer(self, *, is_redacted: bool = False, bytes_max: int = BYTES_MAX) -> BlobBodyWriter:
         task = self.task
         account = TEMPORARY + self.account_of(task)
         upload = Upload(task.id, account, RESERVED_BYTES, task.agent, is_redacted=is_redacted)
-        return BlobBodyWriter(self.store, upload)
+        return BlobBodyWriter(self.store, upload, bytes_max)
 
     async def append(self, data: bytes, *, offset: int, is_last: bool) -> StoredBody | None:
         # Take the writer out of the table, so that no concurrent call can continue it.

@@ -240,7 +240,7 @@ def test_request_is_rebuilt_from_what_was_checked():
     ],
 )
 def test_senders_permission_must_cover_all_that_a_request_can_return(line, grant, path):
-    assert recognized(line, [grant]).permission_url == ObjectUrl.parse(ORIGIN + path)
+    assert recognized(line, [grant]).permission_urls == (ObjectUrl.parse(ORIGIN + path),)
 
 
 def test_longest_prefix_that_allows_the_request_is_chosen():
@@ -352,7 +352,7 @@ BELOW_PATH = replace(WRITE, url=f"{ORIGIN}/storage/v1")
 def test_endpoint_may_have_a_path():
     request = recognized("GET /storage/v1/prices/2027/a", [BELOW_PATH])
     assert (request.key, request.url.path) == ("2027/a", "/storage/v1/prices/2027/a")
-    assert BELOW_PATH.endpoint.covers(request.permission_url, "GET")
+    assert BELOW_PATH.endpoint.covers(request.permission_urls[0], "GET")
 
 
 @pytest.mark.parametrize("start", ["", "/storage", "/storage/v12", "/storage/v1/v1"])

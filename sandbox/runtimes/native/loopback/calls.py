@@ -18,14 +18,14 @@ from typing import Final, Literal
 
 import trio
 
-from sandbox.capabilities.body_store import BodyStore, chunks_of
+from sandbox.capabilities.body_store import BodyStore, BodyWriter, chunks_of
 from sandbox.capabilities.durable_steps import BEGIN_URL, END_URL
 from sandbox.capabilities.http_fetch import HEADER_CHARS_MAX, TIMEOUT_MS_MAX, why_refused
 from sandbox.capabilities.reserved_urls import url_starts_with
 from sandbox.errors import STATUS_OF, ActFailed, Fault, FaultCode, ModelRefused, PortRefused
 from sandbox.formats import guest_json, json_cbor
 from sandbox.formats.original import Original
-from sandbox.formats.stored_body import INLINE_BYTES_MAX, READ_BYTES, StoredBody
+from sandbox.formats.stored_body import BYTES_MAX, INLINE_BYTES_MAX, READ_BYTES, StoredBody
 from sandbox.gate import read_request
 from sandbox.hostcall import (
     STARTED_MAX,
@@ -86,6 +86,7 @@ class OpenCall:
     Attributes:
         body: the stream of a download, or None for other calls.
         bodies: the calling task's storage for large HTTP bodies.
+        download: the status, headers and body of a large S3 object that has begun to arrive.
         has_overlapped: whether the task had another call pending at the same time.
     """
 
@@ -95,6 +96,7 @@ class OpenCall:
         self.bodies = bodies
         self.ended = trio.Event()
         self.body: BodyPipe | None = None
+        self.download: tuple[int, Mapping[str, str], BodyWriter] | None = None
         self._result: str | Fault = ""
         self._text = io.StringIO()  # unread text, bounded by the limit on model responses
         self._changed = Signal()
@@ -102,6 +104,15 @@ class OpenCall:
     def add_text(self, text: str) -> None:
         self._text.write(text)
         self._changed.notify()
+
+    def begin_download(self, status: int, headers: Mapping[str, str], body: BodyWriter) -> None:
+        self.download = (status, headers, body)
+        self._changed.notify()
+
+    async def wait_response(self) -> None:
+        """Wait until the call has ended, or has a `download`."""
+        while self.download is None and not self.ended.is_set():
+            await self._changed.watch().wait()
 
     def end(self, result: str | Fault) -> None:
         self._result = result
@@ -143,6 +154,10 @@ class HostCalls(ABC):
     @abstractmethod
     async def body_store(self) -> BodyStore | None:
         """Return where to store a large request body, or None if the task cannot send one."""
+
+    @abstractmethod
+    async def recent_writes(self) -> dict[bytes, OpenCall]:
+        """Return the task's table for `s3_retries`."""
 
     @abstractmethod
     async def start(
@@ -202,11 +217,15 @@ class TaskCalls(HostCalls):
         self._ended = trio.Event()
         self._heard = Signal()  # the program has made a call, or the task has ended
         self._open: dict[int, tuple[OpenCall, trio.Semaphore]] = {}
+        self._recent_writes: dict[bytes, OpenCall] = {}
         self._quick, self._sql, self._question = (trio.Semaphore(1) for _ in range(3))
         self._others = trio.Semaphore(STARTED_MAX - 3)
 
     async def body_store(self) -> BodyStore | None:
         return self.bodies if self.allows_large_uploads else None
+
+    async def recent_writes(self) -> dict[bytes, OpenCall]:
+        return self._recent_writes
 
     @property
     def open_steps(self) -> Collection[int]:
@@ -306,6 +325,8 @@ class TaskCalls(HostCalls):
         if streams and function == _FETCH:
             opened.body = BodyPipe()
             call = replace(call, on_text=None, sink=opened.body)
+        elif function == _FETCH:
+            call = replace(call, on_download=opened.begin_download)
         if slots is not self._quick:
             self._note_overlap(opened)
         if function == _PROMPT:
@@ -492,6 +513,9 @@ class ClientCalls(HostCalls):
     async def body_store(self) -> BodyStore | None:
         return await self.calls.body_store()
 
+    async def recent_writes(self) -> dict[bytes, OpenCall]:
+        return await self.calls.recent_writes()
+
     async def start(
         self,
         function: str,
@@ -538,6 +562,7 @@ async def start_fetch(
     headers: Callable[[], dict[str, str]],
     *,
     is_index: bool = False,
+    bytes_max: int = BYTES_MAX,
 ) -> OpenCall | None:
     """Read the body of `request`, and start its host call. Return None if the body is too large.
 
@@ -555,7 +580,7 @@ async def start_fetch(
 
     store = await calls.body_store() if len(request.body) > INLINE_BYTES_MAX else None
     if store is not None:
-        return await _start_upload(arguments, request, calls, store)
+        return await _start_upload(arguments, request, calls, store, bytes_max)
     if len(request.body) > BODY_BYTES_MAX:
         return None
     if request.body:
@@ -595,13 +620,14 @@ async def _start_upload(
     request: WebRequest,
     calls: HostCalls,
     store: BodyStore,
+    bytes_max: int,
 ) -> OpenCall:
     """Save the large body of `request` in `store`, and start the host call that sends the request.
 
     `arguments` returns that call's JSON argument. A reference to the stored body is added to it.
     """
     try:
-        with closing(store.writer()) as writer:
+        with closing(store.writer(bytes_max=bytes_max)) as writer:
             for start in range(0, len(request.body), READ_BYTES):
                 await writer.write(request.body[start : start + READ_BYTES])
                 await settle()

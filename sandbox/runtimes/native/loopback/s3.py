@@ -5,27 +5,39 @@ here, before the host call is made, so that a replay finds the call by its hash.
 authorized here: `sandbox.capabilities.s3_fetch` checks what remains.
 """
 
+import json
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+import trio
+
 from sandbox.agent_spec import AgentSpec
+from sandbox.capabilities.body_store import chunks_of
 from sandbox.capabilities.http_fetch import why_refused
-from sandbox.errors import STATUS_OF, ActFailed, Fault, FaultCode, MalformedInput
-from sandbox.formats import stored_body
+from sandbox.errors import STATUS_OF, ActFailed, Fault, FaultCode, MalformedInput, PortRefused
 from sandbox.formats.aws_chunked import AwsChunkedDecoder
+from sandbox.formats.stored_body import OBJECT_BYTES_MAX, StoredBody, too_large
+from sandbox.pacing.keep_alive import Write
 from sandbox.rules.endpoint import ObjectUrl, Url, named_rules
 from sandbox.rules.s3_grants import BUCKET, is_for_s3
 from sandbox.rules.s3_responses import XML_HEADERS, error_body
-from sandbox.runtimes.native.loopback.calls import TASK_HEADER, HostCalls, response_of, start_fetch
+from sandbox.runtimes.native.loopback.calls import (
+    TASK_HEADER,
+    HostCalls,
+    OpenCall,
+    response_of,
+    start_fetch,
+)
+from sandbox.runtimes.native.loopback.s3_retries import OPERATION_HEADER, RetriedWrite
 from sandbox.runtimes.native.loopback.server import BODY_BYTES_MAX, WebRequest, WebResponse
 
 _CHUNKED: Final = "aws-chunked"
 _DECODED_LENGTH: Final = "x-amz-decoded-content-length"
 _DROPPED: Final = frozenset(
     {"x-amz-date", "date", "x-amz-content-sha256", "x-amz-trailer", _DECODED_LENGTH}
-    | {"amz-sdk-invocation-id", "amz-sdk-request", "x-amzn-trace-id", "traceparent"}
+    | {OPERATION_HEADER, "amz-sdk-request", "x-amzn-trace-id", "traceparent"}
     | {"user-agent", "x-amz-user-agent", "x-amz-api-version", "x-amz-te", TASK_HEADER}
 )
 # Clients retry on some codes, whatever the status. None of these is among them.
@@ -89,26 +101,65 @@ async def respond(
     request: WebRequest, calls: HostCalls, warn: Callable[[str], None]
 ) -> WebResponse:
     """Send `request` through the gate, and return a refusal as an S3 error."""
+    is_read = request.method in ("GET", "HEAD")
+    if not is_read and (operation := dict(request.headers).get(OPERATION_HEADER)):
+        calls = RetriedWrite(calls, operation)
     try:
         _refuse_oversized(request)
         plain, trailer = await _decoded(request)
         headers = _headers_of(plain)
-        return await response_of(await start_fetch(plain, calls, lambda: headers | trailer()))
+        call = await start_fetch(
+            plain, calls, lambda: headers | trailer(), bytes_max=OBJECT_BYTES_MAX
+        )
+        if call is not None:
+            await call.wait_response()
+            if not call.ended.is_set():
+                return _followed(call, warn)
+        return await response_of(call)
     except MalformedInput as malformed:
         fault = Fault(FaultCode.INVALID, malformed.why)
     except ActFailed as refused:
         fault = refused.fault
+    if is_read and fault.code is FaultCode.UNKNOWN:  # the client may retry, as it does outside
+        fault = Fault(FaultCode.UNAVAILABLE, fault.why)
     if request.method == "HEAD":  # its response has no body, so the library shows only the status
         warn(f"a HEAD request to S3 failed: {fault.why}")
     body = error_body(_CODES.get(fault.code, "AccessDenied"), fault.why)
     return WebResponse(STATUS_OF[fault.code], XML_HEADERS, body)
 
 
+def _followed(call: OpenCall, warn: Callable[[str], None]) -> WebResponse:
+    """Return a response whose body is read from the node's store while the object arrives.
+
+    The download does not wait for the client, so an unread body keeps no call open. The last chunk
+    waits for the call's result, so a replay has every object that the agent has read to its end.
+    """
+    assert call.download is not None, "`wait_response` comes first"
+    status, headers, writer = call.download
+
+    async def write_all(write: Write) -> None:
+        offset = 0
+        try:
+            await write(b"")
+            while chunk := await writer.follow(offset):
+                await write(chunk)
+                offset += len(chunk)
+            stored = StoredBody.parse(json.loads(await call.answer())["stored_body"])
+            assert call.bodies is not None, "the object was stored there"
+            for chunk in chunks_of(call.bodies, stored, start=offset):
+                await write(chunk)
+        except PortRefused as failure:  # the client only sees that the body is incomplete
+            warn(f"a download from S3 was cut off: {failure.why}")
+            raise trio.BrokenResourceError from failure
+
+    return WebResponse(status, tuple(headers.items()), b"", write_all, sign=b"", is_bulk=True)
+
+
 def _refuse_oversized(request: WebRequest) -> None:
     headers = dict(request.headers)
     length = headers.get(_DECODED_LENGTH, headers.get("content-length", ""))[:20]
-    if length.isdecimal() and int(length) > stored_body.BYTES_MAX:
-        raise MalformedInput(f"the object is {stored_body.TOO_LARGE}, as boto3's upload_file does")
+    if length.isdecimal() and int(length) > OBJECT_BYTES_MAX:
+        raise MalformedInput(f"the object is {too_large(OBJECT_BYTES_MAX)}")
 
 
 def _headers_of(request: WebRequest) -> dict[str, str]:

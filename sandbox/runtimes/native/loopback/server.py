@@ -34,6 +34,10 @@ _FRAMING: Final = frozenset({"content-length", "transfer-encoding"})
 # longer, and some fail on an unexpected 100 Continue.
 _SHORT_TIMEOUT_CLIENT: Final = b"python-httpx/"
 _SIGN_S: Final = 3.0
+# botocore gets them too while the node sends its upload, which it has already handed over. Under
+# s3fs it waits for only 15 s. Python limits the number of keepalives, so they are rare.
+_UPLOADING_CLIENT: Final = b"botocore/"
+UPLOAD_SIGN_S: Final = 10.0
 # A valid header name. Redacting a secret in an upstream header name can make it invalid.
 _TOKEN: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]+")
 _TLS_HANDSHAKE: Final = b"\x16"  # the first byte of a TLS connection
@@ -204,7 +208,7 @@ class _RequestStream:
             await self._awaited(head, turn.enter_async_context(turns))
             response = await self._response_to(head, await self._read(head, turn), respond)
             with self._long.bulk_share.charged() if response.is_bulk else nullcontext():
-                await self._send(response, quiet_s=_SIGN_S if _needs_keepalive(head) else None)
+                await self._send(response, quiet_s=_keepalive_s(head))
 
     async def _response_to(
         self, head: h11.Request, request: WebRequest, respond: Respond
@@ -221,15 +225,15 @@ class _RequestStream:
         The wait can be long, because a user may have to approve the request.
         """
         async with trio.open_nursery() as nursery:
-            if _needs_keepalive(head):
-                nursery.start_soon(self._keep_waiting)
+            if interval_s := _keepalive_s(head):
+                nursery.start_soon(self._keep_waiting, interval_s)
             result = await coming
             nursery.cancel_scope.cancel()
         return result
 
-    async def _keep_waiting(self) -> None:
+    async def _keep_waiting(self, interval_s: float) -> None:
         while True:
-            await trio.sleep(_SIGN_S)
+            await trio.sleep(interval_s)
             await self._write(h11.InformationalResponse(status_code=100, headers=[]))
 
     async def _read(self, head: h11.Request, turn: AsyncExitStack) -> WebRequest:
@@ -339,5 +343,9 @@ class _RequestStream:
             await self._stream.send_all(data)
 
 
-def _needs_keepalive(head: h11.Request) -> bool:
-    return dict(head.headers).get(b"user-agent", b"").startswith(_SHORT_TIMEOUT_CLIENT)
+def _keepalive_s(head: h11.Request) -> float | None:
+    """Return the interval of the keepalives that the client of a request needs, if any."""
+    client = dict(head.headers).get(b"user-agent", b"")
+    if client.startswith(_SHORT_TIMEOUT_CLIENT):
+        return _SIGN_S
+    return UPLOAD_SIGN_S if head.method == b"PUT" and _UPLOADING_CLIENT in client.lower() else None

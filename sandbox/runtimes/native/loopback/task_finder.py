@@ -122,6 +122,10 @@ class _UnnamedCalls(HostCalls):
         tasks = await self._finder.wait_candidates()
         return await max(tasks, key=_likelihood).calls.body_store()
 
+    async def recent_writes(self) -> dict[bytes, OpenCall]:
+        tasks = await self._finder.wait_candidates()
+        return await max(tasks, key=_likelihood).calls.recent_writes()
+
     async def start(
         self,
         function: str,

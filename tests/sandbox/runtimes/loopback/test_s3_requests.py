@@ -2,10 +2,8 @@
 
 import base64
 import gzip
-import http.client
 import re
 import ssl
-from contextlib import asynccontextmanager, closing
 from urllib.parse import quote
 from xml.etree import ElementTree
 
@@ -13,71 +11,25 @@ import pytest
 import trio
 import trio.testing
 
-from identity.trust import Capability
 from sandbox.gate import BEGUN
 from sandbox.ports import RememberedAnswer
-from sandbox.rules.approvals import ApprovalRule
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.rules.labels import LabelRules
 from sandbox.rules.s3_grants import BucketGrant
-from sandbox.rules.secrets import Injection
 from sandbox.runtimes.native.loopback import s3
 from sandbox.runtimes.native.loopback.certificates import Authority
 from sandbox.runtimes.native.loopback.server import LOOPBACK, WebRequest
-from tests.akshi_mesh.http.world import OK, OneSecret, answer, hang_up, saying, serving
+from tests.akshi_mesh.http.world import OK, answer, hang_up, saying, serving
 from tests.sandbox.fakes import spec
-from tests.sandbox.runtimes.loopback.web_proxy import proxy_to
-
-SECRET = "wJalrXUtnFEMI0K7MDENG0bPxRfiCY"
-ASKS = {"approval": {Capability.HTTP_FETCH: ApprovalRule("always")}}
-BOTO = {
-    "Authorization": "AWS4-HMAC-SHA256 Credential=placeholder",
-    "X-Amz-Date": "20000101T000000Z",
-    "X-Amz-Content-SHA256": "UNSIGNED-PAYLOAD",
-    "amz-sdk-invocation-id": "1",
-    "User-Agent": "Boto3/1",
-}
-CHUNKED = BOTO | {
-    "Content-Encoding": "aws-chunked",
-    "X-Amz-Trailer": "x-amz-checksum-crc32",
-    "x-amz-sdk-checksum-algorithm": "CRC32",
-}
-
-
-class StoredKey(OneSecret):
-    def __init__(self, grant):
-        super().__init__(SECRET, grant.key_url.origin)
-        self.pair = f"AKIATEST:{SECRET}"
-        self.place = grant.key_url
-
-    def injections(self, agent, url, method, **_):
-        value = base64.b64encode(self.pair.encode()).decode()
-        return (Injection("key", "Authorization", value),) if url == self.place and value else ()
-
-
-@asynccontextmanager
-async def bucket_at(server, *, write=True, pair=None, **settings):
-    grant = BucketGrant("s3://prices/2027/", server.url, "eu-north-1", "key", write)
-    secrets = StoredKey(grant)
-    secrets.pair = secrets.pair if pair is None else pair
-    async with proxy_to(server, "a.example", secrets=secrets, s3=(grant,), **settings) as proxy:
-        yield proxy
-
-
-async def ask(proxy, line, body=None, headers=BOTO):
-    def send():
-        with closing(http.client.HTTPConnection("127.0.0.1", proxy.port, timeout=120)) as client:
-            client.request(*line.split(" "), body, headers)
-            response = client.getresponse()
-            response.body = response.read()
-            return response
-
-    return await trio.to_thread.run_sync(send)
-
-
-def in_chunks(*chunks):
-    body = b"".join(b"%x\r\n%s\r\n" % (len(chunk), chunk) for chunk in chunks)
-    return body + b"0\r\nx-amz-checksum-crc32:NhCmhg==\r\n\r\n"
+from tests.sandbox.runtimes.loopback.s3_proxy import (
+    ASKS,
+    BOTO,
+    CHUNKED,
+    SECRET,
+    ask,
+    bucket_at,
+    in_chunks,
+)
 
 
 async def test_get_is_signed_by_the_node_and_needs_no_approval():
@@ -162,7 +114,7 @@ async def test_object_with_a_secret_is_refused_instead_of_altered():
     said = answer(f"key={SECRET}".encode())
     async with serving(saying(said)) as server, bucket_at(server) as proxy:
         response = await ask(proxy, "GET /prices/2027/a")
-    assert response.status == 424
+    assert response.status == 403
     assert b"secret" in response.body
 
 
@@ -207,16 +159,22 @@ async def test_object_is_not_stored_without_a_header_that_describes_it(header):
     assert (response.status, server.connections) == (400, 0)
 
 
-async def test_upload_above_the_limit_names_upload_file():
-    headers = CHUNKED | {"X-Amz-Decoded-Content-Length": str(33 << 20)}
+async def test_upload_above_the_limit_is_refused_before_it_is_read():
+    headers = CHUNKED | {"X-Amz-Decoded-Content-Length": str((1 << 30) + 1)}
     async with serving(saying(OK)) as server, bucket_at(server) as proxy:
-        assert b"upload_file" in (await ask(proxy, "PUT /prices/2027/a", b"", headers)).body
+        assert b"1024 MiB" in (await ask(proxy, "PUT /prices/2027/a", b"", headers)).body
 
 
-async def test_download_above_the_limit_names_download_file():
-    head = b"HTTP/1.1 200 OK\r\nContent-Length: 200000000\r\n\r\n"
+async def test_download_above_the_limit_has_a_known_outcome():
+    head = b"HTTP/1.1 200 OK\r\nContent-Length: 2000000000\r\n\r\n"
     async with serving(saying(head)) as server, bucket_at(server) as proxy:
-        assert b"download_file" in (await ask(proxy, "GET /prices/2027/a")).body
+        response = await ask(proxy, "GET /prices/2027/a")
+    assert (response.status, b"1024 MiB" in response.body) == (400, True)
+
+
+async def test_get_whose_response_is_lost_has_a_status_that_clients_retry():
+    async with serving(hang_up) as server, bucket_at(server) as proxy:
+        assert (await ask(proxy, "GET /prices/2027/a")).status == 503
 
 
 async def test_put_whose_response_is_lost_has_a_status_that_clients_do_not_retry():

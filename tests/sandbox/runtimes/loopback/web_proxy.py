@@ -65,7 +65,7 @@ class Proxy:
 
 @asynccontextmanager
 async def proxy_to(
-    server, *rules, secrets=None, risks=None, node=None, **settings
+    server, *rules, secrets=None, risks=None, node=None, ports=None, **settings
 ) -> AsyncIterator[Proxy]:
     """Run one attempt of a task. Pass an earlier attempt's `node` to replay that attempt."""
     endpoints = tuple(map(EndpointRule.parse, rules or [server.rule]))
@@ -73,10 +73,14 @@ async def proxy_to(
     node = node or FakeNode()
     earlier = {number: stored.request_hash for (_, number), stored in node.state.calls.items()}
     frames, received = trio.open_memory_channel(1)
-    proxy = Proxy(node, TaskCalls(frames, lambda: earlier), received.receive)
+    ports = ports or {}
+    bodies = ports["blobs"].bodies(task()) if "blobs" in ports else None
+    proxy = Proxy(node, TaskCalls(frames, lambda: earlier, bodies), received.receive)
     secrets = secrets or NoSecrets()
     with closing(Fetcher(secrets)) as fetcher:
-        host_context = node.host_context(http=fetcher, secrets=secrets, approvals=proxy.owner)
+        host_context = node.host_context(
+            http=fetcher, secrets=secrets, approvals=proxy.owner, **ports
+        )
         host_context.risks = RiskTable.read(risks or {}, over=RISKS)
         session = WorkerSession(proxy, Attempt(host_context.agent_context(agent), task()))
         respond = partial(

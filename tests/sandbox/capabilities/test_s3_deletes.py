@@ -1,0 +1,133 @@
+"""A batch delete counts as a DELETE of each of its keys."""
+
+import random
+from contextlib import suppress
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from identity.trust import CapRight
+from sandbox.capabilities import RISKS, s3_fetch
+from sandbox.capabilities.base import Deny, NeedApproval, NodeState
+from sandbox.capabilities.http_fetch import Fetch
+from sandbox.errors import MalformedInput
+from sandbox.formats import guest_json
+from sandbox.formats.s3_deletes import BatchDelete, outcomes_in
+from sandbox.gate import Request, decide
+from sandbox.rules.labels import CLEAN
+from sandbox.rules.permissions import Permissions
+from sandbox.rules.s3_grants import BucketGrant
+from tests.sandbox.capabilities.flow_helpers import AGENT, ME, context, verdict
+
+GRANT = BucketGrant("s3://prices/2027/", "https://s3.example", "eu-north-1", "key", write=True)
+QUOTER = replace(AGENT, s3=(GRANT,))
+OBJECT = "<Object><Key>2027/a</Key></Object>"
+
+
+def call(agent=QUOTER, **more):
+    arguments = {"url": "https://s3.example/prices?delete", "method": "POST", **more}
+    return s3_fetch.completed(Fetch.read(arguments), SimpleNamespace(agent=agent))
+
+
+def deleting(*keys, agent=QUOTER):
+    return call(agent, body=str(BatchDelete(keys)))
+
+
+def test_batch_has_the_risk_flow_and_rule_of_a_delete():
+    batch = deleting("2027/a", "2027/b")
+    single = call(url="https://s3.example/prices/2027/a", method="DELETE")
+    asked = verdict(batch, QUOTER, label=CLEAN)
+    assert isinstance(asked, NeedApproval)
+    assert batch.risk_fields == single.risk_fields
+    assert batch.flow(QUOTER, context()) == single.flow(QUOTER, context())
+    shown = guest_json.read(batch.shown_arguments[0], chars_max=1_000)
+    assert Fetch.scope_of_shown([shown], asked.target) == "DELETE s3://prices"
+
+
+@pytest.mark.parametrize(
+    "key", ["2026/a", "2027-private/a", "2027/../a", "2027/%2e%2e/a", "2027//a", " 2027/a", ""]
+)
+def test_one_key_outside_the_prefix_refuses_the_batch(key):
+    assert isinstance(deleting("2027/a", key, "2027/z"), s3_fetch.RefusedS3Fetch)
+
+
+def test_batch_needs_write():
+    reader = replace(QUOTER, s3=(replace(GRANT, write=False),))
+    assert "read-only" in deleting("2027/a", agent=reader).why
+
+
+def test_prefix_without_its_slash_is_never_deleted():
+    assert deleting("2027", "2027/a").s3.batch.keys == ("2027/a",)
+    assert isinstance(deleting("2027"), s3_fetch.RefusedS3Fetch)
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "<Delete><Object><Key>2027/a</Key><VersionId>1</VersionId></Object></Delete>",
+        "<Delete><Object><Key>2027/a</Key><Key>2026/a</Key></Object></Delete>",
+        "<Delete><Object><Key>2027/a<b/>/../..</Key></Object></Delete>",
+        f'<!DOCTYPE Delete [<!ENTITY a "b">]><Delete>{OBJECT}</Delete>',
+        f"<Delete>{OBJECT * 1_001}</Delete>",
+        f"<Delete><Object><Key>2027/{'a' * 1_020}</Key></Object></Delete>",
+        f"<Other>{OBJECT}</Other>",
+        "<Delete/>",
+        "<Delete>",
+    ],
+    ids=lambda body: body[:50],
+)
+def test_body_that_does_more_than_name_keys_is_refused(body):
+    assert isinstance(call(body=body), s3_fetch.RefusedS3Fetch)
+
+
+def test_body_that_the_gate_cannot_read_is_refused():
+    assert "fewer keys" in call(stored_body=f"bafkrei{'a' * 52}/600000").why
+
+
+@pytest.mark.parametrize(
+    ("scopes", "expected"),
+    [
+        (["DELETE 2027"], NeedApproval),
+        (["DELETE 2027/a", "DELETE 2027/b"], NeedApproval),
+        (["DELETE 2027/a"], Deny),
+        (["DELETE 2027/b"], Deny),
+        (["POST 2027"], Deny),
+    ],
+)
+def test_sender_needs_the_permission_to_delete_each_key(scopes, expected):
+    caps = [f"http_fetch:{scope.replace(' ', ' s3.example/prices/')}" for scope in scopes]
+    sender = Permissions("bob", frozenset(map(CapRight.parse, caps)))
+    state = NodeState(ME, {}.get, risks=RISKS, permissions=(sender,))
+    request = Request(0, Fetch, deleting("2027/a", "2027/b"), b"")
+    assert isinstance(decide(QUOTER, request, state), expected)
+
+
+def test_any_body_is_refused_or_rebuilt_with_the_same_keys():
+    dice = random.Random(7)
+    pieces = [
+        "<Key>",
+        "</Key>",
+        "&amp;",
+        "&lt;",
+        "&#97;",
+        "&b;",
+        "<![CDATA[<]]>",
+        "<!---->",
+        "é",
+        "\0",
+    ]
+    accepted = 0
+    for _ in range(1_000):
+        text = "".join(dice.choices(pieces, k=dice.randrange(4)))
+        with suppress(MalformedInput):
+            outcomes_in(f"<DeleteResult><Error>{text}</Error></DeleteResult>".encode())
+        try:
+            batch = BatchDelete.parse(
+                f"<Delete><Object><Key>{text}</Key></Object></Delete>".encode()
+            )
+        except MalformedInput:
+            continue
+        accepted += 1
+        assert BatchDelete.parse(str(batch).encode()) == batch
+    assert accepted > 100
