@@ -31,6 +31,7 @@ EMBEDDING_LIBRARIES = (
 REQUIREMENTS = {
     "a2a": ("a2a-sdk[http-server]==1.4.1", "uvicorn==0.54.0"),
     "agentdojo": ("agentdojo==0.1.35",),
+    "boto3": ("boto3==1.45.12",),
     "celery": (CELERY,),
     "celery_embeddings": (CELERY, *EMBEDDING_LIBRARIES),
     "dbos": ("dbos==3.9.0", "httpx", "starlette", "uvicorn==0.54.0"),
