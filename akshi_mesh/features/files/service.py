@@ -230,10 +230,15 @@ def build(node: "NodeContext") -> FileService:
 
 
 def _add_transfer(node: "NodeContext", service: FileService) -> None:
+    # The transfer starts with the first file, whose entry may already have been removed by then.
+    early: list[FileRow] = []
+    service.table.observers.append(early.append)
+
     async def run(*, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
         await service.wait_used()
-        await service.exchange.run()
+        service.table.observers.remove(early.append)
+        await service.exchange.run(early)
 
     for name in ("file-list", "file-get"):
         node.links.streams.serve(

@@ -54,8 +54,11 @@ class FileExchange:
         self._changed = FileRanges()
         self._renewed: set[bytes] = set()
 
-    async def run(self) -> NoReturn:
+    async def run(self, changed: list[FileRow]) -> NoReturn:
+        """Run the transfer. `changed` has the rows that changed before, and is emptied."""
         peers = self.peers
+        while changed:
+            self._note_change(changed.pop())
         peers.table.observers.append(self._note_change)
         await self.topics.load()
         peers.sharing.on_change.fill(self._note_sharing)

@@ -1,6 +1,7 @@
 """What a node says about a file after a peer's `keep` has removed the file's entry."""
 
 import pytest
+import trio
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.features.journal import operations as journals
@@ -74,6 +75,25 @@ async def test_file_that_the_peer_never_had_is_not_delivered_until_a_refetch(tmp
         await base.node.call(journals.refetch, JOURNAL)
         await until(lambda: is_listed(ann, base, place))
         assert await is_synced(ann, base, place)
+
+
+async def test_removal_is_reported_although_the_peer_had_not_started_its_transfer(tmp_path):
+    async with nodes(tmp_path, ann="", base="") as (ann, base):
+        exchange, start = base.node.files.exchange, trio.Event()
+        run = exchange.run
+
+        async def run_late(*args):
+            await start.wait()
+            await run(*args)
+
+        exchange.run = run_late
+        place = await ann.attach(b"roof")
+        await base.link(ann)
+        await until(lambda: base.row(place) and ann.node.files.exchange.peers.rounds)
+        assert trim(base) == 1
+        start.set()
+        with pytest.raises(Denied, match="before it had confirmed its files"):
+            await is_synced(ann, base, place, WAIT_S)
 
 
 async def test_file_that_the_peer_has_lost_is_no_longer_delivered(tmp_path):
