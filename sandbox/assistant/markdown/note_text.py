@@ -54,12 +54,21 @@ class NoteText:
     encoding: str
     newline: str
     has_final_newline: bool
+    # If `encoding` is only a guess, the note's characters. Any other one could get the wrong byte.
+    alphabet: frozenset[str] | None = None
 
     @classmethod
     def decode(cls, data: bytes, encoding: str | None = None) -> Self:
         """Detect the encoding and line ends of `data`. Raises MalformedInput if it is not text."""
         bom = next((mark for mark in _BYTE_ORDER_MARKS if data.startswith(mark)), b"")
-        encoding = encoding or _BYTE_ORDER_MARKS.get(bom) or _encoding_of(data)
+        is_guess = False
+        try:
+            encoding = encoding or _BYTE_ORDER_MARKS.get(bom) or document_encoding(data)
+        except UncertainEncoding as uncertain:
+            # The model has read the note in the guessed encoding, and names its lines that way.
+            is_guess = True
+            is_single_byte = len(data.decode(uncertain.guess, "replace")) == len(data)
+            encoding = uncertain.guess if is_single_byte else "ascii"  # both preserve every byte
         try:
             text = data[len(bom) :].decode(encoding, "surrogateescape")
             is_text = "\0" not in text and bom + text.encode(encoding, "surrogateescape") == data
@@ -71,7 +80,8 @@ class NoteText:
         newline = max(ends, key=ends.__getitem__, default="\n")
         has_final_newline = not text or text.endswith(("\r", "\n"))
         lines = _AFTER_LINE.split(text if has_final_newline else text + newline)[:-1]
-        return cls(tuple(lines), bom, encoding, newline, has_final_newline)
+        alphabet = frozenset(text) if is_guess else None
+        return cls(tuple(lines), bom, encoding, newline, has_final_newline, alphabet)
 
     def encode(self) -> bytes:
         """Return the file's bytes. Raises MalformedInput if its encoding cannot hold the text."""
@@ -79,8 +89,11 @@ class NoteText:
         ends_with_text = any(strip_endings(lines[-1:]))
         if ends_with_text and not self.has_final_newline:  # remove the newline that `decode` added
             lines = (*lines[:-1], *strip_endings(lines[-1:]))
+        text = "".join(lines)
+        if self.alphabet and not (new := max(set(text) - self.alphabet, default="")).isascii():
+            raise MalformedInput(f"the note's encoding may have no {new!r}; save it as UTF-8")
         try:
-            return self.bom + "".join(lines).encode(self.encoding, "surrogateescape")
+            return self.bom + text.encode(self.encoding, "surrogateescape")
         except UnicodeEncodeError as error:
             why = f"the note's encoding has no {error.object[error.start]!r}; save it as UTF-8"
             raise MalformedInput(why) from error
@@ -159,14 +172,6 @@ def strip_endings(lines: Sequence[str]) -> list[str]:
 def indent_of(line: str) -> int:
     """Return the width of a line's indentation, in columns."""
     return len(line[: len(line) - len(line.lstrip(" \t"))].expandtabs(4))
-
-
-def _encoding_of(data: bytes) -> str:
-    """Return the encoding of a file without a byte order mark."""
-    try:
-        return document_encoding(data)
-    except UncertainEncoding:
-        return "ascii"  # this preserves the file's bytes, but allows only ASCII to be added
 
 
 def _last_outer_item(lines: Sequence[str]) -> re.Match[str] | None:

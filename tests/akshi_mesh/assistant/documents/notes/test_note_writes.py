@@ -92,6 +92,17 @@ async def test_note_of_an_uncertain_encoding_keeps_its_bytes_and_accepts_ascii(d
         NoteText.decode(saved).spliced(Splice(1, (), ("- crème\n",))).encode()
 
 
+async def test_note_of_an_uncertain_encoding_is_edited_by_the_words_that_were_read(desk):
+    note = desk.folder / "Shopping.md"
+    note.write_bytes(b"- caf\xe9\n- tea\n")
+    await desk.turn().edit("shopping", "café", "café glacé")
+    assert note.read_bytes() == b"- caf\xe9 glac\xe9\n- tea\n"
+    await desk.turn().edit("shopping", "café glacé", "")
+    assert note.read_bytes() == b"- tea\n"
+    await desk.undo()
+    assert note.read_bytes() == b"- caf\xe9 glac\xe9\n- tea\n"
+
+
 @pytest.mark.parametrize(
     ("note", "text", "result"),
     [
