@@ -172,6 +172,13 @@ def test_cancel_request_works_only_for_the_process_s_own_connection(shared):
     assert "57014" in task.result(wait_s=WAIT_S)
 
 
+def test_driver_that_breaks_its_tls_handshake_only_loses_its_connection(shared):
+    ask = "(s := socket.create_connection((HOST, 5432))).sendall(struct.pack('!II', 8, 80877103))"
+    code = f"{ask}, s.recv(1), s.sendall(b'no handshake'), s.makefile('rb').read(), once({TEA})"
+    _, accepted, _, _, tea = eval(shared.own(f"(lambda: ({code}))()"))
+    assert (accepted, tea) == (b"S", "7")
+
+
 def test_number_of_connections_is_limited(shop):
     opened = f"kept.update((n, Client()) for n in range({CONNECTIONS_MAX}))"
     assert "53300" in shop.own(f"{opened} or tried(Client)")

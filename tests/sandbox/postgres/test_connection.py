@@ -116,6 +116,13 @@ async def test_server_with_another_name_gets_no_password(monkeypatch, tls, tmp_p
         assert cause in await refusal_of(server, address)
 
 
+async def test_localhost_that_resolves_elsewhere_gets_no_password(monkeypatch):
+    monkeypatch.setattr(connection, "is_loopback", lambda _peer: False)
+    server = ScriptedServer(ASKS_PLAIN)
+    async with listening(server, monkeypatch, host="localhost") as address:
+        assert "not verified" in await refusal_of(server, address)
+
+
 async def test_cancel_request_has_the_real_key_and_uses_tls(monkeypatch, tls, tmp_path):
     server = ScriptedServer(WELCOME, tls)
     query = f"sslrootcert={tmp_path}/ca.pem"

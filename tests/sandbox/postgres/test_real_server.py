@@ -21,6 +21,7 @@ from sandbox.postgres.errors import (
 )
 from sandbox.postgres.login import query
 from sandbox.postgres.messages import message
+from sandbox.postgres.roles import role_check
 from sandbox.postgres.settings import ServerSetting, parse_options
 from sandbox.postgres.startup import DriverStartup
 from tests.postgres import PASSWORD, needs_postgres, running_postgres, write_certificates
@@ -233,6 +234,30 @@ async def test_role_that_reaches_a_powerful_one_with_set_role_is_refused(server,
     assert power in str(failure)
 
 
+@pytest.mark.parametrize(
+    "name", ["rds_superuser", "rds_replication", "cloudsqlsuperuser", "azure_pg_admin"]
+)
+async def test_providers_role_is_refused_until_the_hint_is_run(server, name):
+    role = new_role(server, f"CREATE ROLE {name}; GRANT {name} TO ROLE_")
+    server.sql((await failure_of(server.url(role))).hint.split("`")[1])
+    assert await rows(server.url(role), "SELECT 1") == [("1",)]
+
+
+@pytest.mark.parametrize(
+    "right",
+    [
+        "EXECUTE ON FUNCTION pg_read_binary_file(text)",
+        "EXECUTE ON FUNCTION pg_ls_dir(text)",
+        "EXECUTE ON FUNCTION lo_import(text)",
+        "EXECUTE ON FUNCTION dblink_connect_u(text)",
+        "SET ON PARAMETER dynamic_library_path",
+    ],
+)
+async def test_each_other_right_on_the_server_is_refused(server, right):
+    role = new_role(server, f"CREATE EXTENSION IF NOT EXISTS dblink; GRANT {right} TO ROLE_")
+    assert isinstance(await failure_of(server.url(role)), RoleTooPowerful)
+
+
 async def test_each_predefined_role_is_refused_until_the_hint_is_run(server):
     predefined = server.sql("SELECT rolname FROM pg_roles WHERE rolname ~ '^pg_'").split()
     predefined.remove("pg_database_owner")
@@ -248,8 +273,10 @@ async def test_each_predefined_role_is_refused_until_the_hint_is_run(server):
 
 async def test_owner_of_the_database_is_accepted(server):
     role = new_role(server, "CREATE DATABASE ROLE_ OWNER ROLE_")
-    sql = "SELECT pg_has_role('pg_database_owner', 'MEMBER')"
-    assert await rows(server.url(role, role), sql) == [("t",)]
+    assert await rows(server.url(role, role), "SELECT 1") == [("1",)]
+    # A login that pg_hba.conf matches by group may have cached its memberships without this one.
+    sql = f"SET SESSION AUTHORIZATION {role}; SELECT pg_has_role('pg_database_owner', 'MEMBER');"
+    assert server.sql(sql + role_check(b""), role).split() == ["t", "end|"]
 
 
 async def test_default_role_in_the_url_does_not_hide_the_login_role(server):
