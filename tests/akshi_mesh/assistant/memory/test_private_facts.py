@@ -131,6 +131,13 @@ def test_private_option_approves_a_fact_that_is_private_anyway(home):
     assert (refused.code, kinds(home)) == (2, {SECRET: True})
 
 
+def test_deleting_a_fact_deletes_the_log_lines_of_its_agent(home):
+    home.node.ask("self/assistant", call("remember", fact="I am vegetarian"))
+    assert home.node.must("agents", "logs", "assistant").out
+    home.node.must("memory", "clear", "assistant")
+    assert home.node.must("agents", "logs", "assistant").out == ""
+
+
 def test_deleting_a_private_fact_warns_that_conversations_keep_it(home):
     home.node.ask("self/assistant", call("remember", fact="I am vegetarian"))
     assert "still contain it" not in home.node.must("memory", "clear", "assistant").err

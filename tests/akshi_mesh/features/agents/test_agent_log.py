@@ -165,9 +165,14 @@ def test_log_survives_a_restart_until_its_data_is_erased():
     def is_stored(word):
         return any(word.encode() in file.read_bytes() for file in node.home.glob("node.db*"))
 
+    def set_secret(name, value):
+        words = ("secrets", "set", name, "--endpoint", f"https://{name}.example")
+        assert node.type(*words, stdin=value.encode()).code == 0
+
     # Only the log has these words, because the agent reverses its task's text.
     removed, erased, purged = "qzremoved", "qzerased", "qzpurged"
     secret = "kq7Zp2Lw9Xc4Vb8Nm3Rt6Yh"
+    offline_secret = "Jd5Gs1Fa8Ue2Io7Py4Tr9Wn"
     with world.directory() as folder:
         node = world.node(folder, "node")
         (folder / "clerk.py").write_text(TALKER)
@@ -176,14 +181,17 @@ def test_log_survives_a_restart_until_its_data_is_erased():
                 "agents", "add", str(folder / "clerk.py"), "--tier", "2", "--cap", "journal:notes"
             )
             tasks = [node.ask("self/clerk", word[::-1]) for word in (removed, erased, secret)]
+            node.ask("self/clerk", offline_secret[::-1])
+        assert is_stored(offline_secret)
+        set_secret("offline", offline_secret)
         with world.running(node):
+            world.wait_until(lambda: not is_stored(offline_secret), "the start redacts the secret")
             assert all(f"heard {word}" in logged() for word in (removed, erased, secret))
             assert is_stored(secret)
 
-            words = ("secrets", "set", "key", "--endpoint", "https://example.org")
-            assert node.type(*words, stdin=secret.encode()).code == 0
+            set_secret("key", secret)
             world.wait_until(lambda: not is_stored(secret), "the secret is redacted")
-            assert "heard [redacted]" in logged()
+            assert logged().count("heard [redacted]") == 2
 
             node.must("task", "remove", tasks[0]["id"], "--yes")
             assert (removed in logged(), is_stored(removed)) == (False, False)

@@ -10,6 +10,7 @@ import pytest
 from akshi_mesh.authoring.environments.source import source_files
 from akshi_mesh.authoring.specs import spec_of
 from akshi_mesh.authoring.watch import FileWatch
+from akshi_mesh.features.agents.packages.contents import contents_of
 from akshi_mesh.features.backups.packing import _code_files
 from sandbox.runtimes.python.project import imported_names, uses_project
 from sandbox.runtimes.python.source import read_source
@@ -59,6 +60,16 @@ def test_file_gets_the_projects_code_but_not_its_data(project):
     assert read_source(project / "quotes.py").cid == alone
     write(project, {"shop/prices.py": f"{PRICES}# changed"})
     assert read_source(project / "quotes.py").cid != alone
+
+
+@pytest.mark.parametrize("include", [(), ("*",)])
+def test_package_has_neither_the_projects_data_nor_its_index(project, include):
+    index = "[[tool.uv.index]]\nurl = 'https://ada:hunter2@index.example'\n"
+    write(project, {**DATA, "shop/.env": "A=1", "pyproject.toml": CODE["pyproject.toml"] + index})
+    files = contents_of(spec_in(1, project / "quotes.py"), include).files
+    left_out = set() if include else {"shop/page-templates/quote.html"}
+    assert files.keys() == CODE.keys() - left_out
+    assert files["pyproject.toml"] == b""
 
 
 def test_granted_folder_in_a_package_stays_out(project):

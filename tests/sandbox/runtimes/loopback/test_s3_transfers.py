@@ -14,7 +14,7 @@ from sandbox.errors import Fault, FaultCode
 from sandbox.runtimes.native.loopback import server as proxy_server
 from tests.akshi_mesh.features.blob.local_world import World
 from tests.akshi_mesh.http.world import OK, answer, hang_up, saying, serving
-from tests.sandbox.runtimes.loopback.s3_proxy import BOTO, SECRET, ask, bucket_at
+from tests.sandbox.runtimes.loopback.s3_proxy import BOTO, SECRET, StoredKey, ask, bucket_at
 
 OBJECT = random.Random(1).randbytes(400_000)
 START_BYTES = 100_000
@@ -77,6 +77,15 @@ async def test_download_ends_before_the_first_byte_of_a_secret(ports, at):
             await read()
     assert OBJECT[:at].startswith(start + cut.value.partial)
     assert "secrets" in proxy.warnings[0]
+
+
+async def test_object_that_could_hide_its_servers_credential_is_withheld(ports, monkeypatch):
+    monkeypatch.setattr(StoredKey, "has_secret_for", lambda *_: True)
+    said = answer(SECRET.encode("cp037") + OBJECT, "Content-Type: text/plain; charset=cp037")
+    async with serving(saying(said)) as server, bucket_at(server, ports=ports) as proxy:
+        response = await ask(proxy, "GET /prices/2027/a")
+    assert response.status == 503
+    assert b"cannot be scanned" in response.body
 
 
 async def test_task_is_labeled_before_it_reads_the_start_of_an_object(ports, monkeypatch):
