@@ -27,7 +27,7 @@ from sandbox.formats import json_cbor
 from sandbox.formats.original import Original
 
 if TYPE_CHECKING:
-    from sandbox.capabilities.body_store import OnDownload
+    from sandbox.formats.stored_body import OnDownload
 
 TEXT_BYTES_MAX: Final = 1 << 20  # the maximum size of a host call, with two exceptions
 PROMPT_BYTES_MAX: Final = 9 << 20  # without its images: 8 MiB of text, and the keys around it

@@ -79,7 +79,6 @@ class TrustedNodes(Protocol):
 
     # The names of the full devices in the owner's group that are no longer trusted, by key.
     former_devices: Hook[[], Mapping[bytes, str]]
-    name_in_group: Hook[[bytes], str | None]
     # The restricted devices whose budgets and quotas a device shares, nearest sponsor first.
     limiting_devices: Hook[[bytes], Sequence[bytes]]
 

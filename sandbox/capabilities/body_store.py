@@ -1,32 +1,10 @@
 """The interface to a task's stored HTTP bodies. See `sandbox.formats.stored_body`."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator
 from typing import Protocol
 
 from identity.blobs import PIECE_BYTES
-from sandbox.formats.stored_body import BYTES_MAX, StoredBody
-
-
-class BodyWriter(Protocol):
-    """Stores one body whose size is not known in advance. Its coroutines raise `PortRefused`."""
-
-    async def write(self, data: bytes) -> None: ...
-
-    async def finish(self) -> StoredBody:
-        """Complete the body, which must not be empty, and return its reference."""
-
-    async def follow(self, offset: int) -> bytes:
-        """Wait until the chunk at `offset` is written, and return it.
-
-        Return no bytes once the writer is closed. The last chunk is never returned.
-        """
-
-    def close(self) -> None:
-        """Discard the body unless it is complete."""
-
-
-# Takes the status and headers of a response, and the writer that is about to get its body.
-OnDownload = Callable[[int, Mapping[str, str], BodyWriter], None]
+from sandbox.formats.stored_body import BYTES_MAX, BodyWriter, StoredBody
 
 
 class BodyStore(Protocol):

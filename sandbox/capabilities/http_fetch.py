@@ -37,11 +37,11 @@ from sandbox.capabilities.base import (
     NodeState,
     require_port,
 )
-from sandbox.capabilities.body_store import BodyStore, OnDownload
+from sandbox.capabilities.body_store import BodyStore
 from sandbox.capabilities.confirmations import IS_CALL_APPROVED
 from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput, MissingRight, PortRefused
 from sandbox.formats import compressed_body, guest_json, json_cbor
-from sandbox.formats.stored_body import INLINE_BYTES_MAX, StoredBody
+from sandbox.formats.stored_body import INLINE_BYTES_MAX, OnDownload, StoredBody
 from sandbox.hostcall import BodySink
 from sandbox.pacing.spans import current_traceparent
 from sandbox.rules.approvals import SHOWN_BYTES_MAX, UnsentField

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final
 
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.base import Allow, CallContext, CallPreview, Deny, HostCall, NodeState
-from sandbox.capabilities.body_store import BodyWriter
 from sandbox.capabilities.http_fetch import (
     Fetch,
     FetchRequest,
@@ -24,6 +23,7 @@ from sandbox.capabilities.http_fetch import (
 )
 from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput, PortRefused
 from sandbox.formats import guest_json
+from sandbox.formats.stored_body import BodyWriter
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.rules.labels import Egress, Flow, Label, LabelRules, Reach
 from sandbox.rules.permissions import Use

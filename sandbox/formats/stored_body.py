@@ -5,8 +5,9 @@ reference, and the body crosses the sandbox boundary in chunks. Spec: docs/spec/
 """
 
 import re
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Final, Self
+from typing import Final, Protocol, Self
 
 from sandbox.errors import MalformedInput
 
@@ -46,3 +47,25 @@ class StoredBody:
 
     def __str__(self) -> str:
         return f"{self.cid}/{self.size_bytes}"
+
+
+class BodyWriter(Protocol):
+    """Stores one body whose size is not known in advance. Its coroutines raise `PortRefused`."""
+
+    async def write(self, data: bytes) -> None: ...
+
+    async def finish(self) -> StoredBody:
+        """Complete the body, which must not be empty, and return its reference."""
+
+    async def follow(self, offset: int) -> bytes:
+        """Wait until the chunk at `offset` is written, and return it.
+
+        Return no bytes once the writer is closed. The last chunk is never returned.
+        """
+
+    def close(self) -> None:
+        """Discard the body unless it is complete."""
+
+
+# Takes the status and headers of a response, and the writer that is about to get its body.
+OnDownload = Callable[[int, Mapping[str, str], BodyWriter], None]

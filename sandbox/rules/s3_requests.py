@@ -14,7 +14,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
-from os.path import commonprefix
+from itertools import takewhile
 from typing import Final, NamedTuple
 from urllib.parse import parse_qsl, quote
 
@@ -179,7 +179,8 @@ def recognize(
     batch = None
     if shape.operation is S3Operation.BATCH_DELETE:
         batch = _batch_of(body, in_bucket)
-        name = _folder_of(commonprefix(batch.keys))  # noqa: RUF071 - keys are not paths
+        shared = takewhile(lambda chars: len(set(chars)) == 1, zip(*batch.keys, strict=False))
+        name = _folder_of("".join(chars[0] for chars in shared))
     names = batch.keys if batch else (name,)
     if "%2f" in url.path.lower() or not all(map(is_plain_key, names)):
         raise S3Refusal(

@@ -68,6 +68,9 @@ class DevicesProvider(Protocol):
     def is_unrestricted(self, key: bytes) -> bool:
         """Return whether a peer is a full device, and has all the rights of that role here."""
 
+    def name_in_group(self, key: bytes) -> str | None:
+        """Return a device's name, or None if it is not in the group."""
+
     def is_barred(self, key: bytes) -> bool:
         """Return whether a device is blocked here, or was removed as lost."""
 

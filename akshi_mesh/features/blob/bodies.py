@@ -11,9 +11,8 @@ from typing import Final
 from akshi_mesh.features.blob.store import TEMPORARY, BlobStore, Upload
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.blobs import PIECE_BYTES
-from sandbox.capabilities.body_store import BodyWriter
 from sandbox.errors import FaultCode, PortRefused
-from sandbox.formats.stored_body import BYTES_MAX, StoredBody, too_large
+from sandbox.formats.stored_body import BYTES_MAX, BodyWriter, StoredBody, too_large
 from sandbox.pacing.signal import Signal
 from sandbox.ports import TaskRun
 

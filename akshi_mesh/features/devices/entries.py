@@ -185,10 +185,6 @@ class GroupEntries:
                     hint="its key may have been copied; create a new node on that machine",
                 )
 
-    def name_in_group(self, key: bytes) -> str | None:
-        known = self.state.known.get(key)
-        return known.name if known and key in self.state.members() else None
-
     def former_devices(self) -> dict[bytes, str]:
         """Return {key: name} for the owner's full-access devices that are no longer trusted."""
         return {

@@ -115,6 +115,10 @@ class DevicesService:
         is_full = self.role_of(key) == "full" and self._node.trust.is_own_device(key)
         return is_full and not self.entries.limits.applies_to(key)
 
+    def name_in_group(self, key: bytes) -> str | None:
+        known = self._state.known.get(key)
+        return known.name if known and key in self._state.members() else None
+
     def is_barred(self, key: bytes) -> bool:
         return self.entries.is_barred(key)
 
@@ -413,7 +417,6 @@ def build(node: NodeContext) -> DevicesService:
     node.trust.add_check(service.entries.refuse_removed)
     node.trust.listen(service.trust_changed)
     node.trust.former_devices.fill(service.entries.former_devices)
-    node.trust.name_in_group.fill(service.entries.name_in_group)
     node.trust.limiting_devices.fill(service.entries.limits.chain)
     node.links.authenticator.is_owed_farewell.fill(service.dropped.is_owed)
     node.links.authenticator.farewell.fill(service.dropped.messages_for)

@@ -140,7 +140,7 @@ class WriterRemover:
         name = self.journals.reader().writer_of(node)
         return WriterRemoval(
             *(str(Did(node)), name, removals[0].after_ms, undone, signer),
-            device_name=self._trust.name_in_group(node),
+            device_name=self.journals.device_name(node),
             member_name=self._member_name(node),
         )
 

@@ -116,6 +116,7 @@ class JournalService:
     unshared: UnsharedJournals | None = None  # None if the node is stopped
     sharing: JournalSharing = field(init=False)  # only set on a running node
     positions: "TreePositions" = field(init=False)  # only set on a running node
+    device_name: Callable[[bytes], str | None] = field(init=False)  # only set on a running node
     eraser: "JournalEraser" = field(init=False)  # only set on a running node
     decisions: "DifferenceDecisions" = field(init=False)  # only set on a running node
     build_delivery: "Callable[[], JournalDelivery]" = field(init=False)  # likewise

@@ -152,6 +152,7 @@ def _build_sharing(node: "NodeContext", service: JournalService, keepers: "Keepe
     service.positions = TreePositions(node.mesh, node.trust, lambda key: node.invite.side_of(key))
     node.warnings.append(service.positions.warnings)
     service.read_only = ReadOnlyJournals(node.mesh, node.trust)
+    service.device_name = lambda key: node.devices.name_in_group(key)
     service.sharing = JournalSharing(
         database=node.database,
         mesh=node.mesh,

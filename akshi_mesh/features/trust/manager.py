@@ -112,7 +112,6 @@ class TrustManager(TrustFile):
         # Returns the key and name of each device that was removed from the owner's group.
         self.former_devices: Hook[[], Mapping[bytes, str]] = Hook(dict)
         # Returns the name of a device that is in the owner's group, even if it is not trusted.
-        self.name_in_group: Hook[[bytes], str | None] = Hook(lambda _key: None)
         # Returns the restricted devices through which a device joined the owner's group.
         self.limiting_devices: Hook[[bytes], Sequence[bytes]] = Hook(lambda _key: ())
 

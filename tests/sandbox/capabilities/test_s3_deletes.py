@@ -1,5 +1,7 @@
 """A batch delete counts as a DELETE of each of its keys."""
 
+import base64
+import hashlib
 import random
 from contextlib import suppress
 from dataclasses import replace
@@ -10,7 +12,7 @@ import pytest
 from identity.trust import CapRight
 from sandbox.capabilities import RISKS, s3_fetch
 from sandbox.capabilities.base import Deny, NeedApproval, NodeState
-from sandbox.capabilities.http_fetch import Fetch
+from sandbox.capabilities.http_fetch import Fetch, OutboundRequest
 from sandbox.errors import MalformedInput
 from sandbox.formats import guest_json
 from sandbox.formats.s3_deletes import BatchDelete, outcomes_in
@@ -18,6 +20,8 @@ from sandbox.gate import Request, decide
 from sandbox.rules.labels import CLEAN
 from sandbox.rules.permissions import Permissions
 from sandbox.rules.s3_grants import BucketGrant
+from sandbox.rules.s3_requests import S3Refusal, scope_of_target
+from sandbox.rules.s3_responses import batch_result
 from tests.sandbox.capabilities.flow_helpers import AGENT, ME, context, verdict
 
 GRANT = BucketGrant("s3://prices/2027/", "https://s3.example", "eu-north-1", "key", write=True)
@@ -50,6 +54,38 @@ def test_batch_has_the_risk_flow_and_rule_of_a_delete():
 )
 def test_one_key_outside_the_prefix_refuses_the_batch(key):
     assert isinstance(deleting("2027/a", key, "2027/z"), s3_fetch.RefusedS3Fetch)
+
+
+def test_server_gets_the_rebuilt_body_with_its_own_checksum():
+    batch = call(body=f"<Delete><!-- hidden -->{OBJECT}</Delete>")
+    headers = (("Content-MD5", "old"), ("x-amz-checksum-crc32", "old"), ("accept", "*/*"))
+    request = OutboundRequest(
+        "quoter", batch.request.url, "POST", headers, b"", (), 1, lambda: None
+    )
+    sent = batch.outbound(request, context())
+    assert OBJECT.encode() in sent.body
+    assert b"hidden" not in sent.body
+    checksum = base64.b64encode(hashlib.md5(sent.body, usedforsecurity=False).digest()).decode()
+    expected = {"accept": "*/*", "content-type": "application/xml", "content-md5": checksum}
+    assert dict(sent.headers) == expected
+
+
+def test_result_keeps_only_the_key_and_code_of_a_failure():
+    failure = "<Key>b</Key><Code>AccessDenied</Code><Message>signature 12ab</Message>"
+    body = f"<DeleteResult><Deleted><Key>a</Key></Deleted><Error>{failure}</Error></DeleteResult>"
+    result = batch_result(body.encode())
+    assert b"<Deleted><Key>a</Key></Deleted><Error><Key>b</Key><Code>AccessDenied<" in result
+    assert b"12ab" not in result
+
+
+def test_other_request_is_shown_like_any_fetch():
+    arguments = {"url": "https://s3.example/prices/2027/a", "method": "DELETE"}
+    assert call(**arguments).shown_arguments == Fetch.read(arguments).shown_arguments
+
+
+def test_approval_for_an_unknown_operation_has_no_scope():
+    with pytest.raises(S3Refusal, match="does not sign"):
+        scope_of_target("s3://prices", call().request.url, "PATCH")
 
 
 def test_batch_needs_write():

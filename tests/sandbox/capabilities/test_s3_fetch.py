@@ -1,7 +1,9 @@
 """The gate's decisions on S3 requests: permissions, risk, labels and changed rules."""
 
 import base64
+import contextvars
 import json
+from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -10,8 +12,8 @@ import pytest
 from identity.trust import CapRight
 from sandbox.capabilities import RISKS, s3_fetch
 from sandbox.capabilities.base import Allow, Deny, NeedApproval, NodeState, Unreadable
-from sandbox.capabilities.http_fetch import Fetch, OutboundRequest, covers
-from sandbox.errors import MalformedInput
+from sandbox.capabilities.http_fetch import Fetch, OutboundRequest, covers, on_download
+from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput
 from sandbox.gate import Request, decide
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.rules.labels import CLEAN, Label, LabelRules
@@ -256,3 +258,15 @@ def test_what_only_s3_allows_is_denied_to_other_requests(line, headers, why):
 def test_header_of_an_object_cannot_become_another_header(headers):
     with pytest.raises(MalformedInput):
         call("PUT /prices/2027/a", headers=headers)
+
+
+@pytest.mark.parametrize("fault", [None, Fault(FaultCode.NOT_ALLOWED, "the disk is full")])
+def test_agent_follows_a_download_only_after_its_label_is_stored(fault):
+    made, steps = call("GET /prices/2027/a"), []
+    request = OutboundRequest("quoter", made.request.url, "GET", (), b"", (), 1, lambda: None)
+    opened = SimpleNamespace(labelled=lambda _result: steps.append("label") or fault)
+    scope = contextvars.copy_context()
+    scope.run(on_download.set, lambda *_: steps.append("follow"))
+    with pytest.raises(ActFailed) if fault else nullcontext():
+        scope.run(made.outbound, request, opened).on_download(200, {}, None)
+    assert steps == (["label"] if fault else ["label", "follow"])

@@ -1,6 +1,7 @@
 """The conversation with a server, including one that misbehaves."""
 
 import dataclasses
+import itertools
 import threading
 from contextlib import suppress
 
@@ -158,6 +159,13 @@ async def test_servers_error_is_explained_without_its_text(sqlstate, kind, cause
     assert PASSWORD not in f"{raised.value} {raised.value.hint}"
 
 
+@pytest.mark.parametrize("sqlstate", ["42501", "08P01"])
+async def test_refusal_mentions_no_settings_if_none_were_sent(sqlstate):
+    with pytest.raises(DatabaseLoginFailed) as raised:
+        await start(error(sqlstate), DriverStartup())
+    assert "setting" not in f"{raised.value} {raised.value.hint}"
+
+
 async def test_driver_without_settings_is_not_blamed_for_one():
     with pytest.raises(DatabaseLoginFailed):
         await start(error("22023"), DriverStartup())
@@ -259,11 +267,12 @@ def test_only_a_valid_code_is_taken_from_an_error(body):
     assert sqlstate_of(body) == "08004"
 
 
-@given(st.lists(st.sampled_from([NOTICE, error("57P01"), READY, b"E", b"E\0\0\0\0"]), max_size=4))
-def test_only_whole_errors_and_notices_are_a_farewell(parts):
+@pytest.mark.parametrize("count", range(5))
+def test_only_whole_errors_and_notices_are_a_farewell(count):
     codes = {NOTICE: "08004", error("57P01"): "57P01"}
-    is_farewell = parts and all(part in codes for part in parts)
-    assert farewell_code(b"".join(parts)) == (codes[parts[-1]] if is_farewell else None)
+    for parts in itertools.product([*codes, READY, b"E", b"E\0\0\0\0"], repeat=count):
+        is_farewell = parts and all(part in codes for part in parts)
+        assert farewell_code(b"".join(parts)) == (codes[parts[-1]] if is_farewell else None)
 
 
 def test_message_size_is_bounded():

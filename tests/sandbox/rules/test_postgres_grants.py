@@ -188,6 +188,12 @@ def test_part_of_a_password_that_ends_inside_a_character_is_redacted():
     assert Redactor(search, with_parts=True).text(f"{PASSWORD[:-1]}ä!") == "[redacted]!"
 
 
+def test_password_that_starts_inside_a_character_is_redacted():
+    password = "§harbor-Zx41-harbor"  # in UTF-16, it starts with the second UTF-8 byte of "§"
+    search = Search([Watch.over("password", password.encode())])
+    assert Redactor(search).text("\0".join(password) + "\0!") == "[redacted]!"
+
+
 def test_value_may_be_short_only_if_databases_alone_get_it():
     database = SecretBinding.parse("password", STOCK.secret_place)
     other = SecretBinding.parse("password", "https://postgres.invalid.example/stock")

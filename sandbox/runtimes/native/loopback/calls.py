@@ -18,14 +18,20 @@ from typing import Final, Literal
 
 import trio
 
-from sandbox.capabilities.body_store import BodyStore, BodyWriter, chunks_of
+from sandbox.capabilities.body_store import BodyStore, chunks_of
 from sandbox.capabilities.durable_steps import BEGIN_URL, END_URL
 from sandbox.capabilities.http_fetch import HEADER_CHARS_MAX, TIMEOUT_MS_MAX, why_refused
 from sandbox.capabilities.reserved_urls import url_starts_with
 from sandbox.errors import STATUS_OF, ActFailed, Fault, FaultCode, ModelRefused, PortRefused
 from sandbox.formats import guest_json, json_cbor
 from sandbox.formats.original import Original
-from sandbox.formats.stored_body import BYTES_MAX, INLINE_BYTES_MAX, READ_BYTES, StoredBody
+from sandbox.formats.stored_body import (
+    BYTES_MAX,
+    INLINE_BYTES_MAX,
+    READ_BYTES,
+    BodyWriter,
+    StoredBody,
+)
 from sandbox.gate import read_request
 from sandbox.hostcall import (
     STARTED_MAX,
