@@ -95,6 +95,15 @@ def boto3_upload(folder):
     return boto3.client("s3").head_object(Bucket=BUCKET, Key=f"{folder}a")["ETag"]
 
 
+def s3fs_upload(folder):
+    import s3fs
+
+    files = s3fs.S3FileSystem()
+    with files.open(f"{BUCKET}/{folder}a", "wb") as file:
+        file.write(random.Random(1).randbytes(30 << 20))
+    return files.size(f"{BUCKET}/{folder}a")
+
+
 def pyarrow_upload(folder, request_timeout=600):
     from pyarrow.fs import S3FileSystem
 

@@ -115,7 +115,7 @@ def test_bucket_may_be_in_the_host_name(sides):
     assert sides.inside("bucket_in_host", "virtual") == sides.outside("bucket_in_host", "path")
 
 
-@pytest.mark.parametrize("case", ["polars_read", "boto3_upload", "pyarrow_upload"])
+@pytest.mark.parametrize("case", ["polars_read", "boto3_upload", "s3fs_upload", "pyarrow_upload"])
 def test_transfer_works_on_a_slow_link_and_is_not_repeated(sides, case):
     inside, outside = sides.both(case, SLOW_MBIT_PER_S)
     assert inside == {"result": outside["result"]}

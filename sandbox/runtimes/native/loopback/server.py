@@ -34,9 +34,9 @@ _FRAMING: Final = frozenset({"content-length", "transfer-encoding"})
 # longer, and some fail on an unexpected 100 Continue.
 _SHORT_TIMEOUT_CLIENT: Final = b"python-httpx/"
 _SIGN_S: Final = 3.0
-# botocore gets them too while the node sends its upload, which it has already handed over. Under
+# botocore gets them too while the node sends its upload, or a person approves its delete. Under
 # s3fs it waits for only 15 s. Python limits the number of keepalives, so they are rare.
-_UPLOADING_CLIENT: Final = b"botocore/"
+_S3_CLIENT: Final = b"botocore/"
 UPLOAD_SIGN_S: Final = 10.0
 # A valid header name. Redacting a secret in an upstream header name can make it invalid.
 _TOKEN: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]+")
@@ -348,4 +348,6 @@ def _keepalive_s(head: h11.Request) -> float | None:
     client = dict(head.headers).get(b"user-agent", b"")
     if client.startswith(_SHORT_TIMEOUT_CLIENT):
         return _SIGN_S
-    return UPLOAD_SIGN_S if head.method == b"PUT" and _UPLOADING_CLIENT in client.lower() else None
+    is_batch_delete = head.method == b"POST" and head.target.endswith((b"?delete", b"?delete="))
+    may_wait = is_batch_delete or head.method in (b"PUT", b"DELETE")
+    return UPLOAD_SIGN_S if may_wait and _S3_CLIENT in client.lower() else None

@@ -185,6 +185,28 @@ async def test_only_one_long_body_is_buffered_and_only_for_model_paths(
     assert sizes == [long.bytes_max] * taken
 
 
+@pytest.mark.parametrize(
+    ("line", "signs"),
+    [
+        ("PUT /prices/a", 3),
+        ("DELETE /prices/a", 3),
+        ("POST /prices?delete", 3),
+        ("POST /?delete=", 3),
+        ("POST /model/a/invoke", 0),
+        ("GET /prices/a", 0),
+    ],
+)
+async def test_botocore_gets_100_continue_while_an_upload_or_a_delete_waits(
+    line: str, signs: int, autojump_clock: trio.testing.MockClock
+) -> None:
+    async def late(request: WebRequest) -> WebResponse:
+        await trio.sleep(35)
+        return await echo(request)
+
+    asked = f"{line} HTTP/1.1\r\nhost: x\r\nuser-agent: aiobotocore/3 botocore/1\r\n\r\n"
+    assert (await exchange(asked.encode(), late)).count(b"HTTP/1.1 100") == signs
+
+
 @pytest.mark.parametrize(("client", "signs"), [("python-httpx/0.28", 3), ("node", 0)])
 async def test_client_with_short_timeout_gets_100_continue_while_waiting(
     client: str, signs: int, autojump_clock: trio.testing.MockClock
