@@ -40,6 +40,7 @@ from akshi_mesh.features.agents.rights import (
 )
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.process.config_change import config_file
+from sandbox.agent_spec import AgentSpec
 from sandbox.errors import InvalidAgent, UnknownAgent
 from sandbox.formats.agent_schemas import ADD_TAG, union_warning
 from sync.tasks.states import TaskState
@@ -331,8 +332,16 @@ class DevLoop:
 
     def run_plain(self, *, once: bool) -> OperatorError | None:
         """Like `run`, but outside the node and its sandbox (`agents dev --plain`)."""
-        from akshi_mesh.features.agents.commands.dev_plain import NodeCalls, run_outside, run_plain
+        from akshi_mesh.features.agents.commands.dev_plain import (
+            NodeCalls,
+            run_outside,
+            run_plain,
+            service_notes,
+        )
 
+        if spec := self._added_spec():
+            for note in service_notes(spec):
+                output.note(note)
         project = self._agent.project
         with closing(NodeCalls(self._node, self._name, self._grants(), self._proxy)) as calls:
             if self._tier == 1:
@@ -343,11 +352,14 @@ class DevLoop:
             )
 
     def _environment(self) -> dict[str, str]:
-        """Return the variables that runtime.toml gives this source, under whichever --name."""
+        return dict(spec.environment) if (spec := self._added_spec()) else {}
+
+    def _added_spec(self) -> AgentSpec | None:
+        """Return the agent of runtime.toml that has this source, under whichever --name."""
         agents = self._session.last_config().agents
         specs = [spec for spec in agents if spec.source == str(self._source)]
         named = [spec for spec in specs if spec.name == self._given_name]
-        return dict((named or specs)[0].environment) if specs else {}
+        return next(iter(named or specs), None)
 
     def _grants(self) -> dict[str, Any]:
         """Return the permissions for `develop`."""

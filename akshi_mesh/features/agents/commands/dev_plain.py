@@ -11,7 +11,7 @@ import json
 import shutil
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
@@ -25,6 +25,7 @@ from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.task import operations as task_operations
+from sandbox.agent_spec import AgentSpec
 from sandbox.errors import REJECTED_CODE, read_guest_error
 from sandbox.runtimes.python.source import SDK
 
@@ -213,3 +214,16 @@ class _MockHost:
         if code != "ok":
             raise self._host.Err(self._host.Refusal(code, answer))
         return answer
+
+
+def service_notes(agent: AgentSpec) -> Iterator[str]:
+    """Say where an added agent's database and S3 requests go when the node does not make them."""
+    names = {*agent.url_env, *(grant.url_env for grant in agent.postgres if grant.url_env)}
+    if names:
+        variables = " and ".join(f"${name}" for name in sorted(names))
+        yield f"without the jail, the node logs in to no database; set {variables} yourself"
+    if agent.s3:
+        yield (
+            "without the jail, S3 requests use your own keys, at the server in your own AWS "
+            f"settings, and not at {agent.s3[0].url}"
+        )

@@ -16,10 +16,12 @@ from akshi_mesh import client
 from akshi_mesh.authoring.editable import why_not_importable
 from akshi_mesh.cli.session import Session
 from akshi_mesh.features.agents import commands, operations
-from akshi_mesh.features.agents.commands.dev_plain import caller_of
+from akshi_mesh.features.agents.commands.dev_plain import caller_of, service_notes
+from sandbox.rules.s3_grants import BucketGrant
 from sandbox.runtimes.native.bytecode import bytecode_note
 from testnet.processes import COMMAND
 from tests.promises import world
+from tests.sandbox.fakes import spec
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -153,6 +155,19 @@ def test_plain_gives_an_added_agent_only_the_named_permissions(node, project, ac
     stranger = project.with_name("stranger.py")
     stranger.write_text(WRITER)
     assert "--inherit" in dev(node, stranger, *PLAIN, "--check", "--name", "till-dev").stderr
+
+
+def test_plain_says_that_an_added_agent_loses_its_services(node, project, active):
+    (project / "agent.py").write_text("def answer(task):\n    return 'ran'\n")
+    node.must("agents", "add", str(project), "--name", "sql", "--tier", "2", "--url-env", "DB_URL")
+    assert "set $DB_URL yourself" in dev(node, project, *PLAIN, "--check").stderr
+
+
+def test_plain_notes_name_each_service():
+    bucket = BucketGrant("s3://prices/", "http://127.0.0.1:9", "eu-north-1", "key")
+    assert list(service_notes(spec())) == []
+    (note,) = service_notes(spec(s3=(bucket,)))
+    assert "not at http://127.0.0.1:9" in note
 
 
 def test_plain_reports_a_bug_from_the_agents_first_frame(node, project, active):
