@@ -78,7 +78,7 @@ def logging(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[str], None]]:
     """Yield a function that configures logging. Call it in the test, to use the test's stderr."""
 
     def begin(log_format: Any) -> None:
-        configure_logs(TelemetryConfig(log_format=log_format))
+        configure_logs(TelemetryConfig(log_format=log_format, log_level="debug"))
         # The module's logger caches the stream of the first test that logged in this process.
         monkeypatch.setattr(agent_log, "log", structlog.get_logger())
 

@@ -226,7 +226,8 @@ def running_tiers(at):
         site.paths = []
         site.three = threading.Barrier(3)
         threading.Thread(target=site.serve_forever, daemon=True).start()
-        config = JSON_LOGS + model.route + _write_agents(at, f"http://127.0.0.1:{site.server_port}")
+        config = f'{JSON_LOGS}log_level = "debug"\n'  # for `agent.said`
+        config += model.route + _write_agents(at, f"http://127.0.0.1:{site.server_port}")
         node = Node(ForkedNode.create("ann", at / "ann", config))
         node.process.command = (sys.executable, "-I", "-c", _NODE)
         try:

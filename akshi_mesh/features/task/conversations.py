@@ -40,8 +40,7 @@ ANSWER_S: Final = 3.0  # how long a command waits for the other node to delete i
 UNREAD_WAIT_S_MAX: Final = 20.0  # the API cancels a request after 30 s
 AUDIT_KEEPS: Final = (
     "the audit log keeps who sent each task and when, each address, path and tool that the "
-    "agent used, the decisions on its requests, and hashes of the messages; the node's own log, "
-    "such as node.log, keeps what the agent printed"
+    "agent used, the decisions on its requests, and hashes of the messages"
 )
 SCHEDULES_STAY: Final = (
     "any reminders and schedules for this conversation remain, and would start it again; "

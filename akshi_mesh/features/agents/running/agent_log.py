@@ -1,4 +1,4 @@
-"""Write agent output to the node's log, and keep each agent's recent lines for `agents logs`.
+"""Keep each agent's recent output and calls for `agents logs`.
 
 Every host call adds a line, so new lines wait in memory, and are redacted and stored in batches.
 A node that is killed loses the last batch. A line can quote any data that its task saw, so the
@@ -72,7 +72,8 @@ class AgentLog:
         self._secret_changes = 0  # those that the stored lines have not been checked for
 
     def log_guest_line(self, *, agent: str, task_id: bytes, level: str, text: str) -> None:
-        log.info("agent.said", agent=agent, task=task_id.hex(), said=level, text=text)
+        # Not at the default level, because an erasure cannot reach the node's log.
+        log.debug("agent.said", agent=agent, task=task_id.hex(), said=level, text=text)
         self._keep(agent, task_id, level, text)
 
     def warn_once(self, agent: str, task_id: bytes, text: str) -> None:

@@ -193,7 +193,7 @@ def test_log_survives_a_restart_until_its_data_is_erased():
             world.wait_until(lambda: not is_stored(secret), "the secret is redacted")
             assert logged().count("heard [redacted]") == 2
 
-            assert "node.log" in node.must("task", "remove", tasks[0]["id"], "--yes").err
+            node.must("task", "remove", tasks[0]["id"], "--yes")
             assert (removed in logged(), is_stored(removed)) == (False, False)
             assert erased in logged()
 

@@ -16,6 +16,7 @@ import pytest
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.config.load import load_config
 from akshi_mesh.features.agents import operations
+from akshi_mesh.features.agents import operations as agent_operations
 from akshi_mesh.features.agents.cid import file_cid
 from tests.akshi_mesh.features.agents import everyday
 from tests.akshi_mesh.features.agents.http_client_agent import write_client
@@ -205,8 +206,10 @@ def test_python_agent_answers_with_fresh_state_per_task(node: Node) -> None:
 
 def test_print_writes_to_agent_log(node: Node) -> None:
     task = node.ask("self/clerk", "print")
-    for level, text in (("info", "reading print"), ("warning", "careful"), ("info", "no end")):
-        node.wait_event("agent.said", task=task["id"], said=level, text=text)
+    lines = node.process.client.call(agent_operations.logs, "clerk", task=task["id"])
+    printed = {("info", "reading print"), ("warning", "careful"), ("info", "no end")}
+    assert printed <= {(line.kind, line.text) for line in lines}
+    assert not node.events("agent.said"), "an erasure could not reach the node's log"
 
 
 def test_exception_is_reported_with_file_and_line(node: Node) -> None:
