@@ -49,7 +49,8 @@ def test_log_flood_with_unread_stderr_does_not_block_node() -> None:
     """Lines are dropped and counted. The node keeps responding, and stops on request."""
     caller = agent("presser0", HOSTILE / "caller.wasm", limits=LIMITS)
     with world.directory() as directory:
-        node = world.node(directory, "host", caller + agent("echo", "echo"))
+        level = 'log_level = "debug"\n'  # this continues [telemetry], and logs what agents print
+        node = world.node(directory, "host", level + caller + agent("echo", "echo"))
         command = [*PATIENT, "run", "--home", str(node.home), "--listen", "off"]
         with subprocess.Popen(command, stderr=subprocess.PIPE, stdout=subprocess.DEVNULL) as mute:
             try:

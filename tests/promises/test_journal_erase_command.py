@@ -1,7 +1,5 @@
 """On one node, `journal erase` asks first, and every way of reading agrees about the result."""
 
-import json
-
 import pytest
 
 from akshi_mesh.api.errors import ControlError
@@ -127,7 +125,7 @@ def test_task_that_runs_during_the_erasure_leaves_no_copy_when_it_ends(node):
     (entry_id,) = write(node, "slow", secret)
     client = node.process.client
     task = client.call(tasks.send, "self/clerk", "wait_for_go('slow')")
-    world.wait_until(lambda: "has read" in json.dumps(list(node.process.stderr_lines)), "read")
+    world.wait_until(lambda: "has read" in node.must("agents", "logs", "clerk").out, "read")
     client.erase("slow", entry_id)
     write(node, "slow", "now", tag="go")
     ended = client.call(tasks.wait, task["id"], wait_s=world.WAIT_S)

@@ -26,8 +26,8 @@ def test_run_waits_for_its_model_and_is_told_its_schedules_zone():
             add = ("schedule", "add", "assistant", "--at", "in 0.1s", "--timezone", "Asia/Tokyo")
             assert "JST" in node.must(*add, "Plan my day").out
             node.must(*add, "Get up", "--remind")
-            log = node.process.stderr_lines
-            world.wait_until(lambda: "waits for its model" in str(list(log)), "the wait")
+            logs = ("agents", "logs", "assistant")
+            world.wait_until(lambda: "waits for its model" in node.must(*logs).out, "the wait")
             assert unread() == ["Reminder: Get up"]
             with ThreadingHTTPServer(("127.0.0.1", port), model.RequestHandlerClass) as server:
                 server.requests = []
