@@ -106,6 +106,8 @@ class JournalSharing:
         before = trust.store
         given = Right("reader" if read_only else "journal", journal)
         replaced = Right("journal" if read_only else "reader", journal)
+        if leads:  # first, or a quick `accept` would see the journal without the position
+            self.positions.offer(journal, peer)
         give_right(trust, peer, given)
         if (entry := trust.store.get(peer)) and replaced in entry.rights:
             trust.replace(trust.store.without_right(peer, replaced))
@@ -116,8 +118,6 @@ class JournalSharing:
                 "or through a wildcard, tag or grant",
                 hint="akshi-node journal list",
             )
-        if leads:
-            self.positions.offer(journal, peer)
         return replace(self._shared(journal, peer), read_only=read_only)
 
     def _shared(self, journal: str, peer: bytes) -> SharedJournal:
