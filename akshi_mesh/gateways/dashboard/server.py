@@ -62,6 +62,7 @@ from akshi_mesh.gateways.dashboard.session import (
     BrowserSessions,
     NewPairing,
 )
+from akshi_mesh.gateways.dashboard.submissions import FormAnswer
 from akshi_mesh.gateways.dashboard.view import (
     Fields,
     Get,
@@ -364,11 +365,12 @@ class Dashboard:
                 raise Denied("this form has expired; go back and reload the page")
             if isinstance(route, Post) and route.is_slow:
                 request.scope["akshi.limit"].relative_deadline = SLOW_S
-            response = await _shown(route, view)
+            if isinstance(route, Post) and not _is_upload(request):
+                response = await _submitted(route, view, f"{request.url.path}?{request.url.query}")
+            else:
+                response = await _shown(route, view)
         except ControlError as error:
-            response = view.page(
-                "error.j2", status=error.http_status, why=str(error), hint=error.hint
-            )
+            response = _error_page(view, error)
         if is_live and response.headers.get("etag", "") == request.headers.get("if-none-match"):
             return Response(status_code=304)
         return response
@@ -381,6 +383,29 @@ class Dashboard:
         has_browsers = bool(self._pairings and self._pairings.listed())
         has_channels = bool(await self._api.call(CALLER, channel_operations.list_))
         return unused_pages(status, spent, has_browsers=has_browsers, has_channels=has_channels)
+
+
+def _error_page(view: View, error: ControlError) -> Response:
+    return view.page("error.j2", status=error.http_status, why=str(error), hint=error.hint)
+
+
+async def _submitted(route: Post, view: View, url: str) -> Response:
+    """Handle a form that was sent to `url`, unless it repeats an earlier submission."""
+
+    async def handle() -> FormAnswer:
+        try:
+            response = await _shown(route, view)
+        except ControlError as error:
+            response = _error_page(view, error)
+        return FormAnswer(response, view.session.flash)
+
+    answer = await view.session.submissions.once(url, view.form.multi_items(), handle)
+    if answer is None:
+        raise BadRequest(
+            "this form was already sent, and was not sent again; check whether it had its effect"
+        )
+    view.session.flash = answer.flash  # a page that the browser abandoned may have consumed it
+    return answer.response
 
 
 async def _shown(route: Get | Post, view: View) -> Response:
@@ -460,13 +485,18 @@ def _host_of(request: Request) -> str:
     return re.sub(r":[0-9]{1,5}$", "", host)
 
 
+def _is_upload(request: Request) -> bool:
+    """Return whether the body is a file, which has no effect until a form refers to it."""
+    return request.headers.get("content-type") == "application/octet-stream"
+
+
 async def _form(request: Request) -> Fields:
     """Parse a form body. For a file upload, return only the CSRF token and leave the body unread.
 
     Raises:
         BadRequest: The body is too large or malformed.
     """
-    if request.headers.get("content-type") == "application/octet-stream":
+    if _is_upload(request):
         return ImmutableMultiDict(csrf=request.headers.get("x-akshi-csrf", ""))
     data = bytearray()
     async with aclosing(request.stream()) as chunks:

@@ -19,6 +19,7 @@ from typing import Final
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.dashboard.operations import PairedBrowser
 from akshi_mesh.features.dashboard.pairings import Pairings
+from akshi_mesh.gateways.dashboard.submissions import Submissions
 from sandbox.pacing.rate import TokenBucket
 
 LINK_S: Final = 60.0
@@ -42,6 +43,7 @@ class BrowserSession:
     command_reply: tuple[str, str] = ("", "")
     # API keys from an unfinished form, by placeholder. They must never appear on a page.
     keys: dict[str, str] = field(default_factory=dict, repr=False)
+    submissions: Submissions = field(default_factory=Submissions)
     has_ended: bool = False  # the user logged out
     paired: PairedBrowser | None = None
 
@@ -55,8 +57,9 @@ class BrowserSession:
         return is_old or self.has_ended
 
     def allows(self, csrf: str) -> bool:
-        """Return True if `csrf` is the token of this session."""
-        return hmac.compare_digest(csrf.encode("utf-8", "replace"), self.csrf.encode())
+        """Return True if `csrf` is the token of this session, with or without a page's nonce."""
+        token = csrf.partition(".")[0]
+        return hmac.compare_digest(token.encode("utf-8", "replace"), self.csrf.encode())
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,7 @@
         found = await view.call(task_operations.list_, limit=100)
         return view.page("tasks.j2", tasks=found)
 
-    async def answer(view: View) -> Response:  # the CSRF token was already checked
+    async def answer(view: View) -> Response:  # not called for a forged or repeated form
         await view.call(approvals_operations.answer, view.path["id"], ...)
         return view.go("/approvals", flash="Allowed once.")
 
@@ -17,6 +17,7 @@ the current time. Use `ui.until`, `ui.ago` and `ui.at`, whose timestamps the scr
 import hashlib
 import json
 import re
+import secrets
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from functools import cache, partial
@@ -50,6 +51,7 @@ ResultT = TypeVar("ResultT")
 
 Fields = ImmutableMultiDict[str, str]
 _OWN_PAGE: Final = re.compile(r"/(?:[a-z][\w/:%@~.?&=+-]{0,1000})?", re.ASCII)
+NONCE_BYTES: Final = 12  # makes a page's forms single-use; see submissions.py
 HERE: Final = Path(__file__).parent
 
 
@@ -154,7 +156,9 @@ class View:
     def page(self, template: str, *, status: int = 200, **data: Any) -> Response:
         """Render `template` with `data` and the variables common to all pages."""
         flash = ""
+        csrf_token = self.session.csrf
         if not self.is_live:
+            csrf_token += f".{secrets.token_hex(NONCE_BYTES)}"  # for polls, the script adds it
             flash = self.session.flash
             self.session.flash = ""
         html = self.templates.get_template(template).render(
@@ -167,7 +171,7 @@ class View:
             posts=self.posts,
             pages=self.pages,
             unused={path for path in self.unused if not self._needs_entry(path)},
-            csrf_token=self.session.csrf,
+            csrf_token=csrf_token,
             paired=self.session.paired,
             flash=flash,
             is_answer=bool(self.form),

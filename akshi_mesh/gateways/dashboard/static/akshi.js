@@ -4,7 +4,7 @@
 
 const PAUSE_MS = 2000;
 const PAUSE_MAX_MS = 6000; // after a while without changes
-const GUARD_MS = 500; // no key counts in the first half second of a request, and no click after a move
+const GUARD_MS = 500; // no key or click counts in the first half second of a page, or after a move
 const seen = new Map(); // the HTML of each fragment as the node sent it last
 let etag = "";
 let pause = PAUSE_MS;
@@ -134,10 +134,11 @@ const refresh = async () => {
   renewed();
 };
 
-// Agents and strangers decide when a list changes. So a click does nothing if another form has just
-// come to the place of the one that the person saw.
-let movedAt = -GUARD_MS;
-const forms = () => [...document.forms].map((form) => form.action).join();
+// Agents and strangers decide when a list changes, and the second half of a double click can land on
+// the next page. So a click does nothing if its form has only just appeared.
+let movedAt = performance.now();
+const subjects = (form) => [...form.querySelectorAll("input[type=hidden]")].map((field) => field.value);
+const forms = () => [...document.forms].map((form) => [form.action, subjects(form)]).join();
 const stray = (event) => {
   const isInForm = event.target instanceof Element && event.target.closest("form") !== null;
   if (event.isTrusted && isInForm && performance.now() - movedAt < GUARD_MS) event.preventDefault();
@@ -150,7 +151,20 @@ const live = async () => {
   }
 };
 
-// ---- a form that takes a while says so, and is sent once
+// ---- the node handles a form once per nonce (submissions.py)
+
+// Polled pages have no nonce, so that their HTML stays the same. This page's nonce is therefore taken
+// out of its fields, and added to each form when it is sent.
+let nonce = "";
+for (const field of document.querySelectorAll("input[name=csrf]")) [field.value, nonce] = field.value.split(".");
+
+const random = () => [...crypto.getRandomValues(new Uint8Array(12))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
+
+const addNonce = ({ formData }) => {
+  if (formData.has("csrf")) formData.set("csrf", `${formData.get("csrf")}.${nonce}`);
+};
+
+// ---- a form that takes a while says so
 
 const working = (event) => {
   const [form, button] = [event.target, event.submitter];
@@ -230,7 +244,14 @@ document.addEventListener("keydown", (event) => {
 });
 document.addEventListener("click", stray);
 document.addEventListener("submit", working);
+document.addEventListener("formdata", addNonce);
 addEventListener("pageshow", idle);
+addEventListener("pageshow", (event) => {
+  if (!event.persisted) return;
+  // A page from the back/forward cache counts as newly loaded.
+  nonce = random();
+  movedAt = performance.now();
+});
 document.addEventListener("click", (event) => {
   if (!(event.target instanceof Element) || !event.target.closest("button[data-turn-keys]")) return;
   if (areKeysOff()) localStorage.removeItem(KEYS_OFF);

@@ -1,5 +1,6 @@
 // The page of a conversation: sends without leaving it, shows text while it is written, uploads files.
-// The node makes all HTML. `refresh` is that of akshi.js. Without this script, only files and copying are missing.
+// The node makes all HTML. `refresh`, `random` and `nonce` are those of akshi.js.
+// Without this script, only files and copying are missing.
 "use strict";
 
 const SLICE_BYTES = 32 * 48 * 1024; // one request; a slow line manages that in the 30 s that it has
@@ -82,6 +83,7 @@ const post = async (address, body, headers = {}) => {
   const answer = await fetch(address, { method: "POST", body, headers }).catch(() => {
     throw new Error("The node is not responding. Try again.");
   });
+  nonce = random(); // the page stays, and its next form is a new one
   if (answer.ok) return answer;
   const text = await answer.text();
   const said = new DOMParser().parseFromString(text, "text/html").querySelectorAll("#problem, h1 + .empty :is(.line, pre)");
@@ -101,8 +103,6 @@ const upload = async (blob, name, button) => {
   }
   return JSON.stringify([url, name, blob.type]);
 };
-
-const random = () => [...crypto.getRandomValues(new Uint8Array(12))].map((one) => one.toString(16).padStart(2, "0")).join("");
 
 const withContent = async (fields) => {
   const text = field.value;

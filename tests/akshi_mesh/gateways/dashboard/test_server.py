@@ -124,7 +124,7 @@ async def test_cookie_is_httponly_samesite_and_host_only() -> None:
 async def test_an_unchanged_page_is_not_sent_again() -> None:
     async with serving() as browser:
         await browser.log_in()
-        tag = (await browser.ask("/")).headers["etag"]
+        tag = (await browser.ask("/", x_akshi_live="1")).headers["etag"]
         again = await browser.ask("/", x_akshi_live="1", if_none_match=tag)
     assert (again.status, again.text) == (304, "")
 

@@ -155,8 +155,8 @@ async def test_remembered_key_is_sent_only_to_its_original_url():
     api = node({inference.offered: ["a", "b"]})
     async with serving(api) as browser:
         await browser.log_in()
-        form = {"csrf": await browser.csrf("/tasks"), "provider": "xai", "has_key": "1"}
         for url, key in (("https://a.org", KEY), ("https://a.org", ""), ("https://b.org", "")):
+            form = {"csrf": await browser.csrf("/tasks"), "provider": "xai", "has_key": "1"}
             api.changed[inference.propose] = proposed(url)
             assert KEY not in (await browser.ask("/models/new", form=form | {"key": key})).text
     assert [call["key"] for call in calls(api, inference.offered)] == [KEY, KEY, None]
