@@ -15,7 +15,7 @@ from akshi_mesh.storage.tables import TABLES
 from bench.catch_up import JOURNAL, write_entries
 from bench.figure import Promise, Sample
 from bench.local_node import temporary_directory
-from sandbox.capabilities.journal import FindEntries
+from sandbox.formats.journal_search import FindEntries
 from sync.search import SearchIndex
 from sync.storage.database import Database
 from testnet.processes import NodeProcess, mesh_journal

@@ -14,7 +14,6 @@ one changes. tests/promises/test_file_formats.py lists every file and its number
 
 from typing import Final
 
-from identity import cbor
 from identity.errors import Malformed, NewerFormat
 
 HOME_FORMAT: Final = 1  # covers the files that have no number of their own
@@ -22,6 +21,8 @@ HOME_FORMAT: Final = 1  # covers the files that have no number of their own
 
 def format_of(data: bytes) -> int:
     """Return the format number in field 1 of a CBOR map, or 0 if there is none."""
+    from identity import cbor  # every command loads this module, and few need CBOR
+
     try:
         fields = cbor.loads(data, size_max=len(data))
     except Malformed:

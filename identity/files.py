@@ -7,6 +7,9 @@
 
 Writes are atomic and durable: write a temporary file, fsync it, rename it, and fsync the directory.
 Private files that other users can access are rejected.
+
+Every command loads this module, but few need a key or the trust store, so those imports are
+deferred.
 """
 
 import errno
@@ -20,11 +23,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import TYPE_CHECKING, BinaryIO, Final
 
-from identity import keys
-from identity.attestation import seal_revocation
-from identity.envelope import ENVELOPE_BYTES_MAX, NETWORK, NONCE_BYTES
 from identity.errors import (
     FileExists,
     FileMissing,
@@ -33,9 +33,11 @@ from identity.errors import (
     MalformedKey,
     PassphraseNeeded,
 )
-from identity.keys import SEED_BYTES, SigningKey
-from identity.trust import JSON_LENGTH_MAX, TrustStore
 from identity.urgent_writes import room
+
+if TYPE_CHECKING:
+    from identity.keys import SigningKey
+    from identity.trust import TrustStore
 
 SECURITY: Final = "security"
 NODE_KEY: Final = "node_key.pem"
@@ -45,8 +47,8 @@ _OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 
 
 def create_node_key(
-    home: Path, passphrase: str | None = None, *, network: str = NETWORK
-) -> SigningKey:
+    home: Path, passphrase: str | None = None, *, network: str | None = None
+) -> "SigningKey":
     """Create the node's key and its revocation certificate.
 
     Raises:
@@ -54,10 +56,14 @@ def create_node_key(
         KeyFileError: Other users can access the directory.
         MalformedKey: The passphrase is empty.
     """
+    from identity import keys
+    from identity.attestation import seal_revocation
+    from identity.envelope import NETWORK, NONCE_BYTES
+
     directory = home / SECURITY
     make_private_directory(directory)
     _check_directory(directory)
-    key = SigningKey.from_seed(secrets.token_bytes(SEED_BYTES))
+    key = keys.SigningKey.from_seed(secrets.token_bytes(keys.SEED_BYTES))
     if passphrase is None:
         pem = keys.plain_pem(key.seed)
     else:
@@ -72,7 +78,7 @@ def create_node_key(
     write_private(directory / NODE_KEY, pem, replace=False)
     revocation = seal_revocation(
         key,
-        network=network,
+        network=NETWORK if network is None else network,
         nonce=secrets.token_bytes(NONCE_BYTES),
         issued_ms=time.time_ns() // 1_000_000,
     )
@@ -80,7 +86,7 @@ def create_node_key(
     return key
 
 
-def load_node_key(home: Path, passphrase: str | None = None) -> SigningKey:
+def load_node_key(home: Path, passphrase: str | None = None) -> "SigningKey":
     """Load the node's key. Decrypting an encrypted key takes 0.4 s and 256 MiB.
 
     Raises:
@@ -89,10 +95,12 @@ def load_node_key(home: Path, passphrase: str | None = None) -> SigningKey:
         Malformed: The file does not contain a supported key.
         PassphraseNeeded: The key is encrypted and `passphrase` is None.
     """
+    from identity import keys
+
     path = home / SECURITY / NODE_KEY
     data = read_private(path, bytes_max=keys.FILE_BYTES_MAX)
     try:
-        return SigningKey.from_seed(keys.read_pem(data, passphrase, path=str(path)))
+        return keys.SigningKey.from_seed(keys.read_pem(data, passphrase, path=str(path)))
     except MalformedKey as failure:
         raise Malformed(str(path), str(failure)) from failure
 
@@ -106,7 +114,7 @@ def is_key_sealed(home: Path) -> bool:
     return False
 
 
-def load_key_asking(home: Path, passphrase: Callable[[], str]) -> SigningKey:
+def load_key_asking(home: Path, passphrase: Callable[[], str]) -> "SigningKey":
     """Like `load_node_key`, but call `passphrase()` if the key turns out to be encrypted."""
     try:
         return load_node_key(home)
@@ -116,10 +124,12 @@ def load_key_asking(home: Path, passphrase: Callable[[], str]) -> SigningKey:
 
 def load_revocation(home: Path) -> bytes:
     """Load the signed revocation certificate for this node's key."""
+    from identity.envelope import ENVELOPE_BYTES_MAX
+
     return read_private(home / SECURITY / REVOCATION, bytes_max=ENVELOPE_BYTES_MAX)
 
 
-def load_trust(home: Path) -> TrustStore:
+def load_trust(home: Path) -> "TrustStore":
     """Load the trust store, or return an empty one if the file does not exist.
 
     Raises:
@@ -127,6 +137,8 @@ def load_trust(home: Path) -> TrustStore:
         NewerFormat: A later release wrote the file.
         Malformed: The file's content is invalid.
     """
+    from identity.trust import JSON_LENGTH_MAX, TrustStore
+
     path = home / SECURITY / TRUST
     try:
         data = read_private(path, bytes_max=JSON_LENGTH_MAX)
@@ -141,7 +153,7 @@ def load_trust(home: Path) -> TrustStore:
         raise Malformed("trust", f"{path}: {why}", hint=hint) from failure
 
 
-def save_trust(home: Path, store: TrustStore) -> None:
+def save_trust(home: Path, store: "TrustStore") -> None:
     """Write the trust store durably, so that a power loss cannot restore removed trust."""
     write_private(home / SECURITY / TRUST, store.to_json().encode())
 

@@ -38,7 +38,6 @@ from sync.journal.view import JournalView, ViewedEntry
 from sync.storage.database import MEMORY, WAL_BYTES_KEPT, Database, Row
 
 FORMAT: Final = 2  # each index format has its own file name
-RESULTS_MAX: Final = 200
 WORDS_MAX: Final = 32  # per query; the rest are ignored
 _THOUSAND_LOGS_S: Final = 0.04  # several times as long as it takes to list them
 _EXTRA_S_MAX: Final = 2.0
@@ -689,7 +688,7 @@ def _best(
 
     Ties are broken by journal order.
     """
-    limit = max(0, min(limit, RESULTS_MAX))
+    limit = max(0, limit)
     view = JournalView(source)
     count = limit + _SPARE
     while True:

@@ -114,7 +114,7 @@ WAYS = {
         " sandbox/runtimes/wasm/zygote.py"
     ),
     "programs outside a jail": (
-        "akshi_mesh/authoring/build.py ~agents/commands/dev.py ~agents/commands/coding.py"
+        "akshi_mesh/authoring/build.py ~agents/commands/dev_loop.py ~agents/commands/coding.py"
         " akshi_mesh/authoring/plain.py"
         " akshi_mesh/cli/background_node.py ~mcp/adding/git_author.py ~workspace/clone.py"
         " ~service/commands.py ~service/lingering.py ~task/repository.py ~backups/opening.py"

@@ -2,7 +2,6 @@
 
 import shlex
 from collections.abc import Mapping
-from difflib import get_close_matches
 from types import MappingProxyType
 from typing import Final
 
@@ -118,6 +117,8 @@ class CommandGroup(click.Group):
 
     def suggestions(self, context: click.Context, word: str) -> list[str]:
         """Return the commands to suggest for the unknown `word`: synonyms, or close matches."""
+        from difflib import get_close_matches
+
         found = {name: self.get_command(context, name) for name in self.list_commands(context)}
         names = [name for name, command in found.items() if command and not command.hidden]
         same = [name for job in _SAME_JOB if word in job for name in names if name in job]

@@ -7,8 +7,6 @@ import click
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session, command
-from akshi_mesh.config.toml_text import ConfigError, Problem
-from akshi_mesh.context.home_hooks import home_hooks
 
 if TYPE_CHECKING:
     from akshi_mesh.config.model import Config
@@ -44,6 +42,8 @@ def check(session: Session) -> None:
 
     Example: akshi-node config check -c counter/runtime.toml
     """
+    from akshi_mesh.context.home_hooks import home_hooks
+
     config = session.config()
     for known in config.notes:
         output.note(str(known))
@@ -87,6 +87,8 @@ def _check_agent_files(config: "Config") -> None:
 
     Only the header is read. `akshi-node run` is more lenient: it starts without the agent.
     """
+    from akshi_mesh.config.toml_text import ConfigError, Problem
+
     file = Path(config.source).name if config.source else ""
     problems = [
         Problem(file, None, f"agent {agent.name!r}: {agent.path}: {why}")

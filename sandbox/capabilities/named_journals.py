@@ -28,6 +28,7 @@ from sandbox.capabilities.http_fetch import read_fetch
 from sandbox.capabilities.labels import journal_store, labels_of
 from sandbox.errors import Fault, MalformedInput, MissingRight
 from sandbox.formats import guest_json
+from sandbox.formats.journal_search import HITS_DEFAULT, FindEntries
 from sandbox.rules.labels import Egress, Flow, Label, Reach
 from sandbox.rules.names import NAME_PATTERN
 
@@ -207,11 +208,11 @@ class FindIn(JournalRead):
     past_tense = "searched a journal"
     action = "find"
 
-    question: own.FindEntries
+    question: FindEntries
 
     @classmethod
     def read(cls, request: object) -> Self:
-        journal, fields = read_body(request, query="", mode="hybrid", limit=own.HITS_DEFAULT)
+        journal, fields = read_body(request, query="", mode="hybrid", limit=HITS_DEFAULT)
         return cls(journal, own.read_find(fields))
 
     async def entries(self, context: CallContext) -> str:

@@ -20,7 +20,7 @@ import structlog
 import trio
 
 from akshi_mesh.config.model import JournalConfig
-from sandbox.capabilities.journal import FindEntries
+from sandbox.formats.journal_search import FindEntries
 from sandbox.pacing.signal import Signal
 from sync.errors import DatabaseDamaged, MalformedQuery, NotIndexed, StoreError, StoreStopped
 from sync.journal.redaction import NO_REDACTION, Redaction

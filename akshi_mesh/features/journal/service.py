@@ -44,7 +44,7 @@ from akshi_mesh.process.machine_clock import now
 from identity.files import load_trust
 from identity.keys import Did
 from identity.trust import TrustStore
-from sandbox.capabilities.journal import FindEntries
+from sandbox.formats.journal_search import FindEntries
 from sync.clock import Moment
 from sync.embeddings import HashingEmbedder
 from sync.journal.entry import check_name

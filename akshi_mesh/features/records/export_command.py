@@ -18,7 +18,6 @@ from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.conditions import TypedCondition
 from akshi_mesh.features.records.export import ExportFormat, RecordExport, page_call
 from akshi_mesh.features.records.find_command import explain_no_match
-from akshi_mesh.features.records.history_export import history_rows
 
 EXTENSIONS: Final = {".csv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl"}
 
@@ -152,6 +151,8 @@ def _read_histories(
     session: Session, journal: str, triples: Sequence[Any], result: RecordExport
 ) -> None:
     """Add the changes of all records to `result`, or of those that match now."""
+    from akshi_mesh.features.records.history_export import history_rows
+
     noted: dict[str, Mapping[str, Any]] = {}  # most histories have the same notes
     with _reader(session) as call, output.progress("reading") as advance:
         matching = set(_matching_ids(call, journal, triples)) if triples else None

@@ -10,8 +10,6 @@ from akshi_mesh.cli.arguments import given_text
 from akshi_mesh.errors import UsageError
 from sandbox.errors import MalformedInput
 from sandbox.formats import guest_json
-from sync.errors import JournalError
-from sync.records.changes import check_by, check_id
 
 if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     from akshi_schema.convert import Json
@@ -34,8 +32,13 @@ def check_utf8(word: str) -> None:
 
 def parse_by(by: str | None) -> Json:
     """Return the API's argument for --by. Without a name there is none, as an older node needs."""
+    if by is None:
+        return {}
+    from sync.errors import JournalError
+    from sync.records.changes import check_by
+
     try:
-        return {} if check_by(by) is None else {"by": by}
+        return {"by": check_by(by)}
     except JournalError as failure:
         raise UsageError(str(failure)) from None
 
@@ -131,6 +134,9 @@ def _parse_addition(word: str) -> tuple[str, object]:
 
 def read_ids() -> list[str]:
     """Return the distinct IDs on standard input. Raises UsageError for any bad line."""
+    from sync.errors import JournalError
+    from sync.records.changes import check_id
+
     record_ids = []
     # `splitlines` would also split at characters that an ID may contain.
     for number, line in enumerate(given_text("-", bytes_max=IDS_BYTES_MAX).split("\n"), 1):

@@ -6,8 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sandbox.capabilities.journal import MODES, QUERY_CHARS_MAX, FindEntries, read_find
+from sandbox.capabilities.journal import MODES, QUERY_CHARS_MAX, read_find
 from sandbox.errors import MalformedInput
+from sandbox.formats.journal_search import FindEntries
 from tests.sandbox.fakes import arrived
 
 

@@ -18,11 +18,12 @@ from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import Unreachable
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.commands import changes
-from akshi_mesh.features.agents.commands.dev import dev, print_log_line
+from akshi_mesh.features.agents.commands.dev import dev
 from akshi_mesh.features.agents.commands.labels import labels as show_labels
 from akshi_mesh.features.agents.commands.printing import (
     ability_text,
     print_caps,
+    print_log_line,
     print_state,
     print_usage,
     state_text,

@@ -5,7 +5,7 @@ import json
 from akshi_mesh.api.readiness import FAILING, lacks_of, readiness
 from akshi_mesh.api.shapes import AgentInfo, DatabaseInfo
 from akshi_mesh.cli import output
-from akshi_mesh.features.agents.operations import AgentCaps
+from akshi_mesh.features.agents.operations import AgentCaps, LogLine
 
 MIB = 1 << 20
 
@@ -115,3 +115,12 @@ def ability_text(agent: AgentInfo) -> str:
     if readiness(agent) == FAILING:
         return f"{agent['state']}, but its last {agent['failed_in_row']} tasks have failed"
     return state_text(agent)
+
+
+def print_log_line(line: LogLine, *, about: str = "") -> None:
+    """Print an agent log line, prefixed so that the agent cannot imitate the node's output."""
+    output.print_wrapped(f"{about}{line.kind:<7} {line.text}")
+    if line.remedy:
+        output.print_wrapped(f"        to allow it: {line.remedy}")
+    if line.command:
+        output.hint(line.command)

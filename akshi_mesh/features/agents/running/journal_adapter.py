@@ -15,8 +15,8 @@ from typing import Protocol, TypeVar
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.keys import Did, SigningKey
-from sandbox.capabilities.journal import FindEntries
 from sandbox.errors import FaultCode, PortRefused
+from sandbox.formats.journal_search import FindEntries
 from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import JournalError, StoreStopped

@@ -17,7 +17,7 @@ from akshi_mesh.features.records import operations as records
 from akshi_mesh.features.schedule import operations as schedules
 from akshi_mesh.gateways.dashboard.record_table import record_table
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
-from sandbox.capabilities.journal import Mode
+from sandbox.formats.journal_search import Mode
 
 PAGE: Final = 50
 CHARS_MAX: Final = 200_000  # total entry text per page

@@ -3,7 +3,7 @@
 import pytest
 
 from akshi_mesh.features.journal.search import JournalSearch
-from sandbox.capabilities.journal import FindEntries
+from sandbox.formats.journal_search import FindEntries
 from sync.embeddings import HashingEmbedder
 from sync.errors import MalformedQuery
 from sync.search import SearchIndex

@@ -4,7 +4,7 @@ import pytest
 
 from akshi_mesh.api.operation import OWNER
 from akshi_mesh.features.journal.writes import NewEntry
-from sandbox.capabilities.journal import FindEntries
+from sandbox.formats.journal_search import FindEntries
 from sync.errors import MalformedTask
 from sync.journal.content import FILES_MARK, PATCH_MARK, text_with_files
 from sync.tasks.messages import TaskBody, check_task
