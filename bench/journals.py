@@ -25,10 +25,11 @@ from typing import Final, NamedTuple
 from akshi_mesh.features.journal import operations as journal
 from akshi_mesh.features.trust import operations as trust
 from bench.catch_up import varied_batches, write_batches
-from bench.figure import NO_GOAL, Promise, Sample
+from bench.figure import NO_GOAL, Promise, Sample, median_of
 from bench.local_node import cpu_s, temporary_directory
 from bench.node_commands import pid_of
 from bench.peers.contest import ENVIRONMENTS, ROOT
+from bench.peers.programs import idle_cpu_s
 from sync.search import FORMAT
 from sync.storage.database import Database
 from testnet.processes import NodeProcess, running_nodes, wait_for
@@ -63,6 +64,11 @@ class _EntryCosts(NamedTuple):
     disk_bytes: float
 
 
+class _IndexCosts(NamedTuple):
+    append_us: float
+    search_us: float
+
+
 def promises(scale: float, rounds: int) -> list[Promise]:
     """Return the benchmarks. They share `rounds` runs, and each reports its median."""
     runs = cache(lambda: [_run(round(ENTRIES * scale)) for _ in range(rounds)])
@@ -78,7 +84,40 @@ def promises(scale: float, rounds: int) -> list[Promise]:
         partial(_run_varied, round(VARIED_ENTRIES * scale)),
     )
     uniform = [Promise(key, *target, partial(median, key)) for key, target in TARGETS.items()]
-    return [*uniform, replace(varied, measure=partial(varied.median, rounds))]
+    indexing = cache(
+        lambda: [_run_index(round(ENTRIES * APPENDED_SHARE * scale)) for _ in range(rounds)]
+    )
+    return [
+        *uniform,
+        replace(varied, measure=partial(varied.median, rounds)),
+        Promise("indexed_append_cost", "µs", 3.0, 1.5, partial(median_of, indexing, "append_us")),
+        Promise(
+            "first_semantic_search",
+            "µs",
+            NO_GOAL,
+            NO_GOAL,
+            partial(median_of, indexing, "search_us"),
+        ),
+    ]
+
+
+def _run_index(count: int) -> tuple[_IndexCosts, _IndexCosts]:
+    """Return the costs with the default index, and as their baseline an append without one."""
+    texts = _texts(count)
+    with temporary_directory() as path:
+        plain = NodeProcess.create("plain", path / "plain", NO_INDEX)
+        indexed = NodeProcess.create("indexed", path / "indexed", "")
+        with running_nodes([plain, indexed], listen=LISTEN):
+            plain_us = _append_us(plain, texts, index=False)
+            indexed_us = _append_us(indexed, texts, index=True)
+            before_s = cpu_s(pid_of(indexed))
+            while True:
+                page = indexed.client.call(journal.search, JOURNAL, texts[-1], mode="vector")
+                if not page["notes"]:
+                    break
+            assert page["entries"][0]["text"] == texts[-1], "the search was partial"
+            search_us = 1e6 * (cpu_s(pid_of(indexed)) - before_s) / count
+    return _IndexCosts(indexed_us, search_us), _IndexCosts(plain_us, plain_us)
 
 
 def _run_varied(count: int) -> Sample:
@@ -191,7 +230,8 @@ def _catch_up_us(writer: NodeProcess, receiver: NodeProcess, count: int, *, inde
 
 def _wait_until_indexed(node: NodeProcess, count: int) -> None:
     path = node.home.cache_path / f"search-{FORMAT}.db"
-    _wait_for_count(path, "SELECT sum(min(words, vectors)) FROM logs", count)
+    _wait_for_count(path, "SELECT sum(words) FROM logs", count)
+    idle_cpu_s([pid_of(node)])  # a small journal's embeddings come after its keywords
 
 
 def _wait_for_count(path: Path, sql: str, count: int) -> None:

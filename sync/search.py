@@ -13,6 +13,11 @@ For the same reason, secrets are redacted before an entry is indexed. When the s
 journal is *screened*: the entries that contain one are indexed again. That is far cheaper than a
 rebuild, which would embed every entry after each rotation.
 
+An embedding costs several times as much as the entry's append, and most large journals are never
+searched semantically. So a journal with more than `EAGER_ENTRIES` is embedded only after such a
+search. No flag needs storing: if more entries than that are embedded, the journal was searched.
+Keywords and IDs are always indexed.
+
 sqlite-vec does an exact scan of a journal's embeddings (100,000 in 0.2 s on a busy machine). Only
 embeddings from the same model are compared.
 """
@@ -22,6 +27,7 @@ import math
 import re
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -38,6 +44,7 @@ from sync.journal.view import JournalView, ViewedEntry
 from sync.storage.database import MEMORY, WAL_BYTES_KEPT, Database, Row
 
 FORMAT: Final = 2  # each index format has its own file name
+EAGER_ENTRIES: Final = 5_000  # the built-in embedder needs a few seconds for these
 WORDS_MAX: Final = 32  # per query; the rest are ignored
 _THOUSAND_LOGS_S: Final = 0.04  # several times as long as it takes to list them
 _EXTRA_S_MAX: Final = 2.0
@@ -130,17 +137,19 @@ class SearchIndex:
     def __init__(self, path: str, embedder: Embedder, *, embeds: bool = True) -> None:
         """Open the index at `path`. If `embeds` is false, no new entries are embedded."""
         self.skipped: Collection[str] = ()  # the journals whose entries are not indexed
+        self.embeds = embeds
         self.redaction = NO_REDACTION  # may be replaced at any time
         self._applied = NO_REDACTION  # the redaction of the thread that updates the index
         self._screened: set[tuple[str, str]] = set()  # fingerprints and journals
         self._path = path
-        self._embeds = embeds
         self._embedder = embedder
         self._feeding = threading.Lock()  # only one thread updates the index at a time
         self._opening = threading.Lock()
         self._db: Database | None = None
         self._logs: dict[int, _Log] = {}
+        self._model: str | None = None  # the model of the stored embeddings
         self._journals: set[int] = set()  # journals that have a full-text table
+        self._searched: set[int] = set()  # journals that are embedded whatever their size
         self._filled: dict[int, int] = {}  # the column `filled` of `holes`, by log
         self._erased: dict[int, list[int]] = {}  # what each journal had lost at the last `erase`
 
@@ -156,12 +165,11 @@ class SearchIndex:
     # --- feeding --------------------------------------------------------------------------------
 
     def catch_up(
-        self, source: Database, *, budget_s: float, first: str = "", embeds: bool = True
+        self, source: Database, *, budget_s: float, only: str = "", embeds: bool = True
     ) -> bool:
         """Add new journal entries from the database `source` to the index, for about `budget_s`.
 
-        The journal named `first` is indexed first. If `embeds` is false, no embeddings are
-        computed.
+        `only` names the one journal to index. If `embeds` is false, no embeddings are computed.
 
         Returns:
             True if all entries are indexed. False if more remain or another thread is indexing.
@@ -173,7 +181,7 @@ class SearchIndex:
         if not self._feeding.acquire(timeout=budget_s):
             return False
         try:
-            is_done = self._feed(source, until_s, first, embeds and self._embeds)
+            is_done = self._feed(source, until_s, only, embeds and self.embeds)
             if self._db is not None and self._db.log_bytes > WAL_BYTES_KEPT:
                 self._db.checkpoint(is_idle=True)  # this thread is the only writer
             return is_done
@@ -213,13 +221,13 @@ class SearchIndex:
         self._erased = removed
         return True
 
-    def _feed(self, source: Database, until_s: float, first: str, embeds: bool) -> bool:
+    def _feed(self, source: Database, until_s: float, only: str, embeds: bool) -> bool:
         database = self._opened()
         self._apply_redaction(database, source)
         rows = source.rows(
             "SELECT l.id, l.key, l.journal, l.size, n.name FROM journal_logs l"
-            " JOIN journal_names n ON n.id = l.journal ORDER BY n.name <> ?, l.id",
-            (first,),
+            " JOIN journal_names n ON n.id = l.journal WHERE ?1 IN ('', n.name) ORDER BY l.id",
+            (only,),
         )
         # Listing thousands of logs uses up a short budget, and each call would then index only one.
         until_s += min(len(rows) // 1_000 * _THOUSAND_LOGS_S, _EXTRA_S_MAX)
@@ -231,21 +239,38 @@ class SearchIndex:
         if embeds:
             self._choose_model(database)
         # Index all keywords first, because an embedding costs at least three times as much.
-        passes = [self._add_words, self._add_vectors] if embeds else [self._add_words]
-        for add in passes:
-            for log, key, journal, size, name in rows:
+        to_embed = self._logs_to_embed(rows) if embeds else []
+        for add, logs in ((self._add_words, rows), (self._add_vectors, to_embed)):
+            for log, key, journal, size, name in logs:
                 if name in self.skipped or is_erasures(name):
                     continue
                 known = self._logs.setdefault(log, _Log(key))
                 while add(database, source, log, journal, known, size):
                     if time.monotonic() >= until_s:
                         return False
+        if only:  # a search screens its own journal
+            return True
         for (journal,) in database.rows("SELECT journal FROM unscreened"):
             while self._screen_some(database, source, journal):
                 if time.monotonic() >= until_s:
                     return False
             return False  # the next call adds the entries that were unindexed
         return True
+
+    def want_embeddings(self, source: Database, journal: str) -> None:
+        """Embed `journal` from now on, whatever its size. Call this before a semantic search."""
+        self._searched.add(_number(source, journal))
+
+    def _logs_to_embed(self, logs: list[Row]) -> list[Row]:
+        """Return those of `_feed`'s logs whose journal is small, or was searched semantically."""
+        sizes = Counter[int]()
+        embedded = Counter[int]()
+        for log, _, journal, size, _ in logs:
+            sizes[journal] += size
+            embedded[journal] += self._logs[log].vectors if log in self._logs else 0
+        self._searched.update(journal for journal in sizes if embedded[journal] > EAGER_ENTRIES)
+        wanted = self._searched | {journal for journal in sizes if sizes[journal] <= EAGER_ENTRIES}
+        return [log for log in logs if log[2] in wanted]
 
     def screen(self, source: Database, journal: str) -> None:
         """Unindex the entries of `journal` that contain a secret. Call this before a search.
@@ -443,7 +468,7 @@ class SearchIndex:
 
     def _choose_model(self, database: Database) -> None:
         """Delete the stored embeddings if they came from a different model."""
-        if database.value("SELECT name FROM model") == self._embedder.model:
+        if self._model == self._embedder.model:
             return
         with database.transaction():
             for statement in ("DELETE FROM model", "DELETE FROM vectors"):
@@ -452,6 +477,7 @@ class SearchIndex:
             database.execute("INSERT INTO model VALUES (?)", (self._embedder.model,))
         for known in self._logs.values():
             known.vectors = 0
+        self._model = self._embedder.model
 
     # --- finding --------------------------------------------------------------------------------
 
@@ -553,6 +579,8 @@ class SearchIndex:
             "SELECT id, size, size - missing, filled FROM journal_logs WHERE journal = ?",
             (_number(source, journal),),
         )
+        if embeds and self._model != self._embedder.model:
+            return sum(held for _, _, held, _ in sizes)
         known = ((size, held, self._logs.get(log, _Log(b""))) for log, size, held, _ in sizes)
         late: int = sum(
             min(held, max(0, filled - self._filled.get(log, 0))) for log, _, held, filled in sizes
@@ -594,6 +622,7 @@ class SearchIndex:
                 rows = self._db.rows("SELECT id, key, words, vectors FROM logs")
                 self._logs = {log: _Log(key, words, near) for log, key, words, near in rows}
                 self._filled = dict(self._db.rows("SELECT log, filled FROM holes"))
+                self._model = self._db.value("SELECT name FROM model")
             return self._db
 
     def _reset(self) -> None:

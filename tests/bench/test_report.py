@@ -27,7 +27,6 @@ PROMISED = {
     "task_log_kib": NONE,
     "catch_up_entries_per_s": NONE,
     "catch_up_vs_hash_and_insert": NONE,
-    "first_search_s": (1.0, 0.5),
     "gate_decision_us": NONE,
     "host_call_us": NONE,
     "http_fetch_us": NONE,

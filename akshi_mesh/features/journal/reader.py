@@ -8,6 +8,7 @@ from typing import cast
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.api.shapes import CheckReport, Finding, JournalInfo
 from akshi_mesh.config.model import Scope
+from akshi_mesh.features.journal.api.entries import UNINDEXED
 from akshi_mesh.features.journal.notes import open_forks, stored_notes
 from akshi_mesh.features.journal.operations import (
     WRITERS_MAX,
@@ -184,9 +185,10 @@ class JournalReader:
         notes = self.notes(journal)
         if found.waiting:
             text = (
-                f"{found.waiting:,} entries of {journal!r} are not indexed yet; search again later"
+                f"this result is partial: {found.waiting:,} entries of {journal!r} are not indexed"
+                " yet; search again later, while the node is running"
             )
-            notes.append({"text": text, "hint": ""})
+            notes.append({"text": text, "hint": "", "is_held_back": True, "subject": UNINDEXED})
         entries = [self.entry(journal, hit.seen, score=hit.score) for hit in found.hits]
         after = None if found.after is None else str(found.after)
         return {"entries": entries, "after": after, "notes": notes}

@@ -4,14 +4,15 @@
     vector    cosine similarity of embeddings     `SearchIndex.find_near`
     hybrid    rank fusion of both                 sync.rank_fusion
 
-A background thread indexes new entries. A search first spends a short time indexing its own
-journal, then returns the results along with the number of entries that are still unindexed.
+A background thread indexes new entries. A search first indexes its own journal, for up to `WAIT_S`.
+It then returns the results, and the number of entries that they do not cover. A caller must either
+pass that number on, or fail.
 """
 
 import threading
 import time
 from collections.abc import Callable, Iterable
-from contextlib import closing
+from contextlib import AbstractAsyncContextManager, closing, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, NoReturn, TypeVar
@@ -34,7 +35,8 @@ log = structlog.get_logger()
 
 POOL: Final = 50  # results of each ranking to merge, or more if the caller wants more
 SLICE_S: Final = 0.1  # how long indexing runs before it lets searches in
-FRESH_S: Final = 0.25  # the time that a search spends on new entries
+FRESH_S: Final = 0.25  # how long a search indexes new entries at a time
+WAIT_S: Final = 20.0  # how long it does so in all; less than an agent's default time limit
 FIND_S: Final = 5.0  # the time limit of a search
 ERROR_PAUSE_S: Final = 10.0
 AnswerT = TypeVar("AnswerT")
@@ -68,6 +70,7 @@ class JournalSearch:
         self._index = index
         self._tags = tags or TagIndex()
         self._tags_turn = trio.Lock()  # callers wait here, so that they occupy no threads
+        self._index_turn = trio.Lock()  # the same for searches that wait for the index
         self._work = Signal()
 
     async def run(
@@ -120,9 +123,17 @@ class JournalSearch:
         self._work.notify()
 
     async def find(
-        self, journal: str, wanted: FindEntries, *, now_ms: int, part: Part = WHOLE
+        self,
+        journal: str,
+        wanted: FindEntries,
+        *,
+        now_ms: int,
+        part: Part = WHOLE,
+        turn: AbstractAsyncContextManager[None] | None = None,
     ) -> SearchResult:
-        """Return the indexed entries that best match `wanted`.
+        """Return the entries that best match `wanted`, after waiting for the journal's index.
+
+        `turn` is held while a thread works for this search, and released in between.
 
         Raises:
             MalformedQuery: a keyword query has no words.
@@ -131,9 +142,28 @@ class JournalSearch:
         """
         if journal in self._index.skipped:
             raise NotIndexed(journal)
-        return await self.ask(
-            lambda source: look(source, self._index, journal, wanted, now_ms=now_ms, part=part)
-        )
+
+        async def attempt(*, is_last: bool) -> SearchResult | None:
+            def answer(source: Database) -> SearchResult | None:
+                waiting, is_behind = _prepare(source, self._index, journal, wanted)
+                if is_behind and not is_last:
+                    return None
+                hits, after = _rank(source, self._index, journal, wanted, now_ms=now_ms, part=part)
+                return SearchResult(hits, waiting, after)
+
+            async with turn or nullcontext():
+                return await self.ask(answer)
+
+        if found := await attempt(is_last=False):
+            return found
+        self.wake()  # the indexer continues after this search has ended
+        with trio.move_on_after(WAIT_S):
+            while found is None:
+                async with self._index_turn:
+                    found = await attempt(is_last=False)
+        found = found or await attempt(is_last=True)
+        assert found is not None, "the last attempt always has a result"
+        return found
 
     async def latest(
         self, journal: str, *, tag: str = "*", after: str = "", limit: int = 100, now_ms: int
@@ -191,23 +221,37 @@ class JournalSearch:
             is_abandoned.set()
 
 
-def look(
+def _prepare(
+    source: Database, index: SearchIndex, journal: str, wanted: FindEntries
+) -> tuple[int, bool]:
+    """Briefly index the new entries of `journal`. This is a blocking call.
+
+    Return how many remain, and whether another call would index more of them.
+    """
+    embeds = wanted.mode != "keyword"
+    index.screen(source, journal)
+    if embeds:
+        index.want_embeddings(source, journal)
+    if not index.waiting(source, journal, embeds=embeds):
+        return 0, False
+    is_done = index.catch_up(source, budget_s=FRESH_S, only=journal, embeds=embeds)
+    if is_done and (index.embeds or not embeds):
+        return 0, False  # entries that arrived meanwhile are newer than the search
+    waiting = index.waiting(source, journal, embeds=embeds)
+    return waiting, bool(waiting) and not is_done
+
+
+def _rank(
     source: Database,
     index: SearchIndex,
     journal: str,
     wanted: FindEntries,
     *,
     now_ms: int,
-    part: Part = WHOLE,
-) -> SearchResult:
-    """Search `journal`, after briefly indexing any new entries. This is a blocking call."""
+    part: Part,
+) -> tuple[list[SearchHit], int | None]:
+    """Return the best indexed entries, and the cursor for older ones. This is a blocking call."""
     mode = wanted.mode
-    embeds = wanted.mode != "keyword"
-    index.screen(source, journal)
-    waiting = index.waiting(source, journal, embeds=embeds)
-    if waiting:
-        index.catch_up(source, budget_s=FRESH_S, first=journal, embeds=embeds)
-        waiting = index.waiting(source, journal, embeds=embeds)
     count = wanted.limit if mode != "hybrid" else max(POOL, wanted.limit)
     by_words = Ranking([])
     if mode != "vector":
@@ -219,13 +263,13 @@ def look(
             if mode == "keyword":
                 raise
     if mode == "keyword":
-        return SearchResult(by_words.hits, waiting, by_words.after)
+        return by_words.hits, by_words.after
     near = index.find_near(source, journal, wanted.query, limit=count, now_ms=now_ms, part=part)
     if mode == "vector":
-        return SearchResult(near.hits, waiting, near.after)
+        return near.hits, near.after
     rankings = (by_words, near)
     seen = {hit.seen.cursor: hit.seen for ranking in rankings for hit in ranking.hits}
     joined = fused([[hit.seen.cursor for hit in ranking.hits] for ranking in rankings])
     ends = [ranking.after for ranking in rankings if ranking.after is not None]
     best = [SearchHit(score, seen[cursor]) for cursor, score in joined[: wanted.limit]]
-    return SearchResult(best, waiting, max(ends, default=None))
+    return best, max(ends, default=None)

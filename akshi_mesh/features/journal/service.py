@@ -428,24 +428,29 @@ class JournalService:
         *,
         depth: int | None = None,
         below: int | None = None,
+        client: str | None = None,
     ) -> EntryPage:
         """Search `journal` for the query `wanted`, and return a page of entries.
 
         `depth` limits ranking to that many of the newest matches. `below` is a cursor for
-        continuing with older ones.
+        continuing with older ones. The other reads of `client` go on while the index catches up.
         """
         part = Part(
             below=WHOLE.below if below is None else below,
             depth=WHOLE.depth if depth is None else depth,
         )
-        behind = await self.fetch_from_keepers(journal) if below is None else []
+        turn = self.turn_of(client)
+        async with turn:
+            behind = await self.fetch_from_keepers(journal) if below is None else []
         now_ms = self.clock().wall_ms
         # An open dashboard page polls, so cache the result. It only changes after a write, with
         # the secrets, or when a future-dated entry becomes due.
         secrets = self.journal_search.redaction().fingerprint
         cache_key = (journal, wanted, part, self.database.written, secrets, now_ms // SAME_MS)
         if self._last_search[0] != cache_key or self._last_search[1].waiting:
-            result = await self.journal_search.find(journal, wanted, now_ms=now_ms, part=part)
+            result = await self.journal_search.find(
+                journal, wanted, now_ms=now_ms, part=part, turn=turn
+            )
             self._last_search = (cache_key, result)
         found = self._last_search[1]
         page = self.reader().found(journal, found)

@@ -41,6 +41,10 @@ class FoundEntries(Protocol):
     @property
     def hits(self) -> Sequence[SearchHit]: ...
 
+    @property
+    def waiting(self) -> int:
+        """How many entries were not searched, because they are not indexed yet."""
+
 
 class EntrySearch(Protocol):
     """The journal search interface that `JournalAdapter` needs."""
@@ -154,6 +158,9 @@ class JournalAdapter:
             await self.fetch(journal)
         query = self.journal_search.find(journal, search, now_ms=self.clock().wall_ms)
         found = await _await_query(query)
+        if found.waiting:  # an agent gets no notes, and would take these hits for the best
+            why = f"{found.waiting:,} entries of {journal!r} are not indexed yet; try again later"
+            raise PortRefused(FaultCode.UNAVAILABLE, why)
         entries = [{**_fields_of(hit.seen), "score": round(hit.score, 6)} for hit in found.hits]
         return _redacted(json.dumps({"entries": entries}), self.journal_search.redaction())
 

@@ -4,6 +4,7 @@ from typing import Final, NotRequired, TypedDict
 
 PATIENT_S = 3_600.0  # timeout for operations that read every entry
 PAGE_MAX: Final = 1_000
+UNINDEXED: Final = "unindexed"  # the subject of the note on a partial search
 
 
 class FileInfo(TypedDict):
@@ -60,8 +61,8 @@ class EntryInfo(TypedDict):
 class Note(TypedDict):
     """A note on why journal entries are missing from a result. `hint` may suggest a fix.
 
-    `is_held_back` is true if the node has the entries, but a fork hides them, or if a read of
-    the latest entries leaves them out because they are dated in the future.
+    `is_held_back` is true if the node has the entries, but a fork hides them, a search has not
+    indexed them, or a read of the latest entries leaves them out as dated in the future.
     A result's `notices` are notes that clients log instead of warning. Each has a `subject`, which
     stays the same while its counts change, and it supersedes any note with that subject.
     """

@@ -51,22 +51,24 @@ async def test_newest_pages_through_entries_of_one_writer(service: JournalServic
     assert [entry["text"] for entry in page["entries"]] == ["the price of bread"]
 
 
+@pytest.mark.parametrize("reads", [True, False])
 async def test_each_client_runs_one_query_at_a_time(
-    service: JournalService, monkeypatch: pytest.MonkeyPatch
+    service: JournalService, monkeypatch: pytest.MonkeyPatch, reads: bool
 ) -> None:
     reading: list[str] = []
 
-    async def read(journal: str, *_: object, **__: object) -> None:
-        reading.append(journal)
+    async def read(*_: object, **__: object) -> None:
+        reading.append(trio.lowlevel.current_task().name)
         await trio.sleep_forever()
 
     monkeypatch.setattr(service, "newest", read)
-    monkeypatch.setattr(service, "search", read)
+    monkeypatch.setattr(service.journal_search, "ask", read)
     async with trio.open_nursery() as nursery:
         for name in ("greedy", "greedy", "other"):
             caller = Caller(name, frozenset(), agents=frozenset())
-            nursery.start_soon(operations.newest.function, service, caller, name)
-            nursery.start_soon(operations.search.function, service, caller, name, "bread")
+            if reads:
+                nursery.start_soon(operations.newest.function, service, caller, name, name=name)
+            nursery.start_soon(operations.search.function, service, caller, name, "a", name=name)
         await trio.testing.wait_all_tasks_blocked()
         assert sorted(reading) == ["greedy", "other"]
         nursery.cancel_scope.cancel()
