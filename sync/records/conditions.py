@@ -8,7 +8,7 @@ import hashlib
 import json
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any, Final, NamedTuple, Self
 
@@ -16,6 +16,7 @@ from sync.errors import JournalError
 from sync.journal.content import canonical_json
 from sync.records.order import KEY_CHARS, NULL, RANGES, fold, order_key, range_bounds
 from sync.records.patch import FieldValue, is_field_name
+from sync.records.search import SHOWS, TypedSearch
 
 CONDITIONS_MAX: Final = 32  # each is tested on every candidate
 OPERANDS_MAX: Final = 1_000  # values in all `in` conditions of a query; each is an index lookup
@@ -115,6 +116,16 @@ class Query:
         tests = tuple(FieldCondition(*triple, _test_of(*triple[1:], key_of)) for triple in triples)
         digest = hashlib.sha256(text.encode()).hexdigest()[:16]
         return cls(journal, tests, field, is_descending, checked, keeps_null, digest, key_of)
+
+    @classmethod
+    def of_search(cls, journal: str, field: str, text: str, *, order_by: str = "") -> Self:
+        """Return the query for a typed search (`search.py`). Without `text`, all records match."""
+        if not text:
+            return cls.of(journal, order_by=order_by)
+        query = cls.of(journal, [(field, "prefix", text)], order_by=order_by)
+        search = TypedSearch.of(text)
+        condition = FieldCondition(field, SHOWS, search, search.matches)
+        return replace(query, conditions=(condition,), digest=f"{SHOWS}:{query.digest}")
 
     @property
     def fields(self) -> set[str]:

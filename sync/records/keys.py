@@ -16,6 +16,7 @@ from sync.journal.content import canonical_json
 from sync.records.conditions import FieldCondition, Query
 from sync.records.order import (
     BOOLEAN,
+    KEY_CHARS,
     NULL,
     ORDER_VERSION,
     RANGES,
@@ -24,6 +25,7 @@ from sync.records.order import (
     range_bounds,
     text_key,
 )
+from sync.records.search import SHOWS, search_keys
 
 ITEMS_MAX: Final = 100  # keys of one list; this bounds a record's rows, and the time to write them
 # Three keys do not stand for a value. A trigger in `schema.py` writes the first.
@@ -36,6 +38,7 @@ class FieldView(StrEnum):
     VALUE = "value"  # exactly one key for each record, so that it also serves as an order
     TEXT = "text"  # for `prefix`
     ITEMS = "items"  # for `has`
+    SHOWN = "shown"  # for a typed search; a record may have several keys in one selection
 
 
 class KeySpan(NamedTuple):
@@ -84,13 +87,19 @@ class FieldIndex:
             # A reader chooses the default, whose items would be stored for every record.
             items_max = 1 if fields.get(self.field) is None else ITEMS_MAX
             keys = set(map(order_key, value)) if len(value) <= items_max else {MANY_ITEMS}
+        elif self.view is FieldView.SHOWN:
+            is_long = isinstance(value, list) and len(value) > ITEMS_MAX
+            keys = {MANY_ITEMS} if is_long else {key[:KEY_CHARS] for key in search_keys(value)}
         if self.field in fields and keys <= {NULL}:
             keys.add(PRESENT)
         return keys
 
 
 class Selection(NamedTuple):
-    """The records with a key of `source` in `spans`: either one range, or single keys in order."""
+    """The records with a key of `source` in `spans`: either one range, or single keys in order.
+
+    Only the view SHOWN mixes a range and single keys.
+    """
 
     source: FieldIndex
     spans: list[KeySpan]
@@ -107,7 +116,7 @@ def selections_of(query: Query) -> list[Selection]:
     for condition in query.conditions:
         view, spans = _spans_of(condition)
         index = FieldIndex.of(query, condition.field, view)
-        if view is FieldView.ITEMS:  # different items may meet two conditions
+        if view in {FieldView.ITEMS, FieldView.SHOWN}:  # different items may meet two conditions
             of_items.append(Selection(index, spans))
         else:
             by_index[index] = _intersection(by_index.get(index, [ALL_VALUES]), spans)
@@ -129,6 +138,10 @@ def incomparable_spans(classes: Collection[bytes]) -> list[KeySpan]:
 
 def _spans_of(condition: FieldCondition) -> tuple[FieldView, list[KeySpan]]:
     operand = condition.operand
+    if condition.operator == SHOWS:
+        start = operand.start[:KEY_CHARS]
+        wholes = sorted({MANY_ITEMS, *(key[:KEY_CHARS] for key in operand.wholes)})
+        return FieldView.SHOWN, [KeySpan(start, start + b"\xff"), *map(KeySpan.only, wholes)]
     if condition.operator == "prefix":
         start = text_key(operand)
         return FieldView.TEXT, [KeySpan(start, start + b"\xff")]  # UTF-8 never has this byte

@@ -327,7 +327,14 @@ class QueryPlanner:
         return narrowest
 
     def _records_in(self, selection: Selection) -> _Sql:
-        """Return SQL for the numbers of the selected records. None has two keys in a selection."""
+        """Return SQL for the numbers of the selected records, each of which it yields once."""
+        if selection.source.view is FieldView.SHOWN:
+            part = "SELECT record FROM journal_record_keys WHERE idx = ? AND key >= ? AND key < ?"
+            number = self._numbers[selection.source]
+            bounds: list[object] = [item for span in selection.spans for item in (number, *span)]
+            # Unlike UNION, DISTINCT can stop at a LIMIT before it has read every key.
+            parts = " UNION ALL ".join([part] * len(selection.spans))
+            return f"SELECT DISTINCT record FROM ({parts})", bounds  # noqa: S608 - only constants
         test, parameters = _key_test("key", selection.spans)
         sql = f"SELECT record FROM journal_record_keys WHERE idx = ? AND {test}"  # noqa: S608
         return sql, [self._numbers[selection.source], *parameters]
@@ -364,6 +371,7 @@ class QueryPlanner:
 
 
 def _key_test(column: str, spans: Sequence[KeySpan]) -> _Sql:
-    if len(spans) == 1:
-        return f"{column} >= ? AND {column} < ?", [*spans[0]]
+    if len(spans) == 1 or any(span != KeySpan.only(span.low) for span in spans):
+        ranges = " OR ".join([f"{column} >= ? AND {column} < ?"] * len(spans))
+        return f"({ranges})", [bound for span in spans for bound in span]
     return f"{column} IN ({', '.join('?' * len(spans))})", [span.low for span in spans]

@@ -1,5 +1,6 @@
 """`journal erase`: show the entries, ask, erase them, and say which peers have confirmed."""
 
+import json
 from pathlib import Path
 from typing import Annotated
 
@@ -10,6 +11,7 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.journal import operations, review_commands
 from akshi_mesh.features.journal.erase_prompt import TEXT_CHARS_SHOWN, confirm_erasure
 from akshi_mesh.features.journal.operations import ErasedEntry, ErasureReport
+from akshi_mesh.features.records import operations as records
 from sandbox.formats.plain_text import truncate
 
 FORMER_PEERS_SHOWN = 20  # a fleet can have thousands
@@ -71,11 +73,15 @@ def _require(is_valid: bool, why: str) -> None:
 
 
 def _erase_entries(session: Session, journal: str, entries: list[str], *, yes: bool) -> None:
-    targets = session.call(operations.erasure, journal, entries).entries
+    report = session.call(operations.erasure, journal, entries)
+    targets = report.entries
     new = [target for target in targets if target.is_hidden or not target.is_erased]
-    if new and not yes:
+    if new and not (yes or report.refusal):  # a refused erasure needs no question
         for target in new:
             output.note(_preview(target))
+        if places := [target.place for target in new if target.entry and target.entry["record"]]:
+            for effect in session.call(records.erasure_effects, journal, places):
+                output.note(_effect_line(effect))
         confirm_erasure(f"permanently erase {output.plural(len(new), 'entry')} from {journal}?")
     _show(session, session.call(operations.erase, journal, [target.place for target in targets]))
 
@@ -88,6 +94,19 @@ def _preview(target: ErasedEntry) -> str:
         return f"{where}: {target.place}, which is not stored here"
     text = truncate(entry["text"], TEXT_CHARS_SHOWN)
     return f"{where}: {output.when(entry['at_ms'])}  {entry['writer']}  {text!r}"
+
+
+def _effect_line(effect: records.ErasureEffect) -> str:
+    changes = ", ".join(
+        f"{change['field']}: {_shown(change['before'])} -> {_shown(change['after'])}"
+        for change in effect["changes"]
+    )
+    line = f"record {effect['id']!r} {effect['outcome']}"
+    return f"{line} ({truncate(changes, TEXT_CHARS_SHOWN)})" if changes else line
+
+
+def _shown(value: object) -> str:
+    return "no value" if value is None else json.dumps(value, ensure_ascii=False)
 
 
 def _show(session: Session, report: ErasureReport) -> None:

@@ -23,6 +23,7 @@ from akshi_mesh.features.journal.operations import (
     ErasurePeer,
     ErasureReport,
     ErasureState,
+    Note,
 )
 from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.process.machine_clock import now
@@ -97,7 +98,12 @@ class JournalEraser:
         peers = self.peers(journal, own) if is_erased else []
         former = await self.former_peers(journal, peers) if own and is_erased else ()
         notes = self.notes(journal) if own and is_erased else ()
-        return ErasureReport(journal, entries, peers, self.old_copies(), former, notes)
+        refusal = None
+        try:
+            self.check_entries(journal, _still_shown(entries), is_signed=False)
+        except Denied as error:
+            refusal = Note(text=str(error), hint=error.hint or "")
+        return ErasureReport(journal, entries, peers, self.old_copies(), former, notes, refusal)
 
     def _is_erased_everywhere(self, journal: str, place: EntryPlace) -> bool:
         """Return whether this node has signed the erasure of its own entry, or would sign it."""
@@ -124,11 +130,7 @@ class JournalEraser:
         """Erase all of the entries or none, and wait briefly for the connected peers."""
         targets = (await self.report(journal, names)).entries
         places = [EntryPlace.parse(target.place) for target in targets]
-        shown = [
-            target
-            for target in targets
-            if not target.is_erased and (target.everywhere or not target.is_hidden)
-        ]
+        shown = _still_shown(targets)
         self.check_entries(journal, shown, is_signed=False)
         with self.mesh.transaction():
             if self._engine.trees.links(journal).upstream is not None:
@@ -321,6 +323,14 @@ class JournalEraser:
 
     def _find(self, who: str) -> bytes:
         return self.mesh.me if who == "self" else self.trust.find(who)
+
+
+def _still_shown(targets: Sequence[ErasedEntry]) -> list[ErasedEntry]:
+    return [
+        target
+        for target in targets
+        if not target.is_erased and (target.everywhere or not target.is_hidden)
+    ]
 
 
 def _describe_hidden(outlook: Outlook) -> str:

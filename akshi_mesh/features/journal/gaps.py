@@ -64,7 +64,7 @@ class JournalGaps:
         """Return what is missing, although this node and `peer` may have nothing to exchange."""
         shared = self.engine.peers.shared_with(peer)
         groups = self.differences.groups(peer)
-        gaps = _of_kind("quota", self._over_quota(peer))
+        gaps = list(self._over_quota(peer))
         gaps += _of_kind("quota", self._over_peers_quota(peer))
         gaps += _of_kind("limit", self._crowded_out(peer))
         for journal in sorted(shared):
@@ -82,7 +82,7 @@ class JournalGaps:
         gaps += self.differences.gaps(peer, groups)
         # A peer that has not applied an erasure either shows no difference.
         covered = {(group.journal, group.signer) for group in groups}
-        gaps += _of_kind("erasures", self._waiting_erasures(shared, covered))
+        gaps += self._waiting_erasures(shared, covered)
         return gaps
 
     def _over_peers_quota(self, peer: bytes) -> Iterator[JournalGap]:
@@ -188,17 +188,18 @@ class JournalGaps:
             for warning in self.warnings(config):
                 yield "; ".join(filter(None, (warning["text"], warning["hint"])))
 
-    def _over_quota(self, peer: bytes) -> Iterator[JournalGap]:
+    def _over_quota(self, peer: bytes) -> Iterator[PeerGap]:
         for (journal, sponsor), count in self.engine.peers.over_quota(peer).most_common(SHOWN_MAX):
             text = (
                 f"this node lacks at least {plural(count, 'entry')} of {journal!r}, because "
                 f"{describe_quota(sponsor, self.trust.name_of)} reached their quota"
             )
-            yield {"text": text, "hint": f"on this node, {RAISE_QUOTA}"}
+            hint = f"on this node, {RAISE_QUOTA}"
+            yield {"text": text, "hint": hint, "kind": "quota", "journal": journal}
 
     def _waiting_erasures(
         self, journals: Collection[str], covered: Collection[tuple[str, bytes | None]] = ()
-    ) -> Iterator[JournalGap]:
+    ) -> Iterator[PeerGap]:
         erasures = self.engine.erasures
         counts = erasures.waiting() if journals else {}
         waiting = sorted(key for key in counts if key[0] in journals and key not in covered)
@@ -212,6 +213,8 @@ class JournalGaps:
             yield {
                 "text": f"{name} wants to erase {entries} of {journal!r}, {why}",
                 "hint": f"unless the author's node was stolen, run: {command}",
+                "kind": "erasures",
+                "journal": journal,
             }
 
     def _lost(self, journal: str) -> Iterator[JournalGap]:

@@ -60,6 +60,10 @@ class ListedPage:
     notes: list[Note] = field(default_factory=list)
     notices: list[Note] = field(default_factory=list)
 
+    def cursor_at(self, index: int) -> str | None:
+        """Return a cursor that continues from one of the records, in either direction."""
+        return str(_Cursor(self.position, self.records[index].key)) if self.records else None
+
     def info(self) -> RecordPage:
         page: RecordPage = {
             "records": [listed.info for listed in self.records],

@@ -1,11 +1,13 @@
 """Read, watch and write the records of a journal."""
 
+import dataclasses
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, Literal, NotRequired, TypedDict
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.api.operation import Caller, Operations
+from akshi_mesh.api.notices import notes_to_show
+from akshi_mesh.api.operation import OWNER, Caller, Operations
 from akshi_mesh.features.journal.operations import PATIENT_S, FileSource, Note
 from sandbox.formats.record_updates import UpdateFields
 
@@ -122,11 +124,48 @@ class RecordTally(TypedDict):
 
 
 class JournalSummary(TypedDict):
-    """What a journal holds. `tally` is null during indexing. `gaps` say what it may lack."""
+    """What a journal holds. `tally` is null during indexing. `gaps` say what it may lack.
+
+    `is_read_only` means that this node's changes to records are refused, here or by its peers.
+    """
 
     has_records: bool
     tally: RecordTally | None
     gaps: list[Note]
+    is_read_only: bool
+
+
+class FieldUse(TypedDict):
+    """About how many records have a value in a field, and how many of those values are text."""
+
+    name: str
+    records: int
+    texts: int
+
+
+class TablePage(TypedDict):
+    """A page of a table, with the cursors of the pages next to it, which are null at the ends."""
+
+    records: list[RecordInfo]
+    before: str | None
+    after: str | None
+    notes: list[Note]
+
+
+class FieldChange(TypedDict):
+    """A field's value before and after an erasure. Null also stands for a missing field."""
+
+    field: str
+    before: Any
+    after: Any
+
+
+class ErasureEffect(TypedDict):
+    """What an erasure would do to a record. `outcome` completes a sentence about the record."""
+
+    id: str
+    outcome: str
+    changes: list[FieldChange]
 
 
 class WriteInfo(TypedDict):
@@ -445,6 +484,65 @@ async def summary(records: "RecordService", journal: str, *, wait_s: float = 1.0
     return await records.summaries.summary(journal, wait_s)
 
 
+@operations.reads(timeout_s=PATIENT_S)
+async def field_uses(records: "RecordService", journal: str) -> list[FieldUse]:
+    """Return up to 500 fields of a journal's records, the most used first."""
+    return await records.summaries.field_uses(journal)
+
+
+@operations.reads(timeout_s=PATIENT_S)
+async def browse(
+    records: "RecordService",
+    journal: str,
+    field: str = "",
+    text: str = "",
+    *,
+    order_by: str = "",
+    conflicts: bool = False,
+    after: str | None = None,
+    before: str | None = None,
+    limit: int = PAGE_MAX,
+) -> TablePage:
+    """Return a page of the records whose `field` shows `text`, as the dashboard searches.
+
+    Without `text`, all records match. Without `field`, `text` is a whole ID.
+    """
+    from akshi_mesh.features.records.browsing import table_page
+    from sync.records.conditions import Query
+
+    if text and not field:
+        found = await get.function(records, OWNER, journal, text)
+        shown = [found["record"]] if found["record"] else []
+        return TablePage(records=shown, before=None, after=None, notes=notes_to_show(found))
+    query = Query.of_search(journal, field, text, order_by=order_by)
+    query = dataclasses.replace(query, conflicts=conflicts)
+    return await records.full_disk.read(
+        lambda source: table_page(source, query, after=after, before=before, limit=limit)
+    )
+
+
+@operations.reads(timeout_s=PATIENT_S)
+async def count_browsed(
+    records: "RecordService", journal: str, field: str, text: str
+) -> RecordCount:
+    """Count the records that `browse` finds in a field."""
+    from sync.records.conditions import Query
+
+    query = Query.of_search(journal, field, text)
+    redaction = records.journals.redaction_for(OWNER)
+    return await records.full_disk.read(lambda source: source.queries.count(query, redaction))
+
+
+@operations.reads(timeout_s=PATIENT_S)
+async def erasure_effects(
+    records: "RecordService", journal: str, places: Sequence[str]
+) -> list[ErasureEffect]:
+    """Show what erasing the entries at up to 256 places would do to their records on this node."""
+    from akshi_mesh.features.records.erasure_effects import effects_of
+
+    return await effects_of(records, journal, places)
+
+
 @operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
 async def history(
     records: "RecordService",
@@ -602,6 +700,16 @@ async def delete(
     """Delete a record, unless it has changed since `version`. Its history stays."""
     caller.check_journal_write(journal)
     return await records.writer.delete(caller, journal, record_id, version, idempotency_key, by=by)
+
+
+@operations.changes(timeout_s=PATIENT_S)
+async def resolve(
+    records: "RecordService", journal: str, record_id: str, field: str, choice: int, *, version: str
+) -> WriteInfo:
+    """End the conflict in `field` with the write that `version` lists at the index `choice`."""
+    from akshi_mesh.features.records.resolving import write_choice
+
+    return await write_choice(records, journal, record_id, field, choice, version=version)
 
 
 @operations.reads(for_clients=True)

@@ -44,6 +44,8 @@ class BrowserSession:
     # API keys from an unfinished form, by placeholder. They must never appear on a page.
     keys: dict[str, str] = field(default_factory=dict, repr=False)
     submissions: Submissions = field(default_factory=Submissions)
+    # The journals in which this browser last saw conflicts. Counting on every page is too slow.
+    conflicted: set[str] = field(default_factory=set)
     has_ended: bool = False  # the user logged out
     paired: PairedBrowser | None = None
 

@@ -37,7 +37,9 @@ from akshi_mesh.api.server import Api
 from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.cli.output import size
 from akshi_mesh.features.peers.operations import PendingPeer
+from akshi_mesh.features.records.operations import JournalSummary
 from akshi_mesh.features.task.operations import UnreadPost
+from akshi_mesh.gateways.dashboard.hints import hint_parts
 from akshi_mesh.gateways.dashboard.markdown import to_html
 from akshi_mesh.gateways.dashboard.session import BrowserSession
 from akshi_mesh.gateways.dashboard.times import clock, due, iso, owner_zone, zone_name
@@ -140,8 +142,16 @@ class View:
             "/agents": sum(bool(agent["hint"] or lacks_of(agent)) for agent in self.node["agents"]),
             "/tasks": self.node["tasks_held"],
             "/devices": len(self.knocks) + offers,
+            "/journals": len(self.session.conflicted),
         }
         return {path: count if path in self.pages else 0 for path, count in counts.items()}
+
+    def note_conflicts(self, journal: str, summary: JournalSummary) -> None:
+        """Count `journal` among the `waiting` items while it has conflicts that can end here."""
+        if summary["tally"] and summary["tally"]["conflicts"] and not summary["is_read_only"]:
+            self.session.conflicted.add(journal)
+        else:
+            self.session.conflicted.discard(journal)
 
     async def call(
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
@@ -244,6 +254,7 @@ def templates(cleaned: Callable[[str], str]) -> jinja2.Environment:
     found.filters["prose"] = lambda text: escape(shown_as_prose(text))
     found.filters["revealed"] = shown_for_approval
     found.filters["infinitive"] = infinitive
+    found.filters["hint_parts"] = hint_parts
     found.globals["static"] = static_url
     for name in found.list_templates():
         found.get_template(name)

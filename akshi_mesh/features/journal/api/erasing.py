@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Literal, TypedDict
 
 from akshi_mesh.api.operation import Operations
-from akshi_mesh.features.journal.api.entries import PAGE_MAX, PATIENT_S, EntryInfo
+from akshi_mesh.features.journal.api.entries import PAGE_MAX, PATIENT_S, EntryInfo, Note
 from identity.keys import Did
 
 if TYPE_CHECKING:
@@ -52,6 +52,7 @@ class ErasureReport:
         copies: the paths of old copies of this node's database, which an erasure does not change.
         former_peers: the nodes that once synced the journal with this one, and may keep a copy.
         notes: why `peers` may be incomplete.
+        refusal: why `erase` would be refused, or null.
     """
 
     journal: str
@@ -60,6 +61,7 @@ class ErasureReport:
     copies: list[str]
     former_peers: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
+    refusal: Note | None = None
 
 
 class ReviewedEntry(TypedDict):

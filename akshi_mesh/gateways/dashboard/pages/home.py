@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import islice
 from typing import Final
 
 import trio
@@ -37,6 +38,7 @@ CONVERSATIONS_MAX: Final = 10  # searched for the assistant that the owner uses
 REMINDERS_MAX: Final = 5
 CHANGES_MAX: Final = 5
 JOURNALS_MAX: Final = 20
+COUNTED_MAX: Final = 256  # journals searched for conflicts; the node caches this many counts
 INDEX_S: Final = 0.5  # per request, for all journals; indexing continues with the next refresh
 NAMED_MAX: Final = 3  # down or unknown peers listed; the Peers page has the rest
 # The audit events that appear under recent activity.
@@ -63,12 +65,18 @@ class Health:
 
 @dataclass(frozen=True, slots=True)
 class JournalRow:
-    """A journal on the home page, with its open gaps and the number of acknowledged ones."""
+    """A journal on the home page, with its open gaps and the number of acknowledged ones.
+
+    `may_have_gap` stands for a gap that names no journal. `gaps_path` is the page with the peers'
+    gaps, or empty if they report none.
+    """
 
     info: JournalInfo
     summary: JournalSummary
     gaps: Sequence[Mapping[str, object]]
     acknowledged: int
+    may_have_gap: bool
+    gaps_path: str
 
 
 async def home(view: View) -> Response:
@@ -87,6 +95,7 @@ async def home(view: View) -> Response:
     peers = [row(peer) for peer in node["peers"]]
     reminders = await _reminders(view)
     journals = used_journals(node)
+    journal_rows = await _journal_rows(view, journals[:COUNTED_MAX])
     is_new = not (node["agents"] or node["peers"] or journals)
     lacking = {
         agent["name"]: lacks[0]
@@ -112,7 +121,8 @@ async def home(view: View) -> Response:
             for warning in node["warnings"]
             if not any(known in warning for known in _LISTED)
         ],
-        journals=await _journal_rows(view, journals[:JOURNALS_MAX]),
+        journals=journal_rows[:JOURNALS_MAX],
+        conflicted=[item for item in journal_rows if item.info["name"] in view.session.conflicted],
         journals_left_out=len(journals[JOURNALS_MAX:]),
         reminders=reminders,
         changes=await _changes(view, reminders),
@@ -124,21 +134,50 @@ async def home(view: View) -> Response:
 
 async def _journal_rows(view: View, journals: list[JournalInfo]) -> list[JournalRow]:
     deadline = trio.current_time() + INDEX_S
+    peer_gaps = [(peer, gap) for peer in view.node["peers"] for gap in peer.get("gaps", ())]
+    peer_gaps.sort(
+        key=lambda item: (item[1].get("is_acknowledged", False), "journal" not in item[1])
+    )
     rows = []
     for info in journals:
+        name = info["name"]
         wait_s = max(0.0, deadline - trio.current_time())
-        summary = await view.call(records_operations.summary, info["name"], wait_s=wait_s)
-        with_peers = [
-            gap
-            for peer in view.node["peers"]
-            for gap in peer.get("gaps", ())
-            if gap.get("journal") == info["name"]
+        summary = await view.call(records_operations.summary, name, wait_s=wait_s)
+        related = [
+            (peer, gap)
+            for peer, gap in peer_gaps
+            if gap.get("journal") == name or ("journal" not in gap and info["scope"] == "mesh")
         ]
-        acknowledged = sum(gap.get("is_acknowledged", False) for gap in with_peers)
+        own = [gap for _, gap in related if "journal" in gap]
         # This node's gaps are in both lists, but the peers' gaps are only in the peers' list.
-        still_open = [gap for gap in with_peers if not gap.get("is_acknowledged")]
-        rows.append(JournalRow(info, summary, summary["gaps"] or still_open, acknowledged))
+        still_open = [gap for gap in own if not gap.get("is_acknowledged")]
+        rows.append(
+            JournalRow(
+                info,
+                summary,
+                gaps=summary["gaps"] or still_open,
+                acknowledged=len(own) - len(still_open),
+                may_have_gap=len(own) < len(related),
+                gaps_path=_gaps_path(related[0][0]) if related else "",
+            )
+        )
+    view.session.conflicted.clear()
+    for journal in rows:
+        view.note_conflicts(journal.info["name"], journal.summary)
     return rows
+
+
+def _gaps_path(peer: PeerInfo) -> str:
+    return "/devices" if peer.get("device_role") else "/peers#gaps"
+
+
+def _unnamed_gaps(peers: list[PeerInfo]) -> Iterator[Health]:
+    """Yield a warning for each gap that names no journal, and so has no row of its own."""
+    for peer in peers:
+        name = peer["name"] or short(peer["did"])
+        for gap in peer.get("gaps", ()):
+            if "journal" not in gap:
+                yield Health("warn", _gaps_path(peer), f"Gap with {name}", f": {gap['text']}")
 
 
 async def _chat_target(view: View) -> str:
@@ -221,6 +260,7 @@ def _peers(peers: list[PeerInfo]) -> Iterator[Health]:
             yield Health("warn", path, f"Nothing gets through to {name}", f": {peer['why']}")
         else:
             yield Health("warn", path, f"{name} is down", f", {tasks} for it" if queued else "")
+    yield from islice(_unnamed_gaps(peers), NAMED_MAX)
     if len(down) > NAMED_MAX:
         yield Health("warn", "/peers", f"{len(down) - NAMED_MAX} more peers", " are down")
     if wanted and not down and all(peer.get("device_role") for peer in wanted):

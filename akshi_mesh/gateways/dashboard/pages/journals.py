@@ -43,23 +43,26 @@ async def journals(view: View) -> Response:
     older = {"q": query, "mode": mode, "by": author, **found.older}
     is_first = "after" not in view.query and "skip" not in view.query
     is_overview = is_first and not (query or author)
-    patches = sum(entry["record"] is not None for entry in found.entries)
-    has_only_patches = 0 < patches == len(found.entries)
-    show = view.query.get("show", "records" if is_overview and has_only_patches else "entries")
+    summary = await view.call(records.summary, name, wait_s=0)
+    has_patches = any(entry["record"] is not None for entry in found.entries)
+    has_records = summary["has_records"] or has_patches
+    show = view.query.get("show", "records" if is_overview and has_records else "entries")
     table = None
     if show in {"records", "conflicts"}:
         try:
             table = await record_table(view, name, conflicts=show == "conflicts")
         except Denied as refusal:
             found.notes.append({"text": str(refusal), "hint": refusal.hint})
-    shows_latest = is_overview and not (table or has_only_patches)
+    if has_records and not summary["tally"]:
+        summary = await view.call(records.summary, name)
+    view.note_conflicts(name, summary)
+    shows_latest = is_overview and not (table or has_records)
     return view.page(
         "journals.j2",
         table=table,
-        tally=(await view.call(records.summary, name))["tally"] if table or patches else None,
-        is_later_page="from" in view.query,
+        tally=summary["tally"],
         show=show if table else "entries",
-        patches=patches,
+        has_records=has_records,
         shows_latest=shows_latest,
         latest=await _latest(view, name) if shows_latest else None,
         consumers=await view.call(schedules.consumers, name) if is_overview else [],
@@ -159,6 +162,11 @@ async def append(view: View) -> Response:
     name = view.path["name"]
     text = view.form.get("text", "")
     tag = view.form.get("tag", "")
+    if (await view.call(records.summary, name, wait_s=0))["has_records"]:
+        raise Denied(
+            f"nothing was written: {name!r} is a journal of records",
+            hint="keep plain entries in a journal of their own",
+        )
     entry = await view.call(operations.append, name, text, tag=tag)
     notes = "".join(f" Note: {note['text']}." for note in notes_to_show(entry))
     return view.go(f"/journals/{name}", flash=f"Written.{notes}")
@@ -168,7 +176,11 @@ async def erasure(view: View) -> Response:
     """Ask whether to erase an entry, or show which peers have erased it."""
     name = view.path["name"]
     report = await view.call(operations.erasure, name, [view.path["place"]])
-    return view.page("journal_erase.j2", name=name, report=report, target=report.entries[0])
+    target = report.entries[0]
+    effects = []
+    if target.entry and target.entry["record"] is not None and not report.refusal:
+        effects = await view.call(records.erasure_effects, name, [target.place])
+    return view.page("journal_erase.j2", name=name, report=report, target=target, effects=effects)
 
 
 async def erase(view: View) -> Response:

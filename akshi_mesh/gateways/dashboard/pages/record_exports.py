@@ -16,9 +16,10 @@ from akshi_mesh.api.errors import BadRequest, Unavailable
 from akshi_mesh.api.raw import CHUNK_BYTES, RawResult
 from akshi_mesh.api.raw_http import RawResponse
 from akshi_mesh.cli.output import plural
-from akshi_mesh.features.records.export import ExportFormat, RecordExport, page_call
+from akshi_mesh.features.records import operations
+from akshi_mesh.features.records.export import ExportFormat, RecordExport
 from akshi_mesh.gateways.dashboard.messages import as_download
-from akshi_mesh.gateways.dashboard.record_table import TableSearch, first_records
+from akshi_mesh.gateways.dashboard.record_table import TableSearch
 from akshi_mesh.gateways.dashboard.view import Post, View
 
 
@@ -51,13 +52,12 @@ async def export(view: View) -> Response:
 
 
 async def _write(view: View, name: str, file_format: ExportFormat, file: IO[bytes]) -> RecordExport:
-    sample = (await first_records(view, name))["records"]
-    conditions = TableSearch.of(view.form).conditions(sample)
+    search = TableSearch.of(view.query)
     with await trio.to_thread.run_sync(tempfile.TemporaryFile) as spool:
         result = RecordExport(spool, file_format)
         after = None
         while True:
-            page = await page_call(view.call, name, conditions, after)
+            page = await view.call(operations.browse, name, search.column, search.text, after=after)
             await trio.to_thread.run_sync(result.add, page["records"])
             after = page["after"]
             if after is None:

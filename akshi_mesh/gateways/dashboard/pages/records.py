@@ -1,11 +1,15 @@
-"""The page of one record."""
+"""The page of one record, on which the owner also resolves its conflicts."""
+
+import re
+from urllib.parse import urlencode
 
 from starlette.responses import Response
 
-from akshi_mesh.api.errors import NotFound
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.notices import notes_to_show
 from akshi_mesh.features.records import operations
-from akshi_mesh.gateways.dashboard.view import Get, View
+from akshi_mesh.features.records.resolving import is_choice
+from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from sandbox.formats.record_updates import describe_operation
 
 
@@ -18,6 +22,7 @@ async def record(view: View) -> Response:
     if found is None and not history["patches"] and "undone" not in history:
         raise NotFound(f"journal {name!r} has no record {record_id!r}")
     notes = notes_to_show(history)
+    summary = await view.call(operations.summary, name, wait_s=0)
     return view.page(
         "record.j2",
         name=name,
@@ -25,8 +30,28 @@ async def record(view: View) -> Response:
         record=found,
         history=history,
         notes=notes,
+        is_read_only=summary["is_read_only"],
+        is_choice=is_choice,
         describe_operation=describe_operation,
     )
 
 
-ROUTES = (Get("/journals/{name}/record", record),)
+async def resolve(view: View) -> Response:
+    """Write the chosen side of a conflict, unless the record has changed since it was shown."""
+    name = view.path["name"]
+    record_id = view.query.get("id", "")
+    field = view.query.get("field", "")
+    version = view.query.get("version", "")
+    choice = view.query.get("choice", "")
+    if not re.fullmatch(r"[0-9]{1,6}", choice):
+        raise BadRequest("choice: expected a number")
+    await view.call(operations.resolve, name, record_id, field, int(choice), version=version)
+    flash = f"Kept the chosen value of {field}."
+    if field == "_deleted":
+        is_kept = (await view.call(operations.get, name, record_id))["record"]
+        flash = "Kept the record." if is_kept else "Deleted the record."
+    view.note_conflicts(name, await view.call(operations.summary, name))
+    return view.go(f"/journals/{name}/record?{urlencode({'id': record_id})}", flash=flash)
+
+
+ROUTES = (Get("/journals/{name}/record", record), Post("/journals/{name}/record", resolve, record))

@@ -77,7 +77,12 @@ QUIET = {
     agents_operations.changed: [],
     inference_operations.routes: [],
     channels_operations.list_: [],
-    records_operations.summary: {"has_records": False, "tally": None, "gaps": []},
+    records_operations.summary: {
+        "has_records": False,
+        "tally": None,
+        "gaps": [],
+        "is_read_only": False,
+    },
 }
 
 

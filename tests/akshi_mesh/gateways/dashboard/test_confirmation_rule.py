@@ -27,6 +27,8 @@ EXCEPTIONS = {
     ("agent_remove.j2", "Remove …"): "the page is the question",
     ("journal_erase.j2", "Erase permanently"): "the page is the question",
     ("chat_edit.j2", "Delete the conversation"): "the page is the question",
+    ("record.j2", "Keep this value"): "the page is the question, and the history has the others",
+    ("record.j2", "Keep the record"): "it deletes nothing",
     ("chat.j2", "Stop"): "Ask again repeats the message",
     ("chat.j2", "Interrupt and send"): "the agent gets the interrupted message again",
     ("chat.j2", "Undo"): "it is the undo",

@@ -1,5 +1,6 @@
 """The home page lists what needs the user first, and gives a hint for each problem."""
 
+import html
 import re
 from dataclasses import replace
 from typing import Any
@@ -323,3 +324,30 @@ async def test_gap_with_a_peer_is_shown_with_its_journal_and_on_the_peers_page(m
     peers = await page(answers, "/peers")
     assert peers.count("studio lacks 2 entries") == 1
     assert bool(re.search('class="note warn".*studio lacks', peers)) != bool(more)
+
+
+@pytest.mark.parametrize(("role", "path"), [("", "/peers#gaps"), ("member", "/devices")])
+async def test_gap_that_names_no_journal_is_linked_from_home(role, path):
+    gap = {"text": "this node has used up its quota on studio", "hint": ""}
+    status = STATUS | {
+        "peers": [peer("studio", gaps=[gap], device_role=role)],
+        "journals": [{"name": "stock", "entries": 1, "scope": "mesh"}],
+    }
+    home = await page({node_operations.status: status})
+    assert "no known gaps" not in home
+    assert f'<a href="{path}">Gap with studio</a>: {gap["text"]}' in home
+
+
+async def test_each_command_of_a_gap_stands_alone_and_names_this_nodes_home(monkeypatch):
+    monkeypatch.setattr("akshi_mesh.cli.output._here", ["--home", "'/srv/a, b'"])
+    hint = (
+        "if they are wanted, on studio, run: akshi-node journal share stock --with 'x; y'; "
+        "otherwise, run here: akshi-node journal erase stock --refused --output stock.tar.gz"
+    )
+    status = STATUS | {"peers": [peer("studio", gaps=[{"text": "differs", "hint": hint}])]}
+    answers = {node_operations.status: status, trust.list_: [], invite.list_: []}
+    peers = html.unescape(await page(answers, "/peers"))
+    assert re.findall('<code class="command">(.*?)</code>', peers) == [
+        "akshi-node journal share stock --with 'x; y'",
+        "akshi-node --home '/srv/a, b' journal erase stock --refused --output stock.tar.gz",
+    ]

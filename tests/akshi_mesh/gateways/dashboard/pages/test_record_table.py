@@ -1,6 +1,5 @@
 """Home's list of journals, and searching, sorting and exporting a table, on whole nodes."""
 
-import html
 import json
 import re
 
@@ -11,7 +10,13 @@ from akshi_mesh.features.journal.record_use import has_used_records
 from akshi_mesh.features.records import operations as records
 from tests.akshi_mesh.features.files.linked_nodes import JOURNAL, nodes
 from tests.akshi_mesh.features.journal.redacting import SECRET, set_secrets
-from tests.akshi_mesh.gateways.dashboard.pages.browsing import browsing, link, update, wait_entries
+from tests.akshi_mesh.gateways.dashboard.pages.browsing import (
+    browsing,
+    link,
+    update,
+    wait_entries,
+    words,
+)
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -25,10 +30,6 @@ PEOPLE = {
 
 def ids(page):
     return re.findall(r">(p\d+)</a>", page.text)
-
-
-def words(page):
-    return " ".join(html.unescape(re.sub("<[^>]*>", " ", page.text.partition("<main")[2])).split())
 
 
 async def load(linked):
@@ -74,7 +75,7 @@ async def test_search_and_order_hold_on_every_page(tmp_path):
         found = await browser.ask(f"{TABLE}&column=name&text=emi")
         assert "60 of 120 records" in words(found)
         first = await browser.ask(link(found, "-rank"))
-        second = await browser.ask(link(first, "More records"))
+        second = await browser.ask(link(first, "Next page"))
         matches = [name for name, fields in PEOPLE.items() if fields["name"].startswith("É")]
         assert ids(first) + ids(second) == matches[::-1]
         assert ids(await browser.ask(link(second, "First page"))) == ids(first)
@@ -99,7 +100,7 @@ async def test_export_has_the_matches_as_they_are_shown_and_needs_a_login(tmp_pa
         await update(office, "p001", {"name": f"Émile {SECRET}"})
         set_secrets(office.node.journal, SECRET)
         form = {"csrf": await browser.csrf(TABLE), "format": "jsonl"}
-        reply = await browser.ask(EXPORT, form=form | {"column": "name", "text": "emile"})
+        reply = await browser.ask(f"{EXPORT}?column=name&text=emile", form=form)
         assert reply.headers["content-disposition"].endswith(f"{JOURNAL}.jsonl")
         assert int(reply.headers["content-length"]) == len(reply.text.encode())
         rows = list(map(json.loads, reply.text.splitlines()))

@@ -27,7 +27,7 @@ async def test_table_and_history_are_bounded_and_paged(tmp_path):
         await office.node.call(records.update_many, JOURNAL, updates)
         await update(office, "order00", {"field0": "changed"})
         first = await browser.ask(HOME)
-        second = await browser.ask(link(first, "More records"))
+        second = await browser.ask(link(first, "Next page"))
         assert re.findall(r">(order\d+)<", first.text + second.text) == [u["id"] for u in updates]
         assert first.text.count('scope="col"') == 7
         assert "14 more fields" in first.text
@@ -94,7 +94,7 @@ async def test_viewing_a_journal_with_keep_or_plain_entries_does_not_use_its_rec
         assert "remove keep" in page.text
         hub.configure()
         await hub.node.call(journals.append, JOURNAL, "a reading")
-        assert "a reading" in (await browser.ask(HOME)).text
+        assert "a reading" in (await browser.ask(f"{HOME}?show=entries")).text
         assert not has_used_records(hub.node.database, JOURNAL)
 
 
