@@ -237,13 +237,14 @@ class Agent:
 
         Its running and queued tasks wait, whereas `stop` fails them.
         """
+        self.module_problem = None  # otherwise `try_again` would lift this hold
         self._pauses.set_hold(Hold(why, hint))
         self._end_sessions(KillReason.RESTARTED)
 
     def _refuse(self, problem: ModuleProblem) -> None:
-        self.module_problem = problem
         with self._losing_code():
             self.hold(problem.why, hint=problem.hint)
+            self.module_problem = problem
 
     @contextlib.contextmanager
     def _losing_code(self) -> Iterator[None]:

@@ -513,6 +513,10 @@ def mark_old_home(database: "Database") -> None:
         )
 
 
+def _stopped_agents(_database: "Database") -> None:
+    """Format 37: `agent_records` names the stopped agents, which an older node would start."""
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -571,6 +575,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _tallies,
     _record_queries,
     mark_old_home,
+    _stopped_agents,
 )
 FORMAT: Final = len(STEPS)
 OLD_HOME_FORMAT_MAX: Final = STEPS.index(mark_old_home)  # the format of release 0.11

@@ -71,6 +71,9 @@ class AgentsProvider(Protocol):
     async def review(self, agent: str, package: Path, file: str | None, offset: int) -> CodeReview:
         """Compare a verified package with the code that `agent` runs, or read one of its files."""
 
+    def is_configured(self, agent: str) -> bool:
+        """Return whether `agent` was loaded from runtime.toml, at the start or since."""
+
     def has_records(self, agent: str) -> bool:
         """Return whether an agent with this name was installed here, and is not purged."""
 

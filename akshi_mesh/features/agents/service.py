@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.api.errors import BadRequest, Unavailable
 from akshi_mesh.api.readiness import Lack
 from akshi_mesh.api.shapes import AgentInfo, Done
 from akshi_mesh.authoring.specs import allowance, spec_of, with_mounts
@@ -396,6 +396,7 @@ class AgentService(StoppedAgents):
     unfinished: Callable[[str], int]  # returns the number of unfinished tasks of an agent
     parked: Callable[[str], int] = lambda _: 0  # returns an agent's number of parked tasks
     on_stop: Callable[[str], None]  # called with the name of an agent that is stopped
+    save_stopped: Callable[[str, bool], None] = lambda _name, _is_stopped: None
     on_removed: Callable[[str, str], None] = lambda _name, _why: None
     schedules: Callable[[], Mapping[str, object]]  # returns the schedules by agent name
     configured: Callable[[str], AgentSpec | None]  # reads an agent from runtime.toml on disk
@@ -446,15 +447,31 @@ class AgentService(StoppedAgents):
         """Start a stopped or failed agent."""
         runner = self.supervisor.agent(name)
         self._note(name, "started")
+        self.save_stopped(name, False)
         runner.start()
         return self._info(runner.status)
 
     def stop(self, name: str, *, why: str = HELD, hint: str = "") -> AgentInfo:
-        """Kill an agent's workers immediately. Its tasks wait until `start`."""
+        """Kill an agent's workers immediately. Its tasks wait until `start`.
+
+        The owner's stop outlasts a restart of the node. A stop with another `why` does not, because
+        the node checks its cause again at each start.
+
+        Raises:
+            Unavailable: The agent has stopped, but that could not be saved.
+        """
         runner = self.supervisor.agent(name)
         # Stop first and write the audit record later, so that a full disk cannot prevent the stop.
         runner.hold(why, hint=hint or f"akshi-node agents start {name}")
         self.on_stop(name)
+        try:
+            if why == HELD and name not in self._developed:
+                self.save_stopped(name, True)
+        except StorageUnavailable as failure:
+            raise Unavailable(
+                f"agent {name} has stopped, but will run again if the node restarts: {failure}",
+                hint=f"when the node can write again: akshi-node agents stop {name}",
+            ) from failure
         self._note(name, "stopped")
         return self._info(runner.status)
 
@@ -463,7 +480,13 @@ class AgentService(StoppedAgents):
         runner = self.supervisor.agent(name)
         self._note(name, "restarted")
         await runner.restart_in_order(lambda: self.on_stop(name))
-        return self._info(runner.status)
+        return self._after_start(runner.status)
+
+    def _after_start(self, status: "AgentStatus") -> AgentInfo:
+        """Forget the owner's stop, unless they have stopped the agent again in the meantime."""
+        if status.why != HELD:
+            self.save_stopped(status.name, False)
+        return self._info(status)
 
     async def reload(self, name: str, *, cid: str | None, trial: bool) -> AgentInfo:
         """Load an agent's current code if it is approved. Passing `cid` approves that version."""
@@ -478,7 +501,7 @@ class AgentService(StoppedAgents):
         runner = self.supervisor.agent(name)
         taken = await runner.reload(approved=cid)
         self._note(name, "reloaded", detail=taken)
-        return self._info(runner.status)
+        return self._after_start(runner.status)
 
     async def _refuse_broken_import(self, spec: AgentSpec, cid: str | None) -> None:
         """Try the code that a reload would switch to. Code that is not approved never runs."""

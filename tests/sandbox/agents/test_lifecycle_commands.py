@@ -132,6 +132,22 @@ async def test_a_changed_file_is_refused_until_it_is_approved(start: ..., tmp_pa
     assert isinstance(await world.run("hi", 2, agent="echo"), AttemptCompleted)
 
 
+async def test_spec_change_keeps_the_owners_stop_of_a_refused_agent(
+    start: ..., tmp_path: Path
+) -> None:
+    file = tmp_path / "agent.wasm"
+    shutil.copy(ECHO, file)
+    world = await start(echo(wasm_path=str(file)))
+    await ready(world, "echo")
+    agent = world.supervisor.agent("echo")
+    shutil.copy(HOSTILE, file)
+    agent.change(echo(wasm_path=str(file), workers=2))
+    await world.wait_until(lambda: agent.module_problem is not None)
+    agent.hold("its owner said stop")
+    agent.change(echo())
+    assert world.status("echo").why == "its owner said stop"
+
+
 async def test_reload_approves_exactly_one_component(start: ..., tmp_path: Path) -> None:
     file = tmp_path / "agent.wasm"
     shutil.copy(ECHO, file)

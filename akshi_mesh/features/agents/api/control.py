@@ -141,6 +141,8 @@ async def start(agents: "AgentService", agent: str) -> AgentInfo:
 async def stop(agents: "AgentService", agent: str) -> AgentInfo:
     """Stop an agent immediately. Its tasks wait until it is started again.
 
+    It also stays stopped when the node restarts.
+
     Example: akshi-node agents stop reader
     """
     return agents.stop(agent)

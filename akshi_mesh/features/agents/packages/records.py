@@ -4,6 +4,7 @@
     deployer   the node that deployed the agent, and the path of that code
     previous   the version that the last update or rollback replaced
     change     the version change in progress
+    stopped    present while the owner has stopped the agent; a removal deletes it
 
 The memory feature keeps more kinds in the same table; see its `hidden_facts.py` and `copies.py`.
 The kind `upgrade` belongs to `akshi_mesh/upgrade/old_agents.py`.
@@ -37,7 +38,7 @@ CREATE TABLE IF NOT EXISTS agent_records (
     PRIMARY KEY (agent, kind)
 ) STRICT, WITHOUT ROWID
 """
-Kind = Literal["denied", "deployer", "previous", "change"]
+Kind = Literal["denied", "deployer", "previous", "change", "stopped"]
 _OF_PACKAGES: Final[tuple[Kind, ...]] = ("denied", "deployer", "previous")
 
 
@@ -105,6 +106,19 @@ class AgentRecords:
     def forget_previous(self, agent: str) -> None:
         self._write(agent, "previous", None)
 
+    def stopped(self) -> list[str]:
+        """Return the agents that the owner has stopped."""
+        rows = self._database.rows("SELECT agent FROM agent_records WHERE kind = 'stopped'")
+        return [agent for (agent,) in rows]
+
+    def set_stopped(self, agent: str, is_stopped: bool) -> None:
+        if is_stopped:
+            self._write(agent, "stopped", True)
+        elif self._row(agent, "stopped") is not None:
+            with self._database.transaction(fsync=True):
+                sql = "DELETE FROM agent_records WHERE agent = ? AND kind = 'stopped'"
+                self._database.execute(sql, (agent,))
+
     def has(self, agent: str) -> bool:
         """Return whether the database has a package or deployment record for `agent`."""
         return any(self._row(agent, kind) for kind in _OF_PACKAGES)
@@ -120,8 +134,8 @@ class AgentRecords:
         """Record a version change before it is written to runtime.toml."""
         if change.old is None:  # a new agent, even if an older release had one of this name
             with self._database.transaction():
-                sql = "DELETE FROM agent_records WHERE agent = ? AND kind IN (?, ?)"
-                self._database.execute(sql, (agent, "upgrade", "upgraded"))
+                sql = "DELETE FROM agent_records WHERE agent = ? AND kind IN (?, ?, ?)"
+                self._database.execute(sql, (agent, "upgrade", "upgraded", "stopped"))
         # Otherwise the code is the same.
         if change.old is None or change.old.path != change.new.path:
             new = self._stored(change.new)

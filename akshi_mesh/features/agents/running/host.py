@@ -23,6 +23,7 @@ from akshi_mesh.config.model import Config
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.log_store import LogStore
+from akshi_mesh.features.agents.operations import HELD
 from akshi_mesh.features.agents.packages.files import AgentFiles
 from akshi_mesh.features.agents.packages.records import AgentRecords
 from akshi_mesh.features.agents.rights import ConfiguredAgents
@@ -130,6 +131,7 @@ class AgentHost:
             codes=self._codes,
             refusal=self.refusal,
         )
+        self._hold_stopped()
         self.recordings = Recordings(
             node.database, are_kept=node.config.telemetry.traces, has_secret=self.secrets.is_in
         )
@@ -215,6 +217,10 @@ class AgentHost:
     def prefetch_capacity_of(self, agent: str) -> int:
         return self.supervisor.task_slots(agent)
 
+    def is_configured(self, agent: str) -> bool:
+        """Return whether runtime.toml has the agent. `node.config` may lack one that is new."""
+        return any(spec.name == agent for spec in self.service.of_file())
+
     def has_records(self, agent: str) -> bool:
         return self._records.has(agent)
 
@@ -241,6 +247,16 @@ class AgentHost:
             self._components.settle(records, node.config.agents)
         node.warnings.append(lambda: (f"{error}; {error.hint}" for error in records.unreadable()))
         return records
+
+    def _hold_stopped(self) -> None:
+        """Keep the agents that the owner has stopped from starting with the node."""
+        configured = {spec.name for spec in self.node.config.agents}
+        for agent in self._records.stopped():
+            if agent in configured:
+                self.supervisor.hold_at_start(agent, HELD)
+            else:  # it was removed while the node was stopped
+                with suppress(StorageUnavailable):
+                    self._records.set_stopped(agent, False)
 
     def _ports(self) -> Ports:
         """Build the sandbox's ports to the node. Other features add their own ports later."""
@@ -471,6 +487,7 @@ class AgentHost:
             unfinished=node.tasks.received.unfinished,
             parked=lambda name: node.tasks.parked.counts[name],
             on_stop=on_stop,
+            save_stopped=self._records.set_stopped,
             on_removed=self._end_removed,
             schedules=lambda: node.schedule.rules_by_agent(),
             configured=in_file.find,
@@ -519,6 +536,8 @@ class AgentHost:
             self.node.mesh.handle_task_event(AgentRemoved(agent, why))
         with suppress(StorageUnavailable):  # the next round of erasure then deletes the lines
             self._log.erase_agent(agent)
+        with suppress(StorageUnavailable):  # the next start then deletes the record
+            self._records.set_stopped(agent, False)
 
     async def _run_agent(self, spec: AgentSpec) -> None:
         """Start a new or reconfigured agent on the running node."""

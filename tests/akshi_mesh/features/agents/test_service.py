@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.features.agents import service
 from akshi_mesh.features.agents.operations import (
@@ -23,6 +24,7 @@ from akshi_mesh.process.home import Home
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import ModuleRefused, UnknownAgent
 from sandbox.runtimes.python import source
+from sync.errors import StorageUnavailable
 from tests.akshi_mesh.features.agents.world import World
 
 
@@ -104,3 +106,24 @@ async def test_new_runtime_is_accepted_only_for_unchanged_sources(
     gone = components.problem(specs["other"], "bafkother")
     assert gone is not None
     assert "has changed" in gone.why, "a file may go between two polls"
+
+
+async def test_agent_stops_even_if_that_cannot_be_saved() -> None:
+    def fail(_name: str, _is_stopped: bool) -> None:
+        raise StorageUnavailable("node.db", "the disk is full", hint="free some space")
+
+    world = World()
+    world.service.save_stopped = fail
+    with pytest.raises(Unavailable, match="has stopped, but will run again"):
+        await stop.function(world.service, "reader")
+    assert (world.service.info("reader")["state"], world.stopped) == ("stopped", ["reader"])
+
+
+def test_only_the_owners_stop_is_saved() -> None:
+    world = World()
+    saved: dict[str, bool] = {}
+    world.service.save_stopped = saved.__setitem__
+    world.service.stop("reader", why="its lock is unsafe")
+    assert saved == {}
+    world.service.stop("reader")
+    assert saved == {"reader": True}
