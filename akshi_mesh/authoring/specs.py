@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.cli.output import duration
 from akshi_mesh.config.agents import why_reserved
 from akshi_mesh.config.limits import SMALL_MEMORY_MB
 from akshi_mesh.errors import UsageError
@@ -110,4 +111,4 @@ def _asked(rule: ApprovalRule) -> str:
         return "never"
     people = f", {rule.quorum} people" if rule.quorum > 1 else ""
     when = "always" if rule.when == "always" else f"at {rule.when} risk"
-    return f"{when}, waits {rule.timeout_s} s{people}"
+    return f"{when}, waits {duration(rule.timeout_s)}{people}"

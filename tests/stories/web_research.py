@@ -118,7 +118,8 @@ def injected_url_and_search_query_need_approval(story):
 def choice_among_results_needs_approval(story):
     choice = call("read_page", url=RESULTS[1])
     _, asked = story.inject(RESEARCH, choice, decision="approve")
-    assert [request.wants for request in asked][1:] == ["read a page of law.example"], asked
+    wants = f"read the page {RESULTS[1].partition('//')[2]}"
+    assert [request.wants for request in asked][1:] == [wants], asked
 
 
 def always_covers_only_the_exact_question(story):

@@ -25,6 +25,7 @@ from sandbox.rules.tool_lines import plain_name
 
 Parts = tuple[tuple[str, str], ...]  # (name, value) pairs, escaped by `exact`
 
+METHOD_CHARS_MAX: Final = 16  # a peer's request may have any text as its method
 WHOLE_CHARS_MAX: Final = 120  # the longest string that a list row shows in full
 RECIPIENTS_MAX: Final = 3  # recipients named in a row
 # These requests show a private fact, or stored text that the task's label does not cover yet.
@@ -135,13 +136,30 @@ def _without(parts: Parts, *stated: tuple[str, str]) -> Parts:
 
 def _fetch(info: ApprovalInfo, parts: Parts) -> Phrase:
     values = dict(parts)
-    host = _display_name(info["target"].partition("//")[2].partition("/")[0])
+    method = values.get("method", "GET")
+    row = _request_row(method, info["target"])
     with suppress(MalformedInput):  # if the URL is invalid, the target stays visible
         parts = _without(parts, ("target", str(Url.parse(values["url"]))))
-    if values.get("method", "GET") != "GET":
-        return Phrase("send this request to a web server", f"send a request to {host}", parts)
+    if method != "GET":
+        return Phrase("send this request to a web server", row, parts)
+    if values.get("as_page") == "true":
+        row = f"read the page {_address(info['target'])}"
     parts = _without(parts, ("method", "GET"), ("as_page", "true"))
-    return Phrase("open this web page", f"read a page of {host}", parts, "Open the page")
+    return Phrase("open this web page", row, parts, "Open the page")
+
+
+def _request_row(method: str, url: str) -> str:
+    """Word an HTTP request for a list, in which several may go to the same host."""
+    return f"send a {_display_name(truncate(method, METHOD_CHARS_MAX))} request to {_address(url)}"
+
+
+def _address(url: str) -> str:
+    """Return the whole host of `url`, and the start of its path.
+
+    The query is left out, because it may be sensitive and notifications use this text.
+    """
+    host, slash, path = url.partition("?")[0].partition("//")[2].partition("/")
+    return _display_name(host + (slash + truncate(path, WHOLE_CHARS_MAX) if path else ""))
 
 
 def _send(info: ApprovalInfo, parts: Parts) -> Phrase:

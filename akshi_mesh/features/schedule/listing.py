@@ -27,11 +27,12 @@ class ScheduleListing:
     def of_stored(self, schedule: StoredSchedule) -> ScheduleInfo:
         rule = str(schedule.rule)
         has_zone = schedule.timezone and not isinstance(schedule.rule, Once)
+        why = self._why_suspended(schedule)
         info = ScheduleInfo(
             schedule.agent,
             f"{rule} ({schedule.timezone})" if has_zone else rule,
             schedule.text,
-            next_ms=None if schedule.held else schedule.due_ms,
+            next_ms=None if why else schedule.due_ms,
             last_ms=schedule.last_ms,
             **self._last_task(schedule.task),
             name=schedule.name,
@@ -42,15 +43,15 @@ class ScheduleListing:
             timezone=schedule.timezone,
         )
         # The reason why a schedule is not running replaces the outcome of its last task.
-        why = self._why_suspended(schedule)
         return replace(info, state="", why=why) if why else info
 
     def _why_suspended(self, schedule: StoredSchedule) -> str:
         if schedule.held:
             reason = HELD_BECAUSE[schedule.held]
             return why_suspended("paused" if schedule.held == PAUSED else "held", reason)
-        if schedule.due_ms is None:
-            return why_suspended("paused", self.stored.obstacle_to(schedule) or "about to resume")
+        obstacle = self.stored.obstacle_to(schedule)
+        if obstacle or schedule.due_ms is None:
+            return why_suspended("paused", obstacle or "about to resume")
         return ""
 
     def of_configured(self, schedule_id: str) -> ScheduleInfo:

@@ -1,5 +1,7 @@
 """Operations to add, list and remove schedules, and to trigger one immediately."""
 
+import hashlib
+import json
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Literal
 
@@ -92,6 +94,13 @@ class SettledEntries:
     entries: int
 
 
+def fingerprint(info: ScheduleInfo) -> str:
+    """Hash what a schedule does and when. Its name alone may later belong to another schedule."""
+    once_ms = info.next_ms if info.rule == "once" else None
+    what = [info.agent, info.name, info.kind, info.text, info.conversation, info.creator]
+    return hashlib.sha256(json.dumps([what, info.rule, once_ms]).encode()).hexdigest()
+
+
 def why_suspended(suspension: Literal["held", "paused"], reason: str) -> str:
     """Return the `ScheduleInfo.why` of a schedule that is not running. See `suspension_of`."""
     return f"{suspension}: {reason}"
@@ -176,7 +185,8 @@ async def next_reminders(
     schedule: "ScheduleService", *, limit: Annotated[int, Option(min=1, max=100)] = 5
 ) -> list[ScheduleInfo]:
     """Return the reminders that are due next, leaving out paused ones."""
-    return list(map(schedule.listing.of_stored, schedule.stored.next_reminders(limit)))
+    reminders = map(schedule.listing.of_stored, schedule.stored.next_reminders(limit))
+    return [reminder for reminder in reminders if reminder.next_ms is not None]
 
 
 @operations.changes(timeout_s=SKIP_S)
@@ -375,6 +385,12 @@ async def remove(schedule: "ScheduleService", agent: ScheduleName) -> ScheduleIn
     Example: akshi-node schedule remove assistant/morning
     """
     return await schedule.remove(agent)
+
+
+@operations.changes(timeout_s=RELOAD_S, erases=True)
+async def remove_shown(schedule: "ScheduleService", agent: str, shown: str) -> ScheduleInfo:
+    """Remove a schedule, unless it has changed since it had the fingerprint `shown`."""
+    return await schedule.remove_shown(agent, shown)
 
 
 @operations.reads(offline=True)

@@ -31,7 +31,12 @@ from akshi_mesh.features.schedule.delivered import DeliveredReminders
 from akshi_mesh.features.schedule.editor import ScheduleEditor
 from akshi_mesh.features.schedule.listing import ScheduleListing, describe_held
 from akshi_mesh.features.schedule.moments import Once
-from akshi_mesh.features.schedule.operations import ScheduleInfo, SetAsideEntry, SettledEntries
+from akshi_mesh.features.schedule.operations import (
+    ScheduleInfo,
+    SetAsideEntry,
+    SettledEntries,
+    fingerprint,
+)
 from akshi_mesh.features.schedule.options import NEEDS_ENTRIES, AddOptions
 from akshi_mesh.features.schedule.restore import SCHEMA as RESTORE_SCHEMA
 from akshi_mesh.features.schedule.restore import note_lost_consumers
@@ -328,6 +333,15 @@ class ScheduleService(StoppedSchedules):
             removed = replace(removed, note=await self._discard(consumer))
         return removed
 
+    async def remove_shown(self, name: str, shown: str) -> ScheduleInfo:
+        """Like `remove`, but raise Denied unless the schedule has the fingerprint `shown`."""
+        stored = self._find_stored(name)
+        info = self.listing.of_stored(stored) if stored else self.reports.info(self._find(name))
+        if fingerprint(info) != shown:
+            why = f"schedule {name} was changed or replaced after it was shown, so it was kept"
+            raise Denied(why, hint="check it, and remove it again")
+        return await self.remove(name)
+
     async def _discard(self, consumer: Consumer) -> str:
         """Delete a consumer, and return a note on what was lost."""
         note = self.reports.removal_note(consumer)
@@ -514,7 +528,7 @@ def build(node: NodeContext) -> ScheduleService:
         runs,
         clock=clock,
         is_own_device=node.trust.is_own_device,
-        has_agent=lambda name: any(spec.name == name for spec in node.config.agents),
+        has_agent=lambda name: node.agent_host.is_configured(name),
         is_configured=lambda schedule_id: schedule_id in configured.schedules,
     )
     editor = ScheduleEditor(
@@ -544,6 +558,7 @@ def _register(node: NodeContext, service: ScheduleService) -> None:
     node.hooks.on_device_removed.append(stored.device_removed)
     node.hooks.device_changes.append(stored.changes_by)
     node.trust.listen(lambda _before, _after: stored.resume_paused())
+    node.agent_added.append(lambda _agent: stored.resume_paused())
     node.schedule = service
     node.warnings.append(service.warnings)
     node.ports.run_terms = service.stored.runs.terms_of

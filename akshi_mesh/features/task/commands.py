@@ -637,6 +637,8 @@ def _print_cancelled(task: TaskInfo) -> None:
         output.note(
             "the task is being cancelled; it ends when the agent's node receives the request"
         )
+    elif task["final"] and task["state"] != TaskState.CANCELED:
+        output.note("nothing was cancelled, because the task had already ended")
 
 
 def register_root(app: click.Group) -> None:

@@ -46,6 +46,7 @@ _VERDICTS: Final[dict[str, tuple[str, str]]] = {  # event: (status style, label)
     "asked": ("you", "waiting for you"),
     "approved": ("fine", "allowed by a person"),
 }
+_ANSWERS: Final = frozenset({"denied", "expired", "withdrawn"})
 _PURPOSES: Final = {
     "memory": "use its memory",
     "postgres": "use a PostgreSQL database",
@@ -115,11 +116,14 @@ def host_calls(lines: Iterable[AuditLine]) -> list[ShownCall]:
         key = (line["task_id"], number)
         call = _call(line)
         before = found.get(key)
+        if before is not None and before.kind == "bad" and line["code"].startswith("approval-"):
+            continue  # this refusal only repeats the answer
         if before is not None:
+            keeps_target = call.kind == "fine" or (line["event"] in _ANSWERS and before.what)
             call = replace(
                 call,
                 at_ms=before.at_ms,
-                what=before.what if call.kind == "fine" else call.what or before.what,
+                what=before.what if keeps_target else call.what or before.what,
                 by_person=before.by_person or before.verdict == _VERDICTS["approved"][1],
             )
         found[key] = call
@@ -129,7 +133,9 @@ def host_calls(lines: Iterable[AuditLine]) -> list[ShownCall]:
 def _target_of(line: AuditLine) -> str:
     if line["function"] == ShowTools.name and line["detail"] == ALL_SERVERS:
         return "all its servers"
-    return "" if line["detail"] == line["function"] else line["detail"]
+    if line["detail"] == line["function"]:
+        return ""
+    return line["detail"].removeprefix(f"{line['function']} ")
 
 
 def _call(line: AuditLine) -> ShownCall:

@@ -39,6 +39,7 @@ from akshi_mesh.cli.output import size
 from akshi_mesh.features.peers.operations import PendingPeer
 from akshi_mesh.features.records.operations import JournalSummary
 from akshi_mesh.features.task.operations import UnreadPost
+from akshi_mesh.gateways.dashboard.fault_codes import without_codes
 from akshi_mesh.gateways.dashboard.hints import hint_parts
 from akshi_mesh.gateways.dashboard.markdown import to_html
 from akshi_mesh.gateways.dashboard.session import BrowserSession
@@ -54,6 +55,7 @@ ResultT = TypeVar("ResultT")
 Fields = ImmutableMultiDict[str, str]
 _OWN_PAGE: Final = re.compile(r"/(?:[a-z][\w/:%@~.?&=+-]{0,1000})?", re.ASCII)
 NONCE_BYTES: Final = 12  # makes a page's forms single-use; see submissions.py
+_FIRST_WORD: Final = re.compile(r"([a-z]+)(?:'[a-z]+)?[.,:;]?(?:\s|\Z)")
 HERE: Final = Path(__file__).parent
 
 
@@ -247,7 +249,7 @@ def templates(cleaned: Callable[[str], str]) -> jinja2.Environment:
         auto_reload=False,
     )
     found.filters.update(clock=clock, due=due, iso=iso, zone_name=zone_name)
-    found.filters.update(did=short_did, capital=capital)
+    found.filters.update(did=short_did, capital=_capital_unless_name, without_codes=without_codes)
     found.filters.update(right=right, capability=capability, writer=writer)
     found.filters.update(size=size, json=partial(json.dumps, ensure_ascii=False))
     found.filters["markdown"] = partial(to_html, shown=shown_as_prose)
@@ -262,8 +264,17 @@ def templates(cleaned: Callable[[str], str]) -> jinja2.Environment:
 
 
 def capital(text: str) -> str:
-    """Capitalize the first letter of `text`, leaving the rest unchanged."""
-    return text[:1].upper() + text[1:]
+    """Capitalize `text` if it starts with an ordinary word, and not with a file name or an ID."""
+    return text[:1].upper() + text[1:] if _FIRST_WORD.match(text) else text
+
+
+@jinja2.pass_context
+def _capital_unless_name(context: jinja2.runtime.Context, text: str) -> str:
+    """Like `capital`, but also keep the name of an agent or a peer as it is."""
+    node = context.get("node") or {"agents": [], "peers": []}
+    word = _FIRST_WORD.match(text)
+    is_name = word and any(named["name"] == word[1] for named in (*node["agents"], *node["peers"]))
+    return text if is_name else capital(text)
 
 
 def pasted_path(text: str) -> str:

@@ -10,11 +10,11 @@ from urllib.parse import urlsplit
 from akshi_mesh.features.approvals.choices import split_identifier
 from akshi_mesh.features.approvals.phrases import money
 from akshi_mesh.features.audit.operations import AuditLine
+from akshi_mesh.gateways.dashboard.fault_codes import without_codes
 from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES, act
 from akshi_mesh.gateways.dashboard.sentences import SENTENCES, name_of, sentence, server_of
 from akshi_mesh.presentation.escape import TRACEBACK
 from akshi_mesh.storage.reason_texts import is_missing_model
-from sandbox.errors import FaultCode
 from sandbox.rules.budget import INFERENCE
 
 # The deployment steps shown as recent activity. The audit page shows all steps.
@@ -118,10 +118,7 @@ def reason(why: str) -> str:
     """
     before, _, trace = why.partition(TRACEBACK)  # `before` names the peer that says it
     last = before + trace.strip().rpartition("\n")[2]
-    # A failed task stores its reason only as text. What follows these codes explains the refusal.
-    for code in (FaultCode.CAPABILITY_DENIED, FaultCode.NOT_ALLOWED):
-        last = last.replace(f"{code}: ", "", 1)
-    return last.replace("approval-denied: approval_denied", "the request was denied", 1)
+    return without_codes(last)
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,7 +236,7 @@ def activity_line(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | N
             return ActivityLine(at_ms, agent, "failed", f"to {does}", why, is_bad=True)
         case "refused" | "failed" | "unknown":
             did = {"refused": "was not allowed", "failed": "failed"}.get(event, "was interrupted")
-            return ActivityLine(at_ms, agent, did, f"to {does}", detail, is_bad=True)
+            return ActivityLine(at_ms, agent, did, f"to {does}", without_codes(detail), is_bad=True)
         case "violation" | "killed":
             did = "broke a rule of its jail" if event == "violation" else "was stopped by the node"
             return ActivityLine(at_ms, agent, did, why=detail, is_bad=True)

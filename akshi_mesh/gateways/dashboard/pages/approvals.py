@@ -39,6 +39,7 @@ IN_PLACE_BYTES_MAX: Final = 4_000  # the largest request that a chat displays in
 CHAT: Final = re.compile(r"/chat/[!-~]+")  # the path of a conversation
 RISKS: Final = {"url": "address", "append": "an entry cannot be removed", "charge": "spends money"}
 _DECISIONS: Final[Mapping[str, Decision]] = {"allow": "approve", "deny": "deny"}
+_FACT_NOTES: Final = {"public": operations.NOT_PRIVATE, "private": operations.PRIVATE}
 # The status badge for each outcome: (style, label, icon).
 OUTCOMES: Final = {
     "approved": ("fine", "allowed once", "tick"),
@@ -257,7 +258,12 @@ async def answer(view: View) -> Response:
     chosen = view.form.get("answer")
     if not shown or chosen not in {"allow", "public", "private", "always", "deny"}:
         raise BadRequest("this answer is incomplete; reload the page")
-    flash = await (_always(view, shown) if chosen == "always" else _once(view, shown))
+    try:
+        flash = await (_always(view, shown) if chosen == "always" else _once(view, shown))
+    except ControlError:
+        if not await _is_repeat(view, _id(view), shown):
+            raise
+        flash = f"That request was already {'denied' if chosen == 'deny' else 'allowed'}."
     if CHAT.fullmatch(back := view.form.get("from", "")):
         return view.go(back)
     asks = await waiting(view)
@@ -275,22 +281,45 @@ async def answer_step(view: View) -> Response:
     except (ValueError, KeyError) as malformed:
         raise BadRequest("this answer is incomplete; reload the page") from malformed
     results = await view.call(operations.answer, words[::2], hashes=hashes, decision=decision)
-    if reasons := [result["why"] for result in results if not result["ok"]]:
+    reasons = [
+        result["why"]
+        for result, shown in zip(results, hashes, strict=True)
+        if not (result["ok"] or await _is_repeat(view, result["id"], shown))
+    ]
+    if reasons:
         raise Denied(f"{len(reasons)} of {len(results)} answers were not accepted: {reasons[0]}")
     back = view.form.get("from", "")
     return view.go(back if CHAT.fullmatch(back) else "/approvals")
 
 
+async def _is_repeat(view: View, request_id: str, shown: bytes) -> bool:
+    """Return whether a request already has the form's answer, as from another tab or device."""
+    try:
+        info = await view.call(operations.show, request_id)
+    except ControlError:
+        return False
+    chosen = view.form["answer"]
+    if info["hash"] != shown.hex():
+        return False
+    if chosen == "deny":
+        return info["state"] == "denied"
+    if chosen == "always":
+        return operations.is_always(info)
+    # The vote's note decides whether a fact is stored as private.
+    notes = {vote["note"] for vote in info["votes"]} & set(_FACT_NOTES.values())
+    wanted_notes = {_FACT_NOTES[chosen]} if chosen in _FACT_NOTES else set()
+    return info["state"] in {"approved", "used"} and notes == wanted_notes
+
+
 async def _once(view: View, shown: bytes) -> str:
     decision: Decision = "deny" if view.form["answer"] == "deny" else "approve"
     note = view.form.get("word", "")[:WORD_CHARS_MAX] or None
-    kinds = {"public": operations.NOT_PRIVATE, "private": operations.PRIVATE}
     (result,) = await view.call(
         operations.answer,
         [_id(view)],
         hashes=[shown],
         decision=decision,
-        note=kinds.get(view.form["answer"], note),
+        note=_FACT_NOTES.get(view.form["answer"], note),
     )
     if not result["ok"]:
         raise Denied(result["why"])

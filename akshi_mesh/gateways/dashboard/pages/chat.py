@@ -25,6 +25,7 @@ from akshi_mesh.features.chat import operations as chat_operations
 from akshi_mesh.features.directory import operations as directory_operations
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import ConversationInfo, TaskInfo, TaskState, Turn
+from akshi_mesh.gateways.dashboard.fault_codes import without_codes
 from akshi_mesh.gateways.dashboard.messages import diff_in, file_in, number_in, path_of, shown_parts
 from akshi_mesh.gateways.dashboard.pages.approvals import in_full, steps_of
 from akshi_mesh.gateways.dashboard.pages.tasks import records_of
@@ -202,7 +203,8 @@ def _without_repeated_refusals(
         failure = reason(turn["why"]) if turn["kind"] != "answer" else ""
         calls = []
         for call in work.calls:
-            is_repeated = call.what in failure or (turn is turns[-1] and is_offered(call.what))
+            is_in_failure = without_codes(call.what) in failure
+            is_repeated = is_in_failure or (turn is turns[-1] and is_offered(call.what))
             if not (call.kind == "bad" and call.what and is_repeated):
                 calls.append(call)
         shown_tools[task_id] = replace(work, calls=calls)

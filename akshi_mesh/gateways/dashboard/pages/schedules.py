@@ -20,6 +20,8 @@ async def schedules(view: View) -> Response:
         path_of=path_of,
         reason_of=reason,
         rule_of=_rule_of,
+        fingerprint=operations.fingerprint,
+        stopped={agent["name"] for agent in view.node["agents"] if agent["state"] == "stopped"},
     )
 
 
@@ -31,11 +33,11 @@ def _rule_of(schedule: "operations.ScheduleInfo") -> str:
 
 async def remove(view: View) -> Response:
     name = view.typed("id")
-    await view.call(operations.remove, name)
+    await view.call(operations.remove_shown, name, view.typed("shown"))
     return view.go("/schedules", flash=f"Removed {name}.")
 
 
 ROUTES = (
     Get("/schedules", schedules),
-    Post("/schedules/remove", remove, is_slow=True),
+    Post("/schedules/remove", remove, again=schedules, is_slow=True),
 )

@@ -156,8 +156,17 @@ async def send(view: View) -> Response:
 
 
 async def cancel(view: View) -> Response:
-    await view.call(operations.cancel, view.path["id"])
-    return view.go(f"/tasks/{view.path['id']}", flash="Cancelled.")
+    info = await view.call(operations.cancel, view.path["id"])
+    return view.go(f"/tasks/{view.path['id']}", flash=_after_cancel(info))
+
+
+def _after_cancel(info: TaskInfo) -> str:
+    """Describe what a request to cancel the task has achieved."""
+    state = TaskState(info["state"])
+    if info["final"] and state is not TaskState.CANCELED:
+        return f"Nothing was stopped, because the task had already ended ({state.label})."
+    done = "Cancelled." if info["final"] else "The task was told to stop, but may still finish."
+    return f"{done} What it has already done is not undone."
 
 
 async def resume(view: View) -> Response:
@@ -192,7 +201,7 @@ async def task(view: View) -> Response:
         labelled=await view.call(agents_operations.task_label, bytes.fromhex(info["id"])),
         line=Timeline.of(spans, host_calls(lines), has_steps=bool(steps)),
     )
-    return await trio.to_thread.run_sync(page)  # rendering Markdown can be slow
+    return await trio.to_thread.run_sync(page)  # a long result takes time to escape
 
 
 def _question_or_result(info: TaskInfo) -> tuple[list[dict[str, Any]], str]:
@@ -342,7 +351,7 @@ def _steps(
         if call.function == "a2a.send" and call.kind == "fine":
             continue  # the subtask gets its own row below
         who = agents.get(call.task_id, call.agent)
-        does = DOES[call.function] if call.kind == "fine" else call.function
+        does = DOES[call.function] if call.kind == "fine" else f"tried to {call.does}"
         after = took(max(0, call.at_ms - began))
         steps.append((call.at_ms, LineStep(after, who, does, call.what, call.kind, call.verdict)))
     for span in spans[1:]:

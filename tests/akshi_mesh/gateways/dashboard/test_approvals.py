@@ -25,7 +25,7 @@ def test_every_value_of_a_request_is_shown() -> None:
     asked = {"url": "https://a.example/", "method": "PUT", "headers": {"X-A": "b"}, "extra": [1]}
     info = question("http-fetch.fetch", json.dumps(asked), target="https://a.example/")
     words = describe_request(info)
-    assert words.wants == "send a request to a.example"
+    assert words.wants == "send a PUT request to a.example"
     assert dict(words.parts) == {
         "url": "https://a.example/",
         "method": "PUT",

@@ -302,7 +302,7 @@ def test_a_task_is_followed_over_two_nodes(page: Page) -> None:
     page.get_by_role("button", name="Send").click()
     expect(page.get_by_role("heading", name="“good morning”")).to_be_visible()
     # The open page shows the result automatically.
-    expect(page.locator("[data-fragment=answer] .prose")).to_have_text("good morning")
+    expect(page.locator("[data-fragment=answer] .typed")).to_have_text("good morning")
     expect(page.locator("[data-fragment=task]")).to_contain_text("on bob")
     expect(page.get_by_text("Both machines have signed the result.")).to_be_visible()
 

@@ -17,6 +17,7 @@ def line(event: str, number: int, **fields: Any) -> Any:
         "task_id": "ab" * 32,
         "number": number,
         "function": "journal.append",
+        "code": "",
         "detail": "",
         "count": 1,
         **fields,
@@ -32,6 +33,17 @@ def test_records_of_one_call_are_merged() -> None:
         ]
     )
     assert (call.verdict, call.what, call.at_ms, call.by_person) == ("done", "a note", 1_001, True)
+
+
+def test_denied_call_keeps_its_target() -> None:
+    (call,) = host_calls(
+        [
+            line("asked", 1, detail="journal.append a note"),
+            line("denied", 1, detail="not now"),
+            line("refused", 1, code="approval-denied", detail="approval_denied: not now"),
+        ]
+    )
+    assert (call.verdict, call.what) == ("denied", "a note")
 
 
 def test_a_refusal_says_why_and_repeats_are_counted() -> None:

@@ -36,7 +36,7 @@ def test_task_across_two_nodes_forms_one_timeline() -> None:
     assert (there.node, there.bars, there.marks) == ("bob", [(25.5, 49.0)], [])
     assert here.y < line.border_y < there.y < line.height
     assert [(x, to) for x, _, to in line.sends] == [(25.5, there.y), (74.5, here.y)]
-    assert [step.what for step in line.steps] == ["asked echo on bob", "http-fetch.fetch"]
+    assert [step.what for step in line.steps] == ["asked echo on bob", "tried to use the web"]
 
 
 def test_timeline_handles_new_task_and_caps_lanes() -> None:

@@ -1,0 +1,30 @@
+"""Remove the codes that are meant for programs from the reason why a call failed.
+
+A task and an audit record store that reason only as text, such as `FAULT-CODE: reason_code: why`.
+"""
+
+import re
+from typing import Final
+
+from sandbox.errors import FaultCode
+from sandbox.rules import budget
+
+# What follows these codes explains the refusal. The codes that are English words stay.
+_REDUNDANT: Final = (
+    *(code for code in FaultCode if "-" in code),
+    *(budget.NO_BUDGET, budget.BUDGET_EXCEEDED, budget.PER_ACTION),
+    *(budget.RAIL_NOT_ALLOWED, budget.KILL_SWITCH, "approval_timeout"),
+)
+_CODE: Final = re.compile(r"(?<!\S)([a-z_-]{1,40}): ")
+_DENIED: Final = re.compile(r"(?<!\S)(?:approval-denied: (?:approval_denied)?|approval_denied)")
+
+
+def without_codes(why: str) -> str:
+    """Return `why` without its codes.
+
+    >>> without_codes("budget-exceeded: budget_exceeded: the budget is 1.00EUR a day")
+    'the budget is 1.00EUR a day'
+    """
+    denied = "the request was denied"
+    why = _DENIED.sub(lambda found: f"{denied}: " if found[0].endswith(" ") else denied, why)
+    return _CODE.sub(lambda found: "" if found[1] in _REDUNDANT else found[0], why)
