@@ -7,6 +7,8 @@
             ◀─────────────────────── ANSWER  the worker blocks until this arrives
       DONE or FAULT ───────────────▶         then the next RUN
 
+A Python agent's fork sends READY again just before DONE if it can run another task.
+
 A *started* (background) CALL gets no immediate ANSWER, and the guest continues. When a later
 `task.next` returns that call's number, the node sends two frames: the background call's ANSWER,
 then the one for `task.next`. During replay, results of later calls are also sent ahead

@@ -156,6 +156,7 @@ class Agent:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._end_of_service, nursery.cancel_scope, self.spec)
                 nursery.start_soon(self._pool.stop_when_idle)
+                nursery.start_soon(self._pool.end_idle_forks)
                 await self._pool.keep_standby_worker()
         except* AgentUnavailable:
             pass  # the status and every task already report the reason

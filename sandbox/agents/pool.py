@@ -26,10 +26,12 @@ from sandbox.runtimes.base import (
     WarmProcesses,
     Worker,
 )
+from sandbox.runtimes.wasm.forks import ForkedWorker
 
 RESTART_WINDOW_S = 600.0  # failures within this time are counted together
 BACKOFF_S_MAX = 300.0
 IDLE_S = 120.0  # idle time before resting; a Python agent repeats its imports on waking
+FORK_IDLE_S = 2.0  # a fork is cheap to replace, so it is only kept for a burst of tasks
 IDLE_EXTRA = 2  # warm workers for other originators, besides `workers`
 # Workers are recycled after this many tasks, because wasmtime-py leaks 48 bytes for each `result`
 # that a guest returns.
@@ -44,6 +46,7 @@ class Lease:
     whose: str  # identifies the task's requester, whose later tasks may reuse the worker
     image: Image
     served: int = 0  # the number of tasks that the worker ran before
+    idle_since_s: float = 0.0
 
 
 @dataclass(eq=False, repr=False)
@@ -64,6 +67,7 @@ class WorkerPool:
         self.is_resting = False
         self._used_s = 0.0
         self._used = Signal()
+        self._fork_returned = Signal()
         self.image: Image | None = None  # the prepared code, from which new workers are started
         self._warm: deque[Lease] = deque()  # idle workers that have served a requester
         self._fresh: deque[Worker] = deque()
@@ -145,6 +149,16 @@ class WorkerPool:
             if self.is_resting or self._leased:
                 await self._used.wait()
 
+    async def end_idle_forks(self) -> None:
+        """End each Python fork that has had no task for FORK_IDLE_S, until cancelled."""
+        while True:
+            await self._fork_returned.wait()
+            while forks := [warm for warm in self._warm if _has_fork(warm.worker)]:
+                oldest = forks[0]
+                await trio.sleep_until(oldest.idle_since_s + FORK_IDLE_S)
+                if oldest in self._warm:
+                    _end_fork(oldest.worker)
+
     def _rest(self) -> None:
         self.is_resting = True
         self.kill_idle_workers()
@@ -169,6 +183,8 @@ class WorkerPool:
         for warm in self._warm:
             if warm.whose == whose or self.spec.share_originators:
                 self._warm.remove(warm)
+                if warm.whose != whose:  # a restored fork never serves a second caller
+                    _end_fork(warm.worker)
                 return self._leased_out(warm.worker, whose, warm.served)
         # A new originator takes the fresh worker, so start another one in the meantime.
         async with self._spawning:
@@ -209,7 +225,9 @@ class WorkerPool:
                 processes.retire()
             self._want_fresh.notify()
             return
-        self._warm.append(replace(lease, served=served))
+        self._warm.append(replace(lease, served=served, idle_since_s=trio.current_time()))
+        if _has_fork(lease.worker):
+            self._fork_returned.notify()
         warm_max = self.spec.workers + IDLE_EXTRA
         if len(self._warm) > warm_max:
             evictable = [warm for warm in self._warm if not _is_pinned(warm.worker)]
@@ -288,6 +306,15 @@ class WorkerPool:
 def _is_pinned(worker: object) -> bool:
     # `isinstance` is slow for a protocol, so first rule out workers without the attribute.
     return hasattr(worker, "is_pinned") and isinstance(worker, ProgramWorker) and worker.is_pinned
+
+
+def _has_fork(worker: Worker) -> bool:
+    return isinstance(worker, ForkedWorker) and worker.has_fork
+
+
+def _end_fork(worker: Worker) -> None:
+    if isinstance(worker, ForkedWorker):
+        worker.end_fork()
 
 
 def _dismiss(worker: Worker) -> None:

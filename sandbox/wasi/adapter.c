@@ -38,6 +38,22 @@ static u32 kept = (u32)&__heap_base, used = (u32)&__heap_base;
 
 static void done(void) { used = kept; }
 
+#ifdef NOTES_HANDLES
+// For Python, whose memory is restored between tasks. The engine's tables of handles are not in
+// that memory, so the worker must learn of the first handle: see `sandbox/worker/snapshot.py`.
+static void note_handle(void) {
+  static u8 is_noted;
+  if (!is_noted) task_log("akshi:handle", 12, got, 0, got);
+  is_noted = 1;
+}
+
+#define new_pollable(rep) (note_handle(), new_pollable(rep))
+#define new_output(rep) (note_handle(), new_output(rep))
+#define new_input(rep) (note_handle(), new_input(rep))
+#define new_terminal(rep) (note_handle(), new_terminal(rep))
+#define new_network(rep) (note_handle(), new_network(rep))
+#endif
+
 __attribute__((export_name("cabi_realloc"))) void *cabi_realloc(void *old, u32 was, u32 align, u32 size) {
   u64 at = (used + (u64)align - 1) & -(u64)align, end = at + size, have = (u64)__builtin_wasm_memory_size(0) * PAGE;
   if (end > have && __builtin_wasm_memory_grow(0, (end - have + PAGE - 1) / PAGE) == -1ul) __builtin_trap();

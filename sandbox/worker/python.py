@@ -18,7 +18,7 @@ from sandbox.worker.channel import Channel
 from sandbox.worker.guest import Guest, WasmEngine
 
 # The hash of the bundled runtime component, as in examples/agents.lock.
-RUNTIME_SHA256: Final = "00ced0e8ac2014ae7df861289319f090e7e23a047b165a6304b057225825c07e"
+RUNTIME_SHA256: Final = "3a362718b7d8ee12829102fa2f987f2a1eee688cc296fcbd7a01fa3e193288e4"
 
 
 def jail_for_compiling(wasm: bytes) -> confine.Jail:
@@ -127,7 +127,8 @@ class _Zeros(Channel):
     def __init__(self) -> None:
         self._number = 0
 
-    def send(self, frame: Frame) -> None:
+    def send(self, *frames: Frame) -> None:
+        (frame,) = frames
         assert isinstance(frame, Call), "guests only send calls"
         self._number = frame.number
 

@@ -39,6 +39,8 @@ ENGINE: Final[tuple[tuple[str, bool | int], ...]] = (
 # memory above this size, so its worker reserves the whole limit. The machine code is the same.
 SMALL_MEMORY_BYTES: Final = 64 << 20
 
+RUNTIME_MEMORIES: Final = 2  # of the Python runtime: the interpreter's and the WASI adapter's
+
 # Limits for compiling a Python agent's modules. CPU time is limited separately.
 BUNDLE_FUEL = 1 << 62
 BUNDLE_MEMORY_BYTES = 512 << 20

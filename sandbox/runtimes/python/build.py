@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from sandbox.wasi.build import never
+from sandbox.worker.settings import RUNTIME_MEMORIES
 
 ROOT: Final = Path(__file__).parents[3]
 SOURCES: Final = (
@@ -31,6 +32,13 @@ SOURCES: Final = (
     "sandbox/wasi/program.wit",
     "sandbox/wit/akshi.wit",
 )
+# Instructions that change a table or a segment, and built-ins such as those of async components.
+_UNSEEN_STATE: Final = re.compile(
+    r"\n +(?:table\.(?:set|grow|fill|copy|init)|elem\.drop|data\.drop)\b"
+    r"|\(canon (?!lift |lower |resource\.(?:new|drop) )[a-z.-]+"
+)
+_MEMORY: Final = re.compile(r"\n +\(memory \(;")
+_HANDLE_KINDS: Final = 5  # see NOTES_HANDLES in adapter.c
 
 
 class RuntimeNotBuilt(Exception):
@@ -52,7 +60,18 @@ def build(work: Path) -> bytes:
     both = ("bootstrap.wasm", "-d", "adapter.wasm")
     _run(work, wasm_tools, "compose", *both, "-o", "runtime.wasm")
     _run(work, wasm_tools, "strip", "--all", "runtime.wasm", "-o", "runtime.wasm")
+    check_restorable(_run(work, wasm_tools, "print", "runtime.wasm"))
     return (work / "runtime.wasm").read_bytes()
+
+
+def check_restorable(text: str) -> None:
+    """Refuse a component, given as text, that has state which `worker/snapshot.py` cannot see."""
+    if found := _UNSEEN_STATE.search(text):
+        raise RuntimeNotBuilt(f"{found[0].strip()} changes state that is not restored after a task")
+    if len(_MEMORY.findall(text)) != RUNTIME_MEMORIES:
+        raise RuntimeNotBuilt(f"the runtime must define {RUNTIME_MEMORIES} memories")
+    if text.count("(canon resource.new ") != _HANDLE_KINDS:
+        raise RuntimeNotBuilt("the runtime creates handles that adapter.c does not report")
 
 
 def _componentize(module: str, work: Path) -> None:
@@ -100,7 +119,8 @@ def _build_adapter(work: Path) -> None:
     assert version is not None, "WASI has a version"
     _zig_cc(
         work,
-        *("adapter.c", "-o", "core.wasm", f'-DV="{version[0]}"', "-DEXACT_ALARMS"),
+        *("adapter.c", "-o", "core.wasm", f'-DV="{version[0]}"'),
+        *("-DEXACT_ALARMS", "-DNOTES_HANDLES"),
         *("-target", "wasm32-freestanding", "-nostdlib", "-Oz", "-s", "-Wl,--no-entry"),
         *("-std=gnu11", "-fno-builtin", "-Wl,-z,stack-size=8192"),
     )

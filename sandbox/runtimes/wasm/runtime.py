@@ -15,9 +15,9 @@ from sandbox.hostcall import FROM_WORKER, AttemptLimits, Faulted, FaultKind, Rea
 from sandbox.runtimes.base import Exit, Image, StartFailed, Worker
 from sandbox.runtimes.memfile import Memfile
 from sandbox.runtimes.python import released
-from sandbox.runtimes.python.source import agent_source, released_a2a_order
+from sandbox.runtimes.python.source import agent_source, released_a2a_order, runtime_digest
 from sandbox.runtimes.wasm.compiler import Compiler, WasmImage, read_wasm, shared_parts
-from sandbox.runtimes.wasm.forks import FORKS_MAX, Template
+from sandbox.runtimes.wasm.forks import FORKS_MAX, ForkSlots, Template
 from sandbox.runtimes.wasm.imports import import_failure
 from sandbox.runtimes.wasm.kept import Code, CodePart, KeptCode
 from sandbox.runtimes.wasm.schemas import SchemaQueries, may_be_typed
@@ -78,7 +78,7 @@ class WasmRuntime:
         self._zygote = zygote
         self._compiler = compiler
         self._kept = kept
-        self._room = trio.CapacityLimiter(FORKS_MAX)
+        self._room = ForkSlots(FORKS_MAX)
         self._early_calls: dict[str, str] = {}  # by CID
         self.import_failures: dict[tuple[str, str], str] = {}  # by agent and CID
         self._unchecked: dict[str, Image] = {}  # each agent's new Python code, until it starts
@@ -187,8 +187,15 @@ class WasmRuntime:
                 self._early_calls[code.cid] = worker.early_call
             return worker
 
+        # A stored runtime of another version may have state that this worker does not check.
+        is_bundled = code.parts["runtime"].digest == runtime_digest()
         template = Template(
-            self._zygote, modules, start, room=self._room, imports_s=agent.wall_clock_s
+            self._zygote,
+            modules,
+            start,
+            room=self._room,
+            imports_s=agent.wall_clock_s,
+            keeps_forks=is_bundled,
         )
         return PythonImage(code.cid, code.manifest.digest, template)
 

@@ -1,11 +1,12 @@
 """The part of the Python runtime that is built into its component.
 
 An agent's modules, the SDK among them, come as data; nothing is built for them.
-There are two orders, each a line of text:
+There are three orders, each a line of text:
 
     compile JSON          {"main": name, "modules": {name: [is_package, path, source]}}
                           answers a bundle: the same with compiled code, as one line
     run BUNDLE ⏎ MORE     answers what `akshi_main.run` of the bundle answers
+    task                  follows `run`, and answers what `akshi_main.run_task` answers
 
 `run` makes no host call before `akshi_main` does, and leaves the key for hashes to it.
 """
@@ -147,6 +148,8 @@ class WitWorld:
     """What the component exports."""
 
     def run(self, order: str) -> str:
+        if order == "task":
+            return sys.modules["akshi_main"].run_task()
         random.seed = _seed
         if order.startswith("compile "):
             akshi_hash.begin(os.urandom(24))

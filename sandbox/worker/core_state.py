@@ -1,0 +1,93 @@
+"""Find the memories and mutable globals of the Python runtime's instance.
+
+Wasmtime's API has no way from a component to its core instances. But a core instance's handle is
+only the store's ID and an index, in the order of instantiation, so this module builds the handles
+itself. Everything else is the public C API. An index beyond the last instance aborts the process,
+so the search stops at the last memory.
+"""
+
+import ctypes
+import itertools
+from collections.abc import Iterator
+from ctypes import byref
+from typing import Any, Final
+
+import wasmtime
+from wasmtime import _ffi as ffi
+from wasmtime import component
+
+from sandbox.worker.settings import RUNTIME_MEMORIES
+
+_INSTANCES_MAX: Final = 18  # the runtime has this many core modules, and instantiates each
+# Without argument types, which ctypes would check in each of 250 calls per task.
+_get_global: Final = ffi.dll["wasmtime_global_get"]
+_get_global.restype = None
+
+
+class CoreState:
+    """The exported memories and mutable globals in the store of the component function `run`.
+
+    The modules of the interpreter share one memory and all their globals, which the module that
+    defines the memory exports. The two WASI adapters have private globals, but no indirect calls,
+    and leave those globals as they found them.
+    """
+
+    def __init__(self, store: wasmtime.Store, run: component.Func) -> None:
+        self._context = store._context()
+        self._memories: list[Any] = []
+        globals_: list[Any] = []
+        store_id = ctypes.c_uint64.from_buffer(run._func).value  # the first field of each handle
+        for index in range(_INSTANCES_MAX):
+            exports = list(self._exports(ffi.wasmtime_instance_t(store_id, index)))
+            memories = [e.of.memory for e in exports if e.kind == ffi.WASMTIME_EXTERN_MEMORY.value]
+            if memories:
+                self._memories += memories
+                globals_ += [export.of.global_ for export in exports if self._is_variable(export)]
+            if len(self._memories) >= RUNTIME_MEMORIES:
+                break
+        self._globals = (ffi.wasmtime_global_t * len(globals_))(*globals_)
+        self._values = (ffi.wasmtime_val_t * len(globals_))()
+        self._readings = [
+            (self._context, _item_at(self._globals, at), _item_at(self._values, at))
+            for at in range(len(globals_))
+        ]
+
+    def memories(self) -> list[range]:
+        """Return the addresses that each memory has now."""
+        found = []
+        for memory in self._memories:
+            data = ffi.wasmtime_memory_data(self._context, byref(memory))
+            start = ctypes.addressof(data.contents)
+            size = ffi.wasmtime_memory_data_size(self._context, byref(memory))
+            found.append(range(start, start + size))
+        return found
+
+    def globals(self) -> list[int]:
+        """Return the current value of each mutable global. All of them are 32-bit integers."""
+        list(itertools.starmap(_get_global, self._readings))
+        words = memoryview(self._values).cast("B").cast("i")
+        first = ffi.wasmtime_val_t.of.offset // words.itemsize
+        return words[first :: ctypes.sizeof(ffi.wasmtime_val_t) // words.itemsize].tolist()
+
+    def _exports(self, instance: Any) -> Iterator[Any]:
+        name = ctypes.POINTER(ctypes.c_char)()
+        name_size = ctypes.c_size_t()
+        for at in itertools.count():
+            export = ffi.wasmtime_extern_t()
+            if not ffi.wasmtime_instance_export_nth(
+                self._context, byref(instance), at, byref(name), byref(name_size), byref(export)
+            ):
+                return
+            yield export
+
+    def _is_variable(self, export: Any) -> bool:
+        if export.kind != ffi.WASMTIME_EXTERN_GLOBAL.value:
+            return False
+        kind = ffi.wasmtime_global_type(self._context, byref(export.of.global_))
+        is_mutable = ffi.wasm_globaltype_mutability(kind) == ffi.WASM_VAR.value
+        ffi.wasm_globaltype_delete(kind)
+        return bool(is_mutable)
+
+
+def _item_at(array: Any, index: int) -> Any:
+    return byref(array, index * ctypes.sizeof(array._type_))
