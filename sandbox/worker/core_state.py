@@ -19,9 +19,10 @@ from wasmtime import component
 from sandbox.worker.settings import RUNTIME_MEMORIES
 
 _INSTANCES_MAX: Final = 18  # the runtime has this many core modules, and instantiates each
-# Without argument types, which ctypes would check in each of 250 calls per task.
-_get_global: Final = ffi.dll["wasmtime_global_get"]
-_get_global.restype = None
+# This takes plain addresses. With objects for 250 globals, each fork would copy their pages.
+_get_global: Final = ctypes.PYFUNCTYPE(None, *3 * [ctypes.c_void_p])(
+    ("wasmtime_global_get", ffi.dll)
+)
 
 
 class CoreState:
@@ -47,10 +48,6 @@ class CoreState:
                 break
         self._globals = (ffi.wasmtime_global_t * len(globals_))(*globals_)
         self._values = (ffi.wasmtime_val_t * len(globals_))()
-        self._readings = [
-            (self._context, _item_at(self._globals, at), _item_at(self._values, at))
-            for at in range(len(globals_))
-        ]
 
     def memories(self) -> list[range]:
         """Return the addresses that each memory has now."""
@@ -64,7 +61,9 @@ class CoreState:
 
     def globals(self) -> list[int]:
         """Return the current value of each mutable global. All of them are 32-bit integers."""
-        list(itertools.starmap(_get_global, self._readings))
+        context = ctypes.addressof(self._context.contents)
+        for handle, value in zip(_addresses(self._globals), _addresses(self._values), strict=True):
+            _get_global(context, handle, value)
         words = memoryview(self._values).cast("B").cast("i")
         first = ffi.wasmtime_val_t.of.offset // words.itemsize
         return words[first :: ctypes.sizeof(ffi.wasmtime_val_t) // words.itemsize].tolist()
@@ -89,5 +88,7 @@ class CoreState:
         return bool(is_mutable)
 
 
-def _item_at(array: Any, index: int) -> Any:
-    return byref(array, index * ctypes.sizeof(array._type_))
+def _addresses(array: Any) -> range:
+    """Return the address of each item of a ctypes array."""
+    start = ctypes.addressof(array)
+    return range(start, start + ctypes.sizeof(array), ctypes.sizeof(array._type_))

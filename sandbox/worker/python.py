@@ -99,12 +99,12 @@ class PythonRuntime:
 
     def load(self, bundle: bytes, channel: Channel) -> Guest:
         """Create the guest for a Python agent from its compiled module bundle."""
-        return self._guest(channel, f"run {bundle.decode()}\n")
+        return self._guest(channel, lambda: f"run {bundle.decode()}\n")
 
     def compile(self, request: bytes) -> bytes:
         """Compile the modules of an agent, and return its bundle. Raises ContractBroken."""
         limits = AttemptLimits(fuel=settings.BUNDLE_FUEL, memory_bytes=settings.BUNDLE_MEMORY_BYTES)
-        guest = self._guest(_Zeros(), f"compile {request.decode()}", text_bytes_max=None)
+        guest = self._guest(_Zeros(), lambda: f"compile {request.decode()}", text_bytes_max=None)
         match guest.run(Run(limits, "")):
             case GuestReturned(ok=True, text=bundle):
                 return bundle.encode()
@@ -113,7 +113,7 @@ class PythonRuntime:
             case fault:
                 raise contract.ContractBroken(fault.why)
 
-    def _guest(self, channel: Channel, modules: str, **more: int | None) -> Guest:
+    def _guest(self, channel: Channel, modules: Callable[[], str], **more: int | None) -> Guest:
         assert self._loaded is not None, "loaded before the fork"
         return Guest(self.engine, self._loaded, channel, modules=modules, **more)
 
