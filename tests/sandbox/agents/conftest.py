@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from akshi_mesh.process.home import shared_cache
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.supervisor import Supervisor
 from sandbox.runtimes.wasm.compiler import Compiler
@@ -34,7 +35,7 @@ async def start(nursery: trio.Nursery, cache: Path) -> AsyncIterator[Callable[..
         node.approved.update(approved or {})
         await nursery.start(zygote.run)
         host_context = node.host_context(random_bytes=os.urandom)
-        compiler = Compiler(zygote, directory=cache, key=bytes(32))
+        compiler = Compiler(zygote, directory=cache, key=bytes(32), shared=shared_cache(os.environ))
         supervisor = Supervisor(
             specs or (hostile(wall_clock_s=0.5), echo()),
             host_context=host_context,

@@ -82,6 +82,15 @@ async def test_every_attack_kills_only_the_fork(zygote):
                 await assert_violation(fork, attack)
 
 
+async def test_fork_has_no_means_of_changing_the_snapshot(zygote):
+    async with (
+        await template_of(zygote) as template,
+        await running_fork_of(zygote, template) as fork,
+    ):
+        await order(fork, "change the snapshot")
+        assert await fork.receive() == GuestReturned(True, "EBADF EFAULT", 0)
+
+
 async def test_every_attack_kills_a_template(zygote):
     # A template may add filters, and signaling another process fails without killing it.
     for attack in hostile.ATTACKS.keys() - {"another filter", "tgkill another"}:

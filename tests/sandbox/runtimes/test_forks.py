@@ -1,4 +1,4 @@
-"""Each task of a Python agent is a fork of its template, and shares nothing with other tasks."""
+"""The tasks of a Python agent run in forks of its template, and share nothing with each other."""
 
 import json
 from pathlib import Path
