@@ -218,7 +218,7 @@ test-engine: $(DEV) ## build the patched wasmtime engine, switch to it, and test
 	$(BIN)/akshi-node advisories check
 	$(BIN)/python -m pytest tests/sandbox/worker/test_*.py tests/sandbox/wasi/test_*.py \
 		$(patsubst %,tests/sandbox/agents/test_%.py,compile runtime zygote_client) \
-		$(patsubst %,tests/sandbox/runtimes/test_%.py,forks precompile source)
+		$(patsubst %,tests/sandbox/runtimes/test_%.py,forks restored_forks precompile source)
 
 # That release writes its homes, a backup and audit bundles.
 record-release: $(DEV) ## record the data that a release stores: COMMIT=…

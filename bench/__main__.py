@@ -17,6 +17,7 @@ from functools import partial
 from akshi_mesh.config.model import TelemetryConfig
 from akshi_mesh.process.logs import configure_logs
 from bench import (
+    agent_memory,
     anywhere,
     assistant_cost,
     assistant_tools,
@@ -100,6 +101,7 @@ def _long_promises(options: argparse.Namespace) -> Sequence[Promise]:
         *fleet.promises(options.long),
         *pools.promises(options.long),
         *batches.promises(options.long, options.rounds),
+        agent_memory.PROMISE,
         *libraries.promises(options.long, options.rounds),
         *postgres.promises(options.long, options.rounds),
         *orders.promises(options.long, options.rounds),

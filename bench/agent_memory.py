@@ -3,6 +3,8 @@
 Each row uses a new node, from startup until each of its agents has completed one task. Memory is
 the proportional set size of all its processes plus their memfd files. The row that compiles the
 Python runtime takes about a minute.
+
+`PROMISE` compares what each additional Python agent costs with a release that has no snapshots.
 """
 
 import contextlib
@@ -10,14 +12,22 @@ import os
 import tempfile
 import threading
 from collections import defaultdict
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
 import pypdfium2
 
-from testnet.processes import NodeProcess, agent, running_nodes
+from bench.batches import FORK_PER_TASK
+from bench.figure import Promise, Sample
+from bench.local_node import temporary_directory
+from bench.peers import contest
+from bench.previous_release import command_at
+from testnet.processes import COMMAND, NodeProcess, agent, running_nodes
 
 POLL_S: Final = 0.25
+MORE_AGENTS: Final = 8
+_HELLO: Final = "def answer(task):\n    return task.text\n"
 _PYTHON: Final = '[[agents]]\nname = "{name}"\nsource = "{folder}/hello.py"\n'
 _NATIVE: Final = """[[agents]]
 name = "native"
@@ -37,7 +47,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="akshi") as name:
         folder = Path(name, "files")
         folder.mkdir()
-        (folder / "hello.py").write_text("def answer(task):\n    return task.text\n")
+        (folder / "hello.py").write_text(_HELLO)
         with contextlib.closing(pypdfium2.PdfDocument.new()) as pdf:
             pdf.new_page(595, 842)
             pdf.save(folder / "page.pdf")
@@ -57,9 +67,10 @@ def main() -> None:
             print(f"{peak_mib(Path(name, str(index)), config):5} MiB  {kind}", flush=True)
 
 
-def peak_mib(home: Path, config: str) -> int:
+def peak_mib(home: Path, config: str, command: Sequence[str] = COMMAND) -> int:
     """Run a node with `config`, send each agent a task, and return the peak memory in MiB."""
     node = NodeProcess.create("node", home, config)
+    node.command = command
     samples = [0]
     is_over = threading.Event()
 
@@ -95,7 +106,19 @@ def _bytes_of(node: int) -> int:
                 if str(link.readlink()).startswith("/memfd:"):
                     state = link.stat()
                     files[state.st_ino] = state.st_size
+            files |= _snapshots_of(pid)
     return (mapped_kib << 10) + sum(files.values())
+
+
+def _snapshots_of(pid: int) -> dict[int, int]:
+    """Return the used bytes of a template's snapshot by its inode. No descriptor refers to it."""
+    sizes = defaultdict[int, int](int)
+    for line in Path(f"/proc/{pid}/maps").read_text().splitlines():
+        addresses, permissions, _, _, inode, *name = line.split()
+        if permissions == "rw-p" and "/memfd:snapshot" in name:
+            start, end = (int(address, 16) for address in addresses.split("-"))
+            sizes[int(inode)] += end - start
+    return sizes
 
 
 def _family(node: int) -> list[int]:
@@ -110,6 +133,22 @@ def _family(node: int) -> list[int]:
         family += children[pid]
     return family
 
+
+def _mib_per_agent(command: Sequence[str]) -> float:
+    with temporary_directory() as folder:
+        (folder / "hello.py").write_text(_HELLO)
+        agents = [_PYTHON.format(name=f"a{at}", folder=folder) for at in range(1 + MORE_AGENTS)]
+        peak_mib(folder / "warm-up", agents[0], command)
+        with_one = peak_mib(folder / "one", agents[0], command)
+        return (peak_mib(folder / "all", "".join(agents), command) - with_one) / MORE_AGENTS
+
+
+def _against_forks() -> Sample:
+    release = command_at(FORK_PER_TASK, contest.ENVIRONMENTS)
+    return Sample(_mib_per_agent(COMMAND), _mib_per_agent(release))
+
+
+PROMISE: Final = Promise("agent_memory_vs_forks", "MiB", 1.15, 1, _against_forks)
 
 if __name__ == "__main__":
     main()

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from akshi_mesh.features.trust import operations as trust
-from bench.figure import NO_GOAL, Promise, Sample
+from bench.figure import Promise, Sample
 from bench.local_node import cpu_s, temporary_directory, tree_cpu_s
 from bench.peers import contest, model
 from bench.peers.orders import TEXT
@@ -36,6 +36,7 @@ WAITING_TASKS: Final = 320  # for the comparison with the previous release: five
 SINGLE_TASKS: Final = 200
 POLL_S: Final = 0.02
 REAPED_S: Final = 0.3  # a child's CPU time is added to its parent's only once it is reaped
+FORK_PER_TASK: Final = "0d406cc91"  # version 0.11, which forks for each task
 REDIS: Final = "redis-server=8.8.0"
 
 ClientCommand = Callable[[Path], Sequence[str | Path]]  # runs the inputs in a file
@@ -212,6 +213,10 @@ def promises(scale: float, rounds: int) -> tuple[Promise, ...]:
         release = command_at(RELEASE, contest.ENVIRONMENTS)
         return measure(partial(_with_map, akshi=release), "prompter", few)
 
+    def small_with_forks() -> BatchCost:
+        release = command_at(FORK_PER_TASK, contest.ENVIRONMENTS)
+        return measure(partial(_with_map, akshi=release), "plain", count)
+
     def latency(target: str) -> Sample:
         return _latencies(round(SINGLE_TASKS * scale))[target]
 
@@ -233,8 +238,9 @@ def promises(scale: float, rounds: int) -> tuple[Promise, ...]:
     return (
         Promise("map_cpu_vs_ask", "ms", 0.9, 0.5, partial(median, "cpu_ms", small, with_ask)),
         Promise(
-            "map_cpu_vs_celery", "ms", NO_GOAL, 2.5, partial(median, "cpu_ms", small, celery_small)
+            "map_cpu_vs_forks", "ms", 0.7, 0.5, partial(median, "cpu_ms", small, small_with_forks)
         ),
+        Promise("map_cpu_vs_celery", "ms", 3, 1.5, partial(median, "cpu_ms", small, celery_small)),
         Promise(
             "map_waiting_vs_celery",
             "s",

@@ -2,7 +2,8 @@
 
 The zygote preloads wasmtime, and forks a child for each job: compiling, running guests
 (`guest.py`), or serving an agent's database (`database.py`). A child confines itself (`confine.py`)
-before it processes any guest data. Nothing here loads the node, its keys or trio.
+before it processes any guest data. Python agents run in forks of a template (`template.py`).
+Nothing here loads the node, its keys or trio.
 """
 
 from sandbox.worker import engine_library

@@ -83,9 +83,9 @@ class CoreState:
         if export.kind != ffi.WASMTIME_EXTERN_GLOBAL.value:
             return False
         kind = ffi.wasmtime_global_type(self._context, byref(export.of.global_))
-        is_mutable = ffi.wasm_globaltype_mutability(kind) == ffi.WASM_VAR.value
+        mutability: Any = ffi.wasm_globaltype_mutability(kind)
         ffi.wasm_globaltype_delete(kind)
-        return bool(is_mutable)
+        return bool(mutability == ffi.WASM_VAR.value)
 
 
 def _addresses(array: Any) -> range:

@@ -321,6 +321,14 @@ def test_schedule_text_is_trusted_but_its_task_inherits_journal_label(mesh):
     assert not why(mesh, mesh.ann.client.call(schedules.run, "twin").task)
 
 
+def test_restored_fork_has_no_data_label_or_staged_entry_of_a_failed_task(mesh):
+    hide = "akshi.kept = read('/notes/a'); journal.append('t', 'staged by a failure'); 1 / 0"
+    failed = mesh.ann.client.call(tasks.wait, send(mesh.ann, "twin", hide), wait_s=WAIT_S)
+    assert failed["state"] == "TASK_STATE_FAILED"
+    look = "leak(1); out = hasattr(akshi, 'kept'), 'staged by' in str(journal.read())"
+    assert outcome(mesh, send(mesh.ann, "twin", look)) == "(False, False)"
+
+
 def test_new_conversation_is_clean_but_supplied_history_is_private(mesh):
     assert not asks(mesh, "dirty", "leak(task.history)", context_id="new")
     history = [{"messageId": "m", "role": "ROLE_AGENT", "parts": [{"text": "rent"}]}]
