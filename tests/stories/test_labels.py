@@ -322,7 +322,7 @@ def test_schedule_text_is_trusted_but_its_task_inherits_journal_label(mesh):
 
 
 def test_restored_fork_has_no_data_label_or_staged_entry_of_a_failed_task(mesh):
-    hide = "akshi.kept = read('/notes/a'); journal.append('t', 'staged by a failure'); 1 / 0"
+    hide = "journal.append('t', 'staged by a failure'); akshi.kept = read('/notes/a'); 1 / 0"
     failed = mesh.ann.client.call(tasks.wait, send(mesh.ann, "twin", hide), wait_s=WAIT_S)
     assert failed["state"] == "TASK_STATE_FAILED"
     look = "leak(1); out = hasattr(akshi, 'kept'), 'staged by' in str(journal.read())"

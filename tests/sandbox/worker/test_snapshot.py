@@ -14,7 +14,7 @@ from sandbox.runtimes.python.build import RuntimeNotBuilt, check_restorable
 from sandbox.worker import snapshot as module
 from sandbox.worker.core_state import CoreState
 from sandbox.worker.guest import WasmEngine
-from sandbox.worker.snapshot import Snapshot
+from sandbox.worker.snapshot import GuestSnapshot
 
 pytestmark = pytest.mark.skipif(seccomp.table() is None, reason="templates need Linux")
 
@@ -60,7 +60,7 @@ class Guest:
 
 
 def snapshot_of(guest):
-    snapshot = Snapshot(seccomp.table())
+    snapshot = GuestSnapshot(seccomp.table())
     snapshot.take(guest.state)
     snapshot.seal()
     return snapshot
@@ -123,7 +123,7 @@ def test_kernel_that_discards_no_pages_fails_the_self_test_without_harm(monkeypa
     ids=["write", "truncate", "map"],
 )
 def test_descriptor_cannot_change_the_snapshot_even_before_it_is_closed(change):
-    snapshot = Snapshot(seccomp.table())
+    snapshot = GuestSnapshot(seccomp.table())
     with pytest.raises(PermissionError):
         change(snapshot.descriptor)
     snapshot.seal()
