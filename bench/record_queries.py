@@ -13,6 +13,7 @@ import random
 import statistics
 import time
 from collections import Counter
+from collections.abc import Callable
 from functools import cache, partial
 from typing import Any, Final, NamedTuple
 
@@ -32,6 +33,7 @@ ADDITIONS: Final = 100_000
 TIMED_ADDITIONS: Final = 101
 GROUPS: Final = 50
 TIMED_SUMS: Final = 10  # in each round, because the kernel counts CPU time in steps of 10 ms
+TIMED_LISTS: Final = 100
 Items = dict[str, dict[str, Any]]
 
 
@@ -47,6 +49,10 @@ class _UpdateCosts(NamedTuple):
 
 class _SumCosts(NamedTuple):
     cpu_s: float
+
+
+class _ListCosts(NamedTuple):
+    cpu_ms: float
 
 
 class _CounterCosts(NamedTuple):
@@ -65,6 +71,7 @@ def promises(scale: float, rounds: int) -> list[Promise]:
     updates = cache(lambda: [_updates(imported) for _ in range(rounds)])
     counters = cache(lambda: _counters(additions, rounds))
     sums = cache(lambda: _sums(imported, rounds))
+    lists = cache(lambda: _lists(compared, rounds))
     return [
         Promise(key, unit, must, goal, partial(median_of, runs, cost))
         for key, unit, must, goal, runs, cost in (
@@ -73,6 +80,7 @@ def promises(scale: float, rounds: int) -> list[Promise]:
             ("first_find_vs_couchdb", "s", 1.5, 0.7, first, "first_page_s"),
             ("find_growth", "ms", 1.5, 1.0, sizes, "by_expiry_ms"),
             ("find_two_fields_growth", "ms", NO_GOAL, NO_GOAL, sizes, "by_price_ms"),
+            ("list_vs_find", "ms", 2.0, 1.0, lists, "cpu_ms"),
             ("indexed_update_cost", "s", 1.5, 1.2, updates, "cpu_s"),
             ("counter_growth", "ms", 1.3, 1.0, counters, "add_and_get_ms"),
             ("grouped_sum_cost", "s", 1.3, 1.15, sums, "cpu_s"),
@@ -157,6 +165,30 @@ def _updates(count: int) -> tuple[_UpdateCosts, _UpdateCosts]:
             read()
             costs.append(_UpdateCosts(idle_cpu_s([pid_of(node)]) - before_s))
     return costs[0], costs[1]
+
+
+def _lists(count: int, rounds: int) -> list[tuple[_ListCosts, _ListCosts]]:
+    """Return the node's CPU time for a page of `list` with a filter, and for that of `find`."""
+    suppliers = [f"Supplier {number}" for number in range(TIMED_LISTS)]
+    with temporary_directory() as path, running_node(path, "office") as node:
+        node.client.records(JOURNAL).update_many(_items(count), atomic=False)
+
+        def listed(supplier: str) -> Any:
+            where = {"supplier": supplier}
+            return node.client.call(operations.list_, JOURNAL, where=where, limit=PAGE)
+
+        def found(supplier: str) -> Any:
+            conditions = [("supplier", "==", supplier)]
+            return node.client.call(operations.find, JOURNAL, conditions, limit=PAGE)
+
+        def costs(page_of: Callable[[str], Any]) -> _ListCosts:
+            before_s = idle_cpu_s([pid_of(node)])
+            for supplier in suppliers:
+                page_of(supplier)
+            return _ListCosts(1_000 * (idle_cpu_s([pid_of(node)]) - before_s) / TIMED_LISTS)
+
+        assert listed(suppliers[0])["records"] == found(suppliers[0])["records"] != []
+        return [(costs(listed), costs(found)) for _ in range(rounds)]
 
 
 def _sums(count: int, rounds: int) -> list[tuple[_SumCosts, _SumCosts]]:
