@@ -51,6 +51,22 @@ async def test_tasks_share_no_state_and_no_randomness(python, has_templates):
     await wait_no_process(python.zygote)
 
 
+OPENS_RECORDS = """\
+import akshi, sys
+def answer(task):
+    before = set(sys.modules)
+    akshi.records("jobs")
+    return str(sorted(set(sys.modules) - before))
+"""
+
+
+async def test_task_that_opens_records_imports_nothing(python):
+    worker = await python.worker(OPENS_RECORDS)
+    assert await python.run(worker, "x", Host()) == "[]"
+    worker.close()
+    await wait_no_process(python.zygote)
+
+
 LEAVES = """\
 import builtins, gc, time
 def answer(task):
