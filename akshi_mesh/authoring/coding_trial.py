@@ -19,8 +19,8 @@ from sandbox.models.openai import written_models
 from sandbox.models.traits import ModelTraits
 from sandbox.runtimes.native import workspace_jail
 from sandbox.runtimes.native.loopback import tasks
-from sandbox.runtimes.native.loopback.calls import json_response
 from sandbox.runtimes.native.loopback.endpoints import MODEL_HOSTS
+from sandbox.runtimes.native.loopback.json_responses import json_response
 from sandbox.runtimes.native.loopback.last_prompt import KEPT
 from sandbox.runtimes.native.loopback.network import JailSockets
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse

@@ -39,7 +39,7 @@ from sandbox.pacing.rate import LoopShare
 from sandbox.runtimes.base import ProcessLabel
 from sandbox.runtimes.native.image import NativeImage
 from sandbox.runtimes.native.loopback import tasks
-from sandbox.runtimes.native.loopback.calls import refusal
+from sandbox.runtimes.native.loopback.json_responses import refusal
 from sandbox.runtimes.native.loopback.network import JailSockets, ProgramNetwork
 from sandbox.runtimes.native.loopback.server import LOOPBACK, WebRequest, WebResponse
 from sandbox.runtimes.native.program import Program, probe, running

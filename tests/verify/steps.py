@@ -25,8 +25,8 @@ from sandbox.hostcall import GuestReturned, Run
 from sandbox.postgres.address import DatabaseAddress
 from sandbox.rules.postgres_grants import PostgresGrant
 from sandbox.runtimes.base import DATABASE_MARK, STEP_HASH_PREFIX, Exit
-from sandbox.runtimes.native.loopback.calls import TaskCalls
 from sandbox.runtimes.native.loopback.postgres.pipe import DatabasePipe
+from sandbox.runtimes.native.loopback.task_calls import TaskCalls
 from sync.clock import Moment
 from sync.tasks import running
 from tests.verify.approvals import TABLES, PayingNode, TwoSlots

@@ -57,9 +57,9 @@ from sandbox.runtimes.native.load import is_crowded
 from sandbox.runtimes.native.loopback import conversation, tasks
 from sandbox.runtimes.native.loopback.a2a import A2AClient
 from sandbox.runtimes.native.loopback.a2a_link import A2ALink
-from sandbox.runtimes.native.loopback.calls import refusal
 from sandbox.runtimes.native.loopback.cancellations import ToolCancellations
 from sandbox.runtimes.native.loopback.endpoints import TOO_LARGE
+from sandbox.runtimes.native.loopback.json_responses import refusal
 from sandbox.runtimes.native.loopback.network import JailSockets, ProgramNetwork
 from sandbox.runtimes.native.loopback.server import LOOPBACK, WebRequest, WebResponse
 from sandbox.runtimes.native.loopback.task_finder import TaskFinder

@@ -22,7 +22,7 @@ from sandbox.gate import Request, whole
 from sandbox.hostcall import Answer, Call
 from sandbox.rules.approvals import ApprovalRule
 from sandbox.rules.endpoint import EndpointRule
-from sandbox.runtimes.native.loopback.calls import TaskCalls
+from sandbox.runtimes.native.loopback.task_calls import TaskCalls
 from sync.tasks import running
 from tests.faults.engine_node import ALICE, NOW, Node
 from tests.sandbox.fakes import PARTS, FakeNode, asked, spec, task

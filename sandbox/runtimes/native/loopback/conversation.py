@@ -16,7 +16,8 @@ from typing import Final
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats import json_cbor
 from sandbox.models.protocol import body_of, table_of
-from sandbox.runtimes.native.loopback.calls import TASK_HEADER, HostCalls, json_response
+from sandbox.runtimes.native.loopback.calls import TASK_HEADER, HostCalls
+from sandbox.runtimes.native.loopback.json_responses import json_response
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 from sandbox.runtimes.native.loopback.task_finder import TaskFinder
 from sandbox.runtimes.native.loopback.tasks import Message, ProgramTask, name_in, text_of

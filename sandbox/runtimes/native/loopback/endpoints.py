@@ -27,8 +27,10 @@ from sandbox.models.traits import ModelTraits
 from sandbox.rules.endpoint import Url
 from sandbox.runtimes.native.in_jail.acp.akshi_mcp import url_hash
 from sandbox.runtimes.native.loopback import s3
-from sandbox.runtimes.native.loopback.calls import HostCalls, json_response, refusal, web
+from sandbox.runtimes.native.loopback.calls import HostCalls
 from sandbox.runtimes.native.loopback.dropped_headers import DroppedCredentials, without_tracing
+from sandbox.runtimes.native.loopback.fetches import web
+from sandbox.runtimes.native.loopback.json_responses import json_response, refusal
 from sandbox.runtimes.native.loopback.last_prompt import LastPrompt
 from sandbox.runtimes.native.loopback.models import ask_model
 from sandbox.runtimes.native.loopback.peers import ask_peer, card_of

@@ -26,7 +26,8 @@ from sandbox.models.protocol import (
     request_in,
 )
 from sandbox.pacing.keep_alive import StreamEnd, Write
-from sandbox.runtimes.native.loopback.calls import HostCalls, json_response
+from sandbox.runtimes.native.loopback.calls import HostCalls
+from sandbox.runtimes.native.loopback.json_responses import json_response
 from sandbox.runtimes.native.loopback.last_prompt import LastPrompt
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 

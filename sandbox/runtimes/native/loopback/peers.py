@@ -14,7 +14,8 @@ from sandbox.formats.a2a import v0_3
 from sandbox.formats.a2a.protocol import RPC, V0_3, V1_0, WORKING, WRONG_SHAPE, rpc_result
 from sandbox.formats.mcp import BAD_PARAMS, REFUSED, Json, RpcError, program_info
 from sandbox.models.protocol import body_of, table_of
-from sandbox.runtimes.native.loopback.calls import HostCalls, json_response
+from sandbox.runtimes.native.loopback.calls import HostCalls
+from sandbox.runtimes.native.loopback.json_responses import json_response
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 
 _UNSUPPORTED: Final = -32004

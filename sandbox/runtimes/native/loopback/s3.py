@@ -23,13 +23,8 @@ from sandbox.pacing.keep_alive import Write
 from sandbox.rules.endpoint import ObjectUrl, Url, named_rules
 from sandbox.rules.s3_grants import BUCKET, is_for_s3
 from sandbox.rules.s3_responses import XML_HEADERS, error_body
-from sandbox.runtimes.native.loopback.calls import (
-    TASK_HEADER,
-    HostCalls,
-    OpenCall,
-    response_of,
-    start_fetch,
-)
+from sandbox.runtimes.native.loopback.calls import TASK_HEADER, HostCalls, OpenCall
+from sandbox.runtimes.native.loopback.fetches import response_of, start_fetch
 from sandbox.runtimes.native.loopback.s3_retries import OPERATION_HEADER, RetriedWrite
 from sandbox.runtimes.native.loopback.server import BODY_BYTES_MAX, WebRequest, WebResponse
 

@@ -17,14 +17,9 @@ from sandbox.capabilities.reserved_urls import url_starts_with
 from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.formats.original import Original
 from sandbox.hostcall import Argument
-from sandbox.runtimes.native.loopback.calls import (
-    ENDED,
-    TASK_HEADER,
-    ClientCalls,
-    HostCalls,
-    OpenCall,
-)
+from sandbox.runtimes.native.loopback.calls import TASK_HEADER, HostCalls, OpenCall
 from sandbox.runtimes.native.loopback.server import WaitClosed, WebRequest
+from sandbox.runtimes.native.loopback.task_calls import ENDED, ClientCalls
 from sandbox.runtimes.native.loopback.tasks import HOST, PATHS, ProgramTask, TaskTable, name_in
 
 CANCELLED_MAX: Final = 1_024  # after this many cancellations, new tasks get a new process

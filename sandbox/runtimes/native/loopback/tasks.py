@@ -22,10 +22,12 @@ from sandbox.pacing.signal import Signal
 from sandbox.rules.reserved_hosts import NATIVE_HOST
 from sandbox.runtimes.base import Assignment
 from sandbox.runtimes.native.in_jail.runner.frames import step_id
-from sandbox.runtimes.native.loopback.calls import TASK_HEADER, OpenCall, TaskCalls, json_response
+from sandbox.runtimes.native.loopback.calls import TASK_HEADER, OpenCall
+from sandbox.runtimes.native.loopback.json_responses import json_response
 from sandbox.runtimes.native.loopback.last_prompt import LastPrompt
 from sandbox.runtimes.native.loopback.refused_downloads import RefusedDownloads
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
+from sandbox.runtimes.native.loopback.task_calls import TaskCalls
 
 HOST: Final = NATIVE_HOST
 PATHS: Final = ("/task", "/answer")

@@ -31,7 +31,8 @@ from sandbox.formats.mcp import (
 from sandbox.hostcall import Argument
 from sandbox.models.protocol import body_of
 from sandbox.pacing.keep_alive import QUIET_S, StreamEnd, Write
-from sandbox.runtimes.native.loopback.calls import JSON_HEADERS, HostCalls, refusal
+from sandbox.runtimes.native.loopback.calls import HostCalls
+from sandbox.runtimes.native.loopback.json_responses import JSON_HEADERS, refusal
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 
 # Model providers do not allow dots in tool names.

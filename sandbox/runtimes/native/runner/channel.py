@@ -31,7 +31,7 @@ from sandbox.runtimes.native.in_jail.runner.frames import (
     AddressedParser,
     addressed,
 )
-from sandbox.runtimes.native.loopback.calls import ENDED, ClientCalls
+from sandbox.runtimes.native.loopback.task_calls import ENDED, ClientCalls
 from sandbox.runtimes.native.loopback.tasks import ProgramTask, TaskTable
 from sandbox.runtimes.native.output import ProgramLog
 

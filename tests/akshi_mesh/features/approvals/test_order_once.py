@@ -12,7 +12,7 @@ import trio
 import trio.testing
 
 from akshi_mesh.features.task import operations as tasks
-from sandbox.runtimes.native.loopback import calls
+from sandbox.runtimes.native.loopback import task_calls
 from sandbox.runtimes.native.program import COMMAND
 from tests.akshi_mesh.features.approvals.local_world import World, only, yes
 from tests.promises import world
@@ -124,7 +124,7 @@ def test_order_is_placed_once_after_a_timeout_and_a_restart(shop, kind, tier):
 
 
 async def test_program_that_is_killed_keeps_its_request(nursery, folder, monkeypatch):
-    monkeypatch.setattr(calls, "EXIT_NOTICED_S", world.WAIT_S)
+    monkeypatch.setattr(task_calls, "EXIT_NOTICED_S", world.WAIT_S)
     approvals = World(wall_ms=NOW_MS).approvals()
     clerk = Clerk(nursery, COMMAND)
     clerk.node.host_context = partial(clerk.node.host_context, approvals=approvals)

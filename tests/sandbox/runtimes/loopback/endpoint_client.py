@@ -13,10 +13,10 @@ from sandbox.agents.worker_session import WorkerSession, limits_of
 from sandbox.hostcall import Answer, Frame
 from sandbox.models.traits import ModelTraits
 from sandbox.pacing.keep_alive import COMMENT, send_stream
-from sandbox.runtimes.native.loopback.calls import TaskCalls
 from sandbox.runtimes.native.loopback.endpoints import Endpoints
 from sandbox.runtimes.native.loopback.last_prompt import LastPrompt
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
+from sandbox.runtimes.native.loopback.task_calls import TaskCalls
 from tests.sandbox.fakes import FakeNode, spec, task
 from tests.sandbox.runtimes.native_world import Parrot, Weather
 

@@ -22,10 +22,10 @@ from sandbox.pacing.rate import LoopShare
 from sandbox.rules.approvals import ApprovalRule, ApprovalState
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.runtimes.base import Exit
-from sandbox.runtimes.native.loopback.calls import refusal
 from sandbox.runtimes.native.loopback.cancellations import ToolCancellations
 from sandbox.runtimes.native.loopback.certificates import Authority
 from sandbox.runtimes.native.loopback.endpoints import Endpoints
+from sandbox.runtimes.native.loopback.json_responses import refusal
 from sandbox.runtimes.native.loopback.server import Destination, serve_connection
 from sandbox.runtimes.native.loopback.task_finder import TaskFinder
 from sandbox.runtimes.native.loopback.tasks import ProgramTask, TaskTable

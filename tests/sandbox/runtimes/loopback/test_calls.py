@@ -7,11 +7,13 @@ import pytest
 import trio
 
 from sandbox.capabilities.http_fetch import answer_of, read_fetch
-from sandbox.errors import Fault, FaultCode
+from sandbox.errors import STATUS_OF, Fault, FaultCode
 from sandbox.formats import json_cbor, long_json
 from sandbox.hostcall import Answer
-from sandbox.runtimes.native.loopback.calls import STATUS_OF, TaskCalls, refusal, web
+from sandbox.runtimes.native.loopback.fetches import web
+from sandbox.runtimes.native.loopback.json_responses import refusal
 from sandbox.runtimes.native.loopback.server import WebRequest
+from sandbox.runtimes.native.loopback.task_calls import TaskCalls
 
 
 def answering(answer):

@@ -14,7 +14,7 @@ from identity.trust import Capability
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.hostcall import GuestReturned
 from sandbox.rules.approvals import PENDING_PER_AGENT_MAX, ApprovalRule
-from sandbox.runtimes.native.loopback import calls
+from sandbox.runtimes.native.loopback import task_calls
 from sandbox.runtimes.native.loopback.tools import serve_tools_with_progress
 from tests.akshi_mesh.features.approvals.local_world import HERE, only
 from tests.sandbox.fakes import task
@@ -53,8 +53,8 @@ REQUESTS = {
 
 @pytest.fixture
 async def shop(monkeypatch):
-    monkeypatch.setattr(calls, "EXIT_NOTICED_S", 0.01)
-    monkeypatch.setattr(calls, "REPLAY_IDLE_S", 0.02)
+    monkeypatch.setattr(task_calls, "EXIT_NOTICED_S", 0.01)
+    monkeypatch.setattr(task_calls, "REPLAY_IDLE_S", 0.02)
     return Shop()
 
 
@@ -108,7 +108,9 @@ async def test_closing_the_connection_withdraws_the_request(shop, kind, has_tls)
 @both_kinds
 @pytest.mark.parametrize("retry", ["tea 1", "tea 2"])
 async def test_retry_after_a_timeout_places_one_order(shop, agent, retry, monkeypatch):
-    monkeypatch.setattr(calls, "EXIT_NOTICED_S", 3_600)  # the retry shows that the program runs
+    monkeypatch.setattr(
+        task_calls, "EXIT_NOTICED_S", 3_600
+    )  # the retry shows that the program runs
     async with shop.attempt(agent) as program:
         first = await program.order("tea 1")
         await shop.wait_states("pending")
@@ -153,7 +155,7 @@ async def test_cancellation_that_could_mean_either_of_two_calls_withdraws_neithe
 
 
 async def test_approval_just_after_the_close_sends_nothing(shop, monkeypatch):
-    monkeypatch.setattr(calls, "EXIT_NOTICED_S", 3_600)
+    monkeypatch.setattr(task_calls, "EXIT_NOTICED_S", 3_600)
     async with shop.attempt() as program:
         first = await program.order("tea 1")
         await shop.wait_states("pending")
@@ -166,7 +168,7 @@ async def test_approval_just_after_the_close_sends_nothing(shop, monkeypatch):
 
 
 async def test_approval_between_the_close_and_the_end_of_the_task_sends_nothing(shop, monkeypatch):
-    monkeypatch.setattr(calls, "EXIT_NOTICED_S", 3_600)
+    monkeypatch.setattr(task_calls, "EXIT_NOTICED_S", 3_600)
     async with shop.attempt() as program:
         client = await program.post(*REQUESTS["a2a"])
         await shop.wait_states("pending")
@@ -244,7 +246,7 @@ async def test_closing_the_connection_removes_a_queued_request(shop):
 
 @pytest.mark.parametrize("what", ["node stops", "program is killed"])
 async def test_stop_or_crash_withdraws_nothing(shop, what, monkeypatch):
-    monkeypatch.setattr(calls, "EXIT_NOTICED_S", 3_600)
+    monkeypatch.setattr(task_calls, "EXIT_NOTICED_S", 3_600)
     async with shop.attempt() as program:
         client = await program.order("tea")
         await shop.wait_states("pending")
@@ -408,7 +410,7 @@ async def test_call_that_waited_beside_a_running_one_is_replaced(shop):
 
 
 async def test_runner_lets_another_thread_repeat_its_waiting_call_first(shop, monkeypatch):
-    monkeypatch.setattr(calls, "REPLAY_IDLE_S", 3_600)
+    monkeypatch.setattr(task_calls, "REPLAY_IDLE_S", 3_600)
     await crash_while_waiting(shop, "tea", agent=RUNNER)
     shop.approve_pending()
     await crash_while_waiting(shop, "milk", "tea", agent=RUNNER)
@@ -484,7 +486,7 @@ async def test_new_call_is_refused_if_the_old_request_cannot_be_withdrawn(shop):
 
 
 async def test_runner_drops_a_delayed_replacement_whose_client_gave_up(shop, monkeypatch):
-    monkeypatch.setattr(calls, "REPLAY_IDLE_S", 3_600)
+    monkeypatch.setattr(task_calls, "REPLAY_IDLE_S", 3_600)
     await crash_while_waiting(shop, "tea 1", agent=RUNNER)
     async with shop.attempt(replace(RUNNER, approval=ASKS_NOTHING.approval)) as program:
         (await program.order("tea 2")).socket.close()

@@ -17,9 +17,9 @@ from sandbox.hostcall import Answer
 from sandbox.pacing.rate import LoopShare
 from sandbox.rules.approvals import Approved, RiskTable
 from sandbox.rules.endpoint import EndpointRule
-from sandbox.runtimes.native.loopback.calls import TaskCalls
 from sandbox.runtimes.native.loopback.endpoints import Endpoints
 from sandbox.runtimes.native.loopback.server import Destination, serve_connection
+from sandbox.runtimes.native.loopback.task_calls import TaskCalls
 from tests.akshi_mesh.http.world import NoSecrets
 from tests.sandbox.fakes import FakeNode, spec, task
 
