@@ -104,23 +104,18 @@ def s3fs_upload(folder):
     return files.size(f"{BUCKET}/{folder}a")
 
 
-def pyarrow_upload(folder, request_timeout=600):
+def _pyarrow():
     from pyarrow.fs import S3FileSystem
 
-    endpoint = os.environ["AWS_ENDPOINT_URL_S3"]  # the constructor does not read it
-    files = S3FileSystem(endpoint_override=endpoint, request_timeout=request_timeout)
-    with files.open_output_stream(f"{BUCKET}/{folder}a") as file:
+    # The constructor does not read the variable.
+    return S3FileSystem(endpoint_override=os.environ["AWS_ENDPOINT_URL_S3"])
+
+
+def pyarrow_upload(folder):
+    with _pyarrow().open_output_stream(f"{BUCKET}/{folder}a") as file:
         file.write(random.Random(1).randbytes(30 << 20))
-    return boto3.client("s3").head_object(Bucket=BUCKET, Key=f"{folder}a")["ContentLength"]
-
-
-def impatient_pyarrow_upload(folder):
-    try:
-        return pyarrow_upload(folder, request_timeout=None)
-    except OSError as failure:
-        if "NETWORK_CONNECTION" not in str(failure):
-            raise
-        return "timed out"
+    found = boto3.client("s3").head_object(Bucket=BUCKET, Key=f"{folder}a")
+    return found["ContentLength"], found["ETag"]
 
 
 def copy(folder):

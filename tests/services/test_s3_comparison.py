@@ -123,16 +123,6 @@ def test_transfer_works_on_a_slow_link_and_is_not_repeated(sides, case):
     assert jail_link.carried_bytes < 1.05 * outside_link.carried_bytes
 
 
-SLOW_DIFFERENCE = "Uploads with pyarrow's own `S3FileSystem`, on a slow link"
-
-
-def test_pyarrow_times_out_by_default_but_repeats_no_part(sides):
-    inside, outside = sides.both("impatient_pyarrow_upload", SLOW_MBIT_PER_S)
-    assert (inside, outside) == ({"result": "timed out"}, {"result": 30 << 20})
-    jail_link, outside_link = sides.links
-    assert jail_link.carried_bytes < 1.05 * outside_link.carried_bytes
-
-
 REFUSALS = {
     "Copies an object, or uses another operation that the node does not sign": "copy",
     "Names a `VersionId`": "versions",
@@ -155,4 +145,4 @@ def test_guide_lists_exactly_these_differences():
     page = (Path(__file__).parents[2] / "docs/howto/databases.md").read_text()
     section = page.partition("### Differences from the outside in S3\n")[2].partition("\n#")[0]
     rows = [line.split(" | ")[0][2:] for line in section.splitlines() if line.startswith("|")]
-    assert rows[2:] == [*REFUSALS, SLOW_DIFFERENCE]
+    assert rows[2:] == list(REFUSALS)

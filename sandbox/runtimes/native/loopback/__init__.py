@@ -11,7 +11,8 @@ Each HTTP request becomes a host call, so it passes through the gate. Start at `
     endpoints.py     routes requests to models.py, tools.py (MCP), peers.py (A2A) or the web
     calls.py         the interface for host calls; task_calls.py makes and replays them
     fetches.py       converts web requests to host calls; downloads.py streams their bodies
-    s3.py            does the same for S3 libraries
+    s3.py            does the same for S3 libraries; s3_retries.py sends a retried write once,
+                     and s3_early_responses.py keeps pyarrow waiting for it
     tasks.py         hands tasks to the agent's process and collects the results
     task_finder.py   attributes each request to a task
     last_prompt.py   fails a coding agent's task if its last model request failed

@@ -7,6 +7,7 @@ credentials never reach the agent.
 import io
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Final
 
 import trio
@@ -91,6 +92,25 @@ class OpenCall:
         raise ActFailed(result.code, result.why)
 
 
+@dataclass(eq=False)
+class RecentWrite:
+    """What all tries of one write to S3 share. See `s3_retries`.
+
+    Attributes:
+        target: the request's path and query.
+        turn: held by the try whose client is waiting.
+        is_owed: whether the next try should get the outcome of `call`, which no client has seen.
+        left_s: when the last try ended.
+    """
+
+    digest: bytes
+    target: str
+    turn: trio.Lock = field(default_factory=trio.Lock)
+    call: OpenCall | None = None
+    is_owed: bool = False
+    left_s: float = 0.0
+
+
 class HostCalls(ABC):
     """Makes the host calls for one HTTP request from a native agent."""
 
@@ -103,8 +123,8 @@ class HostCalls(ABC):
         """Return where to store a large request body, or None if the task cannot send one."""
 
     @abstractmethod
-    async def recent_writes(self) -> dict[bytes, OpenCall]:
-        """Return the task's table for `s3_retries`."""
+    async def recent_writes(self) -> list[list[RecentWrite]]:
+        """Return the writes of each task that the request may belong to, the likeliest first."""
 
     @abstractmethod
     async def start(

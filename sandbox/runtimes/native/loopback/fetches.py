@@ -2,8 +2,9 @@
 
 import base64
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing
+from functools import partial
 from typing import Final
 
 import trio
@@ -35,6 +36,8 @@ _OLD_UPLOAD_REFUSAL: Final = WebResponse(
     400, (("content-type", "text/plain"),), b"a request over %d bytes\n" % BODY_BYTES_MAX
 )
 
+StartFetch = Callable[[bytes], Awaitable[OpenCall]]  # takes the argument of the host call
+
 
 async def web(request: WebRequest, calls: HostCalls, *, is_index: bool = False) -> WebResponse:
     """Perform a sandboxed agent's HTTP request through the node's `http_fetch` capability.
@@ -53,11 +56,14 @@ async def start_fetch(
     *,
     is_index: bool = False,
     bytes_max: int = BYTES_MAX,
+    start: StartFetch | None = None,
 ) -> OpenCall | None:
     """Read the body of `request`, and start its host call. Return None if the body is too large.
 
-    `headers` is called after the body has been read, so that it can add a trailer.
+    `headers` is called after the body has been read, so that it can add a trailer. `start`
+    replaces `calls.start`.
     """
+    start = start or partial(calls.start, FETCH)
     fetch: dict[str, object] = {
         "url": request.url,
         "method": request.method,
@@ -70,13 +76,14 @@ async def start_fetch(
 
     store = await calls.body_store() if len(request.body) > INLINE_BYTES_MAX else None
     if store is not None:
-        return await _start_upload(arguments, request, calls, store, bytes_max)
+        return await _start_upload(arguments, request, start, store, bytes_max)
     if len(request.body) > BODY_BYTES_MAX:
         return None
     if request.body:
         fetch["body_base64"] = base64.b64encode(request.body).decode()
-    streams = is_index and request.method == "GET"
-    return await calls.start(FETCH, json_cbor.dumps(arguments()), streams=streams)
+    if is_index and request.method == "GET":
+        return await calls.start(FETCH, json_cbor.dumps(arguments()), streams=True)
+    return await start(json_cbor.dumps(arguments()))
 
 
 async def response_of(call: OpenCall | None, *, is_index: bool = False) -> WebResponse:
@@ -108,7 +115,7 @@ async def response_of(call: OpenCall | None, *, is_index: bool = False) -> WebRe
 async def _start_upload(
     arguments: Callable[[], dict[str, object]],
     request: WebRequest,
-    calls: HostCalls,
+    start: StartFetch,
     store: BodyStore,
     bytes_max: int,
 ) -> OpenCall:
@@ -118,13 +125,13 @@ async def _start_upload(
     """
     try:
         with closing(store.writer(bytes_max=bytes_max)) as writer:
-            for start in range(0, len(request.body), READ_BYTES):
-                await writer.write(request.body[start : start + READ_BYTES])
+            for offset in range(0, len(request.body), READ_BYTES):
+                await writer.write(request.body[offset : offset + READ_BYTES])
                 await settle()
             while request.read_more is not None and (chunk := await request.read_more()):
                 await writer.write(chunk)
             fetch = {**arguments(), "stored_body": str(await writer.finish())}
-            call = await calls.start(FETCH, json_cbor.dumps(fetch))
+            call = await start(json_cbor.dumps(fetch))
             # A request that names no task may have been attributed to another one in the meantime.
             if call.bodies is not None and call.bodies is not store:
                 call.bodies.adopt(writer)

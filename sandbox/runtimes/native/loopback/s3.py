@@ -6,8 +6,9 @@ authorized here: `sandbox.capabilities.s3_fetch` checks what remains.
 """
 
 import json
+import math
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from typing import Final
 
@@ -23,9 +24,10 @@ from sandbox.pacing.keep_alive import Write
 from sandbox.rules.endpoint import ObjectUrl, Url, named_rules
 from sandbox.rules.s3_grants import BUCKET, is_for_s3
 from sandbox.rules.s3_responses import XML_HEADERS, error_body
+from sandbox.runtimes.native.loopback import s3_early_responses as early
 from sandbox.runtimes.native.loopback.calls import TASK_HEADER, HostCalls, OpenCall
-from sandbox.runtimes.native.loopback.fetches import response_of, start_fetch
-from sandbox.runtimes.native.loopback.s3_retries import OPERATION_HEADER, RetriedWrite
+from sandbox.runtimes.native.loopback.fetches import StartFetch, response_of, start_fetch
+from sandbox.runtimes.native.loopback.s3_retries import OPERATION_HEADER, WriteTry
 from sandbox.runtimes.native.loopback.server import BODY_BYTES_MAX, WebRequest, WebResponse
 
 _CHUNKED: Final = "aws-chunked"
@@ -97,20 +99,9 @@ async def respond(
 ) -> WebResponse:
     """Send `request` through the gate, and return a refusal as an S3 error."""
     is_read = request.method in ("GET", "HEAD")
-    if not is_read and (operation := dict(request.headers).get(OPERATION_HEADER)):
-        calls = RetriedWrite(calls, operation)
     try:
         _refuse_oversized(request)
-        plain, trailer = await _decoded(request)
-        headers = _headers_of(plain)
-        call = await start_fetch(
-            plain, calls, lambda: headers | trailer(), bytes_max=OBJECT_BYTES_MAX
-        )
-        if call is not None:
-            await call.wait_response()
-            if not call.ended.is_set():
-                return _followed(call, warn)
-        return await response_of(call)
+        return await (_read if is_read else _write)(request, calls, warn)
     except MalformedInput as malformed:
         fault = Fault(FaultCode.INVALID, malformed.why)
     except ActFailed as refused:
@@ -121,6 +112,37 @@ async def respond(
         warn(f"a HEAD request to S3 failed: {fault.why}")
     body = error_body(_CODES.get(fault.code, "AccessDenied"), fault.why)
     return WebResponse(STATUS_OF[fault.code], XML_HEADERS, body)
+
+
+async def _read(request: WebRequest, calls: HostCalls, warn: Callable[[str], None]) -> WebResponse:
+    call = await _start(request, calls)
+    if call is not None:
+        await call.wait_response()
+        if not call.ended.is_set():
+            return _followed(call, warn)
+    return await response_of(call)
+
+
+async def _write(request: WebRequest, calls: HostCalls, warn: Callable[[str], None]) -> WebResponse:
+    with closing(WriteTry(request, calls)) as attempt:
+        call = await _start(request, calls, attempt.start)
+        if call is not None:
+            is_impatient = attempt.operation and early.needs_early_response(request)
+            with trio.move_on_after(early.SILENCE_S if is_impatient else math.inf) as silence:
+                await attempt.wait(call)
+            if silence.cancelled_caught:
+                return early.early_response(call, warn)
+    return await response_of(call)
+
+
+async def _start(
+    request: WebRequest, calls: HostCalls, start: StartFetch | None = None
+) -> OpenCall | None:
+    plain, trailer = await _decoded(request)
+    headers = _headers_of(plain)
+    return await start_fetch(
+        plain, calls, lambda: headers | trailer(), bytes_max=OBJECT_BYTES_MAX, start=start
+    )
 
 
 def _followed(call: OpenCall, warn: Callable[[str], None]) -> WebResponse:

@@ -8,7 +8,7 @@ which count against the agent's memory limit.
 import re
 import socket
 import ssl
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AsyncExitStack, nullcontext
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
@@ -34,10 +34,10 @@ _FRAMING: Final = frozenset({"content-length", "transfer-encoding"})
 # longer, and some fail on an unexpected 100 Continue.
 _SHORT_TIMEOUT_CLIENT: Final = b"python-httpx/"
 _SIGN_S: Final = 3.0
-# botocore gets them too while the node sends its upload, or a person approves its delete. Under
+# botocore gets them too while the node sends its upload, or a person approves its request. Under
 # s3fs it waits for only 15 s. Python limits the number of keepalives, so they are rare.
 _S3_CLIENT: Final = b"botocore/"
-UPLOAD_SIGN_S: Final = 10.0
+S3_SIGN_S: Final = 10.0
 # A valid header name. Redacting a secret in an upstream header name can make it invalid.
 _TOKEN: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]+")
 _TLS_HANDSHAKE: Final = b"\x16"  # the first byte of a TLS connection
@@ -89,6 +89,7 @@ class WebResponse:
         late_headers: returns additional headers when the stream starts.
         sign: the bytes to send as a keepalive while the stream is idle, or empty to send none.
         is_bulk: whether this is a download, which may use the event loop's idle time.
+        trailers: sent after a streamed body. `events` may still add to them.
     """
 
     status: int
@@ -98,6 +99,7 @@ class WebResponse:
     late_headers: Callable[[], dict[str, str]] = dict
     sign: bytes = COMMENT
     is_bulk: bool = False
+    trailers: Mapping[str, str] = field(default_factory=dict)
 
 
 ResultT = TypeVar("ResultT")
@@ -321,15 +323,12 @@ class _RequestStream:
                 headers = (*headers, ("content-length", str(len(body))))
             await self._send_head(whole.status, headers)
             await self._send_body(body)
-        await self._write(h11.EndOfMessage())
+        is_chunked = whole is None and self._http.their_http_version == b"1.1"
+        trailers = response.trailers.items() if is_chunked else ()
+        await self._write(h11.EndOfMessage(headers=_encoded(trailers)))
 
     async def _send_head(self, status: int, headers: tuple[tuple[str, str], ...]) -> None:
-        encoded = [
-            (name.encode(), value.encode("latin-1", "replace").strip())
-            for name, value in headers
-            if _TOKEN.fullmatch(name)
-        ]
-        await self._write(h11.Response(status_code=status, headers=encoded))
+        await self._write(h11.Response(status_code=status, headers=_encoded(headers)))
 
     async def _send_body(self, body: bytes) -> None:
         for start in range(0, len(body), _PIECE_BYTES):
@@ -343,11 +342,17 @@ class _RequestStream:
             await self._stream.send_all(data)
 
 
+def _encoded(headers: Iterable[tuple[str, str]]) -> list[tuple[bytes, bytes]]:
+    return [
+        (name.encode(), value.encode("latin-1", "replace").strip())
+        for name, value in headers
+        if _TOKEN.fullmatch(name)
+    ]
+
+
 def _keepalive_s(head: h11.Request) -> float | None:
     """Return the interval of the keepalives that the client of a request needs, if any."""
     client = dict(head.headers).get(b"user-agent", b"")
     if client.startswith(_SHORT_TIMEOUT_CLIENT):
         return _SIGN_S
-    is_batch_delete = head.method == b"POST" and head.target.endswith((b"?delete", b"?delete="))
-    may_wait = is_batch_delete or head.method in (b"PUT", b"DELETE")
-    return UPLOAD_SIGN_S if may_wait and _S3_CLIENT in client.lower() else None
+    return S3_SIGN_S if _S3_CLIENT in client.lower() else None

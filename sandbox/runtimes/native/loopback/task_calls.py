@@ -36,7 +36,7 @@ from sandbox.runtimes.base import (
     StepsPort,
     UnsentPort,
 )
-from sandbox.runtimes.native.loopback.calls import FETCH, HostCalls, OpenCall
+from sandbox.runtimes.native.loopback.calls import FETCH, HostCalls, OpenCall, RecentWrite
 from sandbox.runtimes.native.loopback.downloads import BodyPipe
 from sandbox.runtimes.native.loopback.encoded_uploads import hash_without_encoding
 from sandbox.runtimes.native.loopback.server import (
@@ -102,15 +102,15 @@ class TaskCalls(HostCalls):
         self._ended = trio.Event()
         self._heard = Signal()  # the program has made a call, or the task has ended
         self._open: dict[int, tuple[OpenCall, trio.Semaphore]] = {}
-        self._recent_writes: dict[bytes, OpenCall] = {}
+        self.writes: list[RecentWrite] = []
         self._quick, self._sql, self._question = (trio.Semaphore(1) for _ in range(3))
         self._others = trio.Semaphore(STARTED_MAX - 3)
 
     async def body_store(self) -> BodyStore | None:
         return self.bodies if self.allows_large_uploads else None
 
-    async def recent_writes(self) -> dict[bytes, OpenCall]:
-        return self._recent_writes
+    async def recent_writes(self) -> list[list[RecentWrite]]:
+        return [self.writes]
 
     @property
     def open_steps(self) -> Collection[int]:
@@ -398,7 +398,7 @@ class ClientCalls(HostCalls):
     async def body_store(self) -> BodyStore | None:
         return await self.calls.body_store()
 
-    async def recent_writes(self) -> dict[bytes, OpenCall]:
+    async def recent_writes(self) -> list[list[RecentWrite]]:
         return await self.calls.recent_writes()
 
     async def start(

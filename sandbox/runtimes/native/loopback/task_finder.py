@@ -17,7 +17,7 @@ from sandbox.capabilities.reserved_urls import url_starts_with
 from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.formats.original import Original
 from sandbox.hostcall import Argument
-from sandbox.runtimes.native.loopback.calls import TASK_HEADER, HostCalls, OpenCall
+from sandbox.runtimes.native.loopback.calls import TASK_HEADER, HostCalls, OpenCall, RecentWrite
 from sandbox.runtimes.native.loopback.server import WaitClosed, WebRequest
 from sandbox.runtimes.native.loopback.task_calls import ENDED, ClientCalls
 from sandbox.runtimes.native.loopback.tasks import HOST, PATHS, ProgramTask, TaskTable, name_in
@@ -117,9 +117,9 @@ class _UnnamedCalls(HostCalls):
         tasks = await self._finder.wait_candidates()
         return await max(tasks, key=_likelihood).calls.body_store()
 
-    async def recent_writes(self) -> dict[bytes, OpenCall]:
+    async def recent_writes(self) -> list[list[RecentWrite]]:
         tasks = await self._finder.wait_candidates()
-        return await max(tasks, key=_likelihood).calls.recent_writes()
+        return [task.calls.writes for task in sorted(tasks, key=_likelihood, reverse=True)]
 
     async def start(
         self,

@@ -1,4 +1,4 @@
-"""Large objects, retried writes and batch deletes, through the real proxy, gate and blob store."""
+"""Large objects, keepalives and batch deletes, through the real proxy, gate and blob store."""
 
 import base64
 import hashlib
@@ -13,8 +13,8 @@ from sandbox.agents.open_call import OpenHostCall
 from sandbox.errors import Fault, FaultCode
 from sandbox.runtimes.native.loopback import server as proxy_server
 from tests.akshi_mesh.features.blob.local_world import World
-from tests.akshi_mesh.http.world import OK, answer, hang_up, saying, serving
-from tests.sandbox.runtimes.loopback.s3_proxy import BOTO, SECRET, StoredKey, ask, bucket_at
+from tests.akshi_mesh.http.world import answer, saying, serving
+from tests.sandbox.runtimes.loopback.s3_proxy import SECRET, StoredKey, ask, bucket_at
 
 OBJECT = random.Random(1).randbytes(400_000)
 START_BYTES = 100_000
@@ -111,33 +111,10 @@ async def test_object_above_the_limit_of_other_bodies_is_read(ports):
         assert (await ask(proxy, "GET /prices/2027/a")).body == large
 
 
-async def test_retry_of_an_upload_gets_the_outcome_of_the_first_try():
-    async with serving(saying(OK)) as server, bucket_at(server) as proxy:
-        for _ in range(2):
-            assert (await ask(proxy, "PUT /prices/2027/a", b"tea")).status == 200
-        assert len(server.requests) == 1
-        await ask(proxy, "PUT /prices/2027/a", b"other")
-        await ask(proxy, "PUT /prices/2027/a", b"tea", BOTO | {"amz-sdk-invocation-id": "2"})
-    assert len(server.requests) == 3
-
-
-@pytest.mark.parametrize("status", ["503 Slow Down", "200 OK"])
-async def test_retry_after_the_servers_error_is_sent(status):
-    failed = answer(b"<Error><Code>SlowDown</Code></Error>", status=status)
-    async with serving(saying(failed, OK)) as server, bucket_at(server) as proxy:
-        await ask(proxy, "PUT /prices/2027/a", b"tea")
-        assert (await ask(proxy, "PUT /prices/2027/a", b"tea")).body == b"ok"
-
-
-async def test_retry_after_a_lost_response_is_not_sent():
-    async with serving(hang_up) as server, bucket_at(server) as proxy:
-        statuses = [(await ask(proxy, "PUT /prices/2027/a", b"tea")).status for _ in range(2)]
-    assert (statuses, len(server.requests)) == ([424, 424], 1)
-
-
-async def test_botocore_gets_keepalives_while_its_upload_is_sent(monkeypatch):
-    monkeypatch.setattr(proxy_server, "UPLOAD_SIGN_S", 0.001)
-    head = b"PUT /prices/2027/a HTTP/1.1\r\nHost: a\r\nUser-Agent: Boto3/1 Botocore/1\r\n\r\n"
+@pytest.mark.parametrize("method", [b"PUT", b"GET", b"HEAD"])
+async def test_botocore_gets_keepalives_while_it_waits(monkeypatch, method):
+    monkeypatch.setattr(proxy_server, "S3_SIGN_S", 0.001)
+    head = method + b" /prices/2027/a HTTP/1.1\r\nHost: a\r\nUser-Agent: Boto3/1 Botocore/1\r\n\r\n"
     async with (
         serving(lambda *_: trio.sleep_forever()) as server,
         bucket_at(server) as proxy,

@@ -5,7 +5,6 @@ import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass, field
-from functools import partial
 
 import trio
 
@@ -19,7 +18,7 @@ from sandbox.rules.approvals import Approved, RiskTable
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.runtimes.native.loopback.endpoints import Endpoints
 from sandbox.runtimes.native.loopback.server import Destination, serve_connection
-from sandbox.runtimes.native.loopback.task_calls import TaskCalls
+from sandbox.runtimes.native.loopback.task_calls import ClientCalls, TaskCalls
 from tests.akshi_mesh.http.world import NoSecrets
 from tests.sandbox.fakes import FakeNode, spec, task
 
@@ -83,10 +82,12 @@ async def proxy_to(
         )
         host_context.risks = RiskTable.read(risks or {}, over=RISKS)
         session = WorkerSession(proxy, Attempt(host_context.agent_context(agent), task()))
-        respond = partial(
-            Endpoints(agent, list, None).respond, calls=proxy.calls, warn=proxy.warnings.append
-        )
+        routes = Endpoints(agent, list, None)
         to = Destination("127.0.0.1", server.port, None)
+
+        async def respond(request):
+            calls = ClientCalls(proxy.calls, request.wait_closed)
+            return await routes.respond(request, calls, warn=proxy.warnings.append)
 
         async def handle(stream):
             await serve_connection(stream.socket, to, respond, LoopShare(), trio.CapacityLimiter(1))
