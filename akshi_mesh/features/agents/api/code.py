@@ -28,6 +28,7 @@ class PackedAgent:
         left_out: non-code files in the agent's directory that were not included.
         data: the contents of the package file.
         not_packed: agent settings that a package cannot carry.
+        ignored: git-ignored files that were not included.
     """
 
     name: str
@@ -37,6 +38,7 @@ class PackedAgent:
     left_out: tuple[str, ...]
     data: bytes
     not_packed: tuple[str, ...] = ()
+    ignored: tuple[str, ...] = ()
 
 
 operations = Operations("agents")

@@ -83,11 +83,16 @@ def pack(
             f"not packed, so each owner must configure these: {'; '.join(packed.not_packed)}"
         )
     if packed.left_out:
-        more = len(packed.left_out) - LEFT_OUT_SHOWN_MAX
-        named = ", ".join(packed.left_out[:LEFT_OUT_SHOWN_MAX])
-        if more > 0:
-            named += f" and {more} more"
+        named = _some_of(packed.left_out)
         output.note(f"skipped files that are not code: {named}; add them with --include PATTERN")
+    if packed.ignored:
+        named = _some_of(packed.ignored)
+        output.note(f"skipped git-ignored files: {named}; add one with --include PATH")
+
+
+def _some_of(paths: Sequence[str]) -> str:
+    more = len(paths) - LEFT_OUT_SHOWN_MAX
+    return ", ".join(paths[:LEFT_OUT_SHOWN_MAX]) + (f" and {more} more" if more > 0 else "")
 
 
 def _note_limits(spec: AgentSpec, wishes: AgentWishes) -> None:

@@ -7,11 +7,12 @@ import ast
 import io
 import json
 import math
+import shlex
 import tokenize
 import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Final
@@ -29,6 +30,8 @@ from akshi_mesh.features.agents.packages.format import (
     packed_lock,
     refuse_compiled,
 )
+from akshi_mesh.features.agents.packages.git_ignored import ignored_files
+from akshi_mesh.features.agents.packages.needed_modules import needed_modules
 from identity.trust import Capability
 from sandbox.agent_spec import MEMORY_MB_MAX, PACKAGE_MEMORY_MB, VERSION_PATTERN, AgentSpec
 from sandbox.formats.plain_text import replace_unprintable
@@ -61,11 +64,19 @@ _PRIVATE_KEY: Final = b"PRIVATE KEY-----"
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """A package's files by path, and the files in the agent's directory that were left out."""
+    """A package's files by path, and the files in the agent's directory that were left out.
+
+    `left_out` has the files that are not code, and `ignored` the others, which git ignores.
+    """
 
     main: str
     files: dict[str, bytes]
     left_out: tuple[str, ...] = ()
+    ignored: tuple[str, ...] = ()
+
+    @property
+    def main_file(self) -> str:
+        return self.main or next((name for name in MAIN_NAMES if name in self.files), "")
 
     def own(self) -> Iterator[tuple[str, bytes]]:
         """Yield (path, contents) for each of the agent's own files, excluding bundled libraries."""
@@ -76,8 +87,8 @@ def contents_of(spec: AgentSpec, include: Sequence[str]) -> Contents:
     """Read an agent's code, plus any other files that match a pattern in `include`.
 
     Raises:
-        BadRequest: this kind of agent cannot be packed, a pattern matches nothing, or a file
-            contains a private key.
+        BadRequest: this kind of agent cannot be packed, a pattern matches nothing, a file
+            contains a private key, or the agent imports a git-ignored module.
         InvalidAgent, OSError: the files cannot be read.
     """
     if spec.builtin:
@@ -98,10 +109,36 @@ def contents_of(spec: AgentSpec, include: Sequence[str]) -> Contents:
     for pattern in include:
         if not any(_matches(path, pattern) for path in found.files):
             raise BadRequest(f"--include {pattern}: no such file in the agent's directory")
+    if spec.source:
+        found = _without_ignored(found, Path(spec.source), include)
     for path, data in found.own():
         if _PRIVATE_KEY in data and not path.endswith((".py", ".wasm")):
             raise BadRequest(f"{path} contains a private key, which must not be packed")
     return found
+
+
+def _without_ignored(found: Contents, source: Path, include: Sequence[str]) -> Contents:
+    """Leave out the git-ignored files, unless a pattern in `include` matches nothing else.
+
+    Such a pattern can only mean those files, which may be a model's weights or generated code.
+    """
+    from akshi_mesh.authoring.environments.lock import lock_path
+
+    generated = {LOCK, lock_path(source).name, *_project_mark(source)}
+    own = {path: data for path, data in found.own() if path not in generated}
+    ignored = ignored_files(source if source.is_dir() else source.parent, found.main_file, own)
+    matches = [{path for path in own if _matches(path, pattern)} for pattern in include]
+    ignored = ignored.difference(*(paths for paths in matches if paths <= ignored))
+    if not ignored:
+        return found
+    for path, importer in needed_modules(found.main_file, own).items():
+        if path in ignored:
+            raise BadRequest(
+                f"{importer} imports {path}, which is git-ignored and would not be packed",
+                hint=f"if every recipient may read that file, add --include {shlex.quote(path)}",
+            )
+    files = {path: data for path, data in found.files.items() if path not in ignored}
+    return replace(found, files=files, ignored=tuple(sorted(ignored)))
 
 
 def _python(source: Path, include: Sequence[str]) -> Contents:
@@ -287,7 +324,7 @@ def _project_version(spec: AgentSpec) -> str:
 
 def _docstring(contents: Contents) -> str:
     """Return the first paragraph of the main file's docstring."""
-    main = contents.main or next((name for name in MAIN_NAMES if name in contents.files), "")
+    main = contents.main_file
     with suppress(SyntaxError, ValueError, RecursionError, MemoryError, tokenize.TokenError):
         if main.endswith(".py"):
             # Parse only the first statement, because the rest may need a newer Python.

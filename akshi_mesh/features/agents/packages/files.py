@@ -92,6 +92,7 @@ class AgentFiles:
             contents.left_out,
             data,
             not_packed(spec, written, has_memory=memory_mb is not None),
+            contents.ignored,
         )
 
     def purge(self, name: str) -> list[str]:
