@@ -258,6 +258,33 @@ async def test_each_other_right_on_the_server_is_refused(server, right):
     assert isinstance(await failure_of(server.url(role)), RoleTooPowerful)
 
 
+@pytest.mark.parametrize(
+    "function",
+    [
+        "pg_file_write(text, text, boolean)",
+        "pg_file_rename(text, text, text)",
+        "pg_file_unlink(text)",
+    ],
+)
+async def test_right_on_a_function_of_adminpack_is_refused(server, function):
+    if not server.sql("SELECT name FROM pg_available_extensions WHERE name = 'adminpack'").strip():
+        pytest.skip("PostgreSQL 17 has removed adminpack")
+    role = new_role(server, "CREATE EXTENSION IF NOT EXISTS adminpack")
+    assert await rows(server.url(role), "SELECT 1") == [("1",)]
+    server.sql(f"GRANT EXECUTE ON FUNCTION {function} TO {role}")
+    assert "files" in str(await failure_of(server.url(role)))
+
+
+async def test_right_to_set_extension_control_path_is_refused(server):
+    # Before version 18, the parameter is unknown, and only another one's grant can be renamed.
+    setup = """
+        GRANT SET ON PARAMETER akshi.stand_in TO ROLE_;
+        UPDATE pg_parameter_acl SET parname = 'extension_control_path'
+            WHERE parname = 'akshi.stand_in';
+    """
+    assert "programs" in str(await failure_of(server.url(new_role(server, setup))))
+
+
 async def test_each_predefined_role_is_refused_until_the_hint_is_run(server):
     predefined = server.sql("SELECT rolname FROM pg_roles WHERE rolname ~ '^pg_'").split()
     predefined.remove("pg_database_owner")
