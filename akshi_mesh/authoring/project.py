@@ -274,11 +274,19 @@ def recognise(source: Path, command: str | None = None) -> NativeProject:
             "a binary", folder, (f"./{found[0].name}",) if len(found) == 1 else ()
         )
     if not project.command:
+        if agents := _agent_files(source):
+            why = f"{source} has no agent.py, so name the agent's file: {', '.join(agents)}"
+            raise UsageError(why, hint=f"pass {source / agents[0]} instead of the directory")
         raise UsageError(
             f'could not detect how to start {source}; add --command "PROGRAM ARGUMENTS"'
         )
     ProgramFolder(folder).program(project.command[0])
     return project
+
+
+def _agent_files(folder: Path) -> list[str]:
+    """Return the names of the files at the top of `folder` that are agents for the SDK."""
+    return [path.name for path in sorted(folder.glob("*.py")) if is_sdk_agent(path)]
 
 
 def _python(source: Path, folder: Path) -> NativeProject:

@@ -76,6 +76,13 @@ def test_wasm_compatible_agent_needs_no_process(tmp_path: Path, text: str) -> No
     assert not needs_process(write(tmp_path, VENV | {"agent.py": text}))
 
 
+def test_directory_with_two_agents_names_their_files(tmp_path: Path) -> None:
+    agents = dict.fromkeys(("quotes.py", "orders.py"), "def answer(task): ...")
+    with pytest.raises(UsageError, match=r"file: orders\.py, quotes\.py$") as refused:
+        recognise(write(tmp_path, {**agents, "shop.py": "", "pyproject.toml": ""}))
+    assert str(tmp_path / "orders.py") in refused.value.hint
+
+
 @pytest.mark.parametrize(
     ("files", "given", "why"),
     [
