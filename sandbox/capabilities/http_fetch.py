@@ -87,6 +87,7 @@ _KEYS = _INLINE_KEYS | {
 }
 _ENCODING_HEADER: Final = "Content-Encoding"
 _COPY_KEY: Final = "decompressed"  # only occurs in approval requests
+BATCH_KEY: Final = "batch"  # shown in place of the long body of a batch delete in S3
 # No underscore: many servers treat X_Api_Key and X-Api-Key as the same header.
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9-]{0,63}")
 _VALUE = re.compile(r"(?:[\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?)?")
@@ -545,7 +546,9 @@ class Fetch(HostCall):
     def scope_of_shown(cls, arguments: Sequence[object], target: str) -> str:
         (shown,) = arguments
         if isinstance(shown, dict):
-            shown = {key: value for key, value in shown.items() if key != _COPY_KEY}
+            shown = {
+                key: value for key, value in shown.items() if key not in (_COPY_KEY, BATCH_KEY)
+            }
         call = cls.read(shown)
         return scope_of_target(target, call.request.url, call.request.method) or call.scope(target)
 

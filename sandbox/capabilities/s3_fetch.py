@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.base import Allow, CallContext, CallPreview, Deny, HostCall, NodeState
 from sandbox.capabilities.http_fetch import (
+    BATCH_KEY,
     Fetch,
     FetchRequest,
     OutboundRequest,
@@ -24,6 +25,7 @@ from sandbox.capabilities.http_fetch import (
 from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput, PortRefused
 from sandbox.formats import guest_json
 from sandbox.formats.stored_body import BodyWriter
+from sandbox.rules.approvals import SHOWN_BYTES_MAX
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.rules.labels import Egress, Flow, Label, LabelRules, Reach
 from sandbox.rules.permissions import Use
@@ -35,6 +37,7 @@ if TYPE_CHECKING:
     from sandbox.ports import Ports, SecretsPort
 
 _OF_BODY: Final = ("content-", "x-amz-checksum-", "x-amz-sdk-checksum-")  # how such headers start
+_AROUND_SHOWN_BYTES: Final = 128  # space for the function's name
 
 
 def completed(call: HostCall, context: CallContext) -> HostCall:
@@ -131,12 +134,20 @@ class S3Fetch(Fetch):
 
     @property
     def shown_arguments(self) -> tuple[str, ...] | None:
-        """For a batch delete, the body that the server would get, as readable text."""
+        """For a batch delete, the body that the server would get, as readable text.
+
+        If that is too long for an approval request, return its summary instead.
+        """
         if self.s3.batch is None:
             return super(S3Fetch, self).shown_arguments
         request = self.request
-        shown = {"url": str(request.url), "method": request.method, "body": str(self.s3.batch)}
-        return (guest_json.write({**shown, "headers": dict(request.headers)}),)
+        shown = {"url": str(request.url), "method": request.method}
+        headers = {"headers": dict(request.headers)}
+        whole = guest_json.write({**shown, "body": str(self.s3.batch), **headers})
+        # The approval request has this text as a JSON string, so it is escaped once more.
+        if len(guest_json.write(whole).encode()) + _AROUND_SHOWN_BYTES <= SHOWN_BYTES_MAX:
+            return (whole,)
+        return (guest_json.write({**shown, BATCH_KEY: self.s3.batch.summary(), **headers}),)
 
     def scope(self, target: str) -> str:  # noqa: ARG002 - override
         return self.s3.scope

@@ -4,8 +4,11 @@ Parsers disagree on entities, namespaces and repeated elements, so the server ne
 document. It gets a new one, with only the keys that the node has checked.
 """
 
+import hashlib
+import os
 from dataclasses import dataclass
 from html import escape
+from itertools import accumulate
 from typing import TYPE_CHECKING, Final, Self
 
 from sandbox.errors import MalformedInput
@@ -15,6 +18,9 @@ if TYPE_CHECKING:
 
 KEYS_MAX: Final = 1_000  # as in S3
 KEY_BYTES_MAX: Final = 1_024
+# Escaping can make a key four times as long, and an approval request has 16 KiB.
+_LISTED_BYTES_MAX: Final = 2_048
+_AROUND_KEY_BYTES: Final = 4
 _XMLNS: Final = "http://s3.amazonaws.com/doc/2006-03-01/"
 _RESULT_FIELDS: Final = frozenset({"Key", "DeleteMarker", "DeleteMarkerVersionId"})
 
@@ -45,6 +51,22 @@ class BatchDelete:
             why = f"1 to {KEYS_MAX} keys, each of 1 to {KEY_BYTES_MAX} bytes"
             raise MalformedInput(f"a batch delete needs {why}")
         return cls(tuple(keys), is_quiet)
+
+    def summary(self) -> dict[str, object]:
+        """Describe a batch that is too long to show.
+
+        Any key could hide among those that are not listed, so the summary states what bounds them
+        all: their number and their common start. The hash ties an approval to these very keys.
+        """
+        sizes = accumulate(len(key.encode()) + _AROUND_KEY_BYTES for key in self.keys)
+        listed = self.keys[: sum(1 for size in sizes if size <= _LISTED_BYTES_MAX)]
+        return {
+            "objects": len(self.keys),
+            "every key starts with": os.path.commonprefix(self.keys),  # noqa: RUF071 - not paths
+            "keys not listed": len(self.keys) - len(listed),
+            "first keys": list(listed),
+            "body sha256": hashlib.sha256(str(self).encode()).hexdigest(),
+        }
 
     def __str__(self) -> str:
         objects = "".join(f"<Object>{_element('Key', key)}</Object>" for key in self.keys)

@@ -118,6 +118,20 @@ def pyarrow_upload(folder):
     return found["ContentLength"], found["ETag"]
 
 
+def pyarrow_remove(folder):
+    for name in ("a", "kept"):
+        _put(folder + name)
+    _pyarrow().delete_file(f"{BUCKET}/{folder}a")
+    return [key for key in _keys(folder) if key]
+
+
+def remove_many(folder):
+    keys = [{"Key": f"{folder}part-{number:020}.parquet"} for number in range(1_000)]
+    _put(keys[-1]["Key"])
+    result = boto3.client("s3").delete_objects(Bucket=BUCKET, Delete={"Objects": keys})
+    return len(result["Deleted"]), _keys(folder)
+
+
 def copy(folder):
     _put(f"{folder}a")
     boto3.client("s3").copy_object(

@@ -98,7 +98,9 @@ def sides(request):
             yield Sides(user, (jail_link, outside_link), environment)
 
 
-@pytest.mark.parametrize("case", ["partitions", "large_csv", "remove", "headers"])
+@pytest.mark.parametrize(
+    "case", ["partitions", "large_csv", "remove", "remove_many", "pyarrow_remove", "headers"]
+)
 def test_case_works_as_outside(sides, case):
     inside, outside = sides.both(case)
     assert inside == {"result": outside["result"]}

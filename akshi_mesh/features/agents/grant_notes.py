@@ -64,15 +64,26 @@ def note_repeated_calls(session: Session, name: str) -> None:
             output.hint(f"akshi-node agents labels {name} --allow {shlex.quote(rule)}")
 
 
-def note_barred_databases(session: Session, name: str) -> None:
-    """Warn that labels keep an agent from combining a database with its other private sources."""
+def note_bucket_rules(name: str, rules: Sequence[str]) -> None:
+    if rules:
+        output.note(
+            "a bucket is a private source. Reading it after another private source, or writing "
+            "to it after any source, needs approval. To allow that:"
+        )
+    for rule in rules:
+        output.hint(f"akshi-node agents labels {name} --allow {shlex.quote(rule)}")
+
+
+def note_service_rules(session: Session, name: str) -> None:
+    """Print the label rules that an agent needs to use its buckets and databases freely."""
     from akshi_mesh.features.agents.changes.grant_warnings import database_warnings
-    from akshi_mesh.features.agents.changes.private_sources import needed_rules
+    from akshi_mesh.features.agents.changes.private_sources import bucket_rules, needed_rules
 
     config = session.last_config()
     bindings = [source.binding for source in config.secrets]
     for spec in config.agents:
         if spec.name == name:
+            note_bucket_rules(name, bucket_rules(spec, spec.s3))
             note_warnings(database_warnings(name, needed_rules(spec, bindings)))
 
 

@@ -19,8 +19,10 @@ from sandbox.formats.schedule_target import parse_target
 from sandbox.formats.schedule_words import describe_rule
 from sandbox.rules.approvals import DECISION
 from sandbox.rules.budget import Money
-from sandbox.rules.endpoint import Url
+from sandbox.rules.endpoint import ObjectUrl, Url
 from sandbox.rules.labels import THE_WEB
+from sandbox.rules.s3_grants import SCHEME as S3_SCHEME
+from sandbox.rules.s3_requests import S3Refusal, scope_of_target
 from sandbox.rules.tool_lines import plain_name
 
 Parts = tuple[tuple[str, str], ...]  # (name, value) pairs, escaped by `exact`
@@ -48,6 +50,7 @@ _VERBS: Final = (
 _RECIPIENTS: Final = frozenset(
     {"attendees", "bcc", "cc", "channel", "participants", "recipient", "recipients", "to"}
 )
+_S3_VERBS: Final = {"GET": "read from", "PUT": "write to", "DELETE": "delete from"}
 _EVERY_RUN: Final = "each run follows this text as if you wrote it, and websites may see it"
 
 
@@ -136,6 +139,9 @@ def _without(parts: Parts, *stated: tuple[str, str]) -> Parts:
 
 def _fetch(info: ApprovalInfo, parts: Parts) -> Phrase:
     values = dict(parts)
+    if info["target"].startswith(S3_SCHEME):
+        with suppress(MalformedInput, S3Refusal):
+            return _use_bucket(info, parts)
     method = values.get("method", "GET")
     row = _request_row(method, info["target"])
     with suppress(MalformedInput):  # if the URL is invalid, the target stays visible
@@ -160,6 +166,20 @@ def _address(url: str) -> str:
     """
     host, slash, path = url.partition("?")[0].partition("//")[2].partition("/")
     return _display_name(host + (slash + truncate(path, WHOLE_CHARS_MAX) if path else ""))
+
+
+def _use_bucket(info: ApprovalInfo, parts: Parts) -> Phrase:
+    """Word a request to S3 by its effect. A batch delete is a POST, and an abort is a DELETE."""
+    values = dict(parts)
+    target = info["target"]
+    scope = scope_of_target(target, ObjectUrl.parse(values["url"]), values.get("method", "GET"))
+    verb, _, bucket = scope.partition(" ")
+    wants = f"{_S3_VERBS[verb]} the bucket {_display_name(bucket.removeprefix(S3_SCHEME))}"
+    key = target.removeprefix(bucket).removeprefix("/")
+    row = f"{wants}{', under' if key.endswith('/') else ':'} {quoted(key)}" if key else wants
+    if "batch.keys not listed" in values:
+        return Phrase(f"{wants}, with more keys than can be listed here", row, parts)
+    return Phrase(wants, row, parts)
 
 
 def _send(info: ApprovalInfo, parts: Parts) -> Phrase:

@@ -17,6 +17,7 @@ from sandbox.errors import MalformedInput
 from sandbox.formats import guest_json
 from sandbox.formats.s3_deletes import BatchDelete, outcomes_in
 from sandbox.gate import Request, decide
+from sandbox.rules.approvals import SHOWN_BYTES_MAX
 from sandbox.rules.labels import CLEAN
 from sandbox.rules.permissions import Permissions
 from sandbox.rules.s3_grants import BucketGrant
@@ -76,6 +77,21 @@ def test_result_keeps_only_the_key_and_code_of_a_failure():
     result = batch_result(body.encode())
     assert b"<Deleted><Key>a</Key></Deleted><Error><Key>b</Key><Code>AccessDenied<" in result
     assert b"12ab" not in result
+
+
+def shown_of(*keys):
+    return guest_json.read(deleting(*keys).shown_arguments[0], chars_max=SHOWN_BYTES_MAX)
+
+
+def test_long_batch_is_shown_by_what_bounds_its_keys():
+    keys = [f"2027/old/{number}" for number in range(999)]
+    shown = shown_of(*keys, "2027/old/last")
+    batch = shown["batch"]
+    assert (batch["objects"], batch["every key starts with"]) == (1_000, "2027/old/")
+    assert batch["first keys"] == keys[: 1_000 - batch["keys not listed"]]
+    assert Fetch.scope_of_shown([shown], "s3://prices/") == "DELETE s3://prices"
+    assert shown_of(*keys, "2027/old/other") != shown
+    assert shown_of(*keys, "2027/wanted")["batch"]["every key starts with"] == "2027/"
 
 
 def test_other_request_is_shown_like_any_fetch():

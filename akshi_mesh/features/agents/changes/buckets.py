@@ -14,7 +14,11 @@ from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents.changes.local import EditedNode
-from akshi_mesh.features.agents.changes.private_sources import drop_label_rules, rules_to_report
+from akshi_mesh.features.agents.changes.private_sources import (
+    bucket_rules,
+    drop_label_rules,
+    rules_to_report,
+)
 from akshi_mesh.features.agents.changes.rights import label_after_grant
 from akshi_mesh.features.agents.operations import BucketGiven, RightsTaken
 from akshi_mesh.features.secrets import operations as secrets
@@ -144,15 +148,12 @@ def _store(
         raise
     node.reload()
     spec = edit.check().agent(agent)
-    wanted = [f"{verb} {grant.source}" for verb in (("GET", "PUT") if grant.write else ("GET",))]
     return BucketGiven(
         agent=agent,
         **asdict(grant),
         is_revoked=any(secret.state == "revoked" for secret in stored),
         can_list=can_list,
-        bucket_rules=tuple(
-            rule for rule in wanted if spec.labels and rule not in spec.labels.allow
-        ),
+        bucket_rules=bucket_rules(spec, [grant]),
         needed_rules=rules_to_report(node, spec),
         file=str(edit.path),
     )

@@ -12,6 +12,7 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.rules.endpoint import Url
 from sandbox.rules.labels import Label
 from sandbox.rules.postgres_labels import use_rule
+from sandbox.rules.s3_grants import BucketGrant
 from sandbox.rules.secrets import SecretBinding
 
 
@@ -29,6 +30,16 @@ def needed_rules(spec: AgentSpec, bindings: Iterable[SecretBinding] = ()) -> tup
     barred = [grant for grant in spec.postgres if private - {grant.cap}]
     wanted = (use_rule(grant.name, to_any=True) for grant in barred)
     return tuple(rule for rule in wanted if rule not in rules.allow)
+
+
+def bucket_rules(spec: AgentSpec, grants: Iterable[BucketGrant]) -> tuple[str, ...]:
+    """Return the missing label rules with which `spec` would use `grants` without approval."""
+    wanted = dict.fromkeys(
+        f"{verb} {grant.source}"
+        for grant in grants
+        for verb in (("GET", "PUT") if grant.write else ("GET",))
+    )
+    return tuple(rule for rule in wanted if spec.labels and rule not in spec.labels.allow)
 
 
 def rules_to_report(node: EditedNode, spec: AgentSpec) -> tuple[str, ...]:

@@ -103,10 +103,10 @@ def _show(session: Session, found: AgentLabels, added: Sequence[str]) -> None:
 
 
 def _note_missing_rules(session: Session, agent: str) -> None:
-    from akshi_mesh.features.agents.grant_notes import note_barred_databases, note_repeated_calls
+    from akshi_mesh.features.agents.grant_notes import note_repeated_calls, note_service_rules
 
     note_repeated_calls(session, agent)
-    note_barred_databases(session, agent)
+    note_service_rules(session, agent)
 
 
 def _note_stored(found: AgentLabels, trusted: Sequence[str]) -> None:

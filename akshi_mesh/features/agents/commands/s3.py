@@ -1,7 +1,5 @@
 """`agents allow AGENT s3://BUCKET/PREFIX/`, and the matching `agents deny`."""
 
-import shlex
-
 from akshi_mesh.cli import output
 from akshi_mesh.cli.passphrase import ask_credential
 from akshi_mesh.cli.session import Session
@@ -10,6 +8,7 @@ from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.changes.buckets import BucketTerms, grant_for
 from akshi_mesh.features.agents.commands.allow import config_path
 from akshi_mesh.features.agents.commands.services import ServiceOptions, note_needed_rules
+from akshi_mesh.features.agents.grant_notes import note_bucket_rules
 from akshi_mesh.features.agents.operations import BucketGiven
 from sandbox.rules.endpoint import Url
 
@@ -33,7 +32,8 @@ def allow(session: Session, agent: str, text: str, options: ServiceOptions) -> N
     verb = "read and write" if given.write else "read"
     session.answer(given, text=f"{agent} may {verb} {given.path}, at {given.url}")
     _note_key(given)
-    _note_labels(given)
+    note_bucket_rules(given.agent, given.bucket_rules)
+    note_needed_rules(given.agent, given.needed_rules)
 
 
 def deny(session: Session, agent: str, text: str, *, write: bool) -> None:
@@ -59,14 +59,3 @@ def _note_key(given: BucketGiven) -> None:
     if url.scheme == "http" and not is_local:
         output.note("this URL has no TLS, so the network can read and repeat the agent's requests")
     output.note("a sender or a deploy rule with plain http_fetch may use this bucket too")
-
-
-def _note_labels(given: BucketGiven) -> None:
-    if given.bucket_rules:
-        output.note(
-            "the bucket is a private source. Reading it after another private source, or writing "
-            "to it after any source, needs approval. To allow that:"
-        )
-    for rule in given.bucket_rules:
-        output.hint(f"akshi-node agents labels {given.agent} --allow {shlex.quote(rule)}")
-    note_needed_rules(given.agent, given.needed_rules)

@@ -158,3 +158,11 @@ def test_label_rules_go_with_the_last_prefix_of_their_bucket(tmp_path, monkeypat
 
     assert len(rules_after_denying("s3://prices/2027/")) == 3
     assert rules_after_denying("s3://prices/2028/") == ["PUT s3://orders"]
+
+
+def test_turning_labels_on_suggests_the_rule_for_reading_a_bucket(tmp_path):
+    node = world.node(tmp_path, "node", AGENT + BUCKET)
+    hint = "agents labels quoter --allow 'GET s3://prices'"
+    assert hint in node.must("agents", "labels", "quoter", "--on").err
+    node.must("agents", "labels", "quoter", "--allow", "GET s3://prices")
+    assert hint not in node.must("agents", "labels", "quoter", "--on").err

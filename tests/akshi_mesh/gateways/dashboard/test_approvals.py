@@ -11,6 +11,7 @@ from akshi_mesh.features.approvals.wording import describe_request
 from akshi_mesh.features.audit import operations as audit_operations
 from sandbox.capabilities.inference.ask_model import AskModel
 from sandbox.formats import guest_json
+from sandbox.formats.s3_deletes import BatchDelete
 from tests.akshi_mesh.gateways.dashboard.approval_requests import (
     HASH,
     HOSTILE,
@@ -33,6 +34,23 @@ def test_every_value_of_a_request_is_shown() -> None:
         "extra 1": "1",
     }
     assert not words.is_whole
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "key", "wants"),
+    [
+        ("GET", "/a", "a", "read from the bucket lake: “a”"),
+        ("DELETE", "/a", "a", "delete from the bucket lake: “a”"),
+        ("POST", "?delete", "", "delete from the bucket lake"),
+        ("POST", "?delete", "old/", "delete from the bucket lake, under “old/”"),
+        ("DELETE", "/a?uploadId=1", "a", "write to the bucket lake: “a”"),
+        ("PATCH", "/a", "a", "send a PATCH request to lake/a"),
+    ],
+)
+def test_request_to_a_bucket_is_described_by_its_effect(method, path, key, wants) -> None:
+    asked = {"url": f"https://s3.example/lake{path}", "method": method}
+    info = question("http-fetch.fetch", json.dumps(asked), target=f"s3://lake/{key}")
+    assert describe_request(info).wants == wants
 
 
 @pytest.mark.parametrize(
@@ -212,3 +230,10 @@ async def test_unwritable_rule_shows_reason_instead_of_button() -> None:
         text = (await browser.ask("/approvals/self/apr-0123456789abcdef")).text
     assert "Write it by hand." in text
     assert 'value="always"' not in text
+
+
+def test_heading_of_a_long_batch_delete_says_that_keys_are_not_listed() -> None:
+    batch = BatchDelete(tuple(map(str, range(1_000)))).summary()
+    asked = {"url": "https://s3.example/lake?delete", "method": "POST", "batch": batch}
+    words = describe_request(question("http-fetch.fetch", json.dumps(asked), target="s3://lake/"))
+    assert "more keys than can be listed" in words.heading

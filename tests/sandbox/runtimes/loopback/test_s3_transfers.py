@@ -11,6 +11,7 @@ import trio
 
 from sandbox.agents.open_call import OpenHostCall
 from sandbox.errors import Fault, FaultCode
+from sandbox.formats.s3_deletes import BatchDelete
 from sandbox.runtimes.native.loopback import server as proxy_server
 from tests.akshi_mesh.features.blob.local_world import World
 from tests.akshi_mesh.http.world import answer, saying, serving
@@ -139,3 +140,13 @@ async def test_batch_delete_is_rebuilt_for_the_approval_and_the_server():
     assert "x-amz-checksum-crc32" not in server.headers
     assert b"</Deleted><Error><Key>2027/b</Key><Code>AccessDenied</Code>" in response.body
     assert b"ECHO" not in response.body
+
+
+@pytest.mark.parametrize("count", [*range(13, 17), 400])
+@pytest.mark.parametrize("letter", ["a", '"'])
+async def test_batch_delete_of_any_size_can_be_approved(count, letter):
+    batch = BatchDelete(tuple(f"2027/{letter * 1_000}{number}" for number in range(count)))
+    async with serving(saying(answer(b"<DeleteResult/>"))) as server, bucket_at(server) as proxy:
+        assert (await ask(proxy, "POST /prices?delete", str(batch).encode())).status == 200
+    assert len(proxy.owner.questions) == 1
+    assert server.requests[0].endswith(str(batch).encode())
