@@ -115,7 +115,7 @@ WAYS = {
     ),
     "programs outside a jail": (
         "akshi_mesh/authoring/build.py ~agents/commands/dev_loop.py ~agents/commands/coding.py"
-        " akshi_mesh/authoring/plain.py"
+        " akshi_mesh/authoring/plain.py ~agents/packages/git_ignored.py"
         " akshi_mesh/cli/background_node.py ~mcp/adding/git_author.py ~workspace/clone.py"
         " ~service/commands.py ~service/lingering.py ~task/repository.py ~backups/opening.py"
         " akshi_mesh/process/restart.py sandbox/kernel/processes.py sandbox/microvm/image.py"

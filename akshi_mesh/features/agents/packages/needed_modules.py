@@ -9,7 +9,7 @@ from itertools import product
 from pathlib import PurePosixPath
 from typing import Final
 
-_IMPORT: Final = re.compile(r"(?:from +(\.*)([\w.]*) +)?import\b *(\(?)(.*)")
+_IMPORT: Final = re.compile(r"(?:from ++(\.*+)([\w.]*+) ++)?import\b *(\(?)(.*)")
 _OPTIONAL_BLOCK: Final = re.compile(r"try *:|if +[\w.]*TYPE_CHECKING *:|with +[\w.]*suppress\(")
 _ROOTS: Final = (PurePosixPath(), PurePosixPath("src"))
 
