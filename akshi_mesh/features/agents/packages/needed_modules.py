@@ -9,7 +9,7 @@ from itertools import product
 from pathlib import PurePosixPath
 from typing import Final
 
-_IMPORT: Final = re.compile(r"(?:from ++(\.*+)([\w.]*+) ++)?import\b *(\(?)(.*)")
+_IMPORT: Final = re.compile(r"(?:from (\.*)(\w[\w.]*)? )?import\b(.*)")
 _OPTIONAL_BLOCK: Final = re.compile(r"try *:|if +[\w.]*TYPE_CHECKING *:|with +[\w.]*suppress\(")
 _ROOTS: Final = (PurePosixPath(), PurePosixPath("src"))
 
@@ -48,11 +48,11 @@ def required_imports(text: str) -> Iterator[tuple[int, tuple[str, ...]]]:
             blocks.pop()
         is_optional = bool(blocks and _OPTIONAL_BLOCK.match(blocks[-1][1]))
         blocks.append((indent, code))
-        if is_optional or not (found := _IMPORT.match(code)):
+        if is_optional or not (found := _IMPORT.match(" ".join(code.split()))):
             continue
-        dots, package, bracket, first = found.groups("")
-        names = [first]
-        while bracket and ")" not in names[-1]:
+        dots, package, first = found.groups("")
+        names = [first.replace("(", "")]
+        while "(" in first.partition(";")[0] and ")" not in names[-1]:
             names.append(next(lines, ")"))
         for item in " ".join(names).partition(")")[0].partition(";")[0].split(","):
             if words := item.split():

@@ -37,6 +37,7 @@ _SIGN_S: Final = 3.0
 # botocore gets them too while the node sends its upload, or a person approves its request. Under
 # s3fs it waits for only 15 s. Python limits the number of keepalives, so they are rare.
 _S3_CLIENT: Final = b"botocore/"
+_S3_POSTS: Final = (b"delete", b"uploads", b"uploadId=")  # how their queries start
 S3_SIGN_S: Final = 10.0
 # A valid header name. Redacting a secret in an upstream header name can make it invalid.
 _TOKEN: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]+")
@@ -355,4 +356,6 @@ def _keepalive_s(head: h11.Request) -> float | None:
     client = dict(head.headers).get(b"user-agent", b"")
     if client.startswith(_SHORT_TIMEOUT_CLIENT):
         return _SIGN_S
-    return S3_SIGN_S if _S3_CLIENT in client.lower() else None
+    # Any other POST is for another service of AWS.
+    may_be_s3 = head.method != b"POST" or head.target.partition(b"?")[2].startswith(_S3_POSTS)
+    return S3_SIGN_S if may_be_s3 and _S3_CLIENT in client.lower() else None

@@ -193,10 +193,12 @@ async def test_only_one_long_body_is_buffered_and_only_for_model_paths(
         ("POST /prices?delete", 3),
         ("POST /?delete=", 3),
         ("POST /model/a/invoke", 0),
-        ("GET /prices/a", 0),
+        ("POST /prices/a?uploads", 3),
+        ("POST /prices/a?uploadId=1", 3),
+        ("GET /prices/a", 3),
     ],
 )
-async def test_botocore_gets_100_continue_while_an_upload_or_a_delete_waits(
+async def test_botocore_gets_100_continue_while_a_request_to_s3_waits(
     line: str, signs: int, autojump_clock: trio.testing.MockClock
 ) -> None:
     async def late(request: WebRequest) -> WebResponse:
