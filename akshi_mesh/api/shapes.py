@@ -84,7 +84,7 @@ class PeerInfo(TypedDict):
         why: Why there is no link, or what is wrong with the existing one. `hint` suggests a fix.
         next_try_s: Time until the next dial, or null if the peer has to connect to this node.
         address_from: How the address was discovered, or null if the owner configured it.
-        offers: Journals that the peer offers and this node has not accepted.
+        offers: Journals that the peer offers and this node has neither accepted nor declined.
         refused_journals: Journals in which the peer refuses this node's entries.
         release: The release that the peer reported on its last link.
         lacks: Features that the peer's release does not support.
@@ -248,6 +248,7 @@ class JournalInfo(TypedDict):
     `shared_with` lists the connected peers that sync it. `offered_by` lists the peers that would
     sync it after `journal accept`. `shares` lists everyone who may sync it, connected or not.
     `scope` is only the setting in runtime.toml, and is "local" if there is none.
+    `is_kept_local` is set if runtime.toml says "local", which rules out sharing.
     """
 
     name: str
@@ -259,6 +260,7 @@ class JournalInfo(TypedDict):
     logs: int
     frozen: int
     warnings: NotRequired[list[JournalGap]]
+    is_kept_local: NotRequired[bool]
 
 
 class SandboxInfo(TypedDict):
@@ -391,6 +393,7 @@ class NodeStatus(TypedDict):
     last_copy: NotRequired[LastCopy | None]
     pools: NotRequired[list[PoolInfo]]
     kept_database: NotRequired[str | None]
+    former_peers: NotRequired[dict[str, str]]  # labels by DID
     warnings: list[str]
 
 

@@ -90,6 +90,9 @@ class TrustedNodes(Protocol):
 
     def now_ms(self) -> int: ...
 
+    def former_peers(self) -> Mapping[bytes, str]:
+        """Return a label, or "", for each node that was removed from the trust file."""
+
     def find(self, who: str) -> bytes:
         """Return the public key of the node whose DID or name is `who`, or raise `NotFound`."""
 

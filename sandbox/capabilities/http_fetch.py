@@ -577,11 +577,16 @@ class Fetch(HostCall):
             return Deny(
                 FaultCode.NOT_ALLOWED, f"{url.host} belongs to the node, which has no such URL"
             )
-        if any(rule.covers(url, method) for rule in agent.endpoints):
+        rules = [rule for rule in agent.endpoints if rule.covers(url, method)]
+        if any(rule.is_private or not url.needs_private for rule in rules):
             return Allow(str(url))
-        return Deny.lacking(
-            MissingRight(agent.name, Capability.HTTP_FETCH, f"{method} {url.origin}", "endpoints")
+        missing = MissingRight(
+            agent.name, Capability.HTTP_FETCH, f"{method} {url.origin}", "endpoints"
         )
+        if rules:  # connecting would fail too, but without naming the rule that is missing
+            why = f"{missing} with 'private', and its host is not public"
+            return Deny(FaultCode.NOT_ALLOWED, why, missing)
+        return Deny.lacking(missing)
 
     def scope(self, target: str) -> str:  # noqa: ARG002 - that is the whole URL
         """Return the "always allow" rule for this request, such as `GET https://example.org`.

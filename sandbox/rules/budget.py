@@ -50,6 +50,7 @@ BUDGET_EXCEEDED: Final = "budget_exceeded"
 PER_ACTION: Final = "per_action_limit_exceeded"
 RAIL_NOT_ALLOWED: Final = "rail_not_allowed"
 KILL_SWITCH: Final = "kill_switch"
+REASONS: Final = (NO_BUDGET, BUDGET_EXCEEDED, PER_ACTION, RAIL_NOT_ALLOWED, KILL_SWITCH)
 
 Refusal = tuple[FaultCode, str]
 

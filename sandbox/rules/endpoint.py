@@ -32,6 +32,7 @@ METHODS: Final = ("DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT")
 INDEX_METHODS: Final = ("GET", "HEAD")
 _WEB_TEXT: Final = "public web"
 _ANY_HOST: Final = "*"
+_LOCALHOST: Final = "localhost"
 PORTS: Final = {"http": 80, "https": 443}
 
 Address = IPv4Address | IPv6Address
@@ -125,6 +126,12 @@ class Url:
     def address(self) -> Address | None:
         """The host as an IP address, or None if it is a name."""
         return _address(self.host)
+
+    @property
+    def needs_private(self) -> bool:
+        """Whether the host is known not to be public, without resolving it."""
+        address = self.address
+        return self.host == _LOCALHOST if address is None else bool(why_not_public(address))
 
 
 class ObjectUrl(Url):
@@ -258,6 +265,38 @@ class EndpointRule:
     def is_web(self) -> bool:
         """Whether this is the rule `WEB`, which names no host and never sends a secret."""
         return self.host == _ANY_HOST
+
+    @property
+    def is_loopback(self) -> bool:
+        """Whether the host is `localhost` or a loopback address. No other name counts."""
+        address = _address(self.host)
+        return self.host == _LOCALHOST if address is None else address.is_loopback
+
+    def includes(self, other: "EndpointRule") -> bool:
+        """Return whether this rule allows everything that `other` does.
+
+        `redirects` is ignored, because each hop of a redirect must match a rule anyway.
+        """
+        return (
+            self._reaches(other)
+            and self.is_private >= other.is_private
+            and set(self.methods) >= set(other.methods)
+            and self.covers_path(other.path)
+        )
+
+    def overlaps(self, other: "EndpointRule") -> bool:
+        """Return whether some request matches both this rule and `other`."""
+        return (
+            (self._reaches(other) or other._reaches(self))
+            and not set(self.methods).isdisjoint(other.methods)
+            and (self.covers_path(other.path) or other.covers_path(self.path))
+        )
+
+    def _reaches(self, other: "EndpointRule") -> bool:
+        if self.is_web:
+            return not (other.is_private or other.is_loopback)
+        is_same_port = (self.scheme, self.port) == (other.scheme, other.port)
+        return is_same_port and self.covers_host(other.host)
 
     def covers(self, url: Url, method: str) -> bool:
         """Return whether this rule allows a request with `method` to `url`."""

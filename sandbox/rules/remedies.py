@@ -12,7 +12,7 @@ from typing import Final
 
 from identity.trust import Capability
 from sandbox.errors import MalformedInput, MissingRight
-from sandbox.rules.endpoint import Url, why_not_public
+from sandbox.rules.endpoint import Url
 from sandbox.rules.names import NAME_PATTERN
 
 BUDGET: Final = "spend"  # the configuration section that an agent without a budget is missing
@@ -81,10 +81,9 @@ def endpoint_rule(target: str) -> str:
     """Convert a request such as `GET https://example.org` to an endpoint rule that allows it."""
     method, _, origin = target.partition(" ")
     try:
-        address = Url.parse(origin).address
+        private = "private " if Url.parse(origin).needs_private else ""
     except MalformedInput:  # the gate has already parsed it
-        address = None
-    private = "private " if address is not None and why_not_public(address) else ""
+        private = ""
     return f"{private}{method} {origin.removeprefix('https://')}"
 
 

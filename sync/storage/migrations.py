@@ -514,7 +514,10 @@ def mark_old_home(database: "Database") -> None:
 
 
 def _stopped_agents(_database: "Database") -> None:
-    """Format 37: `agent_records` names the stopped agents, which an older node would start."""
+    """Format 37: `agent_records` names the stopped agents, which an older node would start.
+
+    The tables `former_peers` and `declined_offers` are new too.
+    """
 
 
 def _mark_agents(database: "Database", kind: str) -> None:

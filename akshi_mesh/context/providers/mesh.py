@@ -189,6 +189,9 @@ class JournalProvider(Protocol):
     async def set_files(self, journal: str, files: str) -> None:
         """Write the setting `files` of `journal` to runtime.toml, and apply it."""
 
+    def open_offers(self, peer: bytes) -> list[str]:
+        """Return the journals that `peer` offers, without those that the owner has declined."""
+
     def adopt_terms(self, journal: str, peer: bytes, *, follows: bool, own_writers: bool) -> str:
         """Take what `peer` offers for a newly shared `journal`. Return a note, or "".
 

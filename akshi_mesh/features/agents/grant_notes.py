@@ -102,16 +102,18 @@ def note_blocked_endpoints(name: str, rights: Sequence[str]) -> None:
     Such a permission needs the `private` flag, so also print the command that adds the flag.
     """
     targets = read_allowed(rights).get(Capability.HTTP_FETCH, ())
-    without_scheme = [EndpointRule.parse(target) for target in targets if "://" not in target]
-    for rule, why in blocked_endpoints([EndpointRule.parse(target) for target in targets]):
-        output.note(f"{rule} is not a public address ({why}), so its rule needs 'private'")
-        output.hint(command_to_allow(name, f"http_fetch:private {rule}"))
+    rules = [EndpointRule.parse(target) for target in targets]
+    blocked = dict(blocked_endpoints(rules))
+    for target, rule in zip(targets, rules, strict=True):
+        if why := blocked.get(rule):
+            output.note(f"{rule} is not a public address ({why}), so its rule needs 'private'")
+            output.hint(command_to_allow(name, f"http_fetch:private {rule}"))
         # A rule without a scheme means HTTPS, which local servers rarely use.
-        if rule.scheme == "https" and rule in without_scheme:
+        if (why or rule.is_loopback) and "://" not in target:
             port = PORTS["http"] if rule.port == PORTS["https"] else rule.port
-            plain_http = replace(rule, scheme="http", port=port)
+            plain_http = replace(rule, scheme="http", port=port, is_private=True)
             output.note("that rule allows only HTTPS; for plain HTTP, add the scheme")
-            output.hint(command_to_allow(name, f"http_fetch:private {plain_http}"))
+            output.hint(command_to_allow(name, f"http_fetch:{plain_http}"))
 
 
 def _note_unused(given: operations.RightsGiven, spec: AgentSpec) -> None:

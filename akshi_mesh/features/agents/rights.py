@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar
 
@@ -23,6 +24,7 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities import DECLARATIONS
 from sandbox.errors import MalformedInput
 from sandbox.rules.budget import Money
+from sandbox.rules.endpoint import EndpointRule
 
 if TYPE_CHECKING:
     from akshi_mesh.config.edit import ConfigEdit
@@ -76,6 +78,27 @@ def read_allowed(texts: Iterable[str]) -> Allowed:
     if any(journals):
         found[Capability.JOURNAL] = tuple(dict.fromkeys(journals))
     return found
+
+
+def with_loopback(texts: Iterable[str]) -> list[str]:
+    """Add `private` to each HTTP rule in `texts` that names `localhost` or a loopback address.
+
+    Only use this for what the owner has typed or confirmed, never for a package or a deployment.
+
+    >>> with_loopback(["http_fetch:GET http://localhost:81", "http_fetch:10.0.0.1"])
+    ['http_fetch:private GET http://localhost:81', 'http_fetch:10.0.0.1']
+    """
+    return [_with_private(text) for text in texts]
+
+
+def _with_private(text: str) -> str:
+    name, _, target = text.partition(":")
+    if name == Capability.HTTP_FETCH:
+        with suppress(MalformedInput):  # the configuration check reports it
+            rule = EndpointRule.parse(target)
+            if rule.is_loopback and not rule.is_private:
+                return f"{name}:private {target}"
+    return text
 
 
 def summary_of(allowed: Allowed) -> str:

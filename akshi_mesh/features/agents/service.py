@@ -432,6 +432,8 @@ class AgentService(StoppedAgents):
         if spec.postgres:
             covers[POSTGRES] = [grant.name for grant in spec.postgres]
             approval[POSTGRES] = "never"
+        always = {str(key): rule.allow for key, rule in spec.approval.items()}
+        always["labels"] = spec.labels.allow if spec.labels else ()
         return AgentCaps(
             name,
             self.did_of(name),
@@ -441,6 +443,7 @@ class AgentService(StoppedAgents):
             rates={key: allowed.rate for key, allowed in granted.items() if allowed.rate},
             budget=budget(spec),
             workspace=spec.workspace,
+            always={key: list(rules) for key, rules in always.items() if rules},
         )
 
     def start(self, name: str) -> AgentInfo:

@@ -310,6 +310,12 @@ async def rules_by(approvals: "ApprovalService", did: str) -> list[SavedRule]:
     return await approvals.rules_by(did)
 
 
+@operations.changes(timeout_s=600.0, urgent=True)
+async def remove_rule(approvals: "ApprovalService", agent: str, rule: str) -> None:
+    """Remove an "always" rule from an agent's settings, and reload the configuration."""
+    await approvals.remove_rule(agent, rule)
+
+
 @operations.streams()
 async def watch(approvals: "ApprovalService", *, after: str = "") -> AsyncIterator[ApprovalChange]:
     """Stream the pending approval requests, followed by every change."""

@@ -30,7 +30,7 @@ from akshi_mesh.features.approvals.operators import Operators
 from akshi_mesh.features.approvals.remote import SCHEMA as SEEN_SCHEMA
 from akshi_mesh.features.approvals.remote import OperatorNotifier, RemoteApprovals
 from akshi_mesh.features.approvals.rules import RuleFile, documents_rule
-from akshi_mesh.features.approvals.saved_rules import rules_by
+from akshi_mesh.features.approvals.saved_rules import remove_rule, rules_by
 from akshi_mesh.features.approvals.store import SCHEMA as TABLE_SCHEMA
 from akshi_mesh.features.approvals.store import ApprovalStore
 from akshi_mesh.features.approvals.views import ApprovalViews
@@ -182,6 +182,10 @@ class ApprovalService:
         return operator == self._me or any(
             operator == str(Did(key)) for key in self.operators.all()
         )
+
+    async def remove_rule(self, agent: str, rule: str) -> None:
+        await trio.to_thread.run_sync(remove_rule, self.rules.path, agent, rule)
+        await self.reload()
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED

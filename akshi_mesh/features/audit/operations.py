@@ -127,13 +127,22 @@ async def tail(
     depth: Annotated[
         int | None, ApiOnly("Scan at most this many records; each takes 5 µs.")
     ] = None,
+    any_of: Annotated[
+        Sequence[str], ApiOnly("Only records that also contain one of these texts.")
+    ] = (),
 ) -> list[AuditLine]:
     """Print the newest records of the audit log, oldest first.
 
     Example: akshi-node audit tail --agent reader
     """
     return await audit.tail(
-        limit=limit, agent=agent, events=events, text=text, before=before, depth=depth
+        limit=limit,
+        agent=agent,
+        events=events,
+        text=text,
+        before=before,
+        depth=depth,
+        any_of=any_of,
     )
 
 

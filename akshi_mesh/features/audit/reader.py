@@ -222,11 +222,13 @@ class AuditFilter:
     """Selects audit records by agent, event type and text. None matches anything.
 
     `text` matches a substring of the record's text fields, or a prefix of its hex task ID.
+    If `any_of` has texts, one of them must be such a substring too.
     """
 
     agent: str | None = None
     events: Collection[AuditEvent] | None = None
     text: str | None = None
+    any_of: tuple[str, ...] = ()
 
     def in_sql(self) -> tuple[str, list[str | bytes]]:
         """Return a SQL condition that prefilters records, and its parameters.
@@ -255,15 +257,19 @@ class AuditFilter:
             return False
         if self.events is not None and record.event not in self.events:
             return False
-        if not self.text:
-            return True
-        if self._task_digits and record.task_id.hex().startswith(self._task_digits):
-            return True
         fields = (
             *(record.event.value, record.agent, record.originator, record.function, record.code),
             *(record.detail, *(value for _, value in record.facts)),
         )
-        return any(_lower(self.text) in _lower(text) for text in fields)
+
+        def contains(wanted: str) -> bool:
+            return any(_lower(wanted) in _lower(text) for text in fields)
+
+        if self.any_of and not any(map(contains, self.any_of)):
+            return False
+        if self._task_digits and record.task_id.hex().startswith(self._task_digits):
+            return True
+        return not self.text or contains(self.text)
 
     @property
     def _task_digits(self) -> str:

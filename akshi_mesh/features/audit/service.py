@@ -87,6 +87,7 @@ class StoredAudit:
         text: str | None = None,
         before: int | None = None,
         depth: int | None = None,
+        any_of: Sequence[str] = (),
     ) -> list[AuditLine]:
         """Return the newest `limit` records, oldest first; see `AuditReader.tail`.
 
@@ -100,7 +101,7 @@ class StoredAudit:
             raise BadRequest(
                 f"no such event: expected some of {', '.join(AuditEvent)}"
             ) from unknown
-        wanted = AuditFilter(agent, kinds, text)
+        wanted = AuditFilter(agent, kinds, text, tuple(any_of))
         # A selective filter scans the entire log, and an open dashboard page polls. Cache the last
         # result until a record is appended.
         cache_key = (limit, wanted, before, depth, AuditReader(self.database).size)

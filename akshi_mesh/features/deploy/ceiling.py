@@ -120,21 +120,13 @@ def free_limit(key: str, tier: int) -> int:
 
 
 def _covers_endpoint(ceiling: str, wanted: str) -> bool:
-    """Return whether the endpoint rule `ceiling` allows everything that `wanted` does.
-
-    `redirects` is ignored, because each hop of a redirect must match a rule anyway.
-    """
+    """Return whether the endpoint rule `ceiling` allows everything that `wanted` does."""
     theirs = EndpointRule.parse(wanted)
     if not ceiling:
         return not theirs.is_private
     ours = EndpointRule.parse(ceiling)
-    return (
-        (ours.scheme, ours.port) == (theirs.scheme, theirs.port)
-        and ours.is_private >= theirs.is_private
-        and set(ours.methods) >= set(theirs.methods)
-        and ours.covers_host(theirs.host)
-        and ours.covers_path(theirs.path)
-    )
+    # A rule that names a host may get a secret, which the web rule never does.
+    return theirs.is_web if ours.is_web else ours.includes(theirs)
 
 
 def _covers_agents(ceiling: str, wanted: str) -> bool:

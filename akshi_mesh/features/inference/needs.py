@@ -57,8 +57,15 @@ class ModelNeeds:
         """If an agent needs a model and none of its routes is usable, yield the reason."""
         if Capability.INFERENCE not in agent.capabilities or not agent.needs("model"):
             return
-        found = [self._lack(agent, route) for route in self.router.routes_of(agent.name)]
-        if not found:
+        routes = self.router.routes_of(agent.name)
+        if state := self.router.states.get(agent.model):
+            routes = [state.spec]
+        found = [self._lack(agent, route) for route in routes]
+        if agent.model and state is None:
+            why = f"its settings name the model {agent.model}, which this node does not have"
+            hint = f"akshi-node models add PROVIDER --name {agent.model}"
+            yield Lack(state="no-model", why=why, hint=hint)
+        elif not found:
             hint = "akshi-node models add PROVIDER"
             yield Lack(state="no-model", why="this node has no model", hint=hint)
         elif all(found) and found[0] is not None:
@@ -73,11 +80,15 @@ class ModelNeeds:
         if route.refusal and not route.node:
             return Lack(state="no-model", why=route.refusal, hint=SET_PRICES)
         price = route.price
-        has_budget = agent.spend or agent.world  # a web agent spends the budget of its asker
-        if price and (price.million_in.micro or price.million_out.micro) and not has_budget:
-            why = f"model {route.name} has a price, and the agent has no budget"
-            hint = f"akshi-node agents allow {agent.name} --budget 2.00{price.million_in.currency}"
-            return Lack(state="no-model", why=why, hint=hint)
+        if price and (price.million_in.micro or price.million_out.micro):
+            currency = price.million_in.currency
+            hint = f"akshi-node agents allow {agent.name} --budget 2.00{currency}"
+            if not (agent.spend or agent.world):  # a web agent spends the budget of its asker
+                why = f"model {route.name} has a price, and the agent has no budget"
+                return Lack(state="no-model", why=why, hint=hint)
+            if agent.spend and (own := agent.spend.daily.currency) != currency:
+                why = f"model {route.name} is priced in {currency}, and the budget is in {own}"
+                return Lack(state="no-model", why=why, hint=hint)
         if route.base_url in self._closed:
             why = f"the server for model {route.name} is not running at {route.base_url.origin}"
             return Lack(state="no-model", why=why, hint=f"start the server; then: {_TEST}")

@@ -65,6 +65,7 @@ class RouteInfo:
         follows: the name of the `[[router.follow]]` entry that the model comes from, if any.
         price_per_minute: the price of audio, for a transcription route that is not free.
         budget: the daily budget of such a route.
+        agents: the agents that get this model from their settings, or as the default.
     """
 
     name: str
@@ -85,6 +86,7 @@ class RouteInfo:
     follows: str | None = None
     price_per_minute: str | None = None
     budget: str | None = None
+    agents: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,7 +238,7 @@ async def routes(inference: "InferenceService") -> list[RouteInfo]:
 
     Example: akshi-node models list
     """
-    return inference.trials.listed()
+    return inference.listed()
 
 
 @operations.changes(offline=True, timeout_s=TIMEOUT_S)

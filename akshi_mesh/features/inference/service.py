@@ -1,7 +1,7 @@
 """Construct the node's `ModelPort` and its supporting services."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
@@ -25,7 +25,7 @@ from akshi_mesh.features.inference.followed.catalog import ModelCatalog, usable_
 from akshi_mesh.features.inference.followed.follower import Follower
 from akshi_mesh.features.inference.lender import Lender
 from akshi_mesh.features.inference.needs import ModelNeeds
-from akshi_mesh.features.inference.operations import ProposedRoute, RouteTest
+from akshi_mesh.features.inference.operations import ProposedRoute, RouteInfo, RouteTest
 from akshi_mesh.features.inference.proposals import (
     propose,
     refuse_provider_prefix,
@@ -110,6 +110,24 @@ class InferenceService:
         tests = await self.trials.test(None) if name is None and section.routes else []
         return [*tests, await probe(self.trials, section.transcription)]
 
+    def listed(self) -> list[RouteInfo]:
+        """Return the models, each with the agents that use it unless a prompt names another."""
+        return [replace(route, agents=self._users(route.name)) for route in self.trials.listed()]
+
+    def _users(self, route: str) -> tuple[str, ...]:
+        config = self.node.config
+        profiles = config.of_agents(RouteProfile)
+        default = self.trials.section.spec.default_route
+        users = []
+        for spec in config.agents:
+            profile = profiles.get(spec.name)
+            usual = (profile.prefer, profile.fallback) if profile else (default,)
+            if "inference" in spec.capabilities and route in (
+                (spec.model,) if spec.model else usual
+            ):
+                users.append(spec.name)
+        return tuple(users)
+
     async def remove(self, name: str) -> str:
         """Remove a model, or all of a peer's for `NODE/*`. Return a confirmation message."""
         if name.endswith(("/*", ".*")):
@@ -122,7 +140,9 @@ class InferenceService:
                     f"{name} comes from the list of {route.node}, so remove it on that node",
                     hint=f"to remove all of them: akshi-node models remove '{route.follows}/*'",
                 )
-        return await self.editor.remove(name)
+        users = ", ".join(self._users(name))
+        note = await self.editor.remove(name)
+        return f"{note}; it was the model of {users}" if users else note
 
     async def _unfollow(self, name: str) -> str:
         from akshi_mesh.features.inference.followed.editor import remove_peer

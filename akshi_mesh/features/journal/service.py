@@ -187,6 +187,8 @@ class JournalService:
                 info = found.setdefault(name, self._empty(name))
                 info["shared_with" if name in mine else "offered_by"].append(self._peer_name(peer))
         for config in self.journals:
+            if config.scope == "local" and config.name in found:
+                found[config.name]["is_kept_local"] = True
             if self.gaps and config.name in found and (warnings := [*self.gaps.warnings(config)]):
                 found[config.name]["warnings"] = warnings
         return [found[name] for name in sorted(found)]
@@ -202,6 +204,9 @@ class JournalService:
     def check_write(self, journal: str, *, is_patch: bool = False) -> None:
         if self.read_only:
             self.read_only.check_write(journal, is_patch=is_patch)
+
+    def open_offers(self, peer: bytes) -> list[str]:
+        return self.sharing.open_offers(peer)
 
     def adopt_terms(self, journal: str, peer: bytes, *, follows: bool, own_writers: bool) -> str:
         return self.sharing.adopt_terms(journal, peer, follows=follows, own_writers=own_writers)

@@ -9,10 +9,9 @@ from akshi_mesh.api.shapes import JournalShare
 from akshi_mesh.config.model import Scope
 from akshi_mesh.context.link_limit import check_room
 from akshi_mesh.context.trusted_nodes import TrustedNodes
+from akshi_mesh.features.journal import declined
 from akshi_mesh.features.journal.accepting import choose_peer, give_right, still_relayed
-from akshi_mesh.features.journal.operations import (
-    SharedJournal,
-)
+from akshi_mesh.features.journal.operations import JournalOffer, SharedJournal
 from akshi_mesh.features.journal.read_only import ReadOnlyJournals
 from akshi_mesh.features.journal.rulings import waiting_rulings
 from akshi_mesh.features.journal.shares import OWN_DEVICES
@@ -248,6 +247,35 @@ class JournalSharing:
             notes.insert(0, f"{journal!r} follows {name}, {UPSTREAM_MAY}")
         note = "; ".join(filter(None, notes))
         return replace(self._shared(journal, peer), all_writers=all_writers, note=note)
+
+    def offers(self, peer: bytes) -> list[JournalOffer]:
+        """Return what `peer` offers, including the declined offers."""
+        hidden = declined.of_peer(self.database, peer)
+        view = JournalView(self.database)
+        return [
+            JournalOffer(
+                journal,
+                view.counts(journal)["entries"],
+                is_of_agent=self.has_agent(journal),
+                would_follow=self.positions.may_follow(journal, peer),
+                is_declined=journal in hidden,
+            )
+            for journal in self.mesh.journals.peers.offers_of(peer)
+        ]
+
+    def open_offers(self, peer: bytes) -> list[str]:
+        """Return the journals that `peer` offers, and that the owner has yet to decide about."""
+        offered = self.mesh.journals.peers.offers_of(peer)
+        return sorted(set(offered) - declined.of_peer(self.database, peer)) if offered else []
+
+    def decline(self, journal: str, who: str | None) -> str:
+        """Stop asking the owner about an offer, and return a message. Raises like `accept`."""
+        wanted = None if who is None else self.trust.find(who)
+        peer = choose_peer(
+            self.trust, self.mesh, journal, wanted, all_writers=False, verb="decline"
+        )
+        declined.add(self.database, peer, journal)
+        return f"declined {journal!r} from {self.trust.name_of(peer)}; you can still accept it"
 
     def _offerer(self, journal: str, who: str | None, *, all_writers: bool) -> bytes:
         def has_new_terms(peer: bytes) -> bool:

@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from akshi_mesh.features.journal.declined import DECLINED_OFFERS
 from akshi_mesh.features.journal.record_use import (
     RECORD_USE,
 )
@@ -41,4 +42,5 @@ TABLES: Final = (
     _KNOWN_GAPS,
     _ERASED_IDS,
     UNSHARED_JOURNALS,
+    DECLINED_OFFERS,
 )

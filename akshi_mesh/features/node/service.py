@@ -191,7 +191,7 @@ class Peers:
             "bytes_in": link.bytes_received if link else 0,
             "bytes_out": link.bytes_sent if link else 0,
             "tasks": task_counts(self._mesh, key),
-            "offers": self._mesh.journals.peers.offers_of(key),
+            "offers": self._node.journal.open_offers(key),
             "release": self._mesh.support.release_of(key),
             "lacks": lacks,
             "upgrade": upgrade_hint(self._name_of(key), RELEASE) if is_outdated else "",
@@ -392,6 +392,11 @@ class NodeService:
             "last_copy": self._node.backups.last_copy(),
             "pools": list(self._node.pool.infos()),
             "kept_database": str(kept) if kept else None,
+            "former_peers": {
+                str(Did(key)): label
+                for key, label in self._node.trust.former_peers().items()
+                if label
+            },
             "warnings": list(self._warnings()),
         }
 

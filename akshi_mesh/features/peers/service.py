@@ -66,6 +66,7 @@ class PeersService:
     broker_errors: Callable[[], Mapping[BrokerUrl, BrokerLost | None]] = dict
     broker_version: Callable[[BrokerUrl], str] = lambda _url: ""
     former_devices: Callable[[], Mapping[bytes, str]] = dict
+    former_peers: Callable[[], Mapping[bytes, str]] = dict
     ping: Hook[[str], Awaitable[PingAnswer]] = field(default_factory=Hook)
 
     def brokers(self) -> list[BrokerInfo]:
@@ -81,7 +82,7 @@ class PeersService:
 
         Nodes in the trust file are skipped: their trust expired or their key was revoked, which
         `peers accept` cannot fix. So are devices that were removed from the owner's group, so that
-        the owner is never invited to accept a stolen one.
+        the owner is never invited to accept a stolen one. Any other removed node counts as ignored.
         """
         if self.trust.store.is_on_file(peer) or peer in self.former_devices():
             return
@@ -89,10 +90,10 @@ class PeersService:
         try:
             with self.database.transaction():
                 self.database.execute(
-                    f"INSERT INTO pending_peers ({_COLUMNS}) VALUES (?1, ?2, ?3, ?3, 1, 0)"  # noqa: S608 - trusted SQL
+                    f"INSERT INTO pending_peers ({_COLUMNS}) VALUES (?1, ?2, ?3, ?3, 1, ?4)"  # noqa: S608 - trusted SQL
                     " ON CONFLICT (peer) DO UPDATE SET source = ?2, last_ms = ?3,"
                     " knocks = knocks + 1",
-                    (peer, source, now_ms),
+                    (peer, source, now_ms, peer in self.former_peers()),
                 )
                 self._make_room()
         except StorageUnavailable as error:  # the peer will try again
@@ -194,6 +195,7 @@ def build(node: NodeContext) -> PeersService:
         broker_errors=node.links.brokers.errors,
         broker_version=node.links.brokers.version,
         former_devices=node.trust.former_devices,
+        former_peers=node.trust.former_peers,
     )
     service.ping.fill(partial(ping, node))
     node.links.authenticator.on_stranger.fill(service.knocked)

@@ -250,7 +250,7 @@ def conversations(
     """
     fetch = partial(session.call, operations.conversations, of_devices=of_devices)
     found, more = page_at(fetch, before=before, limit=limit)
-    names = _names(session)
+    names = _names(session, with_removed=sys.stdout.isatty())
 
     def row(conversation: operations.ConversationInfo) -> tuple[str, ...]:
         did, _, agent = conversation["target"].partition("/")
@@ -531,7 +531,7 @@ def list_tasks(
     a2a = None if state is None else _a2a(state)
     fetch = partial(session.call, operations.list_, state=a2a, limit=limit)
     tasks, more = page_at(fetch, before=before, limit=limit)
-    names = _names(session)
+    names = _names(session, with_removed=sys.stdout.isatty())
 
     def row(task: TaskInfo) -> tuple[str, ...]:
         when = output.when(task["created_ms"])
@@ -679,7 +679,7 @@ def _a2a(state: str) -> str:
     return found
 
 
-def _names(session: Session) -> Callable[[str], str]:
+def _names(session: Session, *, with_removed: bool = False) -> Callable[[str], str]:
     """Return a function that turns a DID into the name of the node."""
     from functools import cache
 
@@ -693,9 +693,11 @@ def _names(session: Session) -> Callable[[str], str]:
     def name_of(did: str) -> str:
         if did.startswith("@"):
             return did
-        if trust.fleets:  # fleet members' names are in the node's database
+        key = Did.parse(did).public_key
+        # The names of fleet members and removed peers are in the node's database.
+        if trust.fleets or (with_removed and trust.get(key) is None):
             return session.call(trust_operations.name_of, did)
-        return trust.name_of(Did.parse(did).public_key)
+        return trust.name_of(key)
 
     return name_of
 

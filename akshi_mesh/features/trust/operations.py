@@ -136,8 +136,13 @@ async def show(
 
 @operations.reads(offline=True)
 async def name_of(trust: "TrustService", did: str) -> str:
-    """Return a node's display name: its petname, NAME@FLEET for a fleet member, or its DID."""
-    return trust.name_of(trust.find(did))
+    """Return a node's display name: its petname, NAME@FLEET for a fleet member, or its DID.
+
+    A node that is no longer trusted is ``NAME (removed)``.
+    """
+    key = trust.find(did)
+    name = trust.name_of(key)
+    return (name.startswith("did:") and trust.former_peers().get(key)) or name
 
 
 @operations.changes(offline=True, urgent=True)

@@ -10,7 +10,7 @@ from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.options import NO_EXPIRY
 from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.link_limit import check_room
-from akshi_mesh.features.trust import members, self_tags
+from akshi_mesh.features.trust import former_peers, members, self_tags
 from akshi_mesh.features.trust.manager import Grants, TrustManager
 from akshi_mesh.features.trust.operations import TrustedInfo
 from akshi_mesh.process.machine_clock import wall_ms
@@ -39,7 +39,14 @@ CREATE TABLE IF NOT EXISTS revoked_strangers (  -- see `Revocations`; the oldest
     id INTEGER PRIMARY KEY, author BLOB NOT NULL UNIQUE, data BLOB NOT NULL
 ) STRICT
 """
-TABLES = (_REVOCATIONS, _REVOKED_STRANGERS, self_tags.TABLE, lifetimes.TABLE, *members.TABLES)
+TABLES = (
+    _REVOCATIONS,
+    _REVOKED_STRANGERS,
+    self_tags.TABLE,
+    former_peers.TABLE,
+    lifetimes.TABLE,
+    *members.TABLES,
+)
 Change = tuple[str, str, tuple[tuple[str, str], ...]]
 _NO_END: Final = "none"
 
@@ -168,6 +175,9 @@ class TrustService(TrustManager):
             for journal in sorted(_named_journals(map(Right.parse, allow))):
                 check_room(journal, shared, who)
                 shared.add(journal)
+
+    def former_peers(self) -> dict[bytes, str]:
+        return former_peers.load(self.members.database)
 
     @cached_property
     def self_tags(self) -> frozenset[str]:
@@ -516,6 +526,7 @@ def build(
     service.members = _book(node, service, network=lambda: node.network)
     service.before_write(partial(_withdraw_of_removed, node, grants.withdraw_key))
     service.before_write(noting(node.audit))
+    service.before_write(partial(former_peers.note_changes, node.database))
     return service
 
 
@@ -554,6 +565,7 @@ def build_offline(node: "StoppedNode") -> TrustService:
     service.members = _book(node, service, network=lambda: node.config.mesh.network)
     service.before_write(partial(_withdraw_of_removed, node, withdraw))
     service.before_write(note)
+    service.before_write(partial(former_peers.note_changes, database))
     service.before_write(accept_forks)
     return service
 

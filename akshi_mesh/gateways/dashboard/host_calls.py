@@ -66,6 +66,16 @@ def act(function: str) -> str:
     return _PURPOSES.get(function.partition(".")[0], f"use {function}")
 
 
+def has_happened(line: AuditLine) -> bool:
+    """Return whether the call of an audit record has taken place.
+
+    A call with an outside effect is allowed first, and may still fail. A read has no later record.
+    """
+    function = _SHOWN.get(line["function"])
+    is_final = function is not None and function.effect is not Effect.OUTSIDE
+    return line["event"] == "done" or (line["event"] == "allowed" and is_final)
+
+
 def describe_call(function: str, *, has_happened: bool) -> str:
     """Describe a host call in the past tense if it happened, otherwise as an infinitive.
 

@@ -129,6 +129,11 @@ class View:
         names = {peer["did"]: peer["name"] or peer["did"] for peer in self.node["peers"]}
         return {**names, self.node["did"]: "you"}
 
+    @property
+    def past_names(self) -> dict[str, str]:
+        """Like `names`, with labels for removed peers. A label cannot be used in an address."""
+        return self.node.get("former_peers", {}) | self.names
+
     def address_of(self, target: str) -> str:
         """Replace the DID in `DID/AGENT` with the node's name, or with `self`."""
         did, _, agent = target.partition("/")

@@ -96,6 +96,8 @@ def capability(text: str) -> str:
     name, _, target = text.partition(":")
     if name == "a2a":
         return f"other agents {target}".rstrip()
+    if name == "s3":
+        return f"the bucket {text}"
     if name == "postgres":
         return f"the PostgreSQL database {target}"
     return f"{CAPABILITY_NAMES.get(name, name).lower()} {target}".rstrip()

@@ -53,7 +53,7 @@ WITHOUT_TEXT = """
     journal_logs journal_members journal_names journal_received journal_relayed journal_removals
     journal_subtrees kept_defaults mcp_logins mcp_pins mcp_reads member_tags members
     notified_runs paired_browsers peer_support pending_peers pool_drained post_outbox posts
-    revoked_strangers
+    revoked_strangers declined_offers former_peers
     python_runtimes revocations schedule_clock schedule_entries schedule_outcomes schedules
     secret_revocations self_tags spend_accounts spend_challenges spend_counts spend_proofs
     spend_reservations spend_switch sqlite_sequence stamps store_labels store_tables task_codes

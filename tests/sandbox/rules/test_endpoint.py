@@ -531,3 +531,28 @@ def test_range_that_a_later_python_reserves_is_not_public(monkeypatch, text):
     address = ip_address(text)
     monkeypatch.setattr(type(address), "is_global", False)
     assert why_not_public(address) == "not global"
+
+
+def test_includes_and_overlaps_agree_with_the_requests_that_rules_cover():
+    places = ["a.example", "*.example", "b.example", "http://a.example", "a.example:8"]
+    places += ["a.example/x", "a.example/y"]
+    texts = [
+        f"{methods}{place}" for methods in ("", "GET ", "GET,PUT ", "PUT ") for place in places
+    ]
+    origins = ["https://a.example", "https://b.example", "https://c.example", "https://c.org"]
+    origins += ["http://a.example", "https://a.example:8"]
+    urls = [Url.parse(origin + path) for origin in origins for path in ("/", "/x", "/y")]
+    covered = {
+        rule: {(url, method) for url in urls for method in METHODS if rule.covers(url, method)}
+        for rule in map(EndpointRule.parse, [*texts, "public web"])
+    }
+    for rule, requests in covered.items():
+        for other, others in covered.items():
+            assert rule.includes(other) == (requests >= others), (rule, other)
+            assert rule.overlaps(other) == bool(requests & others), (rule, other)
+
+
+@pytest.mark.parametrize("rule", ["public web", "GET a.example"])
+def test_only_a_private_rule_includes_a_private_one(rule):
+    assert not EndpointRule.parse(rule).includes(EndpointRule.parse("private GET a.example"))
+    assert not EndpointRule.parse("public web").overlaps(EndpointRule.parse("GET localhost"))

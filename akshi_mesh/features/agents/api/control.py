@@ -1,7 +1,7 @@
 """Operations that inspect, start, stop and reload the agents of a running node."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from akshi_mesh.api.operation import Operations
@@ -29,6 +29,7 @@ class AgentCaps:
         rates: the rate limit of each capability.
         budget: the spending limits; empty if the agent may not spend.
         workspace: the repository that is cloned for the agent, or empty.
+        always: the rules for calls that need no approval, by capability or under ``labels``.
     """
 
     name: str
@@ -39,6 +40,7 @@ class AgentCaps:
     rates: dict[str, str]
     budget: str
     workspace: str = ""
+    always: dict[str, list[str]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

@@ -54,12 +54,16 @@ class RightsGiven:
 
 @dataclass(frozen=True, slots=True)
 class RightsTaken:
-    """The permissions that were removed from the configuration file `file`."""
+    """The permissions that were removed from the configuration file `file`.
+
+    `overlapping` has the remaining permissions that still allow some of the same calls.
+    """
 
     agent: str
     deny: tuple[str, ...]
     budget: bool
     file: str
+    overlapping: tuple[str, ...] = ()
 
 
 operations = Operations("agents")
@@ -85,6 +89,8 @@ async def allow(
     For ``journal:NAME``, `write` lets the agent append, and leaves labels as they are. With
     `mount`, the libraries of a tier 2 agent can open the directories, and labels are turned on.
 
+    A rule for ``localhost`` or a loopback address gets ``private``.
+
     ``inference`` turns labels on too, unless the owner has turned them off. If the agent has stored
     data, `labels` must say whether to do that.
     """
@@ -105,6 +111,7 @@ async def deny(
     cwd: str = "",
     write: bool = False,
     mount: bool = False,
+    exact: bool = False,
 ) -> RightsTaken:
     """Revoke an agent's capabilities or budget immediately.
 
@@ -113,7 +120,8 @@ async def deny(
     A relative directory is resolved against both `cwd` and the directory of runtime.toml. With
     `write`, the directories or journals in `rights` only become read-only. With `mount`, the
     directories are only unmounted. A ``postgres:NAME`` is removed with its password, and cannot be
-    mixed with other changes.
+    mixed with other changes. With `exact`, each target names one allowlist entry, which is removed
+    even if a broader one remains.
     """
     from akshi_mesh.features.agents.changes.rights import deny, deny_writing, unmount
 
@@ -129,4 +137,4 @@ async def deny(
         return await agents.local.run(unmount, agent, rights, cwd=cwd)
     if write:
         return await agents.local.run(deny_writing, agent, rights, budget=budget, cwd=cwd)
-    return await agents.local.run(deny, agent, rights, budget=budget, cwd=cwd)
+    return await agents.local.run(deny, agent, rights, budget=budget, cwd=cwd, exact=exact)

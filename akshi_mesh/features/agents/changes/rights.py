@@ -2,10 +2,11 @@
 
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from fnmatch import fnmatchcase
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from akshi_mesh.api.errors import LabelsUndecided
 from akshi_mesh.authoring.specs import split_journals, with_mounts
@@ -33,7 +34,9 @@ from akshi_mesh.features.agents.rights import (
     read_allowed,
     read_budget,
     refuse_journal_of_others,
+    with_loopback,
 )
+from akshi_mesh.features.inference import operations as inference
 from akshi_mesh.features.secrets import operations as secrets
 from akshi_mesh.process.config_change import changing
 from akshi_mesh.process.home import Home
@@ -41,6 +44,7 @@ from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities import DECLARATIONS
 from sandbox.rules import own_documents
+from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.rules.postgres_labels import use_rule
 
@@ -66,6 +70,7 @@ def allow(
         raise UsageError("nothing to allow: specify a capability, or --budget AMOUNT")
     if labels is False and (mount or (write and not _journals_to_write(texts))):
         raise UsageError("a writable or mounted folder needs labels; omit --no-labels")
+    texts = with_loopback(texts)
     listings = peers.listings_for(node, name, texts)
     descriptions = peers.descriptions_for(node, name, texts, listings)
     documents = peers.documents_among(node, name, descriptions, listings)
@@ -83,6 +88,8 @@ def allow(
             _mount(node, edit, name, _folders_to_mount(checked_rights(node, texts)))
         has_new_labels = label_after_grant(node, edit, name, before)
         daily = None if budget is None else set_budget(edit, name, budget)
+        if daily:
+            _refuse_useless_budget(node, edit.check().agent(name))
     node.reload()
     granted = [*texts, BUDGET] if daily else texts
     node.on_loop(_forget_denials, node.records, name, spelled(granted))
@@ -247,6 +254,22 @@ def set_budget(edit: ConfigEdit, name: str, budget: str) -> str:
     return daily
 
 
+def _refuse_useless_budget(node: EditedNode, spec: AgentSpec) -> None:
+    """Raise UsageError if the agent can only pay for models, and they are in other currencies."""
+    assert spec.spend is not None, "the budget was just set"
+    if spec.spend.rails or Capability.INFERENCE not in spec.capabilities:
+        return
+    routes = node.call(inference.routes)
+    prices = [Money.parse(route.price_in).currency for route in routes if route.price_in]
+    daily = spec.spend.daily
+    if prices and daily.currency not in prices:
+        raise UsageError(
+            f"could not set a budget in {daily.currency}: the models of {spec.name} are priced in "
+            f"{' and '.join(sorted(set(prices)))}, and currencies are never converted",
+            hint=f"akshi-node agents allow {spec.name} --budget {Money(daily.micro, prices[0])}",
+        )
+
+
 def add_labels(edit: ConfigEdit, name: str) -> None:
     """Add an [agents.labels] table to an agent in `edit`, unless it already has one.
 
@@ -374,7 +397,13 @@ def drop_rights(edit: ConfigEdit, name: str, texts: Collection[str]) -> None:
 
 
 def deny(
-    node: EditedNode, name: str, texts: Sequence[str], *, budget: bool, cwd: str
+    node: EditedNode,
+    name: str,
+    texts: Sequence[str],
+    *,
+    budget: bool,
+    cwd: str,
+    exact: bool = False,
 ) -> RightsTaken:
     """Revoke the permissions in `texts` from the agent `name`, and reload the node.
 
@@ -390,11 +419,13 @@ def deny(
         base = Path(cwd or edit.path.parent)
         allowed, journals = split_journals(read_allowed(texts))
         _deny_journals(edit, name, "allowed", journals)
+        overlapping: list[str] = []
         for capability, targets in allowed.items():
             key_path = (*agent, str(DECLARATIONS[capability].section), "allowed")
             is_whole = capability in texts
-            for target in () if is_whole else targets:
-                _remove_target(edit, key_path, capability, target, cwd=base)
+            if targets and not is_whole:
+                kept = _remove_targets(edit, key_path, capability, targets, cwd=base, exact=exact)
+                overlapping += [f"{capability}:{line}" for line in kept]
             if is_whole or not edit.get(key_path):
                 _remove_capability(edit, agent, capability)
         _keep_allowed_folders(edit, agent)
@@ -415,7 +446,7 @@ def deny(
         revoked = [*texts, BUDGET] if budget else texts
         node.on_loop(_keep_denials, node.records, name, spelled(revoked))
     node.reload()
-    return RightsTaken(name, tuple(texts), budget, str(edit.path))
+    return RightsTaken(name, tuple(texts), budget, str(edit.path), tuple(overlapping))
 
 
 def _keep_denials(records: AgentRecords, name: str, rights: set[str]) -> None:
@@ -441,51 +472,80 @@ def _remove_capability(edit: ConfigEdit, agent: KeyPath, capability: Capability)
     edit.remove((*agent, "capabilities", capability.value))
 
 
-def _remove_target(
-    edit: ConfigEdit, key_path: KeyPath, capability: Capability, target: str, *, cwd: Path
-) -> None:
-    """Remove `target`, such as a host or directory, from the allowlist at `key_path` in `edit`.
+class _Relation(NamedTuple):
+    """How an allowlist entry relates to a target that is being revoked."""
 
-    If `target` is only a host name, all HTTP rules for that host are removed.
+    is_named: bool  # the target stands for this entry
+    includes: bool  # the entry allows all of the target
+    overlaps: bool  # the entry allows some of it
+
+
+def _remove_targets(
+    edit: ConfigEdit,
+    key_path: KeyPath,
+    capability: Capability,
+    targets: Sequence[str],
+    *,
+    cwd: Path,
+    exact: bool,
+) -> list[str]:
+    """Remove `targets`, such as hosts or directories, from the allowlist at `key_path` in `edit`.
+
+    Return the remaining entries that still allow some of them.
 
     Raises:
-        UsageError: no entry matches, or a broader entry would still allow the target.
+        UsageError: no entry matches a target, or, without `exact`, a broader entry would still
+            allow all of it.
     """
-    lines = edit.get(key_path, [])
+    lines = [
+        str(_rule_of(line)) if isinstance(line, dict) else line for line in edit.get(key_path, [])
+    ]
     files = DiskFiles(edit.path.parent)
-    matches = []
-    covers = []
-    for line in lines:
+
+    def relation(line: str, target: str) -> _Relation:
         if capability is Capability.HTTP_FETCH:
-            rule = EndpointRule.parse(line) if isinstance(line, str) else _rule_of(line)
-            typed = EndpointRule.parse(target)
-            is_name = ":" not in typed.host and not typed.is_web
-            is_host = is_name and typed == EndpointRule.parse(typed.host)
-            matches.append(rule == typed or (is_host and rule.host == typed.host))
-            is_on_web = rule.is_web and not typed.is_private
-            covers.append(
-                is_on_web or (rule.covers_host(typed.host) and rule.covers_path(typed.path))
-            )
-        elif capability is Capability.FILESYSTEM:
+            return _endpoint_relation(line, target, exact=exact)
+        if capability is Capability.FILESYSTEM:
             directory = Path(DiskFiles(cwd).place(target))
             allowed = Path(files.place(line))
-            matches.append(allowed in (directory, Path(files.place(target))))
-            covers.append(directory.is_relative_to(allowed))
-        else:
-            matches.append(line == target)
-            covers.append(fnmatchcase(target, line))
-    for line, is_match, is_broader in zip(lines, matches, covers, strict=True):
-        if is_broader and not is_match:
+            is_named = allowed in (directory, Path(files.place(target)))
+            includes = directory.is_relative_to(allowed)
+            return _Relation(is_named, includes, includes or allowed.is_relative_to(directory))
+        includes = fnmatchcase(target, line)
+        return _Relation(line == target, includes, includes or fnmatchcase(line, target))
+
+    kept = [line for line in lines if not any(relation(line, t).is_named for t in targets)]
+    for target in targets:
+        broader = [line for line in kept if relation(line, target).includes]
+        if broader and not exact:
             raise UsageError(
-                f"could not revoke the permission: the broader allowlist entry {line} also "
+                f"could not revoke the permission: the broader allowlist entry {broader[0]} also "
                 f"allows {target}; deny that entry, then allow only what the agent needs"
             )
-    if not any(matches):
-        listed = ", ".join(map(str, lines)) or "nothing"
-        raise UsageError(f"{target} is not in the allowlist; {capability} allows {listed}")
-    for number in reversed(range(len(lines))):
-        if matches[number]:
+        if not any(relation(line, target).is_named for line in lines):
+            listed = ", ".join(lines) or "nothing"
+            raise UsageError(f"{target} is not in the allowlist; {capability} allows {listed}")
+    for number, line in reversed(list(enumerate(lines))):
+        if line not in kept:
             edit.remove((*key_path, number))
+    return [line for line in kept if any(relation(line, target).overlaps for target in targets)]
+
+
+def _endpoint_relation(line: str, target: str, *, exact: bool) -> _Relation:
+    """Compare two HTTP rules.
+
+    Without `exact`, a bare host stands for all its rules, and a loopback rule also stands for the
+    `private` one that `allow` made of it.
+    """
+    rule = EndpointRule.parse(line)
+    typed = EndpointRule.parse(target)
+    is_host = not exact and not typed.is_web and typed == EndpointRule(typed.host)
+    if is_host:
+        has_host = rule.covers_host(typed.host) or (rule.is_web and rule.overlaps(typed))
+        overlaps = has_host or typed.covers_host(rule.host)
+        return _Relation(rule.host == typed.host, has_host and rule.path == "/", overlaps)
+    is_implied = not exact and typed.is_loopback and rule == replace(typed, is_private=True)
+    return _Relation(rule == typed or is_implied, rule.includes(typed), rule.overlaps(typed))
 
 
 def _rule_of(table: dict[str, Any]) -> EndpointRule:

@@ -16,7 +16,7 @@ from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import grant_notes, operations
 from akshi_mesh.features.agents.default_labels import is_undecided, unlabeled_data
-from akshi_mesh.features.agents.rights import from_here, read_allowed, read_budget
+from akshi_mesh.features.agents.rights import from_here, read_allowed, read_budget, with_loopback
 from akshi_mesh.process.config_change import config_file
 from identity.trust import Capability
 from sandbox.agent_spec import mount_name
@@ -34,6 +34,7 @@ def allow_more(
     labels: bool | None = None,
 ) -> None:
     session.require_home()
+    texts = with_loopback(texts)  # as the node does, so that the answer shows the real rule
     placed = from_here(session, texts)
     if labels is None and not (write or mount):
         labels = asked_labels(session, name, placed)
@@ -105,6 +106,8 @@ def deny(
     verb = "write to" if write else "mount" if mount else "use"
     rights = [*(f"{verb} {text}" for text in texts), *(["spend money"] if budget else [])]
     session.answer(taken, text=f"{name} may not {', '.join(rights)}")
+    for right in taken.overlapping:
+        output.note(f"{name} may still use {right}")
     if mount:
         output.note(f"{name} can still read there with the SDK; to end that too, omit --mount")
     if Capability.JOURNAL in texts:

@@ -92,6 +92,8 @@ def print_caps(agent: AgentCaps) -> None:
     ]
     denied = [(capability, "denied", "", "", "") for capability in agent.denied]
     output.print_table(rows + denied)
+    for kind, rules in agent.always.items():
+        output.print_lines(*(f"always allowed ({kind}): {rule}" for rule in rules))
     if agent.budget:
         output.print_lines(f"spends {agent.budget}")
     if agent.workspace:

@@ -41,6 +41,23 @@ class SharedJournal:
 
 
 @dataclass(frozen=True, slots=True)
+class JournalOffer:
+    """A journal that a peer offers.
+
+    Attributes:
+        entries_here: the entries that this node already has under that name.
+        is_of_agent: whether an agent here writes to a journal of that name.
+        would_follow: whether `accept` would make the peer this journal's upstream.
+    """
+
+    journal: str
+    entries_here: int
+    is_of_agent: bool = False
+    would_follow: bool = False
+    is_declined: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class DroppedJournal:
     """The result of dropping a journal. The peers in `shared_with` will still send new entries.
 
@@ -123,6 +140,28 @@ async def accept(
     return await journals.sharing.accept(
         journal, peer, index=index, all_writers=all_writers, files=files, old_rulings=old_rulings
     )
+
+
+@operations.reads()
+async def offers(journals: "JournalService", peer: str) -> list[JournalOffer]:
+    """List the journals that a connected peer offers, and what accepting each would mean."""
+    return journals.sharing.offers(journals.sharing.trust.find(peer))
+
+
+@operations.changes()
+async def decline(
+    journals: "JournalService",
+    journal: str,
+    *,
+    peer: Annotated[
+        str | None, Option("--from", metavar="PEER", help="The node that offers it, if several do.")
+    ] = None,
+) -> Done:
+    """Decline a journal that a peer offers. The peer is not told, and you can still accept it.
+
+    Example: akshi-node journal decline diary --from bob
+    """
+    return {"note": journals.sharing.decline(journal, peer)}
 
 
 @operations.changes(urgent=True)

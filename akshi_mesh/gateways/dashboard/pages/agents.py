@@ -1,6 +1,7 @@
 """The agent pages: permissions, activity, logs, resource use, and start and stop controls."""
 
 from typing import Any, Final
+from urllib.parse import unquote
 
 from starlette.responses import Response
 
@@ -27,6 +28,7 @@ EVENTS: Final = [
     *("allowed", "done", "failed", "unknown", "refused"),
     *("asked", "approved", "denied", "expired", "withdrawn"),
 ]
+_S3: Final = "s3://"
 _CONDITIONS: Final = {
     "ready": ("fine", "ready", ""),
     "starting": ("fine", "starting", "clock"),
@@ -121,6 +123,7 @@ async def agent(view: View) -> Response:
         done=calls[::-1],
         picture=_picture(calls),
         rights=_rights(caps, info),
+        always=caps.always,
         repository=caps.workspace,
         workspaces=await workspaces_of(view, name) if caps.workspace else [],
         log=[(line.at_ms, _text_of(line)) for line in log if line.kind != "called"],
@@ -171,6 +174,13 @@ def _grants(name: str, covers: list[str], info: AgentInfo) -> list[tuple[str, st
     if name == "journal":
         return [
             (label, name if label.startswith("the journal ") else f"{name}:{label.split()[0]}")
+            for label in covers
+        ]
+    if name == "http_fetch" and any(label.startswith(_S3) for label in covers):
+        return [
+            (label, label.removesuffix(" (read and write)"))
+            if label.startswith(_S3)
+            else (label, f"{name}:{label}")
             for label in covers
         ]
     if name in BLANKS and len(covers) > 1:
@@ -266,7 +276,7 @@ async def allow(view: View) -> Response:
         write=write,
         labels=LABEL_CHOICES.get(view.typed("labels")),
     )
-    does = f"use {capability(rights[0])}" if rights else f"spend {given.daily} a day"
+    does = f"use {capability(given.allow[0])}" if given.allow else f"spend {given.daily} a day"
     labeled = " Labels are now on." if given.has_new_labels else ""
     flash = assistant.with_warnings(f"{name} may {does}.{labeled}", given)
     return view.go(view.back(f"/agents/{name}"), flash=flash)
@@ -275,9 +285,24 @@ async def allow(view: View) -> Response:
 async def deny(view: View) -> Response:
     name = view.path["name"]
     rights = view.form.getlist("right")
-    await view.call(operations.deny, name, rights, budget="money" in view.form)
+    if rights and rights[0].startswith(_S3):
+        taken = await view.call(operations.deny_bucket, name, rights[0])
+    else:
+        has_budget = "money" in view.form
+        taken = await view.call(operations.deny, name, rights, budget=has_budget, exact=True)
     does = f"use {capability(rights[0])}" if rights else "spend money"
-    return view.go(f"/agents/{name}", flash=f"{name} may no longer {does}.")
+    flash = f"{name} may no longer {does}."
+    if others := ", ".join(map(capability, taken.overlapping)):
+        flash = f"Revoked, but {name} may still use {others}."
+    return view.go(f"/agents/{name}", flash=flash)
+
+
+async def remove_rule(view: View) -> Response:
+    """Remove an "always" rule. It is URL-encoded, since a page escapes invisible characters."""
+    name = view.path["name"]
+    await view.call(approvals_operations.remove_rule, name, unquote(view.typed("rule")))
+    flash = f"Removed. {name} will ask for approval again."
+    return view.go(view.back(f"/agents/{name}"), flash=flash)
 
 
 ROUTES = (
@@ -287,6 +312,7 @@ ROUTES = (
     Post("/agents/{name}/settings", configure, again=agent, is_slow=True),
     Post("/agents/{name}/allow", allow, again=agent, is_slow=True),
     Post("/agents/{name}/deny", deny, again=agent, is_slow=True),
+    Post("/agents/{name}/rule", remove_rule, again=agent, is_slow=True),
     Post("/agents/{name}/assistant/web", assistant.set_web, again=agent, is_slow=True),
     Post("/agents/{name}/assistant/folder", assistant.add_folder, again=agent, is_slow=True),
     Post("/agents/{name}/assistant/read-only", assistant.make_read_only, is_slow=True),

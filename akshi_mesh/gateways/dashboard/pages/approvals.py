@@ -79,7 +79,7 @@ def asked(info: ApprovalInfo, words: Wording, view: View) -> dict[str, Any]:
         "warning": words.warning,
         "for_you": info["originator"] == view.node["did"] and not info["client"],
         "whom": info["client"]
-        or view.names.get(info["originator"])
+        or view.past_names.get(info["originator"])
         or info.get("names", {}).get(info["originator"], "an unknown node"),
         "outcome": OUTCOMES["always" if operations.is_always(info) else info["state"]],
     }

@@ -11,13 +11,14 @@ from starlette.responses import Response, StreamingResponse
 from akshi_mesh.features.approvals.phrases import money
 from akshi_mesh.features.audit import operations
 from akshi_mesh.features.audit.operations import AuditLine
-from akshi_mesh.gateways.dashboard.host_calls import describe_call
+from akshi_mesh.gateways.dashboard.host_calls import describe_call, has_happened
 from akshi_mesh.gateways.dashboard.refusals import offers_of
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import (
     EVENTS,
     describe_admin_record,
 )
+from sandbox.rules import budget
 
 PAGE: Final = 50
 SEARCHED: Final = 10_000  # records searched per page; 50 ms of CPU time
@@ -25,6 +26,7 @@ EXPORTED: Final = 200  # records per batch, so that an export does not block the
 # Filter options, as name: (label, events).
 VERDICTS: Final[Mapping[str, tuple[str, Sequence[str]]]] = {
     "refused": ("refused and denied", ("refused", "denied", "violation", "killed")),
+    "unpaid": ("refused payments", ("refused", "denied")),
     "failed": ("failed", ("failed", "unknown", "spend-unknown", "contradicted", "uncountersigned")),
     "answers": (
         "asked and answered",
@@ -41,7 +43,8 @@ _KINDS: Final = {
     **dict.fromkeys(("failed", "unknown", "killed", "spend-unknown", "uncountersigned"), "warn"),
     "asked": "you",
 }
-_HAPPENED: Final = frozenset({"allowed", "done"})
+# A refused payment is a call to `spend`, or any call that was refused for one of these reasons.
+_UNPAID: Final = ("spend.", *budget.REASONS)
 _BY_OWNER: Final = frozenset({"trust", "secret", "agent", "config", "kill-switch"})
 HASH_CHARS_MIN: Final = 40  # longer hashes are abbreviated on the page, but not in exports
 
@@ -57,7 +60,7 @@ async def audit(view: View) -> Response:
     )
     is_full = len(lines) == PAGE
     rest = lines[0]["seq"] if is_full else before - SEARCHED
-    names = view.names
+    names = view.past_names
     return view.page(
         "audit.j2",
         rows=[_row(line, names) for line in reversed(lines)],
@@ -83,6 +86,7 @@ def _arguments(filters: Mapping[str, str]) -> dict[str, Any]:
         "agent": filters.get("agent"),
         "events": events or None,
         "text": filters.get("text"),
+        "any_of": _UNPAID if filters.get("verdict") == "unpaid" else (),
     }
 
 
@@ -95,7 +99,7 @@ def _row(line: AuditLine, names: Mapping[str, str]) -> dict[str, object]:
     if "amount" in facts:
         what = f"{money(facts['amount'])} to {facts.get('payee', '?')} by {facts.get('rail', '?')}"
     elif line["function"] and event != "trust":
-        what = describe_call(line["function"], has_happened=event in _HAPPENED)
+        what = describe_call(line["function"], has_happened=has_happened(line))
         why = line["code"].replace("-", " ")
     else:
         what = describe_admin_record(line, names)

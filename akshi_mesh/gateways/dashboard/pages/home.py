@@ -85,7 +85,7 @@ async def home(view: View) -> Response:
         audit_operations.tail, limit=READ_MAX, events=list(_EVENTS), depth=SEARCH_DEPTH
     )
     names = {peer["did"]: peer["name"] for peer in node["peers"] if peer["name"]}
-    names[node["did"]] = "this node"
+    names = node.get("former_peers", {}) | names | {node["did"]: "this node"}
     happened = activity_lines(lines, names)
     spent = await view.call(spend_operations.show)
     check = await view.call(audit_operations.last_check)

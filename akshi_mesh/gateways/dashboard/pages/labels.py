@@ -17,11 +17,13 @@ async def labels(view: View) -> Response:
     found = await view.call(operations.labels, view.path["name"])
     sources = dict.fromkeys((*found.sources, *found.trusted))
     held = ((store.name, {*store.label.outside, *store.label.private}) for store in found.stores)
+    caps = await view.call(operations.caps, view.path["name"])
     return view.page(
         "labels.j2",
         found=found,
         ask_less_text=(operations.ASK_LESS_EFFECT, operations.ASK_LESS_COST),
         rules=[(line, _tool_of(line), describe_rules([line])) for line in found.allow],
+        always={kind: rules for kind, rules in caps.always.items() if kind != "labels"},
         sources=[(source, describe_source(source), source in found.trusted) for source in sources],
         public=[(source, describe_source(source)) for source in found.public],
         stores=[

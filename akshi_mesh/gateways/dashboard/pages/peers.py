@@ -1,6 +1,7 @@
 """The peer pages: the mesh diagram and table, peer details, and invitations."""
 
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -19,6 +20,7 @@ from akshi_mesh.gateways.dashboard.sentences import KEY_CHARS
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import capability, right
 from akshi_mesh.presentation.pasted import find_did, find_invitation
+from identity.permissions import JOURNAL_ACTS
 from sandbox.formats.plain_text import truncate
 
 KNOCKS_MAX: Final = 5  # unknown nodes listed; anyone can try to connect
@@ -162,6 +164,8 @@ async def peer(view: View) -> Response:
         "peer.j2",
         peer=row(found[0]),
         trusted=trusted,
+        offers=await view.call(journal_operations.offers, view.path["did"]),
+        passed_on=_passed_on(view, found[0]),
         capabilities={
             key: name
             for key, name in choices["capabilities"].items()
@@ -172,6 +176,20 @@ async def peer(view: View) -> Response:
             name for name in choices["journals"] if not allowed & {f"journal:{name}", "journal:*"}
         ],
     )
+
+
+def _passed_on(view: View, peer: PeerInfo) -> list[str]:
+    """Return the journals of `peer` that other nodes have too, and so could still serve to it."""
+    own = {"kind": "node", "name": peer["name"] or peer["did"]}
+    found = []
+    for journal in view.node["journals"]:
+        others = [share for share in journal["shares"] if not own.items() <= share.items()]
+        is_direct = len(others) < len(journal["shares"]) or own["name"] in journal["shared_with"]
+        is_of_devices = peer.get("device_role") and any(s["kind"] == "devices" for s in others)
+        if others and (is_direct or is_of_devices):
+            names = ", ".join(share["name"] for share in others)
+            found.append(f"{journal['name']} (also shared with {names})")
+    return found
 
 
 async def dial(view: View) -> Response:
@@ -186,10 +204,14 @@ async def remove(view: View) -> Response:
 
 async def remove_right(view: View) -> Response:
     right_text = view.form.get("right", "")
-    await view.call(trust_operations.remove, view.path["did"], right=right_text)
-    return view.go(
-        f"/peers/{view.path['did']}", flash=f"The peer may no longer {right(right_text)}."
-    )
+    did = view.path["did"]
+    act, _, journal = right_text.partition(":")
+    if act in JOURNAL_ACTS and "*" not in journal:  # this also ends its place in the tree
+        name = view.names.get(did, did)
+        done = await view.call(journal_operations.unshare, journal, name)
+        return view.go(f"/peers/{did}", flash=f"Revoked: {done['note']}.")
+    await view.call(trust_operations.remove, did, right=right_text)
+    return view.go(f"/peers/{did}", flash=f"Revoked the permission to {right(right_text)}.")
 
 
 async def remove_capability(view: View) -> Response:
@@ -206,9 +228,29 @@ async def remove_approval_right(view: View) -> Response:
 
 async def allow(view: View) -> Response:
     """Grant more permissions to a trusted node, or to the fleet members with a given tag."""
-    tags = {"tags": [view.typed("tag")]} if "tag" in view.form else {}
-    await view.call(trust_operations.add, view.path["did"], **await _rights(view) | tags)
-    return view.go(view.back(f"/peers/{view.path['did']}"), flash="Allowed.")
+    did = view.path["did"]
+    rights = _rights(view)
+    if not any(rights.values()):
+        raise BadRequest("nothing was allowed; tick a permission, or enter a budget")
+    flash = "Allowed."
+    if "tag" in view.form:
+        await view.call(trust_operations.add, did, tags=[view.typed("tag")], **rights)
+    else:
+        journals = _journals_in(rights["allow"])
+        others = [text for text in rights["allow"] if text not in journals]
+        await view.call(trust_operations.add, did, **rights | {"allow": others})
+        for text, journal in journals.items():
+            is_reader = text.startswith("reader:")
+            shared = await view.call(journal_operations.share, journal, did, read_only=is_reader)
+            if shared.state != "shared":
+                flash += f" The journal {journal} syncs once {shared.peer} accepts it."
+    return view.go(view.back(f"/peers/{did}"), flash=flash)
+
+
+def _journals_in(rights: Sequence[str]) -> dict[str, str]:
+    """Map each of `rights` that shares one journal to that journal's name."""
+    split = ((text, *text.partition(":")) for text in rights)
+    return {text: name for text, act, _, name in split if act in JOURNAL_ACTS and "*" not in name}
 
 
 async def take_line(view: View) -> Response:
@@ -227,9 +269,12 @@ async def trust(view: View) -> Response:
     return view.go(f"/peers/{added.did}", flash=flash)
 
 
-async def _rights(view: View) -> dict[str, Any]:
+def _rights(view: View) -> dict[str, Any]:
     """Read the permissions to grant to another node from the submitted form."""
     allow = view.form.getlist("allow")
+    journals = list(_journals_in(allow).values())
+    if twice := [journal for journal in journals if journals.count(journal) > 1]:
+        raise BadRequest(f"choose either writing or only reading for the journal {twice[0]}")
     caps = view.form.getlist("caps")
     daily = view.typed("spend")
     found: dict[str, Any] = {"allow": allow, "caps": caps}
@@ -244,7 +289,7 @@ async def accept(view: View) -> Response:
         peers_operations.accept,
         view.path["did"],
         name=view.form.get("name", "").strip() or None,
-        allow=view.form.getlist("allow"),
+        allow=_rights(view)["allow"],
     )
     return view.go(
         f"/peers/{view.path['did']}", flash="Accepted. The peer will connect automatically."
@@ -260,8 +305,19 @@ async def accept_journal(view: View) -> Response:
     """Accept a peer's offer to sync one of its journals with this node."""
     did = view.path["did"]
     journal = view.form.get("journal", "")
-    await view.call(journal_operations.accept, journal, peer=did)
-    return view.go(f"/peers/{did}", flash=f"The journal {journal} is shared now.")
+    if "own_entries" in view.form:
+        # The owner has confirmed what `accept` refuses. The peer does not become the upstream.
+        shared = await view.call(journal_operations.share, journal, did)
+    else:
+        shared = await view.call(journal_operations.accept, journal, peer=did)
+    note = f" Note: {shared.note}." if shared.note else ""
+    return view.go(f"/peers/{did}", flash=f"The journal {journal} is shared now.{note}")
+
+
+async def decline_journal(view: View) -> Response:
+    did = view.path["did"]
+    await view.call(journal_operations.decline, view.form.get("journal", ""), peer=did)
+    return view.go(f"/peers/{did}", flash="Declined. You can still accept the offer here.")
 
 
 # --- invitations ----------------------------------------------------------------------------------
@@ -276,7 +332,11 @@ def _choices(view: View) -> dict[str, Any]:
     return {
         "agents": [agent["name"] for agent in view.node["agents"]],
         "journals": [
-            journal["name"] for journal in view.node["journals"] if journal["scope"] == "mesh"
+            journal["name"]
+            for journal in view.node["journals"]
+            if not journal.get("is_kept_local")
+            # A journal that is only a peer's offer is not this node's to share.
+            and (journal["entries"] or journal["shares"] or not journal["offered_by"])
         ],
         "capabilities": {
             key: name for key, name in CAPABILITY_NAMES.items() if key in used and key != "spend"
@@ -293,11 +353,18 @@ async def make_invitation(view: View) -> Response:
     hours = form.get("hours", "")
     if hours not in HOURS:
         raise BadRequest("choose how long the invitation is valid")
+    rights = _rights(view)
+    readers = {
+        text: name
+        for text, name in _journals_in(rights["allow"]).items()
+        if text.startswith("reader:")
+    }
     made = await view.call(
         invite_operations.make,
         name=form.get("name", "").strip() or None,
         until_ms=now_ms() + int(hours) * 3_600_000,
-        **(rights := await _rights(view)),
+        read_only=list(readers.values()),
+        **rights | {"allow": [text for text in rights["allow"] if text not in readers]},
     )
     code = segno.make(made.line, error="l")
     dark = [
@@ -354,6 +421,7 @@ ROUTES = (
     Post("/peers/{did}/approves", remove_approval_right),
     Post("/peers/{did}/ignore", ignore),
     Post("/peers/{did}/journal", accept_journal),
+    Post("/peers/{did}/decline", decline_journal),
     Get("/peers/invite", invite),
     Post("/peers/invite", make_invitation, again=invite),
     Post("/peers/invite/{id}/undo", undo_invitation),

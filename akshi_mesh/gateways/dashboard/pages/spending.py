@@ -32,6 +32,12 @@ async def spending(view: View) -> Response:
         "spending.j2",
         info=info,
         caps=list(_caps(info)),
+        # What no limit on the page accounts for, such as the spending of a removed budget.
+        totals=[
+            money
+            for money in info.node_spent
+            if not info.node_daily or money.currency != info.node_daily.currency
+        ],
         plots=list(_plots(days)),
         payments=payments,
         states=STATES,

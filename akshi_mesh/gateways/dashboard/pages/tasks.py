@@ -113,7 +113,9 @@ async def latest(view: View) -> list[dict[str, Any]]:
     """
     found = await view.call(operations.list_, is_brief=True, limit=PAGE)
     asking = set(await asking_tasks(view))
-    return [row(info, view.names, asking) for info in sorted(found, key=lambda info: info["final"])]
+    return [
+        row(info, view.past_names, asking) for info in sorted(found, key=lambda info: info["final"])
+    ]
 
 
 async def tasks(view: View) -> Response:
@@ -128,7 +130,7 @@ async def tasks(view: View) -> Response:
         is_brief=True,
         limit=PAGE,
     )
-    names = view.names
+    names = view.past_names
     asking = set(await asking_tasks(view))
     agents = sorted(agent["name"] for agent in view.node["agents"])
     older = {**wanted, "before": found[-1]["cursor"]} if len(found) == PAGE else None
@@ -189,7 +191,7 @@ async def task(view: View) -> Response:
         view.page,
         "task.j2",
         steps=steps,
-        task=row(info, view.names, set(asking)),
+        task=row(info, view.past_names, set(asking)),
         answer=(parts or text) and {"text": text, "is_own": False, **shown_parts(parts, files)},
         diff=await diff_in(view, info["id"], parts),
         chat=await _chat_of(view, info["id"]),

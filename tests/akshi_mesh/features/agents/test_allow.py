@@ -90,8 +90,8 @@ def test_allow_rejects_placeholders_and_warns_of_unusable_targets(node, tmp_path
         assert (refused.code, "with a real value" in refused.err) == (2, True), refused
     assert node.process.config.read_text() == before
     node.must("agents", "allow", "pasted", "http_fetch:HOSTS.example")
-    blocked = node.must("agents", "allow", "pasted", "http_fetch:GET http://127.0.0.1:8080")
-    private = "http_fetch:private GET http://127.0.0.1:8080"
+    blocked = node.must("agents", "allow", "pasted", "http_fetch:GET http://10.0.0.7:8080")
+    private = "http_fetch:private GET http://10.0.0.7:8080"
     assert f"akshi-node agents allow pasted '{private}'" in blocked.err
     assert "only HTTPS" not in blocked.err
     assert "not a public address" not in node.must("agents", "allow", "pasted", private).err

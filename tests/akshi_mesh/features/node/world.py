@@ -122,6 +122,7 @@ class FixedNode:
             "last_crash": None,
             "last_copy": None,
             "kept_database": None,
+            "former_peers": {},
             "pools": [],
         }
 

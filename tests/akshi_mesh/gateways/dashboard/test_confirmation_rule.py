@@ -19,7 +19,7 @@ ADDS_OR_READS = (
 ANSWERS_A_QUESTION = ("Deny", "Remember")
 IS_REVERSED_ON_THE_SAME_PAGE = (
     *("Make", "Share between", "Separate by", "Turn on", "Turn off memory"),
-    *("Stop all spending", "Let agents spend", "Rename"),
+    *("Stop all spending", "Let agents spend", "Rename", "Decline"),
 )
 AT_ONCE = (*ADDS_OR_READS, *ANSWERS_A_QUESTION, *IS_REVERSED_ON_THE_SAME_PAGE)
 # Other buttons that act at once, by template and whole label.

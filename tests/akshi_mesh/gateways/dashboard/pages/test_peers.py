@@ -3,6 +3,7 @@
 import pytest
 
 from akshi_mesh.features.invite import operations as invite
+from akshi_mesh.features.journal import operations as journal
 from akshi_mesh.features.node import operations as node
 from akshi_mesh.features.peers import operations as peers
 from akshi_mesh.features.trust import operations as trust
@@ -143,7 +144,8 @@ async def test_peer_page_removes_and_adds_permission() -> None:
         await browser.ask(f"/peers/{PEER}/allow", form=csrf | {"allow": "journal:notes"})
     asked = dict(api.calls)
     assert asked[trust.remove.name] == {"who": PEER, "right": "a2a:clerk"}
-    assert asked[trust.add.name] == {"did": PEER, "allow": ["journal:notes"], "caps": []}
+    assert asked[trust.add.name] == {"did": PEER, "allow": [], "caps": []}
+    assert asked[journal.share.name] == {"journal": "notes", "peer": PEER, "read_only": False}
 
 
 @pytest.mark.parametrize("approves", [False, True])

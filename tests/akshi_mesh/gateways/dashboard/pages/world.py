@@ -119,6 +119,8 @@ def hostile_node() -> FakeApi:
             peers.pending: [PendingPeer(PEER, EVIL, 1_000, 2_000, 3, "pending")],
             peers.accept: AcceptedPeer(PEER, "bob", ()),
             peers.ignore: {"note": "ignored"},
+            journal.offers: [journal.JournalOffer(EVIL, 3)],
+            journal.share: SharedJournal("notes", "bob", 3, "offered"),
             journal.accept: SharedJournal("notes", "bob", 3, "shared"),
             invite.list_: [InvitationInfo("ab12", "used", PEER, EVIL, (EVIL,), (), None, 1_000)],
             invite.make: NewInvitation("ab12", LINE, (), 9_000_000, is_local=True),
