@@ -178,6 +178,8 @@ class View:
             csrf_token += f".{secrets.token_hex(NONCE_BYTES)}"  # for polls, the script adds it
             flash = self.session.flash
             self.session.flash = ""
+        # Browsers send line breaks as CRLF, and a page would display each CR as an escape.
+        fields = [(name, text.replace("\r\n", "\n")) for name, text in self.form.multi_items()]
         html = self.templates.get_template(template).render(
             node=self.node,
             zone=owner_zone(self.node),
@@ -192,7 +194,7 @@ class View:
             paired=self.session.paired,
             flash=flash,
             is_answer=bool(self.form),
-            **{"typed": self.form, "problem": self.problem, **data},
+            **{"typed": Fields(fields), "problem": self.problem, **data},
         )
         status = self.problem.http_status if self.problem else status
         response = html_response(html, status=status)

@@ -164,6 +164,22 @@ const addNonce = ({ formData }) => {
   if (formData.has("csrf")) formData.set("csrf", `${formData.get("csrf")}.${nonce}`);
 };
 
+// ---- going back restores a typed message, which browsers do not do for `autocomplete=off`
+
+// Other fields are left out, because they may hold keys and the history is saved to disk.
+const draft = () => document.querySelector("form[method=post] input[name=text]");
+
+const saveDraft = ({ target }) => {
+  if (target === draft()) history.replaceState({ draft: target.value }, "");
+};
+
+const restoreDraft = () => {
+  const field = draft();
+  if (!field || field.value || !history.state?.draft) return;
+  field.value = history.state.draft;
+  field.closest("details")?.setAttribute("open", "");
+};
+
 // ---- a form that takes a while says so
 
 const working = (event) => {
@@ -245,6 +261,8 @@ document.addEventListener("keydown", (event) => {
 document.addEventListener("click", stray);
 document.addEventListener("submit", working);
 document.addEventListener("formdata", addNonce);
+document.addEventListener("change", saveDraft);
+addEventListener("pageshow", restoreDraft);
 addEventListener("pageshow", idle);
 addEventListener("pageshow", (event) => {
   if (!event.persisted) return;

@@ -18,7 +18,7 @@ from akshi_mesh.gateways.dashboard.view import HERE, Post
 from tests.akshi_mesh.gateways.dashboard.pages.world import LINE, TASK_INFO, hostile_node
 from tests.akshi_mesh.gateways.dashboard.serving import serving
 
-ORDER = {"target": "clerk", "text": "delete it"}
+ORDER = {"target": "clerk", "text": "delete\r\nit"}
 
 
 def count(api, operation):
@@ -90,7 +90,7 @@ async def test_refused_form_keeps_its_text_and_can_be_sent_again(path):
     async with serving(api) as browser:
         await browser.log_in()
         form = {"csrf": await browser.csrf("/tasks"), **ORDER}
-        assert ORDER["text"] in (await browser.ask(path, form=form)).text
+        assert "delete\nit" in (await browser.ask(path, form=form)).text
         api.changed[task.send] = TASK_INFO
         assert (await browser.ask(path, form=form)).status == 303
 

@@ -122,6 +122,19 @@ def test_task_sent_twice_runs_once_and_shows_its_exact_result(page, node, call):
     assert len(call(tasks.list_, limit=9)) == 1
 
 
+def test_going_back_restores_the_text_of_a_task(page):
+    visit(page, "/tasks")
+    page.get_by_text("Send a task").click()
+    page.get_by_label("Text", exact=True).fill("a draft")
+    page.get_by_role("link", name="Reminders and schedules").click()
+    page.wait_for_url("**/schedules")
+    page.go_back()
+    expect(page.get_by_label("Text", exact=True)).to_have_value("a draft")
+    page.get_by_role("link", name="Reminders and schedules").click()
+    visit(page, "/tasks")
+    expect(page.get_by_label("Text", exact=True)).to_have_value("")
+
+
 def test_reloaded_invitation_is_not_created_again(page, call):
     visit(page, "/peers/invite")
     with page.expect_navigation():
