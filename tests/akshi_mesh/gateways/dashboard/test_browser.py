@@ -160,7 +160,7 @@ def test_new_node_pages_show_empty_state_and_fit_phone(chromium: Browser, newcom
 
 def test_a_journal_is_searched_and_written(page: Page) -> None:
     page.get_by_role("link", name="Journals").click()
-    page.get_by_role("link", name="notes").click()
+    page.goto(f"{home_of(page)}/journals/notes")  # it has a tab only if other tests add journals
     page.get_by_label("Search").fill("tyre")
     page.keyboard.press("Enter")
     entries = page.locator(".entries li")
