@@ -43,7 +43,7 @@ def test_world_keeps_every_promise(seed: int) -> None:
 
 
 @pytest.mark.parametrize(
-    "seed", [24, *(pytest.param(seed, marks=pytest.mark.job("sim")) for seed in (25, 26, 35))]
+    "seed", [24, *(pytest.param(seed, marks=pytest.mark.job("sim")) for seed in (26, 27, 35))]
 )
 def test_each_question_gets_one_reply_through_all_faults(seed: int) -> None:
     world = World(seed, nodes=NODES)
