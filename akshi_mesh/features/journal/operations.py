@@ -8,6 +8,7 @@ from akshi_mesh.features.journal.api import erasing, reading, refetching, remova
 from akshi_mesh.features.journal.api.entries import (
     PAGE_MAX,
     PATIENT_S,
+    UNINDEXED,
     EntryInfo,
     FileInfo,
     FileSource,
@@ -100,6 +101,7 @@ __all__ = [
     "PATIENT_S",
     "PATTERN_CHARS_MAX",
     "REVIEWED_MAX",
+    "UNINDEXED",
     "WRITERS_MAX",
     "AppendedEntries",
     "AppendedEntry",

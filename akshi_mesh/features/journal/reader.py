@@ -8,9 +8,9 @@ from typing import cast
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.api.shapes import CheckReport, Finding, JournalInfo
 from akshi_mesh.config.model import Scope
-from akshi_mesh.features.journal.api.entries import UNINDEXED
 from akshi_mesh.features.journal.notes import open_forks, stored_notes
 from akshi_mesh.features.journal.operations import (
+    UNINDEXED,
     WRITERS_MAX,
     AppendedEntry,
     EntryInfo,
