@@ -105,7 +105,7 @@ def _bytes_of(node: int) -> int:
             for link in Path(f"/proc/{pid}/fd").iterdir():
                 if str(link.readlink()).startswith("/memfd:"):
                     state = link.stat()
-                    files[state.st_ino] = state.st_size
+                    files[state.st_ino] = 512 * state.st_blocks  # a snapshot is sparse
             files |= _snapshots_of(pid)
     return (mapped_kib << 10) + sum(files.values())
 
