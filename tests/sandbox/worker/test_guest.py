@@ -6,7 +6,7 @@ from wasmtime import WasmtimeError, component
 
 from sandbox.hostcall import AttemptLimits, Faulted, FaultKind, GuestReturned
 from sandbox.worker.calls import GuestCalls
-from sandbox.worker.guest import WasmEngine, _fault, _GuestRun
+from sandbox.worker.guest import GuestRun, WasmEngine, _fault
 from tests.sandbox.worker.in_process import Node
 
 TRAP = """(component
@@ -37,7 +37,7 @@ def test_a_trap_names_its_functions(inner: str, where: str) -> None:
 def test_guest_cannot_make_host_calls_after_ending_its_task() -> None:
     """It may still run until its next branch, because fuel is only checked there."""
     node = Node()
-    attempt = _GuestRun(WasmEngine(), GuestCalls(node, ""), AttemptLimits(fuel=1_000))
+    attempt = GuestRun(WasmEngine(), GuestCalls(node, ""), AttemptLimits(fuel=1_000))
     assert attempt.call("end.answer", ("[]",)) == ""
     for name, arguments in (("journal.append", ("tag", "text")), ("end.fail", ("no",))):
         refused = attempt.call(name, arguments)

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from sandbox.errors import FaultCode
 from sandbox.formats.stored_body import READ_BYTES, READ_URL, WRITE_URL
 from sandbox.hostcall import AttemptLimits, Call
-from sandbox.worker.guest import WasmEngine, _GuestRun
+from sandbox.worker.guest import GuestRun, WasmEngine
 from sandbox.worker.large_bodies import DECODING_FUEL_PER_BYTE, BodyChunker
 
 FETCH = "http-fetch.fetch"
@@ -59,7 +59,7 @@ def test_a_response_that_cannot_fit_is_a_fault_rather_than_a_trap():
 
 @pytest.mark.parametrize(("renews", "extra"), [(True, DECODING_FUEL_PER_BYTE << 20), (False, 0)])
 def test_only_default_fuel_grows_with_the_response(renews, extra):
-    run = _GuestRun(WasmEngine(), EchoNode(), AttemptLimits(fuel=1_000, renews_fuel=renews))
+    run = GuestRun(WasmEngine(), EchoNode(), AttemptLimits(fuel=1_000, renews_fuel=renews))
     run.call(FETCH, (json.dumps({"url": URL, "body": "x" * (1 << 20)}),))
     assert (run.store.get_fuel(), run.fuel_used) == (1_000 + extra, 0)
 
