@@ -252,7 +252,7 @@ def test_commands_escape_untrusted_text(
         Session, "call", lambda self, *asked, **more: self.node().call(*asked, **more)
     )
     monkeypatch.setattr(Session, "as_json", as_json, raising=False)
-    monkeypatch.setattr(task, "_names", lambda session: lambda did: words)
+    monkeypatch.setattr(task, "_names", lambda session, **_: lambda did: words)
     monkeypatch.setattr(Session, "last_config", lambda self: Config())
     try:
         COMMANDS[name](object.__new__(Session))
@@ -297,7 +297,7 @@ def test_wrapped_command_output_never_starts_line_with_untrusted_text(
         Session, "call", lambda self, *asked, **more: self.node().call(*asked, **more)
     )
     monkeypatch.setattr(Session, "as_json", False, raising=False)
-    monkeypatch.setattr(task, "_names", lambda session: lambda did: LONG)
+    monkeypatch.setattr(task, "_names", lambda session, **_: lambda did: LONG)
     monkeypatch.setattr(Session, "last_config", lambda self: Config())
     monkeypatch.setattr(output, "hint", lambda _: None)  # hints contain only our own text
     try:
