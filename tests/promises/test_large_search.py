@@ -23,6 +23,7 @@ def test_stopped_node_fails_the_search_and_a_running_one_completes_it() -> None:
         partial = ada.type(*SEARCH)
         assert partial.code == 5
         assert "partial" in partial.err
+        assert partial.err.splitlines()[-1].endswith("run --detach")
         with world.running(ada):
             assert "kettle" in ada.must("task", "send", "self/finder", "ketle").out
             assert "kettle" in ada.must(*SEARCH).out
