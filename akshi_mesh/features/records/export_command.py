@@ -153,19 +153,21 @@ def _read_histories(
     """Add the changes of all records to `result`, or of those that match now."""
     from akshi_mesh.features.records.history_export import history_rows
 
-    noted: dict[str, Mapping[str, Any]] = {}  # most histories have the same notes
+    noted: dict[str, Mapping[str, Any]] = {}  # most pages have the same notes
     with _reader(session) as call, output.progress("reading") as advance:
         matching = set(_matching_ids(call, journal, triples)) if triples else None
         after = None
         while True:
             page = call(operations.histories, journal, after=after)
+            parts = [page]
             for item in page["histories"]:
                 if matching is None or item["id"] in matching:
-                    history = item["history"]
-                    for row in history_rows(history):
+                    parts.append(item["history"])
+                    for row in history_rows(item["history"]):
                         result.add_row(item["id"], row)
-                    notes = {"notes": history["notes"], "notices": history.get("notices", [])}
-                    noted[repr(notes)] = notes
+            for part in parts:
+                notes = {"notes": part["notes"], "notices": part.get("notices", [])}
+                noted[repr(notes)] = notes
             advance(f"{result.count:,} changes")
             after = page["after"]
             if after is None:

@@ -6,6 +6,8 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.api.notices import with_notices
+from akshi_mesh.features.records.notes import read_notes
 from akshi_mesh.features.records.operations import HistoriesPage, HistoryPage, RecordHistory
 from akshi_mesh.features.records.reading import PAGE_BYTES_MAX
 from sync.journal.tree.view import TreeView
@@ -27,6 +29,19 @@ async def histories_page(
     history: Callable[[str, str | None], Awaitable[HistoryPage]],
 ) -> HistoriesPage:
     """Return the next page. `history` takes an ID and a cursor, and returns part of a history."""
+    behind = await records.journals.fetch_from_keepers(journal) if after is None else []
+    histories, cursor = await _next_histories(records, journal, after, history)
+    notes = behind + read_notes(records, journal)
+    page = HistoriesPage(histories=histories, after=cursor, notes=notes)
+    return with_notices(page, records.journals.read_notices(journal))
+
+
+async def _next_histories(
+    records: "RecordService",
+    journal: str,
+    after: str | None,
+    history: Callable[[str, str | None], Awaitable[HistoryPage]],
+) -> tuple[list[RecordHistory], str | None]:
     index = records.index(journal)
     await records.drive(journal, index.follow())
     first_id = ""
@@ -50,7 +65,7 @@ async def histories_page(
     for count, (number, record_id) in enumerate(rows):
         while True:
             if count == RECORDS_MAX or size_bytes >= PAGE_BYTES_MAX:
-                return {"histories": histories, "after": f"{number}:{within or ''}"}
+                return histories, f"{number}:{within or ''}"
             if not is_id(record_id):  # a peer can sign a patch with any tag
                 break
             page = await history(record_id, within)
@@ -59,7 +74,7 @@ async def histories_page(
             within = page["after"]
             if within is None:
                 break
-    return {"histories": histories, "after": None}
+    return histories, None
 
 
 def _add_undone_records(index: RecordIndex) -> Steps[None]:

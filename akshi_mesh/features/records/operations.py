@@ -273,6 +273,8 @@ class HistoriesPage(TypedDict):
 
     histories: list[RecordHistory]
     after: str | None
+    notes: list[Note]
+    notices: NotRequired[list[Note]]
 
 
 class RecordChangeInfo(TypedDict):
@@ -557,6 +559,13 @@ async def history(
     page = await records.full_disk.read(
         lambda source: source.reader.history(journal, record_id, after or "0")
     )
+    return _shown_history(records, caller, journal, record_id, page)
+
+
+def _shown_history(
+    records: "RecordService", caller: Caller, journal: str, record_id: str, page: HistoryPage
+) -> HistoryPage:
+    """Redact `page`. If it is the last one, add the undone patches."""
     page["patches"] = records.journals.redaction_for(caller).data(page["patches"])
     if page["after"] is None:
         undone = records.reader.undone(journal, record_id, with_values=caller.client is None)
@@ -596,11 +605,12 @@ async def histories(
     from akshi_mesh.features.records.histories import histories_page
 
     async def read(record_id: str, cursor: str | None) -> HistoryPage:
-        page: HistoryPage = await history.function(
-            records, caller, journal, record_id, after=cursor
+        page = await records.full_disk.read(
+            lambda source: source.reader.patches(journal, record_id, cursor or "0")
         )
-        return page
+        return _shown_history(records, caller, journal, record_id, page)
 
+    caller.check_journal(journal)
     return await histories_page(records, journal, after, read)
 
 

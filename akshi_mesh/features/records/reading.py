@@ -109,10 +109,16 @@ class RecordReads:
                 return
 
     async def history(self, journal: str, record_id: str, after: str) -> HistoryPage:
+        behind = await self._journals.fetch_from_keepers(journal)
+        history = await self.patches(journal, record_id, after)
+        history["notes"] = behind + read_notes(self.records, journal, record_id)
+        return with_notices(history, self._journals.read_notices(journal))
+
+    async def patches(self, journal: str, record_id: str, after: str) -> HistoryPage:
+        """Return a page of the history that this node stores, without notes."""
         index = self.records.index(journal)
         if not (after.isascii() and after.isdecimal() and len(after) < 19):
             raise BadRequest("expected the `after` cursor from an earlier page of this history")
-        notes = await self._journals.fetch_from_keepers(journal)
         await self.records.drive(journal, index.refresh([check_id(record_id)]))
         page = index.page(record_id, int(after))
         names = self._journals.reader()
@@ -121,10 +127,8 @@ class RecordReads:
             for log, seq, patch in page.patches
             if (entry := names.stored(journal, EntryPlace(bytes.fromhex(log), seq)))
         ]
-        notes += read_notes(self.records, journal, record_id)
         cursor = str(page.last) if page.has_more else None
-        history = HistoryPage(patches=patches, after=cursor, notes=notes)
-        return with_notices(history, self._journals.read_notices(journal))
+        return HistoryPage(patches=patches, after=cursor, notes=[])
 
     def undone(self, journal: str, record_id: str, *, with_values: bool) -> list[UndoneInfo]:
         return undone_patches(self._journals.reader(), journal, record_id, with_values=with_values)

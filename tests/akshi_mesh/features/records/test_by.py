@@ -1,6 +1,7 @@
 """A change names the application's user, without becoming a field."""
 
 import json
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -99,3 +100,28 @@ async def test_histories_have_each_change_once(monkeypatch, records_max, bytes_m
     assert found == [(write["id"], write["places"]) for write in writes]
     with pytest.raises(BadRequest, match="cursor"):
         await desk.histories(after="999:")
+
+
+async def test_histories_fetch_from_a_keeper_once_before_listing_the_records(monkeypatch):
+    monkeypatch.setattr(histories, "RECORDS_MAX", 2)
+    desk = Desk()
+    fetched = []
+
+    async def fetch(journal):
+        fetched.append(journal)
+        for record_id in "abc":
+            desk.sign(record_id, json.dumps({"rank": 5, "seen": {}, "set": {"a": 1}}))
+        return []
+
+    monkeypatch.setattr(desk.journals, "fetch_from_keepers", fetch)
+    first = await desk.histories()
+    last = await desk.histories(after=first["after"])
+    assert [item["id"] for item in first["histories"] + last["histories"]] == ["a", "b", "c"]
+    assert fetched == ["notes"]
+
+
+async def test_empty_histories_say_that_no_keeper_answered(monkeypatch):
+    desk = Desk()
+    note = {"text": "entries may be missing", "hint": ""}
+    monkeypatch.setattr(desk.journals, "fetch_from_keepers", AsyncMock(return_value=[note]))
+    assert await desk.histories() == {"histories": [], "after": None, "notes": [note]}

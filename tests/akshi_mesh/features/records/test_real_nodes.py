@@ -279,6 +279,9 @@ def test_member_of_a_fleet_updates_and_watches_the_keepers_records():
         for node in (keeper, member):
             node.must("journal", "share", "orders", "--with", "@keeper")
         keeper.must("trust", "add", "fleet", "--tag", "ci", "--allow", "journal:orders")
+        call(keeper, records.update, "orders", "16", {"n": 1})
+        member.must("records", "export", "orders", "--history", "--output", str(parent / "h.csv"))
+        assert '"16"' in (parent / "h.csv").read_text()
         with closing(call(member, records.watch, "orders", after="now")) as batches:
             next(batches)
             call(keeper, records.update, "orders", "17", {"n": 1})
