@@ -1,5 +1,8 @@
 """A fork that runs several tasks shows nothing of one task to the next."""
 
+import string
+from dataclasses import replace
+
 import pytest
 import trio
 import trio.testing
@@ -46,6 +49,17 @@ async def test_task_that_raises_leaves_nothing_in_its_fork(python):
     worker.close()
 
 
+async def test_trap_is_not_explained_by_the_warning_of_an_earlier_task(python):
+    worker = await python.worker(hoarder.SOURCE)
+    warn = "print(secret, file=sys.stderr)"
+    trap = "import posix; posix.abort()"
+    assert "secret-ann" in await python.run(worker, f"secret-ann {warn}; {trap}")
+    await python.run(worker, f"secret-bob {warn}")
+    assert worker.has_fork
+    assert "secret-bob" not in await python.run(worker, f"secret-cyd {trap}")
+    worker.close()
+
+
 class SameHost(Host):
     def answers(self, call):
         self.functions.append(call.function)
@@ -85,6 +99,31 @@ async def test_each_task_of_a_fork_gets_the_whole_fuel_and_no_more(python):
         assert await python.run(worker, "1000000") == "499999500000"
         assert worker.has_fork
     assert "fuel" in await python.run(worker, "1500000")
+    worker.close()
+
+
+READER = """\
+from wit_world.imports import filesystem
+def answer(task):
+    for path in task.text:
+        sum(range(300_000))
+        filesystem.read_file(path)
+    return "read"
+"""
+
+
+async def test_calls_of_an_earlier_task_still_renew_the_fuel_of_the_next(python):
+    worker = await python.worker(READER)
+    fuel = (await frames_of(python, worker, "ab"))[-1].fuel_used
+    worker.close()
+    image = await python.image(READER)
+    python.limits = replace(python.limits, fuel=fuel, renews_fuel=True)
+    worker = await python.runtime.start(image, python.limits)
+    image.close()
+    for _ in range(2):
+        assert await python.run(worker, string.ascii_lowercase) == "read"
+        assert worker.has_fork
+    assert "fuel" in await python.run(worker, "a" * 26)
     worker.close()
 
 
@@ -185,3 +224,15 @@ async def test_fork_is_not_kept_while_a_task_waits_for_a_slot(python, two_worker
         while isinstance(frame := await first.receive(), Call):
             await first.send(*Host().answers(frame))
         assert not first.has_fork
+
+
+async def test_resumed_fork_keeps_its_slot_until_its_task_ends(python, two_workers_for_one_slot):
+    first, second = two_workers_for_one_slot
+    await python.run(first, "x")
+    await python.begin(first, "x")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(python.run, second, "y")
+        await trio.testing.wait_all_tasks_blocked()
+        assert first.has_fork
+        assert not second.has_fork
+        nursery.cancel_scope.cancel()
