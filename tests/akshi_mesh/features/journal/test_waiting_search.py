@@ -134,6 +134,15 @@ async def test_agent_fails_if_the_index_stays_behind(monkeypatch, mode):
     assert refused.value.code is FaultCode.UNAVAILABLE
 
 
+async def test_search_that_gave_up_wakes_the_background_indexer(monkeypatch):
+    monkeypatch.setattr(search, "WAIT_S", 0)
+    journals = journal_with(*TEXTS)
+    woken = journals.journal_search._work.watch()
+    with pytest.raises(PortRefused):
+        await agent_finds(journals, "vector")
+    assert woken.is_set()
+
+
 async def test_api_and_mcp_say_that_a_result_is_partial(monkeypatch):
     monkeypatch.setattr(search, "WAIT_S", 0)
     page = await operations.search.function(journal_with(*TEXTS), APP, "notes", "filler")
