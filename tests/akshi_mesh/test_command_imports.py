@@ -69,3 +69,11 @@ def test_everyday_command_loads_only_what_it_needs(node, command):
     assert not modules & NODE_ONLY
     ours = sorted(name for name in modules if name.partition(".")[0] in OURS)
     assert len(ours) <= MODULES[command] + SPARE_MODULES, f"{command}: {len(ours)}: {ours}"
+
+
+def test_command_on_a_stopped_node_closes_the_search_index_when_it_exits(tmp_path):
+    node = NodeProcess.create("n", tmp_path / "n", "")
+    with running_nodes([node], listen="127.0.0.1:0"):
+        loaded_by("journal append notes hello", node)
+    loaded_by("journal search notes hello", node)
+    assert [file.suffix for file in node.home.cache_path.glob("search-*")] == [".db"]
