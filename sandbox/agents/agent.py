@@ -243,9 +243,13 @@ class Agent:
         self._end_sessions(KillReason.RESTARTED)
 
     def _refuse(self, problem: ModuleProblem) -> None:
+        # The owner may have stopped the agent while its code was read. `try_again` lifts a refusal,
+        # so a refusal must not replace that hold. The code is checked again after `start`.
+        is_held = self._pauses.hold is not None and self.module_problem is None
         with self._losing_code():
-            self.hold(problem.why, hint=problem.hint)
-            self.module_problem = problem
+            if not is_held:
+                self.hold(problem.why, hint=problem.hint)
+                self.module_problem = problem
 
     @contextlib.contextmanager
     def _losing_code(self) -> Iterator[None]:

@@ -148,6 +148,24 @@ async def test_spec_change_keeps_the_owners_stop_of_a_refused_agent(
     assert world.status("echo").why == "its owner said stop"
 
 
+async def test_refusal_of_code_that_was_loading_keeps_the_owners_stop(
+    start: ..., monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = await start(echo())
+    await ready(world, "echo")
+    agent = world.supervisor.agent("echo")
+
+    async def hash_while_stopped(_spec: AgentSpec) -> str:
+        agent.hold("its owner said stop")
+        return "bafkother"
+
+    monkeypatch.setattr(agent._runtime, "cid", hash_while_stopped)
+    agent.change(echo(workers=2))
+    await world.wait_until(lambda: agent.condition is Condition.STOPPED)
+    agent.try_again()  # as each reload of the configuration does
+    assert world.status("echo").why == "its owner said stop"
+
+
 async def test_reload_approves_exactly_one_component(start: ..., tmp_path: Path) -> None:
     file = tmp_path / "agent.wasm"
     shutil.copy(ECHO, file)
