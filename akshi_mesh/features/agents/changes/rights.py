@@ -463,7 +463,9 @@ def _keep_denials(records: AgentRecords, name: str, rights: set[str]) -> None:
 
 def _forget_denials(records: AgentRecords, name: str, rights: set[str]) -> None:
     with suppress(RecordUnreadable):
-        records.set_denied(name, records.denied(name) - rights)
+        # `rights` has each loopback rule with `private`, which its denial may lack.
+        kept = {right for right in records.denied(name) if with_loopback([right])[0] not in rights}
+        records.set_denied(name, kept)
 
 
 def _remove_capability(edit: ConfigEdit, agent: KeyPath, capability: Capability) -> None:

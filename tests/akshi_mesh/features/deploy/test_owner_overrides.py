@@ -57,6 +57,15 @@ def test_allow_or_purge_lifts_denial(bob):
     assert bob.deploy(*WANTS) == {*WANTS}
 
 
+def test_allow_lifts_the_denial_of_a_loopback_rule(bob):
+    right = "http_fetch:http://localhost:81"
+    bob.deploy(right)
+    bob.node.must("agents", "deny", "clerk", right)
+    bob.node.must("agents", "allow", "clerk", right)
+    bob.remove()
+    assert bob.deploy(right) == {right}
+
+
 def test_removed_agent_data_is_reserved_for_its_sender_until_purged(bob):
     bob.deploy("database")
     (database := bob.node.process.home.databases_path / "clerk.db").parent.mkdir(exist_ok=True)
