@@ -148,6 +148,18 @@ async def test_peer_page_removes_and_adds_permission() -> None:
     assert asked[journal.share.name] == {"journal": "notes", "peer": PEER, "read_only": False}
 
 
+@pytest.mark.parametrize("confirmed", [{}, {"own_entries": "1"}])
+async def test_only_a_confirmed_offer_shares_the_entries_here(confirmed) -> None:
+    """`accept` refuses a journal with entries, even if it got them after the page was shown."""
+    api = hostile_node()
+    async with serving(api) as browser:
+        await browser.log_in()
+        form = {"csrf": await browser.csrf("/tasks"), "journal": "notes", **confirmed}
+        await browser.ask(f"/peers/{PEER}/journal", form=form)
+    called = dict(api.calls).keys() & {journal.share.name, journal.accept.name}
+    assert called == {journal.share.name if confirmed else journal.accept.name}
+
+
 @pytest.mark.parametrize("approves", [False, True])
 async def test_peer_page_toggles_approval_permission(approves) -> None:
     api = hostile_node()

@@ -172,6 +172,16 @@ async def test_search_and_menus_reveal_no_secret():
         assert SECRET not in repr(await operations.field_uses.function(desk.records, "notes"))
 
 
+@pytest.mark.parametrize("record_id", ["r1", SECRET])
+async def test_erasure_effects_reveal_no_secret(record_id):
+    desk = Desk()
+    write = await desk.update(record_id, {"v": SECRET, SECRET: 1})
+    set_secrets(desk.journals, SECRET)
+    (effect,) = await operations.erasure_effects.function(desk.records, "notes", write["places"])
+    assert len(effect["changes"]) == 2
+    assert SECRET not in repr(effect)
+
+
 @pytest.mark.parametrize("query", ["", "&sort=-v", "&column=v&text=x&sort=%2Bv"])
 async def test_previous_page_leads_back_through_the_same_pages(query):
     async with table_of({"v": f"x{at % 7}"} for at in range(170)) as browser:
