@@ -391,6 +391,8 @@ def _error_page(view: View, error: ControlError) -> Response:
 
 async def _submitted(route: Post, view: View, url: str) -> Response:
     """Handle a form that was sent to `url`, unless it repeats an earlier submission."""
+    if not view.session.has_issued(view.form.get("csrf", "")):
+        route = replace(route, page=_from_before_restart)
 
     async def handle() -> FormAnswer:
         try:
@@ -406,6 +408,13 @@ async def _submitted(route: Post, view: View, url: str) -> Response:
         )
     view.session.flash = answer.flash  # a page that the browser abandoned may have consumed it
     return answer.response
+
+
+async def _from_before_restart(view: View) -> Response:  # noqa: ARG001 - interface
+    raise BadRequest(
+        "nothing was done, because the dashboard has restarted since this form was opened;"
+        " if you sent it before, check whether it had its effect before you send it again"
+    )
 
 
 async def _shown(route: Get | Post, view: View) -> Response:

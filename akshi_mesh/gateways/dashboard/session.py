@@ -28,6 +28,7 @@ LIFE_S: Final = 7 * 86_400.0
 LINKS_MAX: Final = 16  # the oldest is evicted
 SESSIONS_MAX: Final = 16  # the oldest is evicted
 SECRET_BYTES: Final = 24
+SESSION_ID_BYTES: Final = 9  # not a secret; it only has to differ after a restart
 
 
 @dataclass(slots=True)
@@ -59,9 +60,13 @@ class BrowserSession:
         return is_old or self.has_ended
 
     def allows(self, csrf: str) -> bool:
-        """Return True if `csrf` is the token of this session, with or without a page's nonce."""
-        token = csrf.partition(".")[0]
-        return hmac.compare_digest(token.encode("utf-8", "replace"), self.csrf.encode())
+        """Return True if `csrf` was issued to this browser, even before a restart."""
+        sent = csrf.partition("~")[0].encode("utf-8", "replace")
+        return hmac.compare_digest(sent, self.csrf.partition("~")[0].encode())
+
+    def has_issued(self, csrf: str) -> bool:
+        """Return True if an allowed `csrf` is from this session, and not from before a restart."""
+        return csrf.partition(".")[0] == self.csrf
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,8 +178,11 @@ class BrowserSessions:
         return cookie
 
     def _session(self, cookie: str, now_s: float, paired: PairedBrowser | None) -> BrowserSession:
-        # Derive the token from the cookie, so that an open form survives a node restart.
-        csrf = hmac.new(cookie.encode(), b"csrf", "sha256").hexdigest()
+        # A paired browser's cookie outlasts a restart, but the list of its used forms does not. The
+        # first part of the token proves that a form is this browser's, so that its input is safe to
+        # display again. The second part shows whether this session would know of an earlier use.
+        proof = hmac.new(cookie.encode(), b"csrf", "sha256").hexdigest()
+        csrf = f"{proof}~{self.draw(SESSION_ID_BYTES)}"
         return BrowserSession(csrf, now_s, now_s, self.bucket(now_s), paired=paired)
 
     def _end(self, key: bytes) -> None:

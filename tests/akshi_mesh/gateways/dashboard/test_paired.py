@@ -18,12 +18,14 @@ from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.features.chat import operations as chat
 from akshi_mesh.features.dashboard.config import DashboardConfig, parse_public_url
 from akshi_mesh.features.dashboard.pairings import Pairings
+from akshi_mesh.features.task import operations as task
 from akshi_mesh.gateways.dashboard.proxied import listening_at
 from akshi_mesh.gateways.dashboard.server import ROUTES
 from akshi_mesh.gateways.dashboard.session import LINK_S
 from akshi_mesh.gateways.dashboard.view import Post
 from sync.errors import StoreError
 from tests.akshi_mesh.features.audit.logs import SmallLog
+from tests.akshi_mesh.gateways.dashboard.pages.world import hostile_node
 from tests.akshi_mesh.gateways.dashboard.serving import Browser, FakeApi, serving
 
 HOST, KEY = "node.example.net", "anns-desk"
@@ -86,18 +88,39 @@ async def behind_proxy(pairings, config=CONFIG, api=None):
         yield Phone(browser.dashboard)
 
 
-async def test_the_login_and_an_open_form_outlast_a_restart(small, pairings):
+async def test_the_login_outlasts_a_restart(small, pairings):
     async with behind_proxy(pairings) as phone:
         cookie = (await phone.pair()).headers["set-cookie"].lower().split("; ")
-        form = {"csrf": await phone.csrf()}
     assert {"secure", "httponly", "samesite=strict", "path=/", "max-age=34560000"} <= set(cookie)
     assert phone.cookie not in str(small.database.rows("SELECT * FROM paired_browsers"))
     async with behind_proxy(Pairings(small.database, small.log)) as later:
         later.cookie = phone.cookie
         assert "(this browser)" in (await later.ask("/browsers")).text
+        form = {"csrf": await later.csrf()}
         assert await later.status("/browsers/phone/remove", form=form) == 303
         assert await later.status() == 403
     assert pairings.listed() == []
+
+
+@pytest.mark.parametrize("path", ["/tasks", "/chat/self/clerk"])
+async def test_form_from_before_a_restart_is_refused_and_keeps_its_text(pairings, path):
+    api = hostile_node()
+    async with behind_proxy(pairings, api=api) as phone:
+        await phone.pair()
+        form = {"csrf": await phone.csrf("/tasks"), "target": "clerk", "text": "delete order 17"}
+        assert await phone.status("/tasks", form=form) == 303
+    api.calls.clear()
+    async with behind_proxy(pairings, api=api) as later:
+        later.cookie = phone.cookie
+        for _ in range(2):
+            reply = await later.ask(path, form=form)
+            assert reply.status == 400
+            assert "restarted" in reply.text
+            assert "delete order 17" in reply.text
+        assert task.send.name not in dict(api.calls)
+        form["csrf"] = re.search('name="csrf" value="(.*?)"', reply.text)[1]
+        assert await later.status("/tasks", form=form) == 303
+        assert task.send.name in dict(api.calls)
 
 
 async def test_ordinary_login_link_does_not_change_pairings(pairings):
