@@ -135,6 +135,7 @@ def shared_notes(
     name_of: Callable[[bytes], str],
     relay: str = "",
     former: Collection[bytes] = (),
+    is_private: bool = False,
 ) -> list[Note]:
     """Return notes for the user on journal entries that are missing because of sharing or trust.
 
@@ -149,15 +150,19 @@ def shared_notes(
         name_of: returns the name of a node.
         relay: the name of a peer from which this node could accept all writers, if any.
         former: the refused nodes that were removed, blocked or revoked.
+        is_private: True if `journal accept` would refuse, because it would expose data here.
     """
     sharing = [name_of(peer) for peer, shares in offering.items() if shares]
     if not is_mesh:
         if not sharing:
             return []
         who = " and ".join(sharing[:SHOWN_MAX])
-        return [
-            {"text": f"{who} offers {journal!r}", "hint": f"akshi-node journal accept {journal}"}
-        ]
+        text = f"{who} offers {journal!r}"
+        if is_private:
+            text += f"; sharing it would let {sharing[0]} read this node's entries"
+            command = f"akshi-node journal share {journal} --with {shlex.quote(sharing[0])}"
+            return [{"text": text, "hint": command}]
+        return [{"text": text, "hint": f"akshi-node journal accept {journal}"}]
     notes: list[Note] = []
     nodes = sorted(set(refused.values()))
     for node in nodes[:SHOWN_MAX]:

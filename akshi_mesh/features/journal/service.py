@@ -15,6 +15,7 @@ from akshi_mesh.api.shapes import JournalInfo, JournalShare, PeerGap
 from akshi_mesh.config.model import JournalConfig, Scope
 from akshi_mesh.context.providers.agents import Encoder
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee
+from akshi_mesh.features.journal import declined
 from akshi_mesh.features.journal.notes import (
     read_only_notice,
     refusal_notes,
@@ -503,6 +504,15 @@ class JournalService:
         if self.mesh is None:
             return []
         offering = self.mesh.journals.peers.offered(journal)
+        is_mesh = self.scopes().get(journal) == "mesh" or any(
+            journal in mine for mine, _ in self.mesh.journals.peers.announced().values()
+        )
+        if not is_mesh:
+            offering = {
+                peer: shares and journal not in declined.of_peer(self.database, peer)
+                for peer, shares in offering.items()
+            }
+        is_offered = not is_mesh and any(offering.values())
         refusals = RefusedAuthors(self.mesh, journal)
         refused = refusals.to_report()
         trust = self.trust
@@ -524,10 +534,8 @@ class JournalService:
             + read_only
             + shared_notes(
                 journal,
-                is_mesh=self.scopes().get(journal) == "mesh"
-                or any(
-                    journal in mine for mine, _ in self.mesh.journals.peers.announced().values()
-                ),
+                is_mesh=is_mesh,
+                is_private=is_offered and bool(self.sharing.why_private(journal)),
                 is_empty=is_empty and not (self.keepers and self.keepers.policy.keeps(journal)),
                 refused={author: node for author, node in refused.items() if node not in readers},
                 offering=offering,

@@ -303,8 +303,11 @@ def test_offer_is_declined_for_good_or_shared_after_a_confirmation(page, node, m
         bob.must("journal", "share", journal, "--with", "alice")
     wait_until(lambda: node.peer(bob.did)["offers"] == ["adverts", "notes"], "offers")
     assert "has entries here already" in node.type("journal", "accept", "notes").err
+    assert "journal share notes --with bob" in node.must("journal", "read", "notes").err
+    assert "journal accept adverts" in node.type("journal", "read", "adverts").err
     visit(page, f"/peers/{bob.did}")
     press(page, "Decline adverts")
+    assert "bob offers" not in node.type("journal", "read", "adverts").err
     row = page.locator("li.item", has_text="notes")
     expect(row).to_contain_text("bob will be able to read the 2 entries here")
     assert entries(bob, "notes") == 0
