@@ -146,7 +146,7 @@ async def _journal_rows(view: View, journals: list[JournalInfo]) -> list[Journal
         related = [
             (peer, gap)
             for peer, gap in peer_gaps
-            if gap.get("journal") == name or ("journal" not in gap and info["scope"] == "mesh")
+            if gap.get("journal") == name or ("journal" not in gap and _is_shared(info))
         ]
         own = [gap for _, gap in related if "journal" in gap]
         # This node's gaps are in both lists, but the peers' gaps are only in the peers' list.
@@ -165,6 +165,10 @@ async def _journal_rows(view: View, journals: list[JournalInfo]) -> list[Journal
     for journal in rows:
         view.note_conflicts(journal.info["name"], journal.summary)
     return rows
+
+
+def _is_shared(info: JournalInfo) -> bool:
+    return info["scope"] == "mesh" or bool(info["shares"])
 
 
 def _gaps_path(peer: PeerInfo) -> str:

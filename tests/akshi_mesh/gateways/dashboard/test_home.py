@@ -329,12 +329,19 @@ async def test_gap_with_a_peer_is_shown_with_its_journal_and_on_the_peers_page(m
 @pytest.mark.parametrize(("role", "path"), [("", "/peers#gaps"), ("member", "/devices")])
 async def test_gap_that_names_no_journal_is_linked_from_home(role, path):
     gap = {"text": "this node has used up its quota on studio", "hint": ""}
+    share = {"kind": "node", "name": "studio", "read_only": False}
     status = STATUS | {
         "peers": [peer("studio", gaps=[gap], device_role=role)],
-        "journals": [{"name": "stock", "entries": 1, "scope": "mesh"}],
+        "journals": [
+            {"name": "stock", "entries": 1, "scope": "mesh", "shares": []},
+            # `journal share` and invitations leave the scope as it is.
+            {"name": "notes", "entries": 1, "scope": "local", "shares": [share]},
+            {"name": "diary", "entries": 1, "scope": "local", "shares": []},
+        ],
     }
     home = await page({node_operations.status: status})
-    assert "no known gaps" not in home
+    states = re.findall("may have a gap|no known gaps", home)
+    assert states == ["may have a gap", "may have a gap", "no known gaps"]
     assert f'<a href="{path}">Gap with studio</a>: {gap["text"]}' in home
 
 
