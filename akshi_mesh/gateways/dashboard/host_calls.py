@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from akshi_mesh.features.audit.operations import AuditLine
+from akshi_mesh.gateways.dashboard.fault_codes import without_codes
 from sandbox.assistant.calls.routes import GUARDED_FUNCTIONS
 from sandbox.capabilities import DECLARATIONS, FUNCTIONS
 from sandbox.capabilities.base import Effect
@@ -145,7 +146,8 @@ def _target_of(line: AuditLine) -> str:
         return "all its servers"
     if line["detail"] == line["function"]:
         return ""
-    return line["detail"].removeprefix(f"{line['function']} ")
+    detail = line["detail"].removeprefix(f"{line['function']} ")
+    return without_codes(detail) if line["event"] == "refused" else detail
 
 
 def _call(line: AuditLine) -> ShownCall:

@@ -11,6 +11,7 @@ from starlette.responses import Response, StreamingResponse
 from akshi_mesh.features.approvals.phrases import money
 from akshi_mesh.features.audit import operations
 from akshi_mesh.features.audit.operations import AuditLine
+from akshi_mesh.gateways.dashboard.fault_codes import without_codes
 from akshi_mesh.gateways.dashboard.host_calls import describe_call, has_happened
 from akshi_mesh.gateways.dashboard.refusals import offers_of
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
@@ -105,7 +106,7 @@ def _row(line: AuditLine, names: Mapping[str, str]) -> dict[str, object]:
         what = describe_admin_record(line, names)
         detail = "" if event == "admitted" else detail  # `what` already includes it
     if _KINDS.get(event) in {"bad", "warn"}:
-        why = detail or why
+        why = without_codes(detail) or why
         detail = ""
     risk = f"{facts['tier']} risk" if "tier" in facts else ""
     times = f"{line['count']} times" if line["count"] > 1 else ""

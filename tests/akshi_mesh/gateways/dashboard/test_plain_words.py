@@ -1,13 +1,17 @@
 """Messages have no codes for programs, keep names as they are, and say what happened."""
 
+import json
+import re
+
 import pytest
 
 from akshi_mesh.api.errors import BadRequest, Denied
 from akshi_mesh.features.approvals import operations as approvals
+from akshi_mesh.features.audit import operations as audit
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.gateways.dashboard.wording import reason
 from tests.akshi_mesh.gateways.dashboard.approval_requests import HASH, api_with, question
-from tests.akshi_mesh.gateways.dashboard.pages.world import TASK, TASK_INFO, hostile_node
+from tests.akshi_mesh.gateways.dashboard.pages.world import RECORD, TASK, TASK_INFO, hostile_node
 from tests.akshi_mesh.gateways.dashboard.serving import serving
 
 
@@ -81,3 +85,34 @@ async def test_late_answer_fails_unless_the_request_has_that_answer(answer, clos
         await browser.log_in()
         form = {"csrf": await browser.csrf(), "hash": HASH, "answer": answer}
         assert (await browser.ask("/approvals/self/apr-01", form=form)).status == status
+
+
+async def test_queue_beside_a_request_tells_requests_to_one_host_apart():
+    requests = []
+    for number in (1, 2):
+        url = f"https://a.example/orders/{number}"
+        asked = json.dumps({"url": url, "method": "DELETE"})
+        requests.append(question("http-fetch.fetch", asked, target=url, id=f"apr-0{number}"))
+    async with serving(api_with(*requests)) as browser:
+        await browser.log_in()
+        text = (await browser.ask("/approvals/self/apr-01")).text
+    queue = text.partition('class="queue"')[2].partition("</ol>")[0]
+    assert re.findall(r"DELETE request to ([\w./]+)", queue) == [
+        "a.example/orders/1",
+        "a.example/orders/2",
+    ]
+
+
+@pytest.mark.parametrize("path", ["/audit", "/agents/clerk", f"/tasks/{TASK}"])
+async def test_refused_call_shows_its_reason_without_the_code(path):
+    api = hostile_node()
+    refusal = {"event": "refused", "function": "inference.prompt", "code": "budget-exceeded"}
+    line = RECORD | refusal | {"facts": {}, "detail": "budget_exceeded: nothing is left"}
+    api.changed[audit.tail] = api.changed[audit.of_tasks] = [line]
+    api.changed[audit.extent] = {"first": 1, "last": 1, "records": 1}
+    api.changed[audit.last_check] = None
+    async with serving(api) as browser:
+        await browser.log_in()
+        text = (await browser.ask(path)).text
+    assert "nothing is left" in text
+    assert "budget_exceeded" not in text
