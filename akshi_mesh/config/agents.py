@@ -555,9 +555,10 @@ def _read_approval(
     table = section.table("approval")
     timeout_s = table.get("timeout_secs", Timeout, TIMEOUT_S_DEFAULT)
     rules: dict[Capability, ApprovalRule] = {}
+    default = ApprovalTable(RULE_DEFAULT.when)  # also what removing the last "always" rule leaves
     for capability in Capability:
         key = capability.value
-        written = table.get(key, bool | ApprovalTable, ApprovalTable(RULE_DEFAULT.when))
+        written = table.get(key, bool | ApprovalTable, default)
         if isinstance(written, bool):
             written = ApprovalTable("always" if written else "never")
         if not 1 <= written.quorum <= voters:
@@ -565,7 +566,7 @@ def _read_approval(
         elif capability in granted:
             timeout = written.timeout_s or timeout_s
             rules[capability] = ApprovalRule(written.when, timeout, written.quorum, written.allow)
-        elif key in table and written.when != "never":
+        elif written != default and written.when != "never":
             table.note(key, why=f"no approval is needed: {key!r} is off")
     return rules if "approval" in section else {}
 

@@ -190,6 +190,11 @@ def test_settings_without_effect_cause_a_note(text: str, line: int, part: str) -
     assert [note.line for note in notes if part in note.text] == [line]
 
 
+def test_approval_table_that_lost_its_last_rule_causes_no_note() -> None:
+    table = "[agents.approval]\nhttp_fetch = { when = 'high', allow = [] }"
+    assert read(AGENT + table).notes == read(AGENT).notes
+
+
 def test_command_line_wins_over_the_file() -> None:
     written = read(f'[mesh]\nlisten = "127.0.0.1:1"\npeers = ["{DID}", "{DID}"]')
     typed = written.with_command_line(listen="127.0.0.1:2", peers=(DID, f"{DID}@h:3"))
