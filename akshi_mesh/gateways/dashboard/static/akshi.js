@@ -124,24 +124,35 @@ const refresh = async () => {
   taken = number;
   const before = waiting();
   const stood = forms();
+  const places = new Set([...document.forms].filter((form) => !isGuarded(form)).map(place));
   pause = PAUSE_MS;
   if (take(page)) etag = answer.headers.get("ETag");
   document.dispatchEvent(new CustomEvent("fresh", { detail: page }));
-  if (forms() !== stood) movedAt = performance.now();
   document.title = page.title;
   const more = waiting() - before;
   if (more > 0) say(more === 1 ? "One more item is waiting for you" : `${more} more items are waiting for you`);
   renewed();
+  // While all forms are the same, none is guarded: a growing reply must not disable its Stop button.
+  if (forms() !== stood) guardAllBut([...document.forms].filter((form) => places.has(place(form))));
 };
 
 // Agents and strangers decide when a list changes, and the second half of a double click can land on
-// the next page. So a click does nothing if its form has only just appeared.
+// the next page. So a click does nothing if its form has only just appeared or moved.
 let movedAt = performance.now();
+let settled = []; // the forms that stayed as they were at `movedAt`
 const subjects = (form) => [...form.querySelectorAll("input[type=hidden]")].map((field) => field.value);
 const forms = () => [...document.forms].map((form) => [form.action, subjects(form)]).join();
+const place = (form) => {
+  const { x, y } = form.getBoundingClientRect();
+  return JSON.stringify([form.action, subjects(form), Math.round(x), Math.round(y)]);
+};
+const isGuarded = (form) => performance.now() - movedAt < GUARD_MS && !settled.includes(form);
+const guardAllBut = (unmoved) => {
+  [movedAt, settled] = [performance.now(), unmoved];
+};
 const stray = (event) => {
-  const isInForm = event.target instanceof Element && event.target.closest("form") !== null;
-  if (event.isTrusted && isInForm && performance.now() - movedAt < GUARD_MS) event.preventDefault();
+  const form = event.target instanceof Element && event.target.closest("form");
+  if (event.isTrusted && form && isGuarded(form)) event.preventDefault();
 };
 
 const live = async () => {
@@ -268,7 +279,7 @@ addEventListener("pageshow", (event) => {
   if (!event.persisted) return;
   // A page from the back/forward cache counts as newly loaded.
   nonce = random();
-  movedAt = performance.now();
+  guardAllBut([]);
 });
 document.addEventListener("click", (event) => {
   if (!(event.target instanceof Element) || !event.target.closest("button[data-turn-keys]")) return;

@@ -242,3 +242,28 @@ def test_schedules_that_cannot_run_show_their_state(page, node, call):
     reader = page.locator(".item", has_text="reader")
     expect(reader).to_contain_text("Stopped")
     expect(reader).to_contain_text("akshi-node schedule run")
+
+
+def test_live_update_guards_only_the_forms_that_are_new_or_moved(page):
+    """The page's clock is stopped, and its polls are answered with the lists below."""
+
+    def listed(*names):
+        forms = "".join(f'<form action="/{name}"><button>{name}</button></form>' for name in names)
+        return f'<main><div data-fragment="list">{forms}</div></main>'
+
+    bodies = []
+    headers = {"X-Akshi-Page": "1"}
+    page.route("**/", lambda route: route.fulfill(body=bodies[-1], headers=headers))
+    page.evaluate("""() => {
+      [window.clock, window.sent, performance.now] = [1e6, [], () => clock];
+      addEventListener("submit", (event) => {
+        event.preventDefault();
+        sent.push(event.submitter.textContent);
+      });
+    }""")
+    for names in (("stays", "moves"), ("stays", "new", "moves")):
+        bodies.append(listed(*names))
+        page.evaluate("clock += 1000, refresh()")
+    for name in names:
+        page.get_by_role("button", name=name).click()
+    assert page.evaluate("sent") == ["stays"]
