@@ -1,4 +1,4 @@
-"""Remember the journal offers that the owner has declined. The peer is not told."""
+"""Remember the journal offers that the owner has declined or revoked. The peer is not told."""
 
 from typing import Final
 
@@ -17,3 +17,10 @@ def of_peer(database: Database, peer: bytes) -> set[str]:
 def add(database: Database, peer: bytes, journal: str) -> None:
     with database.transaction():
         database.execute("INSERT OR IGNORE INTO declined_offers VALUES (?, ?)", (peer, journal))
+
+
+def remove(database: Database, peer: bytes, journal: str) -> None:
+    with database.transaction():
+        database.execute(
+            "DELETE FROM declined_offers WHERE peer = ? AND journal = ?", (peer, journal)
+        )

@@ -117,6 +117,7 @@ class JournalSharing:
                 "or through a wildcard, tag or grant",
                 hint="akshi-node journal list",
             )
+        declined.remove(self.database, peer, journal)
         return replace(self._shared(journal, peer), read_only=read_only)
 
     def _shared(self, journal: str, peer: bytes) -> SharedJournal:
@@ -259,6 +260,7 @@ class JournalSharing:
                 is_of_agent=self.has_agent(journal),
                 would_follow=self.positions.may_follow(journal, peer),
                 is_declined=journal in hidden,
+                would_lead=self.positions.may_lead(journal, peer),
             )
             for journal in self.mesh.journals.peers.offers_of(peer)
         ]
@@ -362,5 +364,6 @@ class JournalSharing:
             )
         note = f"{who} gets no more entries of {journal!r}, and keeps those that it has"
         if peer:
+            declined.add(self.database, peer, journal)  # its own share would look like an offer
             note += still_relayed(self.trust, self.mesh, journal, peer)
         return note

@@ -48,6 +48,7 @@ class JournalOffer:
         entries_here: the entries that this node already has under that name.
         is_of_agent: whether an agent here writes to a journal of that name.
         would_follow: whether `accept` would make the peer this journal's upstream.
+        would_lead: whether `share` would let the peer follow this node in the journal.
     """
 
     journal: str
@@ -55,6 +56,7 @@ class JournalOffer:
     is_of_agent: bool = False
     would_follow: bool = False
     is_declined: bool = False
+    would_lead: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -160,11 +160,13 @@ async def peer(view: View) -> Response:
     trusted = next((entry for entry in known if entry.did == view.path["did"]), None)
     choices = _choices(view)
     allowed = set(trusted.allow) if trusted else set()
+    offers = await view.call(journal_operations.offers, view.path["did"])
     return view.page(
         "peer.j2",
         peer=row(found[0]),
         trusted=trusted,
-        offers=await view.call(journal_operations.offers, view.path["did"]),
+        # A declined or revoked journal that has entries here is shared under "Allow more".
+        offers=[offer for offer in offers if not (offer.is_declined and offer.entries_here)],
         passed_on=_passed_on(view, found[0]),
         capabilities={
             key: name
@@ -317,7 +319,7 @@ async def accept_journal(view: View) -> Response:
 async def decline_journal(view: View) -> Response:
     did = view.path["did"]
     await view.call(journal_operations.decline, view.form.get("journal", ""), peer=did)
-    return view.go(f"/peers/{did}", flash="Declined. You can still accept the offer here.")
+    return view.go(f"/peers/{did}", flash="Declined. You can still share the journal here.")
 
 
 # --- invitations ----------------------------------------------------------------------------------
@@ -377,10 +379,22 @@ async def make_invitation(view: View) -> Response:
         "invite.j2",
         **_choices(view),
         made=made,
-        allowed=rights["allow"],
+        allowed=await _granted_by(view, made.id, rights),
         qr="".join(dark),
         qr_size=len(code.matrix),
     )
+
+
+async def _granted_by(view: View, invitation_id: str, asked: dict[str, Any]) -> list[str]:
+    """Describe all that an invitation grants. The node adds to the permissions that were asked."""
+    listed = await view.call(invite_operations.list_)
+    granted = [right(text) for info in listed if info.id == invitation_id for text in info.allow]
+    granted += [f"use {capability(cap)} in its tasks" for cap in asked["caps"]]
+    if "spend" in asked:
+        granted.append(f"spend {asked['spend']}")
+    if "approves" in asked:
+        granted.append("answer approval requests for you")
+    return granted
 
 
 async def undo_invitation(view: View) -> Response:

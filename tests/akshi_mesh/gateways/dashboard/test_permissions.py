@@ -319,6 +319,22 @@ def test_offer_is_declined_for_good_or_shared_after_a_confirmation(page, node, m
     node.must("journal", "accept", "adverts")
 
 
+def test_revoked_journal_does_not_return_as_an_offer(page, node, mesh):
+    bob, call = mesh.bob, node.process.client.call
+    call(journals.append, "rates", "first")
+    call(journals.share, "rates", "bob", read_only=True)
+    wait_until(lambda: bob.type("journal", "accept", "rates").code == 0, "offer")
+    wait_until(lambda: entries(bob, "rates") == 1, "entry")
+    page.goto(f"{home_of(page)}/peers/{bob.did}")
+    confirm(page, "Revoke", page.locator('form:has([value="reader:rates"][name=right])'))
+    expect(page.locator("#flash")).to_contain_text("Revoked")
+    wait_until(lambda: "rates" in [o.journal for o in call(journals.offers, bob.did)], "names")
+    assert "rates" not in node.peer(bob.did)["offers"]
+    page.reload()
+    assert page.locator("[name=journal][value=rates]").count() == 0
+    assert call(journals.share, "rates", "bob", read_only=True).state == "shared"
+
+
 def test_removed_peer_stays_away_and_keeps_its_name(page, node, mesh):
     carol = mesh.carol
     for name in ("bob", "carol"):

@@ -191,3 +191,29 @@ async def test_each_peer_capability_has_remove_button() -> None:
     assert [form.partition('name="cap" value="')[2].partition('"')[0] for form in forms] == [
         *trusted.caps
     ]
+
+
+async def test_new_invitation_names_everything_that_it_grants() -> None:
+    api = hostile_node()
+    granted = ("downstream:notes", "reader:notes")
+    info = invite.InvitationInfo("ab12", "open", None, None, granted, ("database",), 1_000, None)
+    api.changed = {**api.changed, invite.list_: [info]}
+    form = {"allow": "reader:notes", "caps": "database", "spend": "2EUR", "approves": "on"}
+    async with serving(api) as browser:
+        await browser.log_in()
+        form |= {"csrf": await browser.csrf("/tasks"), "hours": "24"}
+        text = (await browser.ask("/peers/invite", form=form)).text
+    said = text.partition("It lets the machine")[2].partition("</p>")[0]
+    for part in ("follow this node", "read the journal notes", "database", "2EUR/day", "approval"):
+        assert part in said
+
+
+@pytest.mark.parametrize("would_lead", [False, True])
+async def test_confirmation_of_an_offer_says_whether_the_peer_may_follow(would_lead) -> None:
+    api = hostile_node()
+    offer = journal.JournalOffer("notes", 3, would_lead=would_lead)
+    api.changed = {**api.changed, journal.offers: [offer]}
+    async with serving(api) as browser:
+        await browser.log_in()
+        text = (await browser.ask(f"/peers/{PEER}")).text
+    assert ("follow this node in the journal notes" in text) == would_lead
