@@ -16,6 +16,7 @@ from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command, group
 from akshi_mesh.errors import CommandFailed, Unreachable, UsageError
+from akshi_mesh.presentation import diagnostics, human
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.background import fork_until_ready
 from akshi_mesh.process.home import Home
@@ -331,9 +332,9 @@ def _suggest(command_line: str) -> None:
 def _program() -> str:
     """Return what to type to run this program, activating its virtual environment if needed."""
     activate = Path(sys.prefix, "bin", "activate")
-    if shutil.which(output.PROGRAM) or not activate.exists():
-        return output.PROGRAM
-    return f". {shlex.quote(os.path.relpath(activate))} && {output.PROGRAM}"
+    if shutil.which(diagnostics.PROGRAM) or not activate.exists():
+        return diagnostics.PROGRAM
+    return f". {shlex.quote(os.path.relpath(activate))} && {diagnostics.PROGRAM}"
 
 
 def _named_directory(session: Session) -> Path | None:
@@ -377,8 +378,8 @@ def _print_answers(report: DemoReport, question: str) -> None:
         output.print_quoted(answer["text"].strip())
     tasks = report.tasks
     output.note(
-        f"{output.plural(len(report.corpus.files), 'file')} on"
-        f" {output.plural(report.nodes, 'node')}, {output.plural(tasks['sent'], 'task')} sent and"
+        f"{human.plural(len(report.corpus.files), 'file')} on"
+        f" {human.plural(report.nodes, 'node')}, {human.plural(tasks['sent'], 'task')} sent and"
         f" {tasks['acknowledged']} acknowledged, journals"
         f" {'agree' if report.converged else 'differ'}, {report.seconds:.2f} s"
     )

@@ -18,10 +18,10 @@ from pathlib import Path
 from typing import Any
 
 from akshi_mesh.api.shapes import TaskCounts
-from akshi_mesh.cli.output import plural
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.task import operations as task_operations
+from akshi_mesh.presentation.human import plural
 from testnet.processes import NodeProcess, Testnet, agent, mesh_journal
 
 FILE_BYTES_MAX = 1024 * 1024  # A file of this size can be read with one host call.

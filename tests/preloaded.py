@@ -24,7 +24,7 @@ LATE_MODULES = (
         for name in ("decisions", "gaps", "purging", "retention")
     ),
     "akshi_mesh.assistant.ports",
-    "akshi_mesh.cli.passphrase",
+    "akshi_mesh.process.passphrase",
     "akshi_mesh.features.agents.changes.grant_warnings",
     "akshi_mesh.features.agents.changes.preview",
     "akshi_mesh.process.logs",

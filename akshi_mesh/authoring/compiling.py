@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from akshi_mesh.cli import output
+from akshi_mesh.presentation import diagnostics
 from akshi_mesh.process.home import shared_cache
 
 POLL_S: Final = 5.0
@@ -26,7 +26,7 @@ def noting_compilation() -> Iterator[None]:
         while not is_over.wait(POLL_S):
             if _is_locked(shared):
                 so_far = f"{time.monotonic() - started_s:.0f} s so far, usually about 30 s"
-                output.note(f"compiling the Python runtime, once on this machine: {so_far}")
+                diagnostics.note(f"compiling the Python runtime, once on this machine: {so_far}")
 
     watcher = threading.Thread(target=watch, daemon=True)
     watcher.start()

@@ -59,9 +59,9 @@ from akshi_mesh.authoring.sources import (
     refuse_unknown_sources,
     without_index_check,
 )
-from akshi_mesh.cli import output
 from akshi_mesh.config.limits import PYTHON_MEMORY_MB
 from akshi_mesh.errors import UsageError
+from akshi_mesh.presentation import diagnostics
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.folders import replacing_folder
 from identity.files import replace_file
@@ -147,13 +147,15 @@ def install_libraries(source: Path) -> None:
         return
     wanted = _tier_1_requirements(source)
     for note in wanted.notes:
-        output.note(note)
+        diagnostics.note(note)
     lock = folder / LOCK
     if not wanted.wanted:
         names = ", ".join(imported_modules(source))
         if names and not (folder / LIBRARIES).exists():
             listed = folder / REQUIREMENTS
-            output.note(f"{source.name} imports {names}: list any required libraries in {listed}")
+            diagnostics.note(
+                f"{source.name} imports {names}: list any required libraries in {listed}"
+            )
         return
     made_for = _lock_header(wanted.text + wanted.sources_text)
     locked = read_text(lock) if lock.exists() else ""
@@ -170,7 +172,7 @@ def install_libraries(source: Path) -> None:
             raise ImportFailed(str(failure), hint=failure.hint) from failure
         _warn_of_old_versions(wanted, libraries)
         if wanted.lock.file:
-            output.note(f"using the versions pinned in {wanted.lock.file}")
+            diagnostics.note(f"using the versions pinned in {wanted.lock.file}")
         _confirm_install(libraries)
         pins = [f"{lib.name}=={lib.version} --hash=sha256:{lib.digest}\n" for lib in libraries]
         locked = "".join([made_for, *pins])
@@ -285,7 +287,7 @@ def make_environment(folder: Path, requirements: Requirements) -> None:
         wanted = requirements.on_python(python_version)
         pinned = f", as pinned in {wanted.lock.file}," if wanted.lock.file else ""
         named = ", ".join(map(str, wanted.wanted)) or "nothing"
-        output.note(escape_text(f"installing {named}{pinned} into {environment}"))
+        diagnostics.note(escape_text(f"installing {named}{pinned} into {environment}"))
         with _checking_python(folder, python_version):
             found = _install(wanted, into=environment, python=venv_python)
             _check_against_lock(wanted, found)
@@ -320,7 +322,7 @@ def _checking_python(folder: Path, version: str) -> Iterator[None]:
     except UsageError as failure:
         detail = "" if isinstance(failure, _WheelNotLocked) else f": {failure}"
         raise UsageError(f"{mismatch}{detail}", hint=hint) from failure
-    output.note(mismatch)
+    diagnostics.note(mismatch)
 
 
 def _warn_of_old_versions(requirements: Requirements, chosen: Sequence[Library]) -> None:
@@ -335,7 +337,7 @@ def _warn_of_old_versions(requirements: Requirements, chosen: Sequence[Library])
     for library in chosen:
         newest = versions.get(canonicalize_name(library.name), library.version)
         if Version(newest) > Version(library.version):
-            output.note(
+            diagnostics.note(
                 f"using the older {library}, because version {newest} needs native code; for "
                 "that version, run the agent with --tier 2"
             )
@@ -344,7 +346,7 @@ def _warn_of_old_versions(requirements: Requirements, chosen: Sequence[Library])
 def _confirm_install(libraries: Sequence[Library]) -> None:
     named = ", ".join(map(str, libraries))
     if not sys.stdin.isatty():
-        output.note(f"installing {named}")
+        diagnostics.note(f"installing {named}")
     elif not click.confirm(
         f"Allow the agent to use the libraries {named}?", default=False, err=True
     ):
@@ -398,7 +400,7 @@ def _check_origins(wanted: Requirements, found: Iterable[Library]) -> None:
     refuse_unknown_sources(wanted.sources, names, wanted.file, environment)
     named = named_indexes(wanted.sources, pip_indexes(environment))
     for note in index_notes(names - named.keys(), environment):
-        output.note(note)
+        diagnostics.note(note)
 
 
 def _pure(library: Library, among: Requirements) -> Library:

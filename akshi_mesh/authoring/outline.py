@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from akshi_mesh.authoring.testing import JailedAgents, mock_host
-from akshi_mesh.cli import output
+from akshi_mesh.presentation import diagnostics
 from sandbox.errors import JailMissing
 from sandbox.runtimes.scan import Level, trial_needs_jail
 
@@ -72,5 +72,5 @@ def parsable(sources: Mapping[str, str], minimum: Level) -> list[str]:
         except host.Failed as failure:
             raise SyntaxError(str(failure)) from failure
         except JailMissing as missing:
-            output.note(f"skipped the check of {', '.join(newer)}: {missing}")
+            diagnostics.note(f"skipped the check of {', '.join(newer)}: {missing}")
     return readable

@@ -22,10 +22,10 @@ from akshi_mesh.authoring.requirements import FILES, PYPROJECT
 from akshi_mesh.authoring.specs import spec_of, with_mounts
 from akshi_mesh.authoring.testing import JailedAgents
 from akshi_mesh.authoring.trial import ProgramTrial
-from akshi_mesh.cli import output
 from akshi_mesh.config.limits import with_default_limits
 from akshi_mesh.config.model import Config
 from akshi_mesh.errors import UsageError
+from akshi_mesh.presentation import diagnostics
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import Home
 from identity.trust import Capability
@@ -78,11 +78,11 @@ def install_code(home: Home, spec: AgentSpec) -> RunnerCode:
         raise UsageError(why, hint="replace it with a copy")
     sources = []
     if not source.resolve().is_relative_to(home.packages_path.resolve()):  # that lock is signed
-        update_lock(source, output.note)
+        update_lock(source, diagnostics.note)
         sources = locked_sources(source)
     store = CodeStore(home)
     code = store.copy(spec)
-    store.install(code, output.note, sources=sources)
+    store.install(code, diagnostics.note, sources=sources)
     return code
 
 

@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Final
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.cli.output import duration
 from akshi_mesh.config.agents import why_reserved
 from akshi_mesh.config.limits import SMALL_MEMORY_MB
 from akshi_mesh.errors import UsageError
+from akshi_mesh.presentation.human import duration
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities import DECLARATIONS, RISKS

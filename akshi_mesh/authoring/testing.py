@@ -23,9 +23,9 @@ import trio
 
 from akshi_mesh.authoring.specs import spec_of
 from akshi_mesh.authoring.start_check import own_runtime
-from akshi_mesh.cli import output
 from akshi_mesh.config.limits import with_default_limits
 from akshi_mesh.errors import CommandFailed, UsageError
+from akshi_mesh.presentation import diagnostics
 from akshi_mesh.presentation.escape import escape_text
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.worker_session import limits_of
@@ -63,7 +63,7 @@ def run_tests(folder: Path, arguments: Sequence[str], jail: "JailedAgents | None
 
 def show_progress(note: str) -> None:
     if note:
-        output.note(f"compiling the Python runtime, {note}")
+        diagnostics.note(f"compiling the Python runtime, {note}")
 
 
 def mock_host() -> Any:

@@ -25,9 +25,9 @@ from akshi_mesh.authoring.editable import why_not_importable
 from akshi_mesh.authoring.libraries import ImportFailed
 from akshi_mesh.authoring.start_check import try_start_offline
 from akshi_mesh.authoring.testing import show_progress
-from akshi_mesh.cli import output
 from akshi_mesh.config.limits import PYTHON_MEMORY_MB
 from akshi_mesh.errors import UsageError
+from akshi_mesh.presentation import diagnostics
 from akshi_mesh.presentation.escape import escape_text
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
@@ -70,7 +70,7 @@ _SKIP_HINT: Final = "use --no-trial to add it anyway"
 
 
 def _note_union(warning: str) -> None:
-    output.note(f"{warning}; {ADD_TAG}")
+    diagnostics.note(f"{warning}; {ADD_TAG}")
 
 
 def try_agent(
@@ -93,7 +93,7 @@ def try_agent(
             show_progress,
         )
     except JailMissing as missing:
-        output.note(f"skipped the test run: {missing}")
+        diagnostics.note(f"skipped the test run: {missing}")
         return
     if why:
         raise ImportFailed(f"{source.name} cannot start: {why}", hint=hint)
@@ -127,12 +127,14 @@ def try_program(
     """
     jail = probe()
     if not libc.LINUX:  # the user may still want to package it for another node
-        output.note(
+        diagnostics.note(
             f"the agent will not start here, because native agents need Linux: {jail.remedy}"
         )
         return TriedProgram()
     if spec.tier != 2 or jail.level != "full":  # never run with less isolation than configured
-        output.note(f"skipped the test run: {jail.why if spec.tier == 2 else 'it needs a microVM'}")
+        diagnostics.note(
+            f"skipped the test run: {jail.why if spec.tier == 2 else 'it needs a microVM'}"
+        )
         return TriedProgram()
     is_server = is_server or bool(spec.a2a_port)
     lacks_network = not _NETWORK.isdisjoint(gets)
@@ -271,7 +273,7 @@ class ProgramTrial:
             )
         if self.is_server and not self._may_need_network():
             return f"it did not listen within {START_S:g} s{self._error_suffix()}; check --command"
-        output.note(f"the agent did not request a task within {START_S:g} s")
+        diagnostics.note(f"the agent did not request a task within {START_S:g} s")
         return None
 
     async def _finish(self, program: Program) -> int | str:
@@ -299,13 +301,13 @@ class ProgramTrial:
         if why := self._missing_library():
             return why
         if self._was_refused:
-            output.note("the test run was inconclusive: the agent needs the network to start")
+            diagnostics.note("the test run was inconclusive: the agent needs the network to start")
             return None
         if code == EXIT_MEMORY:
             return f"it needs over {self.spec.memory_mb} MiB; raise memory_mb in [agents.limits]"
         if code and self._may_need_network():
             ending = f"it exited with code {code}{self._error_suffix()}"
-            output.note(
+            diagnostics.note(
                 escape_text(
                     f"the test run was inconclusive because the agent had no network; {ending}"
                 )

@@ -15,6 +15,7 @@ from akshi_mesh.cli.arguments import given_file
 from akshi_mesh.cli.preview import print_answer
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import CommandFailed, OperatorError, Refused, UsageError
+from akshi_mesh.presentation import diagnostics
 from identity.blobs import BLOB_BYTES_MAX, NAMED_BYTES_MAX, NAMED_MAX, SCHEME, kind_of
 from sandbox.formats.file_names import for_saving
 from sync.tasks.states import TaskState
@@ -194,7 +195,7 @@ def save_files(
         except (UsageError, CommandFailed) as failure:  # the other files are still saved
             failures.append(failure)
     for later in failures[1:]:
-        output.error(str(later))
+        diagnostics.error(str(later))
     if failures:
         raise failures[0]
 

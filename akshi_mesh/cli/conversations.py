@@ -7,6 +7,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
+from akshi_mesh.presentation import human
 
 Device = Annotated[
     str | None, Option(metavar="NODE", help="The device of yours that started the conversation.")
@@ -37,7 +38,7 @@ def title_of(conversation: Mapping[str, Any]) -> str:
 def expiry_of(conversation: Mapping[str, Any]) -> str:
     """Return a table cell that shows when a conversation will be deleted."""
     expires_ms = conversation.get("expires_ms")
-    return f"(kept until {output.when(expires_ms)})" if expires_ms else ""
+    return f"(kept until {human.when(expires_ms)})" if expires_ms else ""
 
 
 def options_for(session: Session, context_id: str) -> tuple[str, ...]:

@@ -13,8 +13,9 @@ import click
 
 from akshi_mesh.api.options import NO_EXPIRY, ApiOnly, Argument, Form, Option
 from akshi_mesh.cli import output
-from akshi_mesh.cli.arguments import from_now_ms, given_text
+from akshi_mesh.cli.arguments import given_text
 from akshi_mesh.cli.session import Session, command
+from akshi_mesh.config.time_text import from_now_ms
 
 if TYPE_CHECKING:
     from akshi_mesh.api.operation import Operation

@@ -139,7 +139,7 @@ def has_node(home: Home) -> bool:
 
 
 def _create(home: Home, *, asks_passphrase: bool = False, network: str = "") -> "Did":
-    from akshi_mesh.cli.passphrase import ask_new
+    from akshi_mesh.process.passphrase import ask_new
     from identity.envelope import NETWORK
     from identity.errors import FileExists
     from identity.files import create_node_key, write_private

@@ -15,9 +15,9 @@ from types import FrameType
 from typing import IO, ClassVar, Literal, Self
 
 from akshi_mesh.api.shapes import NodeStatus
-from akshi_mesh.cli.output import PROGRAM
 from akshi_mesh.client import Client
 from akshi_mesh.errors import CommandFailed
+from akshi_mesh.presentation.diagnostics import PROGRAM
 from akshi_mesh.process.home import Home
 from identity.files import NODE_KEY, create_node_key
 

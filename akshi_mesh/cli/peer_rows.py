@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from akshi_mesh.cli import output
+from akshi_mesh.presentation import diagnostics, human
 
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import PeerInfo
@@ -21,7 +22,7 @@ def peer_row(peer: "PeerInfo") -> tuple[str, ...]:
     if older := older_release(peer):
         state = f"{state}; {older}"
     queued = peer["tasks"]["queued"]
-    waiting = f"{output.plural(queued, 'task')} queued" if queued else "-"
+    waiting = f"{human.plural(queued, 'task')} queued" if queued else "-"
     offers = f"offers {', '.join(peer['offers'])}" if peer["offers"] else ""
     found_by = f" ({_FOUND_BY[peer['address_from']]})" if peer["address_from"] else ""
     address = f"{peer['address'] or '-'}{found_by}"
@@ -34,7 +35,7 @@ def describe_peer(peer: "PeerInfo") -> str:
     state: str = peer["state"]
     if condition in ("offline", "unreachable"):
         seen_ms = peer.get("seen_ms")
-        since = f" since {output.when(seen_ms)}" if seen_ms else ", never connected"
+        since = f" since {human.when(seen_ms)}" if seen_ms else ", never connected"
         state = f"{condition}{since}"
     elif state == "linked" and peer["round_trip_ms"] is not None:
         state = f"{state}, {peer['round_trip_ms']:g} ms"
@@ -53,7 +54,7 @@ def describe_peer(peer: "PeerInfo") -> str:
         state = f"{state}; journals sync, but {hidden}"
     backlog = describe_backlog(peer)
     if backlog and condition != "up_to_date" and peer.get("compared_ms"):
-        backlog = f"{backlog} as of {output.when(peer['compared_ms'] or 0)}"
+        backlog = f"{backlog} as of {human.when(peer['compared_ms'] or 0)}"
     parts = [state, backlog] if backlog else [state]
     parts += (gap["text"] for gap in peer.get("gaps", ()))
     if unaccepted := peer.get("unaccepted"):
@@ -66,15 +67,15 @@ def describe_peer(peer: "PeerInfo") -> str:
 def describe_backlog(peer: "PeerInfo") -> str:
     """Say which entries and files have yet to cross the link, or return "" if unknown."""
     entries = peer.get("entries_behind")
-    parts = [f"behind by {output.plural(entries, 'entry')}"] if entries else []
+    parts = [f"behind by {human.plural(entries, 'entry')}"] if entries else []
     if files := peer.get("files"):
         for verb, count, size_bytes in (
             ("send", files["to_send"], files["to_send_bytes"]),
             ("fetch", files["to_fetch"], files["to_fetch_bytes"]),
         ):
             if count:
-                left = output.size(size_bytes)
-                parts.append(f"{output.plural(count, 'file')} to {verb} ({left} left)")
+                left = human.size(size_bytes)
+                parts.append(f"{human.plural(count, 'file')} to {verb} ({left} left)")
         if files["is_full"]:
             parts.append("it has no space for files")
     if parts and peer.get("comparison") == "different":
@@ -124,7 +125,7 @@ def print_remedies(peers: "Iterable[PeerInfo]") -> None:
         for remedy in filter(None, (remedy_of(peer), *gap_hints(peer))):
             names.setdefault(remedy, []).append(peer["name"] or peer["did"])
     for remedy, affected in names.items():
-        output.print_lines(f"to fix {', '.join(affected)}: {output.with_home_options(remedy)}")
+        output.print_lines(f"to fix {', '.join(affected)}: {diagnostics.with_home_options(remedy)}")
 
 
 def older_release(peer: "PeerInfo") -> str:

@@ -2,9 +2,9 @@
 
 import sys
 
-from akshi_mesh.cli.paste import read_paste
 from akshi_mesh.errors import UsageError
 from akshi_mesh.presentation.pasted import TEXT_CHARS_MAX, find_recovery_code
+from akshi_mesh.process.paste import read_paste
 from identity.keys import SigningKey
 from identity.recovery_code import recovery_key
 

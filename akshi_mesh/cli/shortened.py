@@ -8,6 +8,7 @@ import click
 
 from akshi_mesh.api.options import Option
 from akshi_mesh.cli import output
+from akshi_mesh.presentation import diagnostics, human
 
 RowT = TypeVar("RowT", bound=Mapping[str, Any])
 Before = Annotated[
@@ -18,7 +19,7 @@ Before = Annotated[
 def note_shortened(shown: int, noun: str, rest: str, *, is_certain: bool = True) -> None:
     """Report that a list was cut after `shown` items. The hint `rest` leads to the others."""
     more = "there are more" if is_certain else "there may be more"
-    output.note(f"showing only {output.plural(shown, noun)}; {more}")
+    output.note(f"showing only {human.plural(shown, noun)}; {more}")
     output.hint(rest)
 
 
@@ -45,8 +46,8 @@ def same_command(**changed: object) -> str:
             for item in value if isinstance(value, list | tuple) else [value]:
                 options += [flag, str(item)]
     if any(argument.startswith("-") for argument in arguments):
-        return shlex.join([output.PROGRAM, *names, *options, "--", *arguments])
-    return shlex.join([output.PROGRAM, *names, *arguments, *options])
+        return shlex.join([diagnostics.PROGRAM, *names, *options, "--", *arguments])
+    return shlex.join([diagnostics.PROGRAM, *names, *arguments, *options])
 
 
 def page_at(

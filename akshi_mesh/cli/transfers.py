@@ -11,6 +11,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
+from akshi_mesh.presentation import human
 
 if TYPE_CHECKING:
     from akshi_mesh.client import File, OnProgress, TransferProgress
@@ -30,7 +31,7 @@ def file_at(path: str) -> "File":
 
 
 def describe_file(file: Mapping[str, Any]) -> str:
-    return f"{file['name']} ({output.size(file['size_bytes'])})"
+    return f"{file['name']} ({human.size(file['size_bytes'])})"
 
 
 @contextmanager
@@ -42,10 +43,8 @@ def transfer_progress() -> "Iterator[OnProgress]":
         nonlocal drawn_s
         if time.monotonic() - drawn_s >= REDRAW_S:
             drawn_s = time.monotonic()
-            total = f" of {output.size(progress.size_bytes)}" if progress.size_bytes else ""
-            advance(
-                f"{progress.stage}ed {output.size(progress.done_bytes)}{total}, {progress.name}"
-            )
+            total = f" of {human.size(progress.size_bytes)}" if progress.size_bytes else ""
+            advance(f"{progress.stage}ed {human.size(progress.done_bytes)}{total}, {progress.name}")
 
     with output.progress("file") as advance:
         yield show
@@ -77,4 +76,4 @@ def save_file(session: Session, entry: Any, index: int, destination: str) -> Non
             return
         file.save(destination)
     saved = {"file": destination, "size_bytes": file.size_bytes, "sha256": file.sha256}
-    session.answer(saved, text=f"saved {destination} ({output.size(file.size_bytes)})")
+    session.answer(saved, text=f"saved {destination} ({human.size(file.size_bytes)})")

@@ -15,7 +15,6 @@ from click.shell_completion import get_completion_class
 
 from akshi_mesh.cli import init
 from akshi_mesh.cli.groups import SUMMARY_LENGTH_MAX, CommandGroup
-from akshi_mesh.cli.output import PROGRAM
 from akshi_mesh.cli.parameters import Argument, Option, parameters_of
 from akshi_mesh.cli.session import (
     ConfigOption,
@@ -29,6 +28,7 @@ from akshi_mesh.cli.session import (
 from akshi_mesh.errors import UsageError
 from akshi_mesh.feature import FEATURES, defines, load, summary
 from akshi_mesh.installation.shadowing import own_name
+from akshi_mesh.presentation.diagnostics import PROGRAM
 from akshi_mesh.program import config_check, run, uninstall
 
 if TYPE_CHECKING:

@@ -7,6 +7,7 @@ import click
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session, command
+from akshi_mesh.presentation import human
 
 if TYPE_CHECKING:
     from akshi_mesh.config.model import Config
@@ -64,7 +65,7 @@ def check(session: Session) -> None:
         for agent in config.agents
     ]
     source = config.source or "no file, all defaults"
-    lines = [f"{source}: ok, {output.plural(len(agents), 'agent')}"]
+    lines = [f"{source}: ok, {human.plural(len(agents), 'agent')}"]
     for agent in config.agents:
         granted = ", ".join(agent.listed_caps) or "no capabilities"
         lines.append(f"agent {agent.name}: {granted}")

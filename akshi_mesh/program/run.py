@@ -136,7 +136,7 @@ def _run_locked(
     leave: Callable[[], None] | None,
 ) -> None:
     """Run the node, and call `leave` to detach from the terminal once it is ready."""
-    from akshi_mesh.cli.passphrase import ask, has_prompted
+    from akshi_mesh.process.passphrase import ask, has_prompted
 
     # structlog would load rich for coloured tracebacks, and httpcore h2 for HTTP/2.
     with lean_imports("rich", "h2"):

@@ -14,6 +14,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
+from akshi_mesh.presentation import human
 from akshi_mesh.process.home import LINUX, Home
 
 
@@ -65,7 +66,7 @@ def _warn_of_held_copies(home: Home) -> None:
 
     devices = store.devices_in(store.held_folder(home))
     if count := sum(1 for device in devices if store.held_copies(home, device)):
-        output.note(f"this also deletes the backups of {output.plural(count, 'other device')}")
+        output.note(f"this also deletes the backups of {human.plural(count, 'other device')}")
         output.hint("akshi-node backup --list")
 
 

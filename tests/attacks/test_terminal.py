@@ -37,7 +37,7 @@ from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.peers import commands as peer_commands
 from akshi_mesh.features.task import commands as task
 from akshi_mesh.features.task import operations as tasks
-from akshi_mesh.presentation import escape
+from akshi_mesh.presentation import diagnostics, escape
 from akshi_mesh.process.logs import VALUE_CHARS_MAX, configure_logs
 from akshi_mesh.program.main import explain
 from sandbox.agents.attempt import Attempt
@@ -257,7 +257,7 @@ def test_commands_escape_untrusted_text(
     try:
         COMMANDS[name](object.__new__(Session))
     except OperatorError as failure:  # print it as `main` does
-        output.error(str(failure))
+        diagnostics.error(str(failure))
     captured = capsys.readouterr()
     assert captured.out + captured.err
     check_is_inert(captured.out)

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from akshi_mesh.assistant.skills.folder import find_skills
-from akshi_mesh.cli.passphrase import FILE_VARIABLE
 from akshi_mesh.features.agents import operations as agents
+from akshi_mesh.process.passphrase import FILE_VARIABLE
 from tests import coding
 from tests.obedient_model import call, obedient_model
 from tests.promises import world

@@ -12,7 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.cli.passphrase import FILE_VARIABLE
 from akshi_mesh.config.load import load_config
 from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.features.fleet import accounts, operations
@@ -20,6 +19,7 @@ from akshi_mesh.features.peers import operations as peers
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
+from akshi_mesh.process.passphrase import FILE_VARIABLE
 from akshi_mesh.program.main import main
 from bench.fleet import join_and_revoke
 from identity.files import load_node_key, write_private

@@ -166,7 +166,7 @@ def _ask_for_trust() -> bool:
 
 
 def _read_credential(what: str, how_to_get: str) -> str:
-    from akshi_mesh.cli.paste import read_paste
+    from akshi_mesh.process.paste import read_paste
 
     if sys.stdin.isatty():
         output.note(how_to_get)

@@ -11,7 +11,7 @@ from akshi_mesh.assistant.channels.messenger import get_kind
 from akshi_mesh.assistant.channels.rendering import TextSpan, node_messages
 from akshi_mesh.assistant.channels.service import pairing_command
 from akshi_mesh.assistant.channels.store import ChannelRow, ChannelStore, all_channels
-from akshi_mesh.cli.output import plural
+from akshi_mesh.presentation.human import plural
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
 from sync.storage.database import Database

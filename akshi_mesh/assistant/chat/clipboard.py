@@ -5,6 +5,7 @@ import sys
 
 from akshi_mesh.cli import output
 from akshi_mesh.errors import UsageError
+from akshi_mesh.presentation import human
 from akshi_mesh.presentation.escape import escape_text
 
 
@@ -18,7 +19,7 @@ def copy_from_answer(answer: str, number: str) -> None:
     # A control character could end a bracketed paste, and a final newline would run a command.
     safe = escape_text(text.replace("\r\n", "\n").rstrip("\n"), lines=True)
     print(f"\x1b]52;c;{base64.b64encode(safe.encode()).decode()}\x07", end="", flush=True)
-    lines = output.plural(safe.count("\n") + 1, "line")
+    lines = human.plural(safe.count("\n") + 1, "line")
     output.note(f"copied {lines}, if your terminal allows access to the clipboard")
 
 
@@ -31,6 +32,6 @@ def _code_block(answer: str, number: str) -> str:
     if number not in by_number:
         raise UsageError(
             f"could not copy code block {number[:20]!r}: the last answer has "
-            + output.plural(len(codes), "code block")
+            + human.plural(len(codes), "code block")
         )
     return by_number[number]

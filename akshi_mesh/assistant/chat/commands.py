@@ -14,6 +14,7 @@ from akshi_mesh.cli.conversations import Device, node_names, require_name
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
+from akshi_mesh.presentation import human
 
 if TYPE_CHECKING:
     from akshi_mesh.assistant.chat.keyboard import Keyboard
@@ -183,9 +184,7 @@ def _agents_in(listings: Sequence["AgentListing"]) -> list["ListedAgent"]:
     """Return the agents that the owner may use, and warn about any incomplete listings."""
     for listing in listings:
         if listing.seen_ms:
-            output.note(
-                f"{listing.node} is off or unreachable since {output.when(listing.seen_ms)}"
-            )
+            output.note(f"{listing.node} is off or unreachable since {human.when(listing.seen_ms)}")
         elif listing.why:
             output.note(f"{listing.node}: {listing.why}")
     return [agent for listing in listings for agent in listing.agents]

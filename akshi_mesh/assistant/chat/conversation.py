@@ -34,6 +34,7 @@ from akshi_mesh.errors import CommandFailed, OperatorError, Unreachable, UsageEr
 from akshi_mesh.features.chat import operations
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import ConversationInfo, TaskInfo, TaskState, Turn
+from akshi_mesh.presentation import diagnostics, human
 from akshi_mesh.presentation.diff import is_patch, read_diff
 from akshi_mesh.presentation.git_turns import is_git_request, shown_turns
 from akshi_mesh.presentation.questions import reply_command
@@ -138,7 +139,7 @@ class TerminalChat:
         except KeyboardInterrupt:
             self._handling_errors(self._cancel)
         except OperatorError as failure:
-            output.error(str(failure))
+            diagnostics.error(str(failure))
             if failure.hint:
                 output.hint(failure.hint)
 
@@ -314,7 +315,7 @@ class TerminalChat:
             lambda info: (
                 numbers[info["context_id"]],
                 shown_name(info, names),
-                output.when(info["updated_ms"]),
+                human.when(info["updated_ms"]),
                 title_of(info),
                 expiry_of(info),
             ),
@@ -380,7 +381,7 @@ def _print_history(turns: Sequence[Turn]) -> None:
                 output.print_wrapped(line)
         else:
             if turn["kind"] == "post":
-                output.note(f"sent at {output.when(turn['at_ms'])}:")
+                output.note(f"sent at {human.when(turn['at_ms'])}:")
             print_post(text, turn.get("reason", ""))
         if end:
             output.note(end)

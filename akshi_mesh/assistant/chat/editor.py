@@ -18,11 +18,11 @@ from akshi_mesh.assistant.chat.editor_prompt import EditorPrompt
 from akshi_mesh.assistant.chat.editor_turn import EditorTurn
 from akshi_mesh.assistant.chat.editor_view import EditorView
 from akshi_mesh.assistant.chat.editor_wire import EditorWire, Json
-from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskState
+from akshi_mesh.presentation import diagnostics
 from akshi_mesh.presentation.git_turns import shown_turns
 from akshi_mesh.presentation.image_guard import without_images
 from sync.support import RELEASE
@@ -203,4 +203,4 @@ class EditorAgent:
 
 def _error_message(failure: OperatorError) -> str:
     hint = f"; try: {failure.hint}" if failure.hint else ""
-    return without_images(output.with_home_options(f"{failure}{hint}"))
+    return without_images(diagnostics.with_home_options(f"{failure}{hint}"))

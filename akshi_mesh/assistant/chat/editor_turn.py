@@ -12,13 +12,14 @@ from akshi_mesh.assistant.chat.approval_requests import (
     requests_of,
 )
 from akshi_mesh.assistant.chat.editor_view import EditorView
-from akshi_mesh.cli import answers, output
+from akshi_mesh.cli import answers
 from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import NoNode, connect, parts_of
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskEvent, TaskInfo, TaskQuestion, TaskState
+from akshi_mesh.presentation import diagnostics
 from akshi_mesh.presentation.exact import revealed
 from identity.blobs import kind_of
 
@@ -144,7 +145,7 @@ class EditorTurn:
         if files:
             self._view.write("\n\nThe answer has files. To save them:")
             saving = f"akshi-node task get {task['id'][:8]} --save DIR"
-            self._view.write_code(output.with_home_options(saving), "sh")
+            self._view.write_code(diagnostics.with_home_options(saving), "sh")
         return "end_turn"
 
     def _explain(self, cancelled: threading.Event) -> None:

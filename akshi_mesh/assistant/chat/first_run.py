@@ -23,6 +23,7 @@ from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.model import LISTEN_DEFAULT
 from akshi_mesh.errors import OperatorError, Unreachable, UsageError
+from akshi_mesh.presentation import diagnostics, human
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.config_change import changing
 from sandbox.builtin import ASSISTANT
@@ -110,9 +111,7 @@ def _wants_assistant(listings: "list[AgentListing]") -> bool:
     if unreachable is None:
         reason = "There is no agent yet"
     elif unreachable.seen_ms:
-        reason = (
-            f"{unreachable.node} is off or unreachable since {output.when(unreachable.seen_ms)}"
-        )
+        reason = f"{unreachable.node} is off or unreachable since {human.when(unreachable.seen_ms)}"
     else:
         reason = f"Could not ask {unreachable.node} for its agents"
     question = escape_text(f"{reason}. Set up an assistant on this device?")
@@ -166,7 +165,7 @@ def _offer_messenger(session: Session) -> None:
     try:
         offer_messenger(session)
     except OperatorError as failure:
-        output.error(str(failure))
+        diagnostics.error(str(failure))
         if failure.hint:
             output.hint(failure.hint)
         output.hint("to connect a messenger later: akshi-node channels add telegram")

@@ -12,6 +12,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import UnreadPost
+from akshi_mesh.presentation import human
 from sandbox.formats.plain_text import truncate
 
 PREVIEW_CHARS_MAX: Final = 300  # a few lines, since briefings can pile up while nobody chats
@@ -47,11 +48,11 @@ class PostPrinter:
         with suppress(OperatorError):
             for post in posts:
                 if post["context_id"] == name and post["target"] == self._address(name):
-                    output.note(f"{self._target} wrote at {output.when(post['at_ms'])}:")
+                    output.note(f"{self._target} wrote at {human.when(post['at_ms'])}:")
                     print_post(post["text"], post.get("reason", ""))
                     self._session.call(tasks.mark_read, self._target, name, post_id=post["id"])
                 elif post.get("reason") == "reminder":
-                    at = output.when(post["at_ms"])
+                    at = human.when(post["at_ms"])
                     output.note(f"reminder from {self._sender(post)} at {at}:")
                     print_post(post["text"], "reminder")
                     self._reminders.append(post)
@@ -82,7 +83,7 @@ class PostPrinter:
 
     def _preview(self, post: UnreadPost) -> None:
         sender = self._sender(post)
-        output.note(f"{sender} wrote in another conversation at {output.when(post['at_ms'])}:")
+        output.note(f"{sender} wrote in another conversation at {human.when(post['at_ms'])}:")
         output.print_quoted(truncate(" ".join(post["text"].split()), PREVIEW_CHARS_MAX))
         words = shlex.join((sender, *options_for(self._session, post["context_id"])))
         output.hint(f"to open it: akshi-node chat {words}")

@@ -24,6 +24,7 @@ from akshi_mesh.client.connection import PATIENCE_S
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskInfo, TaskState, TaskStep
+from akshi_mesh.presentation import diagnostics, human
 
 if TYPE_CHECKING:
     from akshi_mesh.assistant.chat.keyboard import Keyboard
@@ -158,7 +159,7 @@ class ChatTurn:
             if self._show_status is None:
                 status = output.progress(f"{self.task['agent']} is working")
                 self._show_status = self._status.enter_context(status)
-            self._show_status(f"{output.duration(max(1, waited_s))}; Ctrl-C cancels")
+            self._show_status(f"{human.duration(max(1, waited_s))}; Ctrl-C cancels")
 
     def _progress(self) -> str:
         steps = self._session.call(tasks.watch, self.task["id"])
@@ -222,7 +223,7 @@ class ChatTurn:
             try:
                 if len(step) > 1 and typed.lower() in {"e", "everything"}:
                     if why := approve_all(step):
-                        output.error(why)
+                        diagnostics.error(why)
                     self._asked.update(member.key for member in step if not member.is_open())
                     if not request.is_open():
                         self._answered_s = time.monotonic()
@@ -231,7 +232,7 @@ class ChatTurn:
                     self._answered_s = time.monotonic()
                     return
             except ControlError as refusal:
-                output.error(str(refusal))
+                diagnostics.error(str(refusal))
         output.note(f"{info['id']} is no longer pending")
 
     def _answer(self, request: ShownRequest, typed: str, keyboard: "Keyboard") -> bool:
@@ -252,5 +253,5 @@ class ChatTurn:
         elif typed.lower() not in {"y", "yes"} and word not in {"n", "no"}:
             return False
         if why := request.answer("deny" if word in {"n", "no"} else "approve", note):
-            output.error(why)
+            diagnostics.error(why)
         return not why

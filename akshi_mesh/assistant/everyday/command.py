@@ -29,6 +29,7 @@ from akshi_mesh.features.inference import operations as inference
 from akshi_mesh.features.inference.routes import RouteSpec
 from akshi_mesh.features.spend import operations as spend
 from akshi_mesh.features.task import operations as tasks
+from akshi_mesh.presentation import human
 from sandbox.rules.budget import Money
 from sync.tasks.steps import NOTICE
 
@@ -147,7 +148,7 @@ def print_verdict(
         "typical_seconds": typical_s,
         "cost": str(cost) if cost else None,
     }
-    claims = output.plural(false_claims, "false claim")
+    claims = human.plural(false_claims, "false claim")
     counts = f"{done} of {len(results)} done, {claims}, typically {typical_s:g} s per request"
     if not is_good_enough:
         session.answer(summary, text=counts)

@@ -15,6 +15,7 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations as agent_operations
 from akshi_mesh.features.memory import operations
 from akshi_mesh.features.memory.operations import StoredFact
+from akshi_mesh.presentation import human
 
 AssistantName = Annotated[
     str, Argument("AGENT", help="A built-in assistant, or your own Python agent.")
@@ -123,7 +124,7 @@ def _show_facts(session: Session, facts: list[StoredFact], _: Given) -> None:
 
 
 def _row(fact: StoredFact) -> tuple[str, ...]:
-    return str(fact.id), fact.agent, fact.sender, output.when(fact.at_ms), _kind(fact), fact.text
+    return str(fact.id), fact.agent, fact.sender, human.when(fact.at_ms), _kind(fact), fact.text
 
 
 def _kind(fact: StoredFact) -> str:

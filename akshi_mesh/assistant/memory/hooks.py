@@ -14,7 +14,7 @@ def fill(hooks: HomeHooks) -> None:
 
 
 def _mention_facts(database: Database) -> list[str]:
-    from akshi_mesh.cli.output import plural
+    from akshi_mesh.presentation.human import plural
 
     sql = "SELECT count(*) FROM memory_facts"
     count = database.value(sql) if database.has_table("memory_facts") else 0

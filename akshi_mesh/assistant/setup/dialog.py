@@ -17,6 +17,7 @@ from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.grant_notes import note_grant
 from akshi_mesh.features.agents.rights import from_here
+from akshi_mesh.presentation import diagnostics
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.machine_clock import local_zone_name
 from sandbox.builtin import PYTHON, RESEARCH
@@ -62,7 +63,7 @@ def until_valid(ask: Callable[[], AnswerT]) -> AnswerT:
         try:
             return ask()
         except OperatorError as failure:
-            output.error(str(failure))
+            diagnostics.error(str(failure))
             if failure.hint:
                 output.hint(failure.hint)
 

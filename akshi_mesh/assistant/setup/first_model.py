@@ -21,6 +21,7 @@ from akshi_mesh.features.inference.operations import RouteInfo
 from akshi_mesh.features.inference.proposals import THINKING_TOKENS
 from akshi_mesh.features.inference.providers import is_embedding_model
 from akshi_mesh.features.inference.routes import is_loopback
+from akshi_mesh.presentation import diagnostics
 from akshi_mesh.presentation.escape import escape_text
 from sandbox.errors import MalformedInput
 from sandbox.rules.endpoint import Url
@@ -95,7 +96,7 @@ def _is_responding(session: Session, route: RouteInfo) -> bool:
     with output.progress(f"testing {route.name}"):
         (test,) = session.call(operations.check, route.name)
     if not test.ok:
-        output.error(test.why)
+        diagnostics.error(test.why)
     return test.ok
 
 
@@ -163,7 +164,7 @@ def _add(session: Session, found: FoundModel) -> bool:
     try:
         added = questions.add_route(session, new)
     except OperatorError as failure:
-        output.error(str(failure))
+        diagnostics.error(str(failure))
         return False
     if added.budget:
         route = added.route

@@ -52,7 +52,7 @@ def set_web_access(session: Session, agent: str, search: str | None) -> WebAcces
         output.note("the search service needs an API key")
         output.hint(f"akshi-node secrets set {access.missing_secret}")
         return access
-    from akshi_mesh.cli.passphrase import ask_value
+    from akshi_mesh.cli.secret_input import ask_value
     from akshi_mesh.features.secrets import operations as secrets
 
     session.call(secrets.set_, access.missing_secret, ask_value(access.missing_secret))

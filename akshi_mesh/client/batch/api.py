@@ -7,7 +7,6 @@ from akshi_mesh.errors import CommandFailed
 
 JOBS: Final = 64  # keeps a small pool busy, and bounds the inputs that a bad release can fail
 JOBS_MAX: Final = 2_000  # one request waits for all open tasks
-CLEANUP_MS: Final = 600_000  # how often a receiver deletes expired tasks
 RESTART_HINT: Final = "choose another `state`, or add restart=True to run every input again"
 
 
@@ -112,8 +111,3 @@ def describe_input(index: int, line: int | None, file: str | None) -> str:
     position = f"input {index} (counting from 0)"
     origin = f"line {line}" if line else file
     return f"{origin}, {position}" if origin else position
-
-
-def forgotten_ms(expires_ms: int) -> int:
-    """Return a round time by which a receiver has deleted a task with this expiry."""
-    return (expires_ms // CLEANUP_MS + 2) * CLEANUP_MS

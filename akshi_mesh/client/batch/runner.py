@@ -25,7 +25,6 @@ from akshi_mesh.client.batch.api import (
     BatchStopped,
     MapProgress,
     MapResult,
-    forgotten_ms,
 )
 from akshi_mesh.client.batch.json_text import JsonText
 from akshi_mesh.client.batch.sources import InputSource, is_same_input
@@ -34,6 +33,7 @@ from akshi_mesh.client.requests import RequestSender
 from akshi_mesh.client.values import ResultReader
 from akshi_mesh.errors import CommandFailed, Refused, UsageError
 from akshi_mesh.features.task import operations
+from akshi_mesh.features.task.operations import forgotten_ms
 from identity.blobs import COUNTED_BYTES_MIN, kind_of
 from identity.errors import Malformed
 from sandbox.formats import guest_json

@@ -3,8 +3,6 @@
 This module is their public path. They are declared in the modules of `api/`, by subject.
 """
 
-from typing import TYPE_CHECKING
-
 from akshi_mesh.api.operation import Operations
 from akshi_mesh.features.agents.api import (
     assistant,
@@ -115,9 +113,6 @@ from akshi_mesh.features.agents.api.removal import (
     remove,
 )
 from akshi_mesh.features.agents.api.timeouts import INSTALL_S, LIBRARIES_S, RELOAD_S
-
-if TYPE_CHECKING:
-    pass
 
 __all__ = [
     "ASK_LESS_COST",

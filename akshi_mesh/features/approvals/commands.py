@@ -26,6 +26,7 @@ from akshi_mesh.features.approvals.lines import (
 )
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo, Decision
 from akshi_mesh.features.node import operations as node_operations
+from akshi_mesh.presentation import diagnostics, human
 from akshi_mesh.presentation.escape import columns
 
 # Hints are never truncated, and a peer chooses the permissions in this one.
@@ -288,7 +289,7 @@ def always(
     session.answer(rule, text=f"{question['id']} approved, and the rule is written")
     if release:
         count = len(session.call(operations.release, rule.agent, rule.scope.split("\n")))
-        output.note(f"also approved {output.plural(count, 'waiting request')} that the rule covers")
+        output.note(f"also approved {human.plural(count, 'waiting request')} that the rule covers")
 
 
 def remove_rule(
@@ -384,7 +385,7 @@ def _selected(
     unanswered = [info for info in waiting if info["answer"] is None]
     selected = [info for info in unanswered if capability or not operations.is_decision(info)]
     if skipped := len(unanswered) - len(selected):
-        output.note(f"skipped {output.plural(skipped, 'decision')}")
+        output.note(f"skipped {human.plural(skipped, 'decision')}")
         output.hint(f"to answer decisions in bulk, add: --capability {operations.DECISIONS}")
     return selected
 
@@ -416,8 +417,8 @@ def _answer(
         elif result["ok"]:
             output.print_lines(f"{question['id']} {result['state']}")
         else:
-            output.error(result["why"])
-    done = output.plural(len(answered) - len(failed), "answer")
+            diagnostics.error(result["why"])
+    done = human.plural(len(answered) - len(failed), "answer")
     if failed:
         raise Refused(f"{done} given, {len(failed)} did not count because of the errors above")
     if len(answered) > 1:
@@ -434,7 +435,7 @@ def _confirm(questions: list[ApprovalInfo], decision: Decision) -> None:
     show = request_lines if is_interactive and decision == "approve" else brief
     for question in questions:  # the user must see a request in full before approving it
         _print(show(question, columns()), file=sys.stderr)
-    count = output.plural(len(questions), "request")
+    count = human.plural(len(questions), "request")
     if not is_interactive:
         ids = " ".join(map(_qualified_id, questions))
         raise Refused(

@@ -17,7 +17,6 @@ import json
 import time
 from collections.abc import Iterator, Sequence
 
-from akshi_mesh.cli import output
 from akshi_mesh.features.approvals import operations
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo
 from akshi_mesh.features.approvals.wording import (
@@ -26,6 +25,7 @@ from akshi_mesh.features.approvals.wording import (
     describe_request,
     prompt_parts,
 )
+from akshi_mesh.presentation import human
 from akshi_mesh.presentation.escape import COLUMNS_MIN, cut, escape_text
 from akshi_mesh.presentation.exact import revealed
 
@@ -228,5 +228,5 @@ def _state(info: ApprovalInfo) -> str:
     state: str = info["state"]
     if state == "pending":
         left_s = max(0.0, info["expires_ms"] / 1000 - time.time())
-        state = f"pending, {output.duration(left_s)} left"
+        state = f"pending, {human.duration(left_s)} left"
     return f"{state}, always" if operations.is_always(info) else state

@@ -22,6 +22,7 @@ from akshi_mesh.cli.shortened import note_shortened, same_command
 from akshi_mesh.errors import CommandFailed, OperatorError, Unreachable, UsageError
 from akshi_mesh.features.audit import operations
 from akshi_mesh.features.audit.operations import AuditLine, ReconcileReport
+from akshi_mesh.presentation import human
 from akshi_mesh.process.home import DATABASE_LOST, LOSS_REMEDY
 
 if TYPE_CHECKING:
@@ -64,7 +65,7 @@ def _show_tail(session: Session, records: "list[AuditLine]", given: Given) -> No
 def _record_row(record: "AuditLine") -> tuple[str, ...]:
     about = record["detail"] or record["facts"].get("subject") or record["facts"].get("peer", "")
     return (
-        output.when(record["at_ms"]),
+        human.when(record["at_ms"]),
         record["agent"] or "-",
         record["event"],
         record["function"] or "-",
@@ -146,7 +147,7 @@ def export(
 
     Example: akshi-node audit export audit-copy
     """
-    from akshi_mesh.cli.arguments import past_ms
+    from akshi_mesh.config.time_text import past_ms
     from akshi_mesh.features.audit.export import export_directory, exported
     from akshi_mesh.features.audit.reader import checkpoint_of
 
@@ -287,7 +288,7 @@ def _show_reconciled(session: Session, report: "ReconcileReport", _: Given) -> N
         if report["findings"]:
             output.print_table(
                 (
-                    output.when(finding["at_ms"]),
+                    human.when(finding["at_ms"]),
                     finding["verdict"],
                     finding["task_id"],
                     finding["why"],
@@ -338,7 +339,7 @@ def _checkpoint(session: Session) -> bytes:
     if note is None:
         raise _nothing_signed()
     if (newer := size - checkpoint_of(note).size) > 0:
-        records = output.plural(newer, "newer record")
+        records = human.plural(newer, "newer record")
         output.note(f"{records} not signed yet: start the node to sign the log")
     return note
 

@@ -19,6 +19,7 @@ from akshi_mesh.features.backups import folders, inventory, layout, operations, 
 from akshi_mesh.features.backups.health import SEALED_KEY_NOTE, TURN_ON, lacking_files
 from akshi_mesh.features.backups.operations import CopyDelivery, CopyResult
 from akshi_mesh.features.backups.settings import VERSION, CopyPermit, CopySettings
+from akshi_mesh.presentation import human
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import did_of
 from identity.errors import IdentityError
@@ -187,7 +188,7 @@ def _copy(session: Session) -> list[CopyDelivery]:
     if not result.is_on:
         raise UsageError("automatic copies are off", hint=TURN_ON)
     holders = [delivery.holder for delivery in result.deliveries if delivery.has_copy]
-    made = output.when(result.made_ms)
+    made = human.when(result.made_ms)
     session.answer(result, text=[f"{holder} has the copy of {made}" for holder in holders])
     for delivery in result.deliveries:
         if not delivery.has_copy:

@@ -21,6 +21,7 @@ from akshi_mesh.features.backups.listing import held_devices
 from akshi_mesh.features.backups.operations import RemoteCopies
 from akshi_mesh.features.backups.sealed import CopyPart
 from akshi_mesh.features.backups.store import StoredCopy
+from akshi_mesh.presentation import human
 from akshi_mesh.process.home import Home, did_of
 from identity.errors import AkshiError
 from identity.keys import Did
@@ -68,17 +69,17 @@ class ChosenCopy:
 
     def print_age(self) -> None:
         """Show when the copy was made, and which other copies may have later changes."""
-        output.note(f"the copy was made at {output.when(self.made_ms)}")
+        output.note(f"the copy was made at {human.when(self.made_ms)}")
         copies = self._local_copies()
         if copies and copies[0].received_ms > self._received_ms:
             newest = copies[0]
-            output.note(f"a newer copy arrived at {output.when(newest.received_ms)}: {newest.path}")
+            output.note(f"a newer copy arrived at {human.when(newest.received_ms)}: {newest.path}")
         good = (copy for copy in store.copies_in(self.path.parent) if copy.label.is_good)
         for later, copy in pairwise(good):
             if copy.label.machine != later.label.machine and copy.path != self.path:
                 output.note(
                     "the last copy from before the device was restored or set up again arrived at "
-                    f"{output.when(copy.received_ms)}: {copy.path}"
+                    f"{human.when(copy.received_ms)}: {copy.path}"
                 )
         for remote in self.elsewhere:
             if remote.newest_ms > self.made_ms:
@@ -107,7 +108,7 @@ def point_to_better(session: Session, copy: ChosenCopy) -> None:
     better = next(copy.better_copies(), None)
     if better:
         output.note(
-            f"the last complete copy here was made at {output.when(better.made_ms)}; to restore "
+            f"the last complete copy here was made at {human.when(better.made_ms)}; to restore "
             "the whole node as it was then, stop the device's node if it is running, and run:"
         )
         output.hint(restore_command(session, better))
@@ -141,7 +142,7 @@ def _name_of(copy: ChosenCopy) -> str | None:
 def _note_remote(copy: ChosenCopy, holder: str, kind: str, made_ms: int) -> None:
     name = _name_of(copy) or Did(copy.device)
     output.note(
-        f"{holder} has a {kind} copy, made at {output.when(made_ms)}; to use it instead, "
+        f"{holder} has a {kind} copy, made at {human.when(made_ms)}; to use it instead, "
         f"run there: akshi-node restore --from {name}"
     )
 
@@ -193,7 +194,7 @@ def _verify(session: Session, path: Path, *, is_data_only: bool) -> ChosenCopy:
         other = None if is_data_only else next(_intact(others, homes), None)
         if other is None:
             raise
-        hint = f"use the copy of {output.when(other.made_ms)}: {restore_command(session, other)}"
+        hint = f"use the copy of {human.when(other.made_ms)}: {restore_command(session, other)}"
         raise sealed.InvalidCopy(failure.path, failure.why, hint=hint) from None
     return chosen if is_data_only else replace(chosen, elsewhere=_ask_devices(session, chosen))
 
@@ -249,7 +250,7 @@ def _select(copies: list[StoredCopy], *, ask_owner: bool) -> Path:
         raise UsageError(why, hint=hint)
     output.note(why)
     for number, copy in enumerate(copies, 1):
-        output.note(f"{number}. arrived at {output.when(copy.received_ms)}")
+        output.note(f"{number}. arrived at {human.when(copy.received_ms)}")
     question = "Which is the last one from before the loss?"
     chosen: int = click.prompt(question, type=click.IntRange(1, len(copies)), err=True)
     return copies[chosen - 1].path

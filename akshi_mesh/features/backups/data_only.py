@@ -27,6 +27,7 @@ from akshi_mesh.features.backups.inspecting import OpenedBackup
 from akshi_mesh.features.backups.restored_items import RestoredItems, item_key, note_key
 from akshi_mesh.features.memory import operations as memory
 from akshi_mesh.features.schedule import operations as schedules
+from akshi_mesh.presentation import human
 from akshi_mesh.presentation.exact import exact
 from akshi_mesh.process.home import Home
 from sandbox.agent_spec import AgentSpec
@@ -191,7 +192,7 @@ def _details(item: memory.CopiedFact | schedules.CopiedSchedule) -> str:
     if isinstance(item, memory.CopiedFact):
         return "private" if item.is_private else "ordinary"
     if item.rule == "once":
-        return output.when(item.due_ms) if item.due_ms else "overdue"
+        return human.when(item.due_ms) if item.due_ms else "overdue"
     return f"{item.rule} {item.timezone}".strip()
 
 
@@ -240,15 +241,15 @@ def _counts(tally: _Tally) -> dict[_Kind, int]:
 
 
 def _format_counts(tally: _Tally) -> str:
-    *first, last = (output.plural(count, kind) for kind, count in _counts(tally).items())
+    *first, last = (human.plural(count, kind) for kind, count in _counts(tally).items())
     return f"{', '.join(first)} and {last}"
 
 
 def _note_left_out(tally: _Tally) -> None:
     for (kind, why), count in tally.left_out.items():
-        output.note(f"{output.plural(count, kind)} left out: {why}")
+        output.note(f"{human.plural(count, kind)} left out: {why}")
     if tally.malformed:
-        output.note(f"{output.plural(tally.malformed, 'item')} left out: {_MALFORMED}")
+        output.note(f"{human.plural(tally.malformed, 'item')} left out: {_MALFORMED}")
 
 
 @output.ignoring_closed_pipes()

@@ -9,8 +9,8 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from akshi_mesh.cli.output import size
 from akshi_mesh.errors import Refused
+from akshi_mesh.presentation.human import size
 
 # Covers the directories that one write may create, and the changes to the restored database.
 MARGIN_BYTES: Final = 4 << 20

@@ -5,10 +5,10 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from akshi_mesh.cli.output import duration, when
 from akshi_mesh.features.backups.inventory import ACCEPT, DAMAGED
 from akshi_mesh.features.backups.progress import FOLDER_KEY, CopyProgress
 from akshi_mesh.features.backups.retention import DAY_MS
+from akshi_mesh.presentation.human import duration, when
 from akshi_mesh.process.home import Home
 from sandbox.builtin import ASSISTANT
 

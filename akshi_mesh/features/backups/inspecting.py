@@ -16,6 +16,7 @@ from akshi_mesh.features.backups.health import SEALED_KEY_NOTE
 from akshi_mesh.features.backups.inventory import Inventory
 from akshi_mesh.features.backups.sealed_files.unsealing import open_files
 from akshi_mesh.features.backups.withheld import WithheldKey
+from akshi_mesh.presentation import human
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import Home
 from identity.files import make_private_directory
@@ -73,7 +74,7 @@ def check(session: Session, source: ChosenCopy | Path) -> None:
         output.note(SEALED_KEY_NOTE)
     made_ms = backup.contents.made_ms
     folders = [folder.path for folder in backup.contents.folders]
-    text = f"{backup.name} can be restored as it was at {output.when(made_ms)}"
+    text = f"{backup.name} can be restored as it was at {human.when(made_ms)}"
     is_complete = is_complete and not files_missing
     text = f"ok: {text}" if is_complete else f"incomplete: only part of {text}"
     session.answer(
@@ -110,7 +111,7 @@ def extract_files(
         if better is None:
             _write_folders(session, backup, target)
             return
-    output.note(f"using the last complete copy instead, made at {output.when(better.made_ms)}")
+    output.note(f"using the last complete copy instead, made at {human.when(better.made_ms)}")
     with opened(session, better, backup.recovery) as complete:
         _write_folders(session, complete, target)
 
@@ -120,7 +121,7 @@ def _write_folders(session: Session, backup: OpenedBackup, target: Path) -> None
     if not any(path.is_file() for path in (backup.home.path / FOLDERS).rglob("*")):
         hint = "pass the path of another copy, from: akshi-node backup --list --json"
         raise CommandFailed(
-            f"the backup of {output.when(made_ms)} has no files in folders", hint=hint
+            f"the backup of {human.when(made_ms)} has no files in folders", hint=hint
         )
     make_private_directory(target)
     written = []
@@ -128,6 +129,6 @@ def _write_folders(session: Session, backup: OpenedBackup, target: Path) -> None
     for folder in backup.contents.folders:
         path = placing.copy_into(folder, backup.home.path, target)
         written.append({"path": str(path), "granted_path": folder.path})
-        lines.append(f"{path} has the files of {folder.path}, as of {output.when(made_ms)}")
+        lines.append(f"{path} has the files of {folder.path}, as of {human.when(made_ms)}")
     session.answer({"made_ms": made_ms, "folders": written}, text=list(map(escape_text, lines)))
     output.note("no node was changed; copy the files that you need back into the agents' folders")

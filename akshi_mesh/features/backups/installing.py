@@ -27,6 +27,7 @@ from akshi_mesh.features.backups.contents import FOLDERS, BackupContents, SavedF
 from akshi_mesh.features.backups.damage import find_damage
 from akshi_mesh.features.backups.folder_grants import repoint
 from akshi_mesh.features.backups.inventory import Inventory
+from akshi_mesh.presentation import human
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import Home, did_of
 from akshi_mesh.process.machine_clock import wall_ms
@@ -248,7 +249,7 @@ def _prepare_database(
     hooks = home_hooks()
     path = str(staged.database_path)
     with closing(Database.open(path, schemas=(*TASKS, *SCHEMA), durability="power")) as database:
-        made = f"as it was at {output.when(contents.made_ms)}"
+        made = f"as it was at {human.when(contents.made_ms)}"
         log = AuditLog(database, draw=secrets.token_bytes, wall_ms=wall_ms)
         log.note(AuditEvent.NODE, subject=str(did_of(staged)), code="restored", detail=made)
         notes = []

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Annotated, ClassVar, Final, Self
 
-from akshi_mesh.cli.output import when
+from akshi_mesh.presentation.human import when
 from akshi_mesh.process.home import Home
 from identity.cbor import Between, Record
 from identity.device_records import TIME_MS_MAX

@@ -20,6 +20,7 @@ from akshi_mesh.features.backups.health import TURN_ON, CopyHealth
 from akshi_mesh.features.backups.progress import FOLDER_KEY, CopyProgress
 from akshi_mesh.features.backups.sealed_files.store import SealedFileStore, count_missing
 from akshi_mesh.features.backups.settings import CopySettings
+from akshi_mesh.presentation import human
 from akshi_mesh.process.home import Home, did_of
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.errors import IdentityError
@@ -111,14 +112,14 @@ def _row(copy: CopyInfo) -> Sequence[str]:
     if copy.files_missing is None:
         marks["files not sent"] = True
     elif copy.files_missing:
-        marks[f"lacks {output.plural(copy.files_missing, 'file')}"] = True
+        marks[f"lacks {human.plural(copy.files_missing, 'file')}"] = True
     if copy.needs:
         marks[f"needs {Path(copy.needs).name}"] = True
     return (
-        output.when(copy.at_ms),
+        human.when(copy.at_ms),
         "this node" if copy.device == SELF else copy.device,
         "held here" if copy.holder == SELF else f"on {copy.holder}",
-        "" if copy.size_bytes is None else output.size(copy.size_bytes),
+        "" if copy.size_bytes is None else human.size(copy.size_bytes),
         ", ".join(mark for mark, applies in marks.items() if applies),
     )
 
@@ -154,7 +155,7 @@ def delete_copies(session: Session, who: str, *, yes: bool) -> None:
         raise UsageError(f"several devices have had the name {who}", hint=f"use a DID: {dids}")
     folder = store.folder_of(store.held_folder(session.home), device)
     count = len(store.copies_in(folder))
-    what = f"{output.plural(count, 'copy')} of {group.name_of(device)}"
+    what = f"{human.plural(count, 'copy')} of {group.name_of(device)}"
     if not yes:
         if not sys.stdin.isatty():
             raise UsageError(f"this would permanently delete {what}; to agree, add --yes")
@@ -169,7 +170,7 @@ def note_held_copy(session: Session, did: str) -> None:
     if copies := store.held_copies(session.home, device):
         name = shlex.quote(home_hooks().devices.stored_group(session.home).name_of(device))
         output.note(
-            f"this device holds a copy of {name} from {output.when(copies[0].received_ms)}; to "
+            f"this device holds a copy of {name} from {human.when(copies[0].received_ms)}; to "
             f"bring it back instead of removing it, run: akshi-node restore --from {name}"
         )
 

@@ -6,7 +6,6 @@ from contextlib import suppress
 from pathlib import Path
 
 from akshi_mesh.cli import output
-from akshi_mesh.cli.passphrase import ask_backup, ask_new
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.backups import installing, packing, pieces
@@ -24,6 +23,8 @@ from akshi_mesh.features.backups.report import (
 )
 from akshi_mesh.features.backups.settings import CopySettings
 from akshi_mesh.features.backups.withheld import WithheldKey
+from akshi_mesh.presentation import human
+from akshi_mesh.process.passphrase import ask_backup, ask_new
 from identity.errors import Malformed
 from identity.files import is_key_sealed, make_private_directory, replacing
 
@@ -51,7 +52,7 @@ def back_up_node(session: Session, file: Path, *, with_files: bool = True) -> No
         ) as snapshot,
     ):
         if snapshot.files and not with_files:
-            count = output.plural(len(snapshot.files), "file")
+            count = human.plural(len(snapshot.files), "file")
             snapshot.notes.append(f"the backup was made with --no-files, and omits {count}")
         try:
             check_security_files(home)

@@ -22,6 +22,7 @@ from akshi_mesh.features.deploy import operations as deploy_operations
 from akshi_mesh.features.grant import operations as grant_operations
 from akshi_mesh.features.spend import operations as spend_operations
 from akshi_mesh.features.trust import operations as trust_operations
+from akshi_mesh.presentation import human
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
@@ -110,11 +111,11 @@ def fail_for_loss(restored: Restored, loss: str | None) -> None:
 def _report(session: Session, restored: Restored) -> None:
     session.answer(
         restored,
-        text=(restored.did, f"home {restored.home}, as it was at {output.when(restored.made_ms)}"),
+        text=(restored.did, f"home {restored.home}, as it was at {human.when(restored.made_ms)}"),
     )
     if restored.tasks_held:
         output.note(
-            f"paused {output.plural(restored.tasks_held, 'task')} that may have continued after "
+            f"paused {human.plural(restored.tasks_held, 'task')} that may have continued after "
             "the backup"
         )
     output.note(PAUSE_NOTE)

@@ -42,6 +42,7 @@ from akshi_mesh.features.backups.sealed_files.unsealing import open_files
 from akshi_mesh.features.channels import operations as channel_operations
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.trust import operations as trust_operations
+from akshi_mesh.presentation import diagnostics
 from akshi_mesh.process.home import Home, did_of
 from akshi_mesh.transport.address import Address
 from identity.errors import AkshiError
@@ -101,7 +102,7 @@ def restore_device(
         result = installing.install(home, staged, options)
     restored = replace(session, home=home, config_path=None)
     if is_second_home:
-        output.remember_node(home=home.path, config=None)
+        diagnostics.remember_node(home=home.path, config=None)
     _introduce(restored, neighbors)
     report_restore(restored, replace(result, notes=(*port_notes, *result.notes)))
     _note_old_machine(home)

@@ -20,13 +20,13 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import IO, Final, NamedTuple
 
-from akshi_mesh.cli.output import size
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups import sealed
 from akshi_mesh.features.backups.label import NO_LABEL, CopyLabel
 from akshi_mesh.features.backups.layout import Layout, has_hard_links
 from akshi_mesh.features.backups.retention import DAY_MS, PERIODS_MS, KeptCopies, plan_retention
 from akshi_mesh.features.backups.sealed_files.store import SealedFileStore, inherit_list
+from akshi_mesh.presentation.human import size
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import settled
 from identity.errors import IdentityError

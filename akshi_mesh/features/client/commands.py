@@ -8,14 +8,15 @@ import click
 
 from akshi_mesh.api.options import budget_option
 from akshi_mesh.cli import output
-from akshi_mesh.cli.arguments import from_now_ms
 from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.needs import Needs, needs_of
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import CapOption, Session, command
+from akshi_mesh.config.time_text import from_now_ms
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.client import operations
 from akshi_mesh.features.client.operations import ClientInfo
+from akshi_mesh.presentation import human
 
 LinksOption = Annotated[
     bool | None,
@@ -120,7 +121,7 @@ def _announce_replacement(session: Session, name: str) -> None:
         return
     output.note(
         f"a token never changes, so {name} gets a new one, which cancels its "
-        f"{output.plural(count, 'unfinished task')}"
+        f"{human.plural(count, 'unfinished task')}"
     )
     is_interactive = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
     if is_interactive and not click.confirm("Replace the token?", err=True):
@@ -149,7 +150,7 @@ def _note_addresses(client: ClientInfo, mcp_url: str) -> None:
 
 
 def _row(client: ClientInfo) -> Sequence[str]:
-    until = "-" if client.until_ms is None else f"until {output.when(client.until_ms)}"
+    until = "-" if client.until_ms is None else f"until {human.when(client.until_ms)}"
     return (
         client.name,
         ",".join(client.allow),

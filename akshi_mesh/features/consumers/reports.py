@@ -4,11 +4,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
-from akshi_mesh.cli.output import size
 from akshi_mesh.features.schedule.config import consumer_name
 from akshi_mesh.features.schedule.listing import ScheduleListing
 from akshi_mesh.features.schedule.operations import ScheduleInfo
 from akshi_mesh.features.schedule.restore import describe_restored
+from akshi_mesh.presentation.human import size
 from sandbox.call_report import MONEY
 from sandbox.formats.plain_text import truncate
 from sync.journal.consumers import Consumer, count_of, slice_of

@@ -18,6 +18,7 @@ from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.features.dashboard import operations
 from akshi_mesh.features.dashboard.operations import DashboardLink, PairedBrowser
+from akshi_mesh.presentation import human
 
 DISPLAYS = ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")
 
@@ -104,7 +105,7 @@ def _row(browser: PairedBrowser) -> Sequence[str]:
         browser.name,
         "chat and approvals" if browser.is_limited else "all pages",
         browser.url,
-        f"used {output.when(browser.used_ms)}",
+        f"used {human.when(browser.used_ms)}",
     )
 
 

@@ -17,6 +17,7 @@ from akshi_mesh.features.deploy.operations import (
     ReceivedOrder,
     show_line,
 )
+from akshi_mesh.presentation import human
 from sandbox.formats.hints import run_on
 
 POLL_S: Final = 0.2
@@ -168,7 +169,7 @@ def _print_rights(rights: list[DeployRight]) -> None:
 
 def _print_received(orders: list[ReceivedOrder]) -> None:
     output.print_table(
-        (output.when(order.at_ms), order.agent, order.sender, order.state, order.why)
+        (human.when(order.at_ms), order.agent, order.sender, order.state, order.why)
         for order in orders
     )
     if not orders:

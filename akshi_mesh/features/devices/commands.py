@@ -7,17 +7,18 @@ from collections.abc import Sequence
 from typing import Annotated
 
 from akshi_mesh.cli import output
-from akshi_mesh.cli.arguments import from_now_ms
 from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
+from akshi_mesh.config.time_text import from_now_ms
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.devices import operations, removal_commands
 from akshi_mesh.features.devices.operations import GroupDeviceInfo, GroupIdentity
 from akshi_mesh.features.invite import operations as invite_operations
 from akshi_mesh.features.trust import operations as trust_operations
+from akshi_mesh.presentation import human
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.device_records import DeviceRole, DeviceRoster, GroupDevice, SignedStatement
 from identity.keys import Did, SigningKey
@@ -208,7 +209,7 @@ def list_(session: Session) -> None:
 def _row(device: GroupDeviceInfo) -> Sequence[str]:
     state: str = "this device" if device.state == "here" else device.state
     if device.state == "offline" and device.seen_ms:
-        state = f"last seen {output.when(device.seen_ms)}"
+        state = f"last seen {human.when(device.seen_ms)}"
     return device.name, device.role, device.release or "-", state, ",".join(device.agents) or "-"
 
 

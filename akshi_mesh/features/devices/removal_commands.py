@@ -15,6 +15,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.devices import operations
 from akshi_mesh.features.devices.operations import DeviceReview, GroupDeviceInfo, RemovalPlan
+from akshi_mesh.presentation import diagnostics, human
 from identity.device_records import DeviceRename, DeviceRetirement, DeviceRoster, SignedStatement
 from identity.keys import Did
 from sandbox.formats.hints import RunOn, run_on
@@ -118,7 +119,7 @@ def _print_plan(plan: RemovalPlan) -> None:
             if device.added_by:
                 facts.append(f"added by {device.added_by}")
             if device.since_ms:
-                facts.append(f"known since {output.when(device.since_ms)}")
+                facts.append(f"known since {human.when(device.since_ms)}")
             output.note(f"{verb:6} {device.name} ({', '.join(facts)})")
 
 
@@ -164,7 +165,7 @@ def review(
     if session.as_json:
         output.print_json_lines(reviews)
     else:
-        output.print_lines(*map(output.with_home_options, _review_lines(name, name, reviews)))
+        output.print_lines(*map(diagnostics.with_home_options, _review_lines(name, name, reviews)))
 
 
 def _review_lines(name: str, who: str, reviews: Sequence[DeviceReview]) -> list[str]:

@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
-from akshi_mesh.cli import output, passphrase
+from akshi_mesh.cli import output
 from akshi_mesh.cli.background_node import has_chosen_address, start_node
 from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.groups import CommandGroup
@@ -24,6 +24,8 @@ from akshi_mesh.features.fleet.operations import (
     RevokedMembers,
 )
 from akshi_mesh.features.pool import operations as pool_operations
+from akshi_mesh.presentation import human
+from akshi_mesh.process import passphrase
 from identity.errors import AkshiError
 from sandbox.formats.hints import run_on
 
@@ -65,8 +67,8 @@ def _print_drain(state: "pool_operations.DrainState") -> None:
     if not state.is_draining:
         output.print_lines("this node accepts pool tasks")
         return
-    left = [f"{output.plural(state.tasks, 'task')} not finished"] if state.tasks else []
-    left += [f"{output.plural(state.results, 'result')} not delivered"] if state.results else []
+    left = [f"{human.plural(state.tasks, 'task')} not finished"] if state.tasks else []
+    left += [f"{human.plural(state.results, 'result')} not delivered"] if state.results else []
     said = f"draining: {', '.join(left)}" if left else "drained: this node can be stopped"
     output.print_lines(said)
     output.hint("to accept pool tasks again: akshi-node fleet resume")
@@ -268,13 +270,13 @@ def _status(status: FleetStatus) -> list[str]:
     return [
         f"fleet {status.fleet_name}: {status.fleet}",
         f"this node is {status.name}, with the tags: {', '.join(status.tags) or 'none'}",
-        f"it is the registrar, of {output.plural(status.members or 0, 'member')}"
+        f"it is the registrar, of {human.plural(status.members or 0, 'member')}"
         if is_registrar
         else f"the registrar is {status.registrar}",
         "the membership was revoked: only a node with a new key can join"
         if status.is_revoked
         else (
-            f"the membership renews automatically; it is valid until {output.when(status.until_ms)}"
+            f"the membership renews automatically; it is valid until {human.when(status.until_ms)}"
         ),
         *(f"this node uses the broker {url}; see [mesh] brokers" for url in status.brokers),
     ]
@@ -286,8 +288,8 @@ def _print_line(made: NewLine) -> None:
         output.note(
             "the registrar is only reachable from this machine, so the invitation only works here"
         )
-    nodes = output.plural(made.uses, "node")
-    until = output.when(made.until_ms)
+    nodes = human.plural(made.uses, "node")
+    until = human.when(made.until_ms)
     output.note(f"invitation {made.id[:SHORT_DIGITS]}: for {nodes}, until {until}; keep it secret")
     for right in made.proposed:
         output.note(f"it proposes: {right}")
@@ -312,7 +314,7 @@ def _print_revoked(result: RevokedMembers) -> None:
 
 
 def _member_row(member: MemberInfo) -> Sequence[str]:
-    renewed = f"renewed {output.when(member.renewed_ms)}" if member.renewed_ms else ""
+    renewed = f"renewed {human.when(member.renewed_ms)}" if member.renewed_ms else ""
     line = f"invitation {member.line[:SHORT_DIGITS]}" if member.line else ""
     return (
         member.name or "-",
@@ -330,5 +332,5 @@ def _line_row(invitation: LineInfo) -> Sequence[str]:
         invitation.state,
         ",".join(invitation.tags) or "-",
         f"used {invitation.used} of {invitation.uses}",
-        f"until {output.when(invitation.until_ms)}",
+        f"until {human.when(invitation.until_ms)}",
     )

@@ -386,7 +386,7 @@ def build_offline(node: "StoppedNode") -> FleetService:
 
     The node's private key and secrets are only unlocked when they are first needed.
     """
-    from akshi_mesh.cli import passphrase
+    from akshi_mesh.process import passphrase
     from identity.files import load_key_asking
 
     @cache

@@ -8,15 +8,17 @@ from typing import Annotated
 
 from akshi_mesh.api.options import budget_option
 from akshi_mesh.cli import output
-from akshi_mesh.cli.arguments import from_now_ms, given_file
+from akshi_mesh.cli.arguments import given_file
 from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.parameters import Argument, Option
-from akshi_mesh.cli.paste import read_paste
 from akshi_mesh.cli.session import AllowOption, CapOption, Session, command
+from akshi_mesh.config.time_text import from_now_ms
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.grant import operations
 from akshi_mesh.features.grant.operations import GrantInfo
+from akshi_mesh.presentation import human
+from akshi_mesh.process.paste import read_paste
 from identity.files import write_own
 from sandbox.formats.hints import RunOn
 
@@ -112,7 +114,7 @@ def use(
             f"{file}: not a grant: expected the text that `grant make` prints"
         ) from failure
     grant = session.call(operations.use, chain)
-    held = f"{_what(grant)} at {grant.issuer}, until {output.when(grant.until_ms)}"
+    held = f"{_what(grant)} at {grant.issuer}, until {human.when(grant.until_ms)}"
     session.answer(grant, text=f"held: {held}")
 
 
@@ -122,7 +124,7 @@ def _row(grant: GrantInfo) -> Sequence[str]:
         grant.side,
         grant.holder if grant.side != "held" else grant.issuer,
         _what(grant),
-        output.when(grant.until_ms) if grant.state == "in force" else grant.state,
+        human.when(grant.until_ms) if grant.state == "in force" else grant.state,
     )
 
 
@@ -136,7 +138,7 @@ def _print_grant(grant: GrantInfo) -> None:
             ("holder ", grant.holder),
             ("allow  ", " ".join(grant.allow) or "to connect, nothing else"),
             ("may use", _uses(grant)),
-            ("until  ", output.when(grant.until_ms)),
+            ("until  ", human.when(grant.until_ms)),
             ("state  ", grant.state),
         ]
     )

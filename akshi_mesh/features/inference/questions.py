@@ -13,7 +13,7 @@ import click
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.hooks import command_hooks
-from akshi_mesh.cli.passphrase import ask_value
+from akshi_mesh.cli.secret_input import ask_value
 from akshi_mesh.cli.session import Session
 from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import OperatorError, UsageError

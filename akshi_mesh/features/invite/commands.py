@@ -10,19 +10,20 @@ import click
 
 from akshi_mesh.api.options import budget_option
 from akshi_mesh.cli import init, output
-from akshi_mesh.cli.arguments import from_now_ms
 from akshi_mesh.cli.background_node import POLL_S, start_node
 from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.needs import Needs, needs_of, rights_of_own_device
 from akshi_mesh.cli.parameters import Argument, Option
-from akshi_mesh.cli.paste import read_paste
 from akshi_mesh.cli.session import AllowOption, CapOption, Session, command
+from akshi_mesh.config.time_text import from_now_ms
 from akshi_mesh.errors import OperatorError, Unreachable, UsageError
 from akshi_mesh.features.invite import consent, operations, reachability
 from akshi_mesh.features.invite.invitation import Invitation
 from akshi_mesh.features.invite.operations import InvitationInfo, Joined
+from akshi_mesh.presentation import human
+from akshi_mesh.process.paste import read_paste
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.errors import ELSEWHERE
 from akshi_mesh.transport.limits import THROUGH
@@ -169,7 +170,7 @@ def print_device_invitation(session: Session, made: operations.NewInvitation) ->
 
 
 def _print_usage(made: operations.NewInvitation) -> None:
-    output.note(f"works once, until {output.when(made.until_ms)}")
+    output.note(f"works once, until {human.when(made.until_ms)}")
     output.hint(f"copy the invitation; {run_on('the other machine')} akshi-node join")
 
 
@@ -468,7 +469,7 @@ def _rights(rights: Sequence[str]) -> str:
 
 def _row(info: InvitationInfo) -> Sequence[str]:
     at_ms = info.until_ms if info.used_ms is None else info.used_ms
-    when = "" if at_ms is None else output.when(at_ms)
+    when = "" if at_ms is None else human.when(at_ms)
     return (
         info.id[:SHORT_DIGITS],
         f"{info.state} until {when}" if info.state == "open" else f"{info.state} {when}",

@@ -11,12 +11,12 @@ from typing import Final
 import trio
 
 from akshi_mesh.api.errors import Denied, NotFound
-from akshi_mesh.cli.output import plural
 from akshi_mesh.context.providers.mesh import FilesProvider
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.gaps import JournalGaps
 from akshi_mesh.features.journal.operations import RefetchedAuthor, RefetchOutcome
 from akshi_mesh.features.journal.retention import CHECK_S, REFETCH_S
+from akshi_mesh.presentation.human import plural
 from akshi_mesh.process.machine_clock import now
 from akshi_mesh.storage.audit_log import AuditLog
 from identity.keys import Did

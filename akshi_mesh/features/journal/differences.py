@@ -15,10 +15,10 @@ from functools import cache
 from typing import Final, NamedTuple, assert_never
 
 from akshi_mesh.api.shapes import PeerGap
-from akshi_mesh.cli.output import plural
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.notes import SHOWN_MAX, open_forks
 from akshi_mesh.features.journal.tree_names import name_in_trees
+from akshi_mesh.presentation.human import plural
 from identity.keys import Did
 from sandbox.formats.hints import run_on
 from sync.journal.differences import OTHERS, Difference

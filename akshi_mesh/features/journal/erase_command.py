@@ -12,6 +12,7 @@ from akshi_mesh.features.journal import operations, review_commands
 from akshi_mesh.features.journal.erase_prompt import TEXT_CHARS_SHOWN, confirm_erasure
 from akshi_mesh.features.journal.operations import ErasedEntry, ErasureReport
 from akshi_mesh.features.records import operations as records
+from akshi_mesh.presentation import human
 from sandbox.formats.plain_text import truncate
 
 FORMER_PEERS_SHOWN = 20  # a fleet can have thousands
@@ -82,7 +83,7 @@ def _erase_entries(session: Session, journal: str, entries: list[str], *, yes: b
         if places := [target.place for target in new if target.entry and target.entry["record"]]:
             for effect in session.call(records.erasure_effects, journal, places):
                 output.note(_effect_line(effect))
-        confirm_erasure(f"permanently erase {output.plural(len(new), 'entry')} from {journal}?")
+        confirm_erasure(f"permanently erase {human.plural(len(new), 'entry')} from {journal}?")
     _show(session, session.call(operations.erase, journal, [target.place for target in targets]))
 
 
@@ -93,7 +94,7 @@ def _preview(target: ErasedEntry) -> str:
     if (entry := target.entry) is None:
         return f"{where}: {target.place}, which is not stored here"
     text = truncate(entry["text"], TEXT_CHARS_SHOWN)
-    return f"{where}: {output.when(entry['at_ms'])}  {entry['writer']}  {text!r}"
+    return f"{where}: {human.when(entry['at_ms'])}  {entry['writer']}  {text!r}"
 
 
 def _effect_line(effect: records.ErasureEffect) -> str:
@@ -110,7 +111,7 @@ def _shown(value: object) -> str:
 
 
 def _show(session: Session, report: ErasureReport) -> None:
-    lines = [f"{report.journal}: {output.plural(len(report.entries), 'entry')} erased here"]
+    lines = [f"{report.journal}: {human.plural(len(report.entries), 'entry')} erased here"]
     lines += [f"{peer.name}: {peer.state} ({peer.detail})" for peer in report.peers]
     session.answer(report, text=lines)
     for note in report.notes:
@@ -123,7 +124,7 @@ def _show(session: Session, report: ErasureReport) -> None:
     if report.peers:
         output.note("nodes that sync only through a peer get the erasure later, and are not listed")
     if count := sum(not target.everywhere for target in report.entries):
-        kept = output.plural(count, "entry")
+        kept = human.plural(count, "entry")
         output.note(f"peers keep {kept} unless this command is also run on the author's node")
     for path in report.copies:
         output.note(f"an old copy of the database may still have the text; delete it: {path}")

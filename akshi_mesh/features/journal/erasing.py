@@ -16,7 +16,6 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import BadRequest, ControlError, Denied, NotFound
-from akshi_mesh.cli.output import duration
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.operations import (
     ErasedEntry,
@@ -26,6 +25,7 @@ from akshi_mesh.features.journal.operations import (
     Note,
 )
 from akshi_mesh.features.journal.reader import JournalReader
+from akshi_mesh.presentation.human import duration
 from akshi_mesh.process.machine_clock import now
 from akshi_mesh.transport.errors import DialFailed
 from sync.engine import SyncEngine

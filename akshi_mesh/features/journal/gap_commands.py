@@ -8,6 +8,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.node import operations as node_operations
+from akshi_mesh.presentation import human
 
 _WHY_INCOMPLETE: Final = {
     "exceeded": "{peer} has more entries than were reported, so this node refused {rest}; "
@@ -48,10 +49,10 @@ def refetch(
 
 
 def _show_refetched(session: Session, result: operations.RefetchedJournal) -> None:
-    text = f"{result.journal}: {output.plural(result.entries, 'entry')} fetched"
+    text = f"{result.journal}: {human.plural(result.entries, 'entry')} fetched"
     session.answer(result, text=text)
     if result.missing:
-        missing = output.plural(result.missing, "entry")
+        missing = human.plural(result.missing, "entry")
         output.note(f"{missing} still missing; the node will ask each peer that connects")
         output.hint("akshi-node peers")
     if result.keep:
@@ -59,14 +60,14 @@ def _show_refetched(session: Session, result: operations.RefetchedJournal) -> No
 
 
 def _show_author(session: Session, result: operations.RefetchedAuthor) -> None:
-    entries = output.plural(result.entries, "entry")
+    entries = human.plural(result.entries, "entry")
     text = f"{result.journal}: {entries} by {result.author} fetched from {result.peer}"
     session.answer(result, text=text)
     if result.outcome == "complete":
         return
     rest = "the rest" if result.entries else "them"
     if result.outcome != "exceeded":
-        rest = f"the {output.plural(result.permitted - result.entries, 'missing entry')}"
+        rest = f"the {human.plural(result.permitted - result.entries, 'missing entry')}"
     output.note(_WHY_INCOMPLETE[result.outcome].format(peer=result.peer, rest=rest))
     output.hint("akshi-node peers")
 

@@ -10,13 +10,13 @@ from dataclasses import KW_ONLY, dataclass, field
 from typing import Final
 
 from akshi_mesh.api.shapes import JournalGap, PeerGap
-from akshi_mesh.cli.output import plural
 from akshi_mesh.config.model import JournalConfig
 from akshi_mesh.context.link_limit import too_many_journals
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.differences import DifferenceGroup, DifferenceReports
 from akshi_mesh.features.journal.notes import COMPARE_CLOCKS, SHOWN_MAX
 from akshi_mesh.features.journal.retention import JournalTrimmer
+from akshi_mesh.presentation.human import plural
 from akshi_mesh.process.machine_clock import wall_ms
 from sync.clock import DAY_MS
 from sync.journal.engine import JournalEngine

@@ -1,14 +1,11 @@
 """Warn the owner before a quota stops journals from syncing."""
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from akshi_mesh.features.journal.notes import SHOWN_MAX
 from sync.journal.quota import RAISE_QUOTA, describe_quota
 from sync.storage.database import Database
-
-if TYPE_CHECKING:
-    pass
 
 QUOTA_WARNED: Final = 0.8
 

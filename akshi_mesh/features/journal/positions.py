@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal
 
-from akshi_mesh.cli.output import plural
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.accepting import give_right
 from akshi_mesh.features.journal.tree_names import name_in_trees
+from akshi_mesh.presentation.human import plural
 from identity.permissions import JOURNAL_ACTS, Right
 from sandbox.formats.hints import run_on
 from sync.journal.terms import Mark

@@ -11,11 +11,12 @@ from typing import Any, Final
 import click
 
 from akshi_mesh.cli import output
-from akshi_mesh.cli.arguments import past_ms
 from akshi_mesh.cli.session import Session
+from akshi_mesh.config.time_text import past_ms
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.operations import UndoneWrites, WriterRemoval
+from akshi_mesh.presentation import human
 from sandbox.formats.hints import run_on
 
 NAMED_MAX: Final = 10  # a thief can bring any number of authors
@@ -70,9 +71,9 @@ def _preview(plan: WriterRemoval, *, is_entry: bool) -> Iterator[str]:
 
 
 def _counts(undone: UndoneWrites) -> str:
-    text = f"{output.plural(undone.entries, 'entry')}, {output.plural(undone.erasures, 'erasure')}"
+    text = f"{human.plural(undone.entries, 'entry')}, {human.plural(undone.erasures, 'erasure')}"
     if authors := undone.new_authors:
-        text += f", and {output.plural(len(authors), 'new author')}: {_listed(list(authors))}"
+        text += f", and {human.plural(len(authors), 'new author')}: {_listed(list(authors))}"
     return text
 
 

@@ -19,6 +19,7 @@ from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.erase_prompt import TEXT_CHARS_SHOWN, confirm_erasure
 from akshi_mesh.features.journal.operations import EntryInfo, ErasureReview, ReviewedEntry
+from akshi_mesh.presentation import human
 from sandbox.formats.hints import run_on
 from sandbox.formats.plain_text import truncate
 from sync.journal.redaction import MARK
@@ -38,7 +39,7 @@ def note_entries_of(session: Session, did: str) -> None:
     for journal in journals[:JOURNALS_SHOWN]:
         output.hint(f"akshi-node journal read {journal} --author {did} --by-arrival")
     if others := len(journals[JOURNALS_SHOWN:]):
-        output.note(f"it also wrote to {output.plural(others, 'other journal')}")
+        output.note(f"it also wrote to {human.plural(others, 'other journal')}")
         output.hint("akshi-node journal list")
 
 
@@ -109,10 +110,10 @@ def apply_waiting(session: Session, journal: str, peer: str, *, yes: bool) -> No
         _list(session, review)
     if not yes:
         total = own + (review["entries"] if review else 0)
-        confirm_erasure(f"permanently erase {output.plural(total, 'entry')} for {peer}?")
+        confirm_erasure(f"permanently erase {human.plural(total, 'entry')} for {peer}?")
     count = session.call(operations.approve_erasures, journal, peer, own) if own else 0
     if review is None:
-        text = f"{journal}: {output.plural(count, 'entry')} erased"
+        text = f"{journal}: {human.plural(count, 'entry')} erased"
         session.answer({"journal": journal, "entries": count}, text=text)
     else:
         _erase(session, review, "erased", earlier=count)
@@ -121,7 +122,7 @@ def apply_waiting(session: Session, journal: str, peer: str, *, yes: bool) -> No
 def confirm_upstream(session: Session, review: ErasureReview, *, yes: bool) -> None:
     _list(session, review)
     if not yes:
-        rulings = output.plural(review["rulings"], "earlier ruling")
+        rulings = human.plural(review["rulings"], "earlier ruling")
         confirm_erasure(f"follow that node, whose {rulings} will then count here?")
 
 
@@ -150,7 +151,7 @@ def _is_redacted(item: ReviewedEntry) -> bool:
 
 
 def _count(review: ErasureReview) -> str:
-    return output.plural(review["entries"], "entry")
+    return human.plural(review["entries"], "entry")
 
 
 def _pages(session: Session, review: ErasureReview) -> Iterator[list[ReviewedEntry]]:
@@ -172,7 +173,7 @@ def _list(session: Session, review: ErasureReview) -> None:
         for item in page:
             output.note(f"to erase: {'  '.join(_row(item))}")
     for author in review["authors"]:
-        line = f"{output.plural(author['entries'], 'entry')} by {author['name']}"
+        line = f"{human.plural(author['entries'], 'entry')} by {author['name']}"
         is_writer = author["may_write"] and author["name"] != "self"
         output.note(f"{line}, which is still a writer here" if is_writer else line)
 
@@ -189,10 +190,10 @@ def _erase(
         "entries": earlier + count,
         "authors": review["authors"],
     }
-    text = f"{review['journal']}: {output.plural(earlier + count, 'entry')} {done}"
+    text = f"{review['journal']}: {human.plural(earlier + count, 'entry')} {done}"
     session.answer({**result, "file": file} if file else result, text=text)
     if skipped := review["entries"] - count:
-        output.note(f"skipped {output.plural(skipped, 'entry')} whose state changed meanwhile")
+        output.note(f"skipped {human.plural(skipped, 'entry')} whose state changed meanwhile")
     return count
 
 
@@ -207,14 +208,14 @@ def _row(item: ReviewedEntry) -> Sequence[str]:
     return (
         entry["id"],
         f"arrived {'at an unknown time' if arrived_ms is None else _within_hour(arrived_ms)}",
-        f"dated {output.when(entry['at_ms'])}",
+        f"dated {human.when(entry['at_ms'])}",
         entry["writer"],
         " ".join([*marks, _change(entry, is_delete=item["is_delete"])]),
     )
 
 
 def _within_hour(at_ms: int) -> str:
-    return f"within an hour after {output.when(at_ms).rpartition(':')[0]}"
+    return f"within an hour after {human.when(at_ms).rpartition(':')[0]}"
 
 
 def _change(entry: EntryInfo, *, is_delete: bool) -> str:

@@ -16,9 +16,9 @@ from difflib import get_close_matches
 from typing import Final
 
 from akshi_mesh.api.operation import Caller
-from akshi_mesh.cli.output import plural
 from akshi_mesh.features.journal.notes import SHOWN_MAX
 from akshi_mesh.features.journal.operations import Note
+from akshi_mesh.presentation.human import plural
 from identity.permissions import matches
 from sync.errors import StorageUnavailable
 from sync.journal.tables.schema import JOURNAL_ID

@@ -8,10 +8,10 @@ only the owner can decide that, and a reader may be an API client.
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from akshi_mesh.cli.output import plural
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.notes import MORE_AUTHORS, SHOWN_MAX, STATUS, author_subject
 from akshi_mesh.features.journal.operations import Note
+from akshi_mesh.presentation.human import plural
 from sync.journal.differences import Difference, Holding
 from sync.journal.tables.differences import DifferenceTable
 from sync.journal.tables.schema import JOURNAL_ID

@@ -20,6 +20,7 @@ from akshi_mesh.features.mcp import assistant, operations
 from akshi_mesh.features.mcp.assistant import NAME, PROGRAMS, TOKEN_VARIABLE, entry
 from akshi_mesh.features.mcp.login.command import login
 from akshi_mesh.features.mcp.operations import McpServerInfo, McpToolInfo
+from akshi_mesh.presentation import human
 from identity.trust import Capability
 from sandbox.errors import MalformedInput
 from sandbox.formats.guest_json import check_depth
@@ -60,7 +61,7 @@ def _row(info: McpServerInfo) -> Sequence[str]:
     return (
         f"{info.agent}/{info.server}",
         "idle" if info.state == "down" else info.state,
-        output.plural(info.approved, "tool"),
+        human.plural(info.approved, "tool"),
         f"{info.waiting} to approve" if info.waiting else "",
         info.trouble or info.where + (", starts at its next use" if info.state == "down" else ""),
     )
@@ -213,7 +214,7 @@ def show(
             lambda info: (
                 info.tool,
                 info.state,
-                output.when(info.at_ms),
+                human.when(info.at_ms),
                 "reads" if info.reads else "",
             ),
             empty="the server has none of the configured tools",

@@ -37,6 +37,7 @@ from akshi_mesh.features.node import operations
 from akshi_mesh.features.node.doctor import apparmor, doctor, microvm
 from akshi_mesh.features.node.operations import ConfigChange, Reloaded
 from akshi_mesh.features.node.present_status import present_status
+from akshi_mesh.presentation import diagnostics, human
 from akshi_mesh.process.crash import crash_warnings, last_crash
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.home import LINUX, Home, HomeBusy
@@ -119,7 +120,7 @@ def status(
         output.print_table([row], indent="agent    ")
     output.print_table(map(_pool_row, now.get("pools", ())), indent="pool     ")
     for journal in now["journals"]:
-        entries = output.plural(journal["entries"], "entry")
+        entries = human.plural(journal["entries"], "entry")
         frozen = f", {journal['frozen']} frozen by a fork" if journal["frozen"] else ""
         offered = f", offered by {', '.join(offers)}" if (offers := journal["offered_by"]) else ""
         shares = f", {text}" if (text := shares_of(journal)) else ""
@@ -143,7 +144,7 @@ def _note_kept_database(path: Path | str | None) -> None:
 
 
 def _pool_row(pool: "PoolInfo") -> tuple[str, str, str]:
-    age = f" for up to {output.duration(pool['waiting_s'])}" if pool["waiting"] else ""
+    age = f" for up to {human.duration(pool['waiting_s'])}" if pool["waiting"] else ""
     last = f" (akshi-node why {pool['last_failed'][:8]})" if pool["failed"] else ""
     return (
         pool["name"],
@@ -179,14 +180,14 @@ def _describe_usage(agent: "AgentInfo") -> str:
 
 
 def _disk(disk: "DiskInfo") -> str:
-    free = "" if disk["free_bytes"] is None else f", {output.size(disk['free_bytes'])} free"
-    parts = ", ".join(f"{name} {output.size(count)}" for name, count in disk["parts"].items())
-    return f"{output.size(disk['used_bytes'])} used{free}: {parts or 'not measured yet'}"
+    free = "" if disk["free_bytes"] is None else f", {human.size(disk['free_bytes'])} free"
+    parts = ", ".join(f"{name} {human.size(count)}" for name, count in disk["parts"].items())
+    return f"{human.size(disk['used_bytes'])} used{free}: {parts or 'not measured yet'}"
 
 
 def _member(own: "OwnMembership") -> str:
     tags = f"tags {' '.join(own['tags'])}" if own["tags"] else "no tags"
-    return f"{own['name']}, {tags}, until {output.when(own['until_ms'])}"
+    return f"{own['name']}, {tags}, until {human.when(own['until_ms'])}"
 
 
 def _status_rows(now: "NodeStatus") -> list[tuple[str, str]]:
@@ -199,7 +200,7 @@ def _status_rows(now: "NodeStatus") -> list[tuple[str, str]]:
         *([("member ", _member(own))] if (own := now.get("member")) else []),
         ("home   ", now["home"]),
         ("address", f"{now['listen'] or 'not listening'}, network {now['network']}"),
-        ("up     ", f"{output.duration(now['up_s'])}, ready in {now['start_to_ready_s']:.2f} s"),
+        ("up     ", f"{human.duration(now['up_s'])}, ready in {now['start_to_ready_s']:.2f} s"),
         ("sandbox", f"{sandbox['level']}, minimum {sandbox['minimum']}{why}"),
         ("tasks  ", _counts(now["tasks"])),
         ("refused", refusals or "nothing"),
@@ -225,8 +226,8 @@ def _describe_stalls(loop: "LoopInfo") -> str:
 
 
 def _waiting(count: int) -> str:
-    command = output.with_home_options("akshi-node approvals list")
-    return output.plural(count, "approval request") + (f" ({command})" if count else "")
+    command = diagnostics.with_home_options("akshi-node approvals list")
+    return human.plural(count, "approval request") + (f" ({command})" if count else "")
 
 
 def _counts(counts: "TaskCounts") -> str:
@@ -544,5 +545,5 @@ def _compact(path: Path, checked: "CheckReport") -> "Finding":
     why = "skipped, because the database failed a check"
     if checked["ok"]:
         before_bytes, after_bytes = compact_store(path)
-        why = f"{path.name} went from {output.size(before_bytes)} to {output.size(after_bytes)}"
+        why = f"{path.name} went from {human.size(before_bytes)} to {human.size(after_bytes)}"
     return {"what": "compaction", "ok": checked["ok"], "why": why, "remedy": ""}

@@ -13,7 +13,7 @@ import trio
 
 from akshi_mesh.api.findings import failed
 from akshi_mesh.api.shapes import DiskInfo, Finding
-from akshi_mesh.cli.output import size
+from akshi_mesh.presentation.human import size
 from akshi_mesh.process.home import DATABASE_LOST, LOSS_REMEDY, Home
 from sync.errors import StoreError
 from sync.storage.database import Database

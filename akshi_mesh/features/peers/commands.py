@@ -11,6 +11,7 @@ from akshi_mesh.cli.session import Session, command
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.peers import operations
 from akshi_mesh.features.peers.operations import BrokerInfo, PendingPeer
+from akshi_mesh.presentation import human
 
 
 def register(app: click.Group) -> None:
@@ -60,6 +61,6 @@ def _row(peer: PendingPeer) -> Sequence[str]:
     return (
         peer.did,
         f"from {peer.source}",
-        f"{times}, last {output.when(peer.last_ms)}",
+        f"{times}, last {human.when(peer.last_ms)}",
         "ignored" if peer.state == "ignored" else "",
     )

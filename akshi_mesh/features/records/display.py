@@ -4,8 +4,8 @@ import json
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, cast
 
-from akshi_mesh.cli import output
 from akshi_mesh.features.records.operations import FieldInfo, PatchInfo, RecordInfo, UndoneInfo
+from akshi_mesh.presentation import human
 from sandbox.formats.record_updates import describe_operation
 
 
@@ -23,7 +23,7 @@ def group_row(group: Mapping[str, Any]) -> Sequence[str]:
 def patch_row(patch: PatchInfo) -> Sequence[str]:
     pairs = _pairs(patch["values"], patch.get("applied", ()))
     change = "(deleted)" if patch["is_delete"] else pairs
-    return output.when(patch["at_ms"]), _writer(patch), change
+    return human.when(patch["at_ms"]), _writer(patch), change
 
 
 def _writer(line: PatchInfo | UndoneInfo) -> str:
@@ -36,7 +36,7 @@ def history_row(line: PatchInfo | UndoneInfo) -> Sequence[str]:
     undone = cast("UndoneInfo", line)
     pairs = _pairs(undone.get("values", {}), undone.get("applied", ()))
     change = f"({undone['outcome']} by {undone['decider']}) {pairs}"
-    return output.when(undone["at_ms"]), _writer(undone), change.rstrip()
+    return human.when(undone["at_ms"]), _writer(undone), change.rstrip()
 
 
 def field_cells(record: RecordInfo) -> list[tuple[str, str]]:

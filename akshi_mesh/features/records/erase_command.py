@@ -11,6 +11,7 @@ from akshi_mesh.features.journal.erase_prompt import confirm_erasure
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.inputs import read_ids
 from akshi_mesh.features.records.operations import ERASURES_MAX, BatchErasure, RecordErasure
+from akshi_mesh.presentation import human
 
 IDS_SHOWN: Final = 3  # in the question, so that the owner notices a header or the wrong column
 
@@ -63,20 +64,20 @@ def _erase_many(session: Session, journal: str, record_ids: list[str], *, asks: 
         names = ", ".join(map(repr, record_ids[:IDS_SHOWN]))
         if len(record_ids) > IDS_SHOWN:
             names += ", …"
-        count = output.plural(len(record_ids), "record")
+        count = human.plural(len(record_ids), "record")
         confirm_erasure(f"permanently erase {count} ({names}) from {journal}?", is_piped=True)
     notes = NotePrinter()
     for start in range(0, len(record_ids), ERASURES_MAX):
         batch = record_ids[start : start + ERASURES_MAX]
         with output.progress("erasing"):
             report = session.call(operations.erase_many, journal, batch)
-        _print_report(session, report, output.plural(len(batch), "record"), notes)
+        _print_report(session, report, human.plural(len(batch), "record"), notes)
 
 
 def _print_report(
     session: Session, report: RecordErasure | BatchErasure, subject: str, notes: NotePrinter
 ) -> None:
-    edits = output.plural(report["erased"], "edit")
+    edits = human.plural(report["erased"], "edit")
     lines = [f"{report['journal']}: {edits} of {subject} erased here"]
     lines += [f"{name}: confirmed" for name in report["confirmed"]]
     lines += [f"{peer['name']}: {peer['reason']}" for peer in report["keeping"]]

@@ -22,10 +22,11 @@ from enum import Enum, StrEnum
 from typing import IO, Any, Final
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.cli.output import PROGRAM, plural
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.escaping import escaped
 from akshi_mesh.features.records.operations import PAGE_MAX, RecordInfo
+from akshi_mesh.presentation.diagnostics import PROGRAM
+from akshi_mesh.presentation.human import plural
 from sandbox.errors import MalformedInput
 from sandbox.formats import guest_json
 from sync.journal.redaction import MARK

@@ -18,6 +18,7 @@ from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.conditions import TypedCondition
 from akshi_mesh.features.records.export import ExportFormat, RecordExport, page_call
 from akshi_mesh.features.records.find_command import explain_no_match
+from akshi_mesh.presentation import human
 
 EXTENSIONS: Final = {".csv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl"}
 
@@ -65,7 +66,7 @@ def export(
             result.write(file, lambda done: advance(f"{done:,} of {result.count:,} {result.noun}s"))
     if history:
         if destination != "-":
-            text = f"saved {output.plural(result.count, 'change')} to {destination}"
+            text = f"saved {human.plural(result.count, 'change')} to {destination}"
             session.answer({"file": destination, "changes": result.count}, text=text)
         for note in result.notes():
             output.note(note)

@@ -11,6 +11,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.shortened import note_shortened, same_command
 from akshi_mesh.features.schedule import operations
 from akshi_mesh.features.schedule.operations import ScheduleInfo, SetAsideEntry
+from akshi_mesh.presentation import human
 from sandbox.formats.plain_text import truncate
 from sandbox.formats.schedule_words import describe_rule
 from sync.tasks.states import FINAL_STATES, TaskState
@@ -48,11 +49,11 @@ def _show_aside(session: Session, entries: list[SetAsideEntry], given: Given) ->
 def _aside_row(entry: SetAsideEntry) -> tuple[str, ...]:
     text = truncate(" ".join(entry.text.split()), 40)
     why = f"retrying after: {entry.why}" if entry.is_retrying else entry.why
-    return entry.id, entry.writer, output.when(entry.at_ms), text, why
+    return entry.id, entry.writer, human.when(entry.at_ms), text, why
 
 
 def _show_added(session: Session, schedule: ScheduleInfo, given: Given) -> None:
-    first = "" if schedule.next_ms is None else f", next {output.when(schedule.next_ms)}"
+    first = "" if schedule.next_ms is None else f", next {human.when(schedule.next_ms)}"
     if schedule.rule == "once" and schedule.next_ms is not None:
         from akshi_mesh.features.schedule.moments import describe_moment
         from sandbox.rules.time_zone import LOCAL, zone_named
@@ -82,7 +83,7 @@ def _show_added(session: Session, schedule: ScheduleInfo, given: Given) -> None:
 
 
 def _print_approved(schedule: ScheduleInfo) -> None:
-    first = "" if schedule.next_ms is None else f", next {output.when(schedule.next_ms)}"
+    first = "" if schedule.next_ms is None else f", next {human.when(schedule.next_ms)}"
     output.print_lines(f"approved {_id_of(schedule)}{first}: {schedule.text}")
 
 
@@ -135,7 +136,7 @@ def _next(schedule: ScheduleInfo) -> str:
             state = f"waiting ({schedule.waits_for}), "
         aside = f", {schedule.set_aside:,} set aside" if schedule.set_aside else ""
         return f"{state}backlog {schedule.backlog:,}{aside}"
-    return f"next {output.when(schedule.next_ms)}" if schedule.next_ms is not None else ""
+    return f"next {human.when(schedule.next_ms)}" if schedule.next_ms is not None else ""
 
 
 def _summary(schedule: ScheduleInfo) -> str:
@@ -154,11 +155,11 @@ def _last(schedule: ScheduleInfo) -> str:
     if schedule.last_ms is None:
         return "has not run yet"
     if schedule.kind == "remind":
-        return f"last {output.when(schedule.last_ms)}"
+        return f"last {human.when(schedule.last_ms)}"
     state = TaskState(schedule.state).word if schedule.state else "ended"
     last_line = schedule.why.strip().rpartition("\n")[2]  # the point of a traceback
     why = f": {last_line}" if last_line else ""
-    return f"last {output.when(schedule.last_ms)} task {schedule.task[:8]} {state}{why}"
+    return f"last {human.when(schedule.last_ms)} task {schedule.task[:8]} {state}{why}"
 
 
 def _print_started(schedule: ScheduleInfo) -> None:

@@ -9,7 +9,7 @@ from datetime import datetime, time, tzinfo
 from functools import partial
 from typing import Final, Self
 
-from akshi_mesh.cli.arguments import span_s
+from akshi_mesh.config.time_text import span_s
 from akshi_mesh.features.schedule.day_words import days_named
 from akshi_mesh.features.schedule.time_words import (
     MORNING,

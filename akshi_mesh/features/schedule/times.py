@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta, tzinfo
 from itertools import islice, pairwise, takewhile
 from typing import Protocol, Self
 
-from akshi_mesh.cli.arguments import span_s
+from akshi_mesh.config.time_text import span_s
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.schedule.day_words import months_after
 from sandbox.errors import MalformedInput

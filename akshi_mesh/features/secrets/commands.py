@@ -12,11 +12,12 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.parameters import Argument, Option
-from akshi_mesh.cli.passphrase import ask_value, note_if_short
+from akshi_mesh.cli.secret_input import ask_value, note_if_short
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.secrets import operations
 from akshi_mesh.features.secrets.operations import SecretInfo
+from akshi_mesh.presentation import human
 
 Name = Annotated[str, Argument("NAME", help="Name of the secret.")]
 # Catches a secret that was typed as an argument, so that no error message repeats it.
@@ -194,6 +195,6 @@ def _row(row: SecretInfo) -> Sequence[str]:
         *place,
         row.state,
         f"revoked for {','.join(row.revoked)}" if row.revoked else "-",
-        output.plural(row.uses, "use"),
+        human.plural(row.uses, "use"),
         row.key or row.source,
     )

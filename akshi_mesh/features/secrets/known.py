@@ -375,7 +375,7 @@ def open_secrets(home: Home, config: Config) -> KnownSecrets:
 
 def key_source(home: Home) -> KeySource:
     """Return the sources from which the vault key of `home` can be obtained."""
-    from akshi_mesh.cli.passphrase import ask_new, ask_secrets
+    from akshi_mesh.process.passphrase import ask_new, ask_secrets
 
     return KeySource(
         home=home,

@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from akshi_mesh.cli.passphrase import FILE_VARIABLE
 from akshi_mesh.cli.session import Session
 from akshi_mesh.features.spend import operations as spend
+from akshi_mesh.process.passphrase import FILE_VARIABLE
 from identity.files import is_key_sealed
 
 if TYPE_CHECKING:

@@ -13,15 +13,16 @@ from pathlib import Path
 from typing import Any, Final
 
 from akshi_mesh.cli import answers, output
-from akshi_mesh.cli.arguments import span_s
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import parts_of
+from akshi_mesh.config.time_text import span_s
 from akshi_mesh.errors import CommandFailed, OperatorError, Refused, Unreachable, UsageError
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.branch_hints import BranchHints
 from akshi_mesh.features.task.fetched_history import extend, move_tracking_ref, workspace_tip
 from akshi_mesh.features.task.follow import POLL_S, wait_ended
 from akshi_mesh.features.task.repository import GitCommit, Repository
+from akshi_mesh.presentation import human
 from identity.trust import Capability
 from sandbox.runtimes.native.in_jail.acp.akshi_git import (
     BUNDLE_BYTES_MAX,
@@ -160,7 +161,7 @@ def checkout(session: Session, remote: Remote, branch: str | None) -> None:
             output.note(f"{branch} is checked out, so it was not updated")
             output.hint(hints.to_move())
         elif not is_moved:
-            count = output.plural(len(lost), "commit")
+            count = human.plural(len(lost), "commit")
             output.note(
                 f"{branch} was not updated: it has {count} that the agent's workspace is missing"
             )
@@ -318,7 +319,7 @@ def _lines(title: str, commits: Sequence[GitCommit], noun: str) -> list[str]:
     lines = [f"  {commit.id[:12]} {commit.subject[:200]}" for commit in commits[:SHOWN_MAX]]
     if len(commits) > SHOWN_MAX:
         lines.append(f"  and {len(commits) - SHOWN_MAX:,} more")
-    return [f"{title} {output.plural(len(commits), noun)}", *lines]
+    return [f"{title} {human.plural(len(commits), noun)}", *lines]
 
 
 def _id_in(facts: Facts, key: str) -> str:

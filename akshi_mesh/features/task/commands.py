@@ -12,7 +12,7 @@ import click
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.cli import answers, output
-from akshi_mesh.cli.arguments import given_json, given_text, span_s
+from akshi_mesh.cli.arguments import given_json, given_text
 from akshi_mesh.cli.conversations import Device, expiry_of, require_name, shown_name, title_of
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.groups import CommandGroup
@@ -21,12 +21,14 @@ from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.cli.shortened import Before, note_shortened, page_at, same_command
 from akshi_mesh.cli.step_printer import StepPrinter, print_steps, steps_of
+from akshi_mesh.config.time_text import span_s
 from akshi_mesh.errors import CommandFailed, Refused, Unreachable, UsageError
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.follow import FIRST_POLL_S, follow, hint_checkout, print_result
 from akshi_mesh.features.task.map_command import map_inputs
 from akshi_mesh.features.task.operations import TaskInfo, TaskReplayed
+from akshi_mesh.presentation import human
 from akshi_mesh.presentation.exact import exact
 from akshi_mesh.presentation.questions import reply_command, short_question_id
 from identity.blobs import fits_inline
@@ -254,7 +256,7 @@ def conversations(
 
     def row(conversation: operations.ConversationInfo) -> tuple[str, ...]:
         did, _, agent = conversation["target"].partition("/")
-        when = output.when(conversation["updated_ms"])
+        when = human.when(conversation["updated_ms"])
         target = f"{names(did)}/{agent}"
         return (
             shown_name(conversation, names),
@@ -289,7 +291,7 @@ def turns(
         raise UsageError(why, hint="akshi-node task conversations")
     ends = answers.describe_failed_turns(found)
     for turn, end in zip(found, ends, strict=True):
-        output.print_lines(f"{output.when(turn['at_ms'])}  {turn['kind']}")
+        output.print_lines(f"{human.when(turn['at_ms'])}  {turn['kind']}")
         output.print_quoted(turn["text"])
         if end:
             output.note(end)
@@ -485,8 +487,8 @@ def get(
             ("agent   ", (_agent_of if sys.stdout.isatty() else _address)(task, _names(session))),
             ("state   ", TaskState(task["state"]).word),
             ("delivery", task["delivery"] + (f": {why}" if why else "")),
-            ("created ", output.when(task["created_ms"])),
-            ("expires ", output.when(task["expires_ms"])),
+            ("created ", human.when(task["created_ms"])),
+            ("expires ", human.when(task["expires_ms"])),
             *([("label   ", labelled.label.in_words())] if labelled else ()),
         ]
     )
@@ -534,7 +536,7 @@ def list_tasks(
     names = _names(session, with_removed=sys.stdout.isatty())
 
     def row(task: TaskInfo) -> tuple[str, ...]:
-        when = output.when(task["created_ms"])
+        when = human.when(task["created_ms"])
         word = TaskState(task["state"]).word
         word += "" if task["final"] else f", {task['delivery']}"
         if not sys.stdout.isatty():  # scripts parse these columns
@@ -592,7 +594,7 @@ def _show_replayed(session: Session, replayed: operations.TaskReplayed, _: Given
 
 
 def _agreement(replayed: TaskReplayed) -> str:
-    calls = output.plural(replayed["calls"], "call")
+    calls = human.plural(replayed["calls"], "call")
     return f"replay matched: {calls} and the same answer, in a fresh worker of {replayed['agent']}"
 
 
@@ -616,7 +618,7 @@ def resume(
     if task_id is None:
         ids = session.call(operations.resume_all, agent)
         text = (
-            f"resumed {output.plural(len(ids), 'task')}"
+            f"resumed {human.plural(len(ids), 'task')}"
             if ids
             else "no tasks are waiting to be resumed"
         )

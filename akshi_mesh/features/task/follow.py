@@ -10,16 +10,17 @@ from typing import cast
 import click
 
 from akshi_mesh.cli import answers, output
-from akshi_mesh.cli.arguments import span_s
 from akshi_mesh.cli.conversations import hint_delegated, node_names, options_for
 from akshi_mesh.cli.preview import PreviewPrinter, answer_printer
 from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.step_printer import StepPrinter
+from akshi_mesh.config.time_text import span_s
 from akshi_mesh.errors import Unreachable
 from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo, TaskStep
+from akshi_mesh.presentation import human
 from akshi_mesh.presentation.questions import reply_command
 from sync.tasks.states import TaskState
 
@@ -126,7 +127,7 @@ def _prompt_for_reply(
         answers.print_text_or_data(session, task)
     answers.save_and_report(session, task, save)
     hint = reply_command(task["id"], question["id"])
-    until = f"until {output.when(task['expires_ms'])} (with --expires, a task waits up to 30d)"
+    until = f"until {human.when(task['expires_ms'])} (with --expires, a task waits up to 30d)"
     waits = Unreachable(f"task {answers.shown_id(task)} waits for your reply {until}", hint=hint)
     if session.as_json or not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise waits

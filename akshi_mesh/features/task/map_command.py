@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Annotated, Any, Final, Literal
 
 from akshi_mesh.cli import output
-from akshi_mesh.cli.arguments import span_s
 from akshi_mesh.cli.note_printer import NotePrinter
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
@@ -27,7 +26,9 @@ from akshi_mesh.client.batch.api import (
     describe_failure,
 )
 from akshi_mesh.client.batch.json_text import JsonText, encode_result
+from akshi_mesh.config.time_text import span_s
 from akshi_mesh.errors import CommandFailed, OperatorError, Unreachable, UsageError
+from akshi_mesh.presentation import human
 from akshi_mesh.presentation.escape import columns
 
 if TYPE_CHECKING:
@@ -342,7 +343,7 @@ class _Report:
             text=f"{self._path}: {completed:,} of {total:,} completed{others}",
         )
         if self._unknown:
-            unknown = output.plural(self._unknown, "input")
+            unknown = human.plural(self._unknown, "input")
             output.note(f"{unknown} may have run; --retry-failed --at-least-once repeats those too")
         return completed == total
 
@@ -371,7 +372,7 @@ def progress_line(progress: MapProgress, rate: float, width: int) -> str:
     if progress.for_person:
         text += f", {progress.for_person:,} waiting for a person"
     if rate:
-        text += f", {output.duration(max(1, (progress.total - done) / rate))} left"
+        text += f", {human.duration(max(1, (progress.total - done) / rate))} left"
     size = min(BAR_COLUMNS, width - len(text) - 3)
     filled = "#" * (size * done // max(1, progress.total))
     return f"[{filled:-<{size}}] {text}" if size > 0 else text[:width]

@@ -5,7 +5,7 @@ A `task_id` is the full id, or a unique prefix of at least 8 hex digits.
 
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any, Literal, NotRequired, TypedDict
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, NotRequired, TypedDict
 
 from akshi_mesh.api.operation import Caller, Operations
 from akshi_mesh.api.options import Option
@@ -928,3 +928,11 @@ def rest_of(answer: str, *, shown: str) -> str:
     if shown.rstrip().endswith(answer.rstrip()):
         return ""
     return answer if not shown or shown[-1].isspace() else f"\n{answer}"
+
+
+CLEANUP_MS: Final = 600_000  # how often a receiver deletes expired tasks
+
+
+def forgotten_ms(expires_ms: int) -> int:
+    """Return a round time by which a receiver has deleted a task with this expiry."""
+    return (expires_ms // CLEANUP_MS + 2) * CLEANUP_MS

@@ -5,8 +5,7 @@ from typing import Final
 
 import trio
 
-from akshi_mesh.client.batch.api import forgotten_ms
-from akshi_mesh.features.task.operations import UnexpiredTasks
+from akshi_mesh.features.task.operations import UnexpiredTasks, forgotten_ms
 from sync.storage.database import Database
 from sync.tasks.pools import node_of
 from sync.tasks.sender import NewTask

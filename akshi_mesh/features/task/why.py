@@ -10,12 +10,12 @@ from collections.abc import (
 from dataclasses import KW_ONLY, dataclass
 
 from akshi_mesh.api.errors import NotFound
-from akshi_mesh.cli import output
 from akshi_mesh.context.providers import Providers
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee, own_grantees
 from akshi_mesh.features.task.operations import (
     Why,
 )
+from akshi_mesh.presentation import human
 from akshi_mesh.presentation.escape import MARK, TRACEBACK, escape_text
 from akshi_mesh.presentation.questions import reply_command
 from akshi_mesh.storage.reason_texts import missing_right_in, missing_scope_in, missing_trust_in
@@ -212,7 +212,7 @@ def _state(facts: Facts) -> str:
 
 def _expiry(facts: Facts) -> str:
     left_s = int(str(facts["expires_in_s"]))
-    return f"it expires in {output.duration(left_s)}" if left_s > 0 else "it has expired"
+    return f"it expires in {human.duration(left_s)}" if left_s > 0 else "it has expired"
 
 
 def visibility(place: Mapping[str, object]) -> str:
@@ -472,7 +472,7 @@ class Explainer:
             return ""  # the link to a fleet member was closed because it was idle
         name = self.name_of(view.peer)
         if self.mesh.tasks.views.posted_ms(view):
-            until = output.when(view.expires_ms)
+            until = human.when(view.expires_ms)
             return f"{name} is not linked; the task is posted, and waits for it until {until}"
         why = link.last_failure if link is not None else "its address is unknown"
         not_linked = f"{name} is not linked" + (f": {why}" if why else "")

@@ -20,6 +20,7 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.trust import operations
 from akshi_mesh.features.trust.operations import TrustedInfo
+from akshi_mesh.presentation import human
 
 REVOCATION_BYTES_MAX = 64 * 1024
 
@@ -76,7 +77,7 @@ def _sentence(trusted: TrustedInfo, tags: Sequence[str]) -> str:
         pools = ", ".join(f"@{tag}" for tag in trusted.tags) or "none"
         return f"pools that this node has joined for its own tasks: {pools}"
     rights = ", ".join(trusted.allow) or "it may connect and nothing else"
-    end = "" if trusted.until_ms is None else f", until {output.when(trusted.until_ms)}"
+    end = "" if trusted.until_ms is None else f", until {human.when(trusted.until_ms)}"
     uses = f"; its tasks may use {_uses(trusted)}" if trusted.caps else ""
     if trusted.kind == "fleet":
         fleet = f"the fleet {trusted.name or trusted.did}"
@@ -200,7 +201,7 @@ def _uses(trusted: TrustedInfo) -> str:
 def _state(trusted: TrustedInfo) -> str:
     if trusted.until_ms is None or trusted.state != "trusted":
         return trusted.state
-    return f"until {output.when(trusted.until_ms)}"
+    return f"until {human.when(trusted.until_ms)}"
 
 
 def remove(

@@ -6,6 +6,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.features.workspace import operations
 from akshi_mesh.features.workspace.operations import WorkspaceInfo
+from akshi_mesh.presentation import human
 
 SHORT_DIGITS = 8
 EMPTY = "no workspaces; an agent with a workspace gets one for each conversation"
@@ -17,13 +18,13 @@ def register(app: click.Group) -> None:
 
 
 def _row(workspace: WorkspaceInfo) -> tuple[str, ...]:
-    limit = "" if workspace.limit_bytes is None else f" of {output.size(workspace.limit_bytes)}"
+    limit = "" if workspace.limit_bytes is None else f" of {human.size(workspace.limit_bytes)}"
     return (
         workspace.id[:SHORT_DIGITS],
         workspace.agent,
         f"{workspace.sender}: {_conversation(workspace)}",
-        ("?" if workspace.size_bytes is None else output.size(workspace.size_bytes)) + limit,
-        "in use" if workspace.is_busy else f"until {output.when(workspace.until_ms)}",
+        ("?" if workspace.size_bytes is None else human.size(workspace.size_bytes)) + limit,
+        "in use" if workspace.is_busy else f"until {human.when(workspace.until_ms)}",
     )
 
 

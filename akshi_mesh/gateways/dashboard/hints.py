@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-from akshi_mesh.cli.output import with_home_options
+from akshi_mesh.presentation.diagnostics import with_home_options
 
 # A command follows a colon or starts the hint, and ends at a semicolon or comma outside quotes.
 _COMMAND: Final = re.compile(r"""(?:^|(?<=: ))(akshi-node (?:'[^']*'|"[^"]*"|[^;,'"])+)[;,]? ?""")

@@ -35,7 +35,6 @@ from akshi_mesh.api.operation import Caller, Operation
 from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.api.server import Api
 from akshi_mesh.api.shapes import NodeStatus
-from akshi_mesh.cli.output import size
 from akshi_mesh.features.peers.operations import PendingPeer
 from akshi_mesh.features.records.operations import JournalSummary
 from akshi_mesh.features.task.operations import UnreadPost
@@ -47,6 +46,7 @@ from akshi_mesh.gateways.dashboard.times import clock, due, iso, owner_zone, zon
 from akshi_mesh.gateways.dashboard.wording import capability, infinitive, right, writer
 from akshi_mesh.presentation.escape import escape_text, unhidden
 from akshi_mesh.presentation.exact import mark_outer_newlines, revealed
+from akshi_mesh.presentation.human import size
 from akshi_mesh.presentation.prose import escape_prose
 
 P = ParamSpec("P")

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from akshi_mesh.cli.arguments import SPAN_S_MAX, span_s, until_ms
+from akshi_mesh.config.time_text import SPAN_S_MAX, span_s, until_ms
 from akshi_mesh.errors import UsageError
 
 NOW_MS = 1_790_000_000_000

@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 
-from akshi_mesh.cli import output
+from akshi_mesh.presentation import diagnostics
 from akshi_mesh.process.home import Home
 from akshi_mesh.program.commands import app
 from akshi_mesh.program.main import main
@@ -140,12 +140,12 @@ def test_hint_collector_finds_plain_and_f_strings_but_not_docstrings() -> None:
 )
 def test_hinted_command_includes_custom_home(text: str, told: str | None) -> None:
     """This applies anywhere in a sentence, except to commands for other machines or from peers."""
-    output.remember_node(home=Path("my home"), config=None)
+    diagnostics.remember_node(home=Path("my home"), config=None)
     try:
         here = "akshi-node --home 'my home' "
-        assert output.with_home_options(text) == (told or text.replace("akshi-node ", here))
+        assert diagnostics.with_home_options(text) == (told or text.replace("akshi-node ", here))
     finally:
-        output.remember_node(home=None, config=None)
+        diagnostics.remember_node(home=None, config=None)
 
 
 STRANGER = "did:key:z6MktKwz7Ge1Yxzr4JHavN33wiwa8y81QdcMRLXQsrH9T53b"
@@ -605,8 +605,8 @@ def test_every_hinted_command_is_run_by_some_test() -> None:
 
 def paste(home: Path, command: str) -> str:
     """Run `command` as a hint for this home prints it. Return the failure, or an empty string."""
-    output.remember_node(home=home, config=None)
-    printed = output.with_home_options(f"akshi-node {command}")
+    diagnostics.remember_node(home=home, config=None)
+    printed = diagnostics.with_home_options(f"akshi-node {command}")
     with contextlib.chdir(home.parent), pytest.MonkeyPatch.context() as patch:
         patch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"a value that nobody guesses")))
         code, _, err = run(printed)

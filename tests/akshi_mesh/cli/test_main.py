@@ -14,7 +14,8 @@ import pytest
 from akshi_mesh.api.error_mapping import as_control_error
 from akshi_mesh.api.errors import ALL
 from akshi_mesh.cli import init, output, session
-from akshi_mesh.cli.output import duration, plural
+from akshi_mesh.presentation import diagnostics
+from akshi_mesh.presentation.human import duration, plural
 from akshi_mesh.process.home import Home
 from akshi_mesh.program.main import explain, main
 from identity.errors import Malformed, TrustRefused
@@ -125,7 +126,7 @@ def test_node_exits_cleanly_on_signal(home: Home, number: signal.Signals) -> Non
 def test_error_message_is_escaped(words: str, capsys: pytest.CaptureFixture[str]) -> None:
     output.print_lines(words)
     output.print_table([(words, words)])
-    output.error(words)
+    diagnostics.error(words)
     output.print_json({"text": words})
     captured = capsys.readouterr()
     assert words not in captured.out + captured.err

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.cli.passphrase import FILE_VARIABLE, ask, ask_new
 from akshi_mesh.errors import OperatorError
+from akshi_mesh.process.passphrase import FILE_VARIABLE, ask, ask_new
 
 
 def test_passphrase_file_must_be_private_but_its_directory_need_not_be(

@@ -8,8 +8,9 @@ from functools import partial
 
 import pytest
 
-from akshi_mesh.cli import passphrase, paste
+from akshi_mesh.cli import secret_input
 from akshi_mesh.errors import UsageError
+from akshi_mesh.process import passphrase, paste
 
 KEY = "sk-" + "a1B2c" * 21
 
@@ -42,11 +43,11 @@ def pasted(monkeypatch: pytest.MonkeyPatch):
 
 @pytest.mark.parametrize("end", ["\n", "\r\n"])
 def test_pasted_key_wrapped_over_two_lines_is_joined(pasted, end: str) -> None:
-    assert pasted(f"{KEY[:72]}{end}{KEY[72:]}{end}", partial(passphrase.ask_value, "key")) == KEY
+    assert pasted(f"{KEY[:72]}{end}{KEY[72:]}{end}", partial(secret_input.ask_value, "key")) == KEY
 
 
 @pytest.mark.parametrize(
-    "ask", [partial(passphrase.ask_value, "key"), passphrase.ask, passphrase.ask_new]
+    "ask", [partial(secret_input.ask_value, "key"), passphrase.ask, passphrase.ask_new]
 )
 def test_multiline_paste_at_secret_prompt_is_rejected(pasted, ask) -> None:
     with pytest.raises(UsageError, match="the pasted text has 2 lines"):

@@ -29,6 +29,7 @@ from akshi_mesh.features.agents.commands.printing import (
     state_text,
 )
 from akshi_mesh.features.agents.commands.projects import build, inspect, new, run_pytest
+from akshi_mesh.presentation import human
 
 DESCRIPTION_CHARS = 60  # width of the table column
 NONE_TO_USE = "no agent that this node may use"
@@ -219,7 +220,7 @@ def logs(
             if session.as_json:
                 output.print_json(line)
             else:
-                print_log_line(line, about=f"{output.when(line.at_ms)} {line.task[:8]} ")
+                print_log_line(line, about=f"{human.when(line.at_ms)} {line.task[:8]} ")
         if not follow:
             return
         wait_s = FOLLOW_S

@@ -10,6 +10,7 @@ from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents.commands.packages import uploaded
 from akshi_mesh.features.agents.commands.remove import confirm_removal
 from akshi_mesh.features.deploy import operations
+from akshi_mesh.presentation import human
 
 
 def deploy(session: Session, file: str, to: Sequence[str], *, wait_s: float) -> None:
@@ -46,7 +47,7 @@ def print_errors(session: Session, address: str, *, follow: bool, task: str) -> 
         output.print_json_lines(lines)
         return
     for line in lines:
-        output.print_lines(f"{output.when(line.at_ms)} {line.task[:8] or '-'} {line.kind}")
+        output.print_lines(f"{human.when(line.at_ms)} {line.task[:8] or '-'} {line.kind}")
         output.print_quoted(line.text)
     if not lines:
         output.note(f"{address} has no errors")

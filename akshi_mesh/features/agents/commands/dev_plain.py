@@ -25,6 +25,7 @@ from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.task import operations as task_operations
+from akshi_mesh.presentation import diagnostics
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import REJECTED_CODE, read_guest_error
 from sandbox.runtimes.python.source import SDK
@@ -123,7 +124,7 @@ def _run_once(host: Any, source: Path, parts: Sequence[object]) -> bool:
     except host.Err as failed:
         _print_failure(str(failed.value))
     except Exception as bug:
-        output.error_trace(bug)
+        diagnostics.error_trace(bug)
     else:
         _print_answer(answer["parts"] if isinstance(answer, dict) else answer, began_s)
         return True

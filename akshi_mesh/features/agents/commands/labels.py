@@ -12,6 +12,7 @@ from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.operations import AgentLabels
 from akshi_mesh.features.approvals import operations as approvals
+from akshi_mesh.presentation import human
 
 _CLEAR_HELP = "Clear the labels on the agent's journal, database and MCP servers."
 _LESS_HELP = "Do not ask about changes that you can undo, or calls written from your words."
@@ -83,7 +84,7 @@ def labels(
     _note_stored(found, trust or ())
     if release and allow:
         count = len(session.call(approvals.release, found.agent, allow))
-        output.note(f"approved {output.plural(count, 'waiting request')}")
+        output.note(f"approved {human.plural(count, 'waiting request')}")
 
 
 def _switch(session: Session, found: AgentLabels, *, on: bool) -> None:

@@ -29,6 +29,7 @@ from akshi_mesh.features.agents.commands.library_advice import COST
 from akshi_mesh.features.agents.operations import AgentWishes, InstalledAgent, PackagePreview
 from akshi_mesh.features.agents.packages.format import PACKAGE_BYTES_MAX, read_package
 from akshi_mesh.features.agents.rights import read_allowed, summary_of
+from akshi_mesh.presentation import human
 from akshi_mesh.process.uploads import Uploads
 from identity.files import replace_file
 from identity.keys import SignedFormat
@@ -71,7 +72,7 @@ def pack(
     facts = {key: value for key, value in asdict(packed).items() if key != "data"}
     session.answer(
         {**facts, "file": str(out.absolute()), "wants": seen.wishes.rights},
-        text=f"{out}: {packed.name} {packed.version}, {output.size(len(packed.data))}",
+        text=f"{out}: {packed.name} {packed.version}, {human.size(len(packed.data))}",
     )
     describe(seen)
     if agent in specs and specs[agent].is_python:

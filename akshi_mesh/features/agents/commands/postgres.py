@@ -5,7 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from akshi_mesh.cli import output
-from akshi_mesh.cli.passphrase import ask_credential, note_if_short
+from akshi_mesh.cli.secret_input import ask_credential, note_if_short
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.load import placed

@@ -6,6 +6,7 @@ from akshi_mesh.api.readiness import FAILING, lacks_of, readiness
 from akshi_mesh.api.shapes import AgentInfo, DatabaseInfo
 from akshi_mesh.cli import output
 from akshi_mesh.features.agents.operations import AgentCaps, LogLine
+from akshi_mesh.presentation import human
 
 MIB = 1 << 20
 
@@ -13,7 +14,7 @@ MIB = 1 << 20
 def print_usage(agent: AgentInfo) -> None:
     calls = sum(agent["calls"].values())
     refused = sum(agent["calls_refused"].values())
-    left_out = output.plural(agent["log_lines_left_out"], "line")
+    left_out = human.plural(agent["log_lines_left_out"], "line")
     early_call = agent.get("early_call")
     databases = agent.get("databases", ())
     output.print_table(

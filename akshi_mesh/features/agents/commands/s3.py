@@ -1,7 +1,7 @@
 """`agents allow AGENT s3://BUCKET/PREFIX/`, and the matching `agents deny`."""
 
 from akshi_mesh.cli import output
-from akshi_mesh.cli.passphrase import ask_credential
+from akshi_mesh.cli.secret_input import ask_credential
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.features.agents import operations

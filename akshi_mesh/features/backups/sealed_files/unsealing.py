@@ -16,6 +16,7 @@ from akshi_mesh.features.backups.pieces import BackupPiece, PieceKind
 from akshi_mesh.features.backups.sealed_files.segments import SealedFile
 from akshi_mesh.features.backups.sealed_files.store import SealedFileStore
 from akshi_mesh.features.backups.settings import CopySettings, sealing_key
+from akshi_mesh.presentation import human
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.keys import SigningKey
@@ -44,7 +45,7 @@ def open_files(copy: Path, recovery: SigningKey, staged: Home, *, writes: bool) 
                 missing += 1
     if missing:
         output.note(
-            f"{missing:,} of the node's {output.plural(len(files), 'file')} cannot be restored "
+            f"{missing:,} of the node's {human.plural(len(files), 'file')} cannot be restored "
             f"from {held.root}: absent, damaged, or too large for this disk"
         )
     return missing

@@ -20,8 +20,8 @@ from typing import Final
 import trio
 
 from akshi_mesh.api.shapes import PeerGap
-from akshi_mesh.cli.output import plural
 from akshi_mesh.features.files.transfer.peers import FilePeers
+from akshi_mesh.presentation.human import plural
 from akshi_mesh.process.machine_clock import now
 from sync.clock import DAY_MS
 from sync.journal.tables.files import IS_SHOWN

@@ -7,7 +7,6 @@ from typing import Final
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.api.shapes import PeerFiles
-from akshi_mesh.cli.output import plural
 from akshi_mesh.features.files.transfer.fetcher import FileFetcher
 from akshi_mesh.features.files.transfer.gaps import FileGaps
 from akshi_mesh.features.files.transfer.holders import (
@@ -21,6 +20,7 @@ from akshi_mesh.features.files.transfer.peers import FilePeers
 from akshi_mesh.features.files.transfer.protocol import FileMode
 from akshi_mesh.features.files.transfer.sender import FileSender
 from akshi_mesh.features.journal.notes import SHOWN_MAX
+from akshi_mesh.presentation.human import plural
 from sandbox.formats.hints import run_on
 from sync.journal.entry import EntryPlace
 from sync.journal.tables.files import IS_AT_PEER, IS_SHOWN

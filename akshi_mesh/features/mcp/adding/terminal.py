@@ -33,6 +33,7 @@ from akshi_mesh.features.mcp.adding.recipe import (
 from akshi_mesh.features.mcp.operations import McpToolInfo, ServerTrial, hints_reading
 from akshi_mesh.features.mcp.setup import Dialog, ServerSetup
 from akshi_mesh.features.node import operations as node_operations
+from akshi_mesh.presentation import human
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.config_change import reloading
 from sandbox.builtin import ASSISTANT
@@ -56,7 +57,7 @@ def add(session: Session, new: steps.NewServer, argv: Sequence[str]) -> None:
     added = steps.add(setup, new, recipe)
     name = f"{added.agent}/{added.server}"
     result = {"agent": added.agent, "server": new.name, "file": added.file, "tools": added.tools}
-    counted = f" with {output.plural(len(added.tools), 'tool')}" if added.is_tried else ""
+    counted = f" with {human.plural(len(added.tools), 'tool')}" if added.is_tried else ""
     session.answer(result, text=f"{name} was added{counted}")
     if not session.home.is_held():
         output.hint("akshi-node run --detach")

@@ -20,6 +20,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.mcp.login.oauth import AskIssuer, LoginOptions, sign_in
 from akshi_mesh.features.mcp.operations import LoginTarget, OAuthClient, OAuthTokens
+from akshi_mesh.presentation import human
 
 LOGIN_S: Final = 600.0  # the maximum lifetime of an authorization code
 REQUEST_S: Final = 5.0  # browsers open connections that they do not use
@@ -69,7 +70,7 @@ async def _authorize(
             while True:
                 nursery.start_soon(_answer_browser, await listener.accept(), origin, offer)
     if not found:
-        raise Refused(f"login failed: timed out after {output.duration(LOGIN_S)}")
+        raise Refused(f"login failed: timed out after {human.duration(LOGIN_S)}")
     return found[0]
 
 

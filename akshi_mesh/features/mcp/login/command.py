@@ -8,6 +8,7 @@ from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.mcp import operations
+from akshi_mesh.presentation import human
 
 
 def login(
@@ -45,7 +46,7 @@ def login(
     """
     import trio
 
-    from akshi_mesh.cli.passphrase import ask_value
+    from akshi_mesh.cli.secret_input import ask_value
     from akshi_mesh.features.mcp.login.callback import sign_in_by_browser
     from akshi_mesh.features.mcp.login.oauth import LoginOptions
 
@@ -71,7 +72,7 @@ def login(
         text=f"{agent}/{name} is signed in at {client.issuer}",
     )
     if not client.renews and tokens.expires_in_s is not None:
-        life = output.duration(tokens.expires_in_s)
+        life = human.duration(tokens.expires_in_s)
         output.note(f"the issuer gave no refresh token: sign in again in {life}")
 
 

@@ -15,6 +15,7 @@ from akshi_mesh.features.records.importing.options import (
     parse_types,
 )
 from akshi_mesh.features.records.inputs import parse_by
+from akshi_mesh.presentation import human
 
 _MARKS: Final = {None: "", "point": ".", "comma": ","}
 Table = Annotated[
@@ -156,7 +157,7 @@ def _import(session: Session, journal: str, options: ImportOptions) -> None:
         writer = ImportWriter(session.node(), journal, options, staging, checked)
         writer.check()
         writer.write()
-    written = output.plural(writer.written, "record")
+    written = human.plural(writer.written, "record")
     counts = {"journal": journal, "written": writer.written, "unchanged": writer.unchanged}
     session.answer(counts, text=f"{journal}: {written} written, {writer.unchanged} unchanged")
     for note in (*checked.findings.notes(), *checked.type_notes):

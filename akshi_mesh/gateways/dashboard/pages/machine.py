@@ -5,10 +5,10 @@ from typing import Final
 
 from starlette.responses import Response
 
-from akshi_mesh.cli.output import plural, size
 from akshi_mesh.features.mcp import operations as mcp_operations
 from akshi_mesh.features.node import operations
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
+from akshi_mesh.presentation.human import plural, size
 
 KINDS: Final = {
     "components": ("WebAssembly in a jail", "Python files, components"),

@@ -15,12 +15,12 @@ from starlette.responses import Response
 from akshi_mesh.api.errors import BadRequest, Unavailable
 from akshi_mesh.api.raw import CHUNK_BYTES, RawResult
 from akshi_mesh.api.raw_http import RawResponse
-from akshi_mesh.cli.output import plural
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.export import ExportFormat, RecordExport
 from akshi_mesh.gateways.dashboard.messages import as_download
 from akshi_mesh.gateways.dashboard.record_table import TableSearch
 from akshi_mesh.gateways.dashboard.view import Post, View
+from akshi_mesh.presentation.human import plural
 
 
 async def export(view: View) -> Response:

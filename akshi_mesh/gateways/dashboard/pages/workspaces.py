@@ -4,9 +4,9 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
-from akshi_mesh.cli.output import size
 from akshi_mesh.features.workspace import operations
 from akshi_mesh.gateways.dashboard.view import Post, View
+from akshi_mesh.presentation.human import size
 
 MEASURE_S: Final = 1.0  # if measuring takes longer, the size appears on a later refresh
 

@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.features.agents.running.journal_adapter import read_page
 from akshi_mesh.features.journal.commands import _print
 from akshi_mesh.features.journal.notes import shared_notes
 from akshi_mesh.features.journal.operations import EntryPage, Note
 from akshi_mesh.features.journal.reader import JournalReader
+from akshi_mesh.presentation import human
 from akshi_mesh.process.home import Home
 from identity.attestation import attest
 from identity.cid import wasm_cid
@@ -201,7 +201,7 @@ def test_writer_comes_from_signing_key_not_claimed_originator(
     _print(Session(Home(tmp_path), None, as_json=False), page, empty="", ids=False)
     for line in capsys.readouterr().out.splitlines():
         assert f"  for {VICTIM}  " in line, "a claim, and said to be one"
-        assert f"{output.when(NOW.wall_ms)}  mallory" in line
+        assert f"{human.when(NOW.wall_ms)}  mallory" in line
 
 
 def test_originator_has_its_local_name() -> None:

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.cli import passphrase
-from akshi_mesh.cli.passphrase import ask_value
+from akshi_mesh.cli.secret_input import ask_value
 from akshi_mesh.errors import UsageError
+from akshi_mesh.process import passphrase
 from akshi_mesh.program.main import main
 from identity.files import create_node_key
 
