@@ -15,6 +15,7 @@ from typing import Any
 from akshi_mesh.api.operation import OWNER, Operation
 from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.config.model import Config
+from akshi_mesh.context.home_hooks import HomeHooks
 from akshi_mesh.context.node_context import NodeContext, P, ResultT, Run, ServiceT
 from akshi_mesh.feature import FEATURES, HAS_ASSISTANT, defines, each, load
 from akshi_mesh.features.agents.labels import port as labels
@@ -87,6 +88,7 @@ class NodeServices(NodeContext):
 
     def __init__(
         self,
+        hooks: HomeHooks,
         home: Home,
         config: Config,
         database: Database,
@@ -100,15 +102,16 @@ class NodeServices(NodeContext):
         start_zygote: Callable[[], Awaitable[object]],
         stopping: Callable[[float], None],
     ) -> None:
-        super().__init__(home, config, database, key)
+        super().__init__(hooks, home, config, database, key)
         self.read_config = read_config
         self._random = Random(secrets.randbits(128))  # noqa: S311 - no secret depends on it
         self._services: dict[str, Any] = {}  # by feature
         self._build_mesh(known)
         self._build_agents(known, zygote, start_zygote, refusal)
+        gateways = {"client": [_load_client_gateway], "dashboard": [_load_dashboard_gateway]}
         for name in FEATURES:
             if name not in _WIRED_BY_HAND and defines(name, "service"):
-                self._services[name] = load(name, "service").build(self)
+                self._services[name] = load(name, "service").build(self, *gateways.get(name, ()))
         add_consumers(self, self._services["schedule"])
         if HAS_ASSISTANT:
             from akshi_mesh.assistant.ports import fill_ports
@@ -315,3 +318,15 @@ class NodeServices(NodeContext):
         """Return whether `peer` has any permission here, or has ever been sent a task."""
         trusted = self.trust.lookup(peer)
         return bool(trusted and trusted.rights) or self.tasks.peer(peer).sent > 0
+
+
+def _load_client_gateway() -> Callable[..., Awaitable[None]]:
+    from akshi_mesh.gateways.clients import serve_clients
+
+    return serve_clients
+
+
+def _load_dashboard_gateway() -> Callable[..., Awaitable[None]]:
+    from akshi_mesh.gateways.dashboard.server import serve_dashboard
+
+    return serve_dashboard

@@ -22,7 +22,7 @@ import trio
 
 from akshi_mesh.features.trust import operations as trust
 from akshi_mesh.node_services import NodeServices
-from akshi_mesh.storage.tables import TABLES
+from akshi_mesh.tables import TABLES
 from bench.figure import NO_GOAL, Promise, Sample
 from bench.local_node import add_trust, local_node, temporary_directory, wait_linked
 from identity.envelope import NETWORK, Author

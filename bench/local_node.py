@@ -22,7 +22,8 @@ import trio
 from akshi_mesh.config.load import load_config
 from akshi_mesh.features.secrets.known import open_secrets
 from akshi_mesh.node_services import NodeServices
-from akshi_mesh.storage.tables import TABLES
+from akshi_mesh.program.hook_providers import home_hooks
+from akshi_mesh.tables import TABLES
 from identity.files import load_node_key
 from identity.keys import Did
 from sandbox.kernel import libc
@@ -59,6 +60,7 @@ async def local_node(node: NodeProcess) -> AsyncIterator[NodeServices]:
             if config.agents:
                 await nursery.start(zygote.run)
             services = NodeServices(
+                home_hooks(),
                 node.home,
                 config,
                 database,

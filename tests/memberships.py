@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from akshi_mesh.config.load import load_config
 from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.process.home import Home
+from akshi_mesh.program.hook_providers import home_hooks
 from identity import cbor
 from identity.envelope import Kind, seal
 from identity.keys import SigningKey
@@ -26,7 +27,9 @@ def members_of(path):
     """The memberships that the stopped node in this home keeps."""
     home = Home(path)
     with closing(Database.open(str(home.database_path), schemas=())) as database:
-        node = StoppedNode(home, lambda: load_config(home.config_path, home=path), database)
+        node = StoppedNode(
+            home_hooks(), home, lambda: load_config(home.config_path, home=path), database
+        )
         yield node.trust.members
 
 

@@ -8,7 +8,6 @@ from typing import Any, cast
 import structlog
 
 from akshi_mesh.cli.session import Session
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.errors import Refused
 from akshi_mesh.process.home import HomeBusy
@@ -49,9 +48,9 @@ def proxy_of_node(session: Session, *, without: str) -> Iterator[None]:
             path = str(session.home.database_path)
             database = Database.open(path, schemas=(), durability="power")
             stack.callback(database.close)
-            return home_hooks().secrets.open_broker(
-                StoppedNode(session.home, lambda: config, database)
+            return session.home_hooks.secrets.open_broker(
+                StoppedNode(session.home_hooks, session.home, lambda: config, database)
             )
 
-        home_hooks().proxy.use(config, cast(SecretsPort, _LazySecrets(open_secrets)))
+        session.home_hooks.proxy.use(config, cast(SecretsPort, _LazySecrets(open_secrets)))
         yield

@@ -1,24 +1,20 @@
 """Calls into features that work on a home's files, whether or not its node is running.
 
 Each protocol is implemented by the feature's `hooks.py` module, which imports its code lazily.
-That module's `fill` function adds the feature's listeners.
+That module's `fill` function adds the feature's listeners. `program/hook_providers.py` builds
+the `HomeHooks`, and passes them to the node, to a `StoppedNode` and to each command's `Session`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence, Set
-from functools import cache
-from importlib import import_module
-from typing import TYPE_CHECKING, NamedTuple, Protocol
-
-from akshi_mesh.feature import each
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from akshi_mesh.api.shapes import Finding
     from akshi_mesh.config.model import Config
-    from akshi_mesh.context.providers.agents import Encoder
     from akshi_mesh.context.stopped_node import StoppedNode
     from akshi_mesh.process.disk_reserve import DiskReserve
     from akshi_mesh.process.home import Home
@@ -67,19 +63,7 @@ class CopiedNote(NamedTuple):
     agents: Sequence[AgentSpec]
 
 
-class AgentProblem(Protocol):
-    """Why an agent would fail to start, and how to fix it."""
-
-    @property
-    def why(self) -> str: ...
-    @property
-    def hint(self) -> str: ...
-
-
 class AgentsHomeProvider(Protocol):
-    def problems(self, database: Path, agents: Sequence[AgentSpec]) -> Mapping[str, AgentProblem]:
-        """Return the agents whose code is not approved in `database`, by name."""
-
     def check_records(self, database: Database) -> list[tuple[str, str]]:
         """Return an error and a suggested fix for each unreadable agent record."""
 
@@ -111,7 +95,7 @@ class DevicesHomeProvider(Protocol):
 
 class FilesHomeProvider(Protocol):
     def check(
-        self, home: Home, config: Config, database: Database, *, hashes: bool
+        self, hooks: HomeHooks, home: Home, config: Config, database: Database, *, hashes: bool
     ) -> tuple[list[Finding], list[str]]:
         """Check the files of entries. Return the findings, and the names of the lost files."""
 
@@ -124,25 +108,9 @@ class GrantHomeProvider(Protocol):
         """Revoke the grants of `key`, and return whether it had any."""
 
 
-class InferenceHomeProvider(Protocol):
-    def findings(self, config: Config) -> Sequence[Finding]:
-        """Check the configured models, for `doctor`."""
-
-    def local_routes(self, config: Config) -> list[str]:
-        """Return the names of the model routes whose server is on the node's own machine."""
-
-
-class JournalHomeProvider(Protocol):
-    def load_encoder(self, directory: Path) -> Encoder:
-        """Load an embedding model, as [embeddings] does."""
-
-
 class ProxyHomeProvider(Protocol):
     def use(self, config: Config, secrets: SecretsPort) -> None:
         """Apply the node's proxy settings to the requests of this process."""
-
-    def unused_notice(self, config: Config) -> str | None:
-        """Return a notice if the environment names a proxy that the node does not use."""
 
 
 class SecretsHomeProvider(Protocol):
@@ -160,11 +128,6 @@ class SecretsHomeProvider(Protocol):
 
         `note` gets a sentence about anything that is missing.
         """
-
-
-class ServiceHomeProvider(Protocol):
-    def findings(self, home: Home, config: Config | None) -> Sequence[Finding]:
-        """Check the home's systemd unit, for `doctor`."""
 
 
 class TrustHomeProvider(Protocol):
@@ -194,13 +157,12 @@ class HomeHooks:
     devices: DevicesHomeProvider
     files: FilesHomeProvider
     grant: GrantHomeProvider
-    inference: InferenceHomeProvider
-    journal: JournalHomeProvider
     proxy: ProxyHomeProvider
     secrets: SecretsHomeProvider
-    service: ServiceHomeProvider
     trust: TrustHomeProvider
     assistant: AssistantHomeProvider | None = None  # None if its package is absent
+    tables: Callable[[], Sequence[str]]  # the schema of node.db; this imports every service
+    build_offline: Callable[[str, StoppedNode], Any]  # constructs the service of a feature
 
     def __init__(self) -> None:
         # Called with the key of a peer before it is removed.
@@ -218,14 +180,3 @@ class HomeHooks:
         self.on_restore: list[Callable[[Database], Sequence[str] | None]] = []
         # Called with a backup's database, and the old and new path of a folder that agents write.
         self.on_folder_moved: list[Callable[[Database, str, str], None]] = []
-
-
-@cache
-def home_hooks() -> HomeHooks:
-    """Return the hooks that work without a running node, as set by the features."""
-    hooks = HomeHooks()
-    import_module("akshi_mesh.hook_providers").fill(hooks)
-    for module in each("hooks"):
-        if hasattr(module, "fill"):
-            module.fill(hooks)
-    return hooks

@@ -17,6 +17,7 @@ from typing import ParamSpec, TypeVar
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.config.model import Config
+from akshi_mesh.context.home_hooks import HomeHooks
 from akshi_mesh.context.hooks import NodeHooks
 from akshi_mesh.context.providers import Providers
 from akshi_mesh.context.providers.agents import NoDocuments
@@ -74,7 +75,10 @@ class NodeContext(Providers, ABC):
     http: Fetcher
     ports: Ports  # the services available to agents; each feature sets the port it implements
 
-    def __init__(self, home: Home, config: Config, database: Database, key: SigningKey) -> None:
+    def __init__(
+        self, hooks: HomeHooks, home: Home, config: Config, database: Database, key: SigningKey
+    ) -> None:
+        self.home_hooks = hooks
         self.home = home
         self.config = config  # the active configuration; use `follow` to see changes
         self.database = database

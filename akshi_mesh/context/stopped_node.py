@@ -11,7 +11,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from akshi_mesh.api.operation import OWNER, Operation
-from akshi_mesh.feature import load
+from akshi_mesh.context.home_hooks import HomeHooks
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
@@ -35,7 +35,10 @@ class StoppedNode:
     `database` may only be open for writing if the caller holds the home's lock.
     """
 
-    def __init__(self, home: Home, read_config: "Callable[[], Config]", database: Database) -> None:
+    def __init__(
+        self, hooks: HomeHooks, home: Home, read_config: "Callable[[], Config]", database: Database
+    ) -> None:
+        self.home_hooks = hooks
         self.home = home
         self.database = database
         self.reserve = DiskReserve(home.reserve_path)
@@ -47,7 +50,7 @@ class StoppedNode:
     def service(self, feature: str) -> Any:
         """Return a feature's service, constructing it on first use."""
         if feature not in self._services:
-            self._services[feature] = load(feature, "service").build_offline(self)
+            self._services[feature] = self.home_hooks.build_offline(feature, self)
         return self._services[feature]
 
     async def call(
@@ -106,6 +109,7 @@ class StoppedNode:
 
 
 def call_offline(
+    hooks: HomeHooks,
     home: Home,
     read_config: "Callable[[], Config]",
     operation: Operation[..., ResultT],
@@ -127,7 +131,7 @@ def call_offline(
     with room, closing(open_database(home, writes=operation.changes)) as database:
         if upgrade and operation.changes and is_old_home(database):
             upgrade(home, database, read_config)
-        service = StoppedNode(home, read_config, database).service(operation.feature)
+        service = StoppedNode(hooks, home, read_config, database).service(operation.feature)
         with _erasing(database) if operation.erases else nullcontext():
             result: ResultT = trio.run(operation.run, service, OWNER, arguments)
         return result
@@ -146,7 +150,7 @@ def _erasing(database: "Database") -> Iterator[None]:
 
 @contextmanager
 def reading_offline(
-    home: Home, read_config: "Callable[[], Config]"
+    hooks: HomeHooks, home: Home, read_config: "Callable[[], Config]"
 ) -> Iterator[Callable[..., Any]]:
     """Yield a function that runs reading operations, which share their services.
 
@@ -157,7 +161,7 @@ def reading_offline(
 
     room = DiskReserve(home.reserve_path).released_if_full()
     with room, closing(open_database(home, writes=False)) as database:
-        node = StoppedNode(home, read_config, database)
+        node = StoppedNode(hooks, home, read_config, database)
 
         def call(operation: Operation[..., ResultT], /, *args: Any, **kwargs: Any) -> ResultT:
             assert operation.offline, f"{operation.name} needs a running node"

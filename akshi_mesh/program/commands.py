@@ -26,7 +26,7 @@ from akshi_mesh.cli.session import (
     open_session,
 )
 from akshi_mesh.errors import UsageError
-from akshi_mesh.feature import FEATURES, defines, load, summary
+from akshi_mesh.feature import FEATURES, HAS_ASSISTANT, defines, load, summary
 from akshi_mesh.installation.shadowing import own_name
 from akshi_mesh.presentation.diagnostics import PROGRAM
 from akshi_mesh.program import config_check, run, uninstall
@@ -164,6 +164,10 @@ def _ending_at_closed_pipe() -> Iterator[None]:
 def _commands_of(feature: str) -> click.Group:
     commands = group(summary(feature))
     load(feature, "commands").register(commands)
+    if feature == "agents" and HAS_ASSISTANT:
+        from akshi_mesh.assistant.hooks import register_agent_commands
+
+        register_agent_commands(commands)
     return commands
 
 

@@ -43,15 +43,13 @@ def check(session: Session) -> None:
 
     Example: akshi-node config check -c counter/runtime.toml
     """
-    from akshi_mesh.context.home_hooks import home_hooks
-
     config = session.config()
     for known in config.notes:
         output.note(str(known))
     _check_agent_files(config)
-    for name, problem in (
-        home_hooks().agents.problems(session.home.database_path, config.agents).items()
-    ):
+    from akshi_mesh.features.agents.service import problems_offline
+
+    for name, problem in problems_offline(session.home.database_path, config.agents).items():
         output.note(f"agent {name} cannot run: {problem.why}")
         output.hint(problem.hint)
     agents = [

@@ -177,6 +177,7 @@ def _run_locked(
         if log is not None and crashes:
             log.take_over()  # there is no terminal, and a restart only flushes the standard streams
         start = Start(
+            hooks=session.home_hooks,
             config=config,
             home=session.home,
             read_config=options.config,

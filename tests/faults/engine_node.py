@@ -5,7 +5,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Self
 
-from akshi_mesh.storage.tables import TABLES
+from akshi_mesh.tables import TABLES
 from identity.envelope import Author
 from identity.keys import SigningKey
 from sync.clock import Moment

@@ -10,6 +10,7 @@ from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.feature import each
 from akshi_mesh.features.spend import operations as spend
+from akshi_mesh.program.hook_providers import home_hooks
 from identity.errors import AkshiError
 from sync.storage.database import Database
 from tests.promises import world
@@ -85,7 +86,7 @@ def test_offline_operations_work_on_database_without_tables():
             reset_database()
             with suppress(OperatorError, AkshiError):  # a missing table is an error of apsw
                 arguments = {name: WORDS.get(kind, []) for name, kind in kinds.items()}
-                call_offline(home, config, operation, arguments)
+                call_offline(home_hooks(), home, config, operation, arguments)
         for command in ("fsck", "fsck --repair", "config check", "models list", "journal verify"):
             reset_database()
             node.must(*command.split())

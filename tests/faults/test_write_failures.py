@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from akshi_mesh.features.node.fsck import check_store
+from akshi_mesh.program.hook_providers import home_hooks
 from sync.messages import ENVELOPE
 from sync.tasks.events import AttemptEnded
 from sync.tasks.messages import Completed, text_parts
@@ -101,7 +102,7 @@ def test_task_completion_is_atomic_when_any_write_fails(tmp_path: Path, undoes: 
 
 def _assert_restarts_cleanly(node: Node, texts: list[str]) -> None:
     node.database.close()
-    report = check_store(node.path, network=NETWORK)
+    report = check_store(home_hooks(), node.path, network=NETWORK)
     assert report["ok"], report
     again = Node(node.path, node.key)
     assert again.texts() == texts

@@ -8,7 +8,7 @@ import pytest
 from akshi_mesh.assistant.memory.recall_index import FILE_NAME, Shelf, shelf_of
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.task import operations as tasks
-from akshi_mesh.storage.tables import TABLES
+from akshi_mesh.tables import TABLES
 from sync.storage.database import Database
 from sync.tasks.conversations import Conversation, ConversationTable, StoredMessage, received_key
 from tests.akshi_mesh.features.devices.removal import remove

@@ -7,7 +7,7 @@ import re
 import sys
 from contextlib import closing
 
-from akshi_mesh.storage.tables import TABLES
+from akshi_mesh.tables import TABLES
 from sync.storage.database import MEMORY, Database
 from sync.storage.migrations import FORMAT
 from tests.releases.nodes import FIXTURES

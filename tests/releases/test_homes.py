@@ -17,7 +17,8 @@ import pytest
 
 from akshi_mesh.features.audit import verify_audit
 from akshi_mesh.features.node.fsck import find_in_store
-from akshi_mesh.storage.tables import TABLES
+from akshi_mesh.program.hook_providers import home_hooks
+from akshi_mesh.tables import TABLES
 from identity.file_format import HOME_FORMAT
 from sync.storage.database import Database
 from sync.storage.migrations import DECODED_GZIP, FORMAT, SMALL_RESPONSES
@@ -264,7 +265,9 @@ def test_a_database_of_each_format_keeps_every_row(path, tmp_path):
         arrivals = database.value("SELECT sum(stop - start) FROM journal_arrivals")
         assert arrivals == len(before["journal_entries"])
         assert [
-            finding for finding in find_in_store(database, network="akshi") if not finding["ok"]
+            finding
+            for finding in find_in_store(home_hooks(), database, network="akshi")
+            if not finding["ok"]
         ] == []
     after = tables_of(file)
     for row in before["task_calls"] if path.name.startswith("0.") else ():

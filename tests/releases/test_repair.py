@@ -7,6 +7,7 @@ from contextlib import closing
 import pytest
 
 from akshi_mesh.features.node.salvage import salvage
+from akshi_mesh.program.hook_providers import home_hooks
 from tests.releases.nodes import FIXTURES
 
 
@@ -22,5 +23,5 @@ def test_repair_keeps_the_journals_of_release_0_8(tmp_path, damage):
     before = entries(path)
     with closing(sqlite3.connect(path)) as database, database:
         database.execute(damage)
-    salvage(path, network="akshi", now_ms=1)
+    salvage(home_hooks(), path, network="akshi", now_ms=1)
     assert entries(path) == before != []

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from akshi_mesh.storage.tables import TABLES
+from akshi_mesh.tables import TABLES
 from sync.storage.database import Database
 from tests.releases.nodes import RELEASES, ROOT, unpack_home
 from tests.releases.schema import RECORDED, REMEDY, record, schema_lines

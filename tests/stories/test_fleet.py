@@ -20,6 +20,7 @@ from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.process.passphrase import FILE_VARIABLE
+from akshi_mesh.program.hook_providers import home_hooks
 from akshi_mesh.program.main import main
 from bench.fleet import join_and_revoke
 from identity.files import load_node_key, write_private
@@ -170,7 +171,7 @@ def test_scripted_join_works_on_fresh_homes_and_late_node_renews(directory, type
 
 def _let_membership_end(home: Home, registrar: Home) -> None:
     with closing(Database.open(str(home.database_path), schemas=())) as database:
-        node = StoppedNode(home, lambda: load_config(None, home=home.path), database)
+        node = StoppedNode(home_hooks(), home, lambda: load_config(None, home=home.path), database)
         trust = node.trust
         own, then_ms = trust.members.own, wall_ms() - 1_000
         ended = make_membership(

@@ -13,10 +13,10 @@ from akshi_mesh.assistant.chat.approval_requests import (
 )
 from akshi_mesh.assistant.chat.editor_view import EditorView
 from akshi_mesh.cli import answers
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import NoNode, connect, parts_of
 from akshi_mesh.errors import OperatorError
+from akshi_mesh.features.approvals import asking
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskEvent, TaskInfo, TaskQuestion, TaskState
 from akshi_mesh.presentation import diagnostics
@@ -166,12 +166,11 @@ class EditorTurn:
 
     def _offer(self, request: ShownRequest, cancelled: threading.Event) -> None:
         """Ask about `request`, and offer to approve the other calls of its step with it."""
-        wording = command_hooks().approvals
-        sentence, lines = wording.describe(request.info)
+        sentence, lines = asking.describe(request.info)
         # An editor has only one "always" button, so offer no rule broader than the destination.
         rules = [] if request.info["is_cut"] else request.rules()
         rule = next((option for option in rules if option.kind in ("", "destination")), None)
-        labels = {} if request.info["is_cut"] else {"yes": wording.button_label(request.info)}
+        labels = {} if request.info["is_cut"] else {"yes": asking.button_label(request.info)}
         if rule is not None:
             labels["always"] = "Allow always"
             lines.append(revealed(f"always    writes into {rule.file}: {rule.after}", lines=True))
@@ -181,7 +180,7 @@ class EditorTurn:
             labels = {key: f"{label} (only the first)" for key, label in labels.items()}
             labels["all"] = f"Allow all {len(others) + 1}"
             for other in others:
-                lines += ["", *wording.describe(other.info)[1]]
+                lines += ["", *asking.describe(other.info)[1]]
         choice = self._view.choose(
             sentence,
             labels,

@@ -19,10 +19,10 @@ from akshi_mesh.cli.background_node import (
     stop_node,
     with_last_config,
 )
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.model import LISTEN_DEFAULT
 from akshi_mesh.errors import OperatorError, Unreachable, UsageError
+from akshi_mesh.features.service.offer import offer_boot
 from akshi_mesh.presentation import diagnostics, human
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.config_change import changing
@@ -88,7 +88,7 @@ def _create_assistant(session: Session, *, is_node_unused: bool) -> None:
         init.hint_revocation(session.home)
     _offer_messenger(session)
     offer_ask_less(session)
-    command_hooks().service.offer_boot(session)
+    offer_boot(session)
 
 
 def _listings(session: Session, *, wait_s: float) -> "list[AgentListing]":

@@ -15,12 +15,12 @@ from akshi_mesh.assistant.chat.approval_requests import (
 )
 from akshi_mesh.assistant.chat.confirmations import ConfirmationPrinter
 from akshi_mesh.cli import answers, output
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.preview import answer_printer
 from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.step_printer import StepPrinter
 from akshi_mesh.client import NoNode
 from akshi_mesh.client.connection import PATIENCE_S
+from akshi_mesh.features.approvals import asking
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskInfo, TaskState, TaskStep
@@ -203,10 +203,10 @@ class ChatTurn:
         self._attendance.renew(info["task_id"])  # the request may belong to a subtask
         step = [request, *request.others_of_step()]
         for member in step:
-            command_hooks().approvals.print_request(member.info)
+            asking.print_request(member.info)
         yes = ""
         if not info["is_cut"]:  # a truncated request can only be denied
-            button = command_hooks().approvals.button_label(info)
+            button = asking.button_label(info)
             meaning = "once" if button == approvals.ALLOW_ONCE else f"({button.lower()})"
             yes = f"[y]es {meaning}, "
             yes += "[a]lways, " if request.rules() else ""
@@ -244,7 +244,7 @@ class ChatTurn:
         word = word.lower().rstrip(",:")
         if typed.lower() in {"a", "always"}:
             rules = self._session.call(approvals.choices, request.id)
-            if (rule := command_hooks().approvals.choose_rule(rules, keyboard.ask)) is None:
+            if (rule := asking.choose_rule(rules, keyboard.ask)) is None:
                 return False
             request.allow_always(rule)
             return True

@@ -10,7 +10,6 @@ from akshi_mesh.cli.node_process import NodeProcess, running_nodes
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import Client
 from akshi_mesh.config.edit import ConfigEdit
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.stopped_node import StoppedNode, open_database
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.inference import operations as inference
@@ -86,8 +85,8 @@ def _config_for(route: RouteSpec, session: Session) -> str:
 def _secrets_for(route: RouteSpec, session: Session) -> Mapping[SecretBinding, str]:
     """Return the stored secrets that `route` needs. The node inherits those in the environment."""
     with closing(open_database(session.home, writes=False)) as database:
-        node = StoppedNode(session.home, session.last_config, database)
+        node = StoppedNode(session.home_hooks, session.home, session.last_config, database)
         try:
-            return home_hooks().secrets.stored_for(node, route.user, route.url)
+            return session.home_hooks.secrets.stored_for(node, route.user, route.url)
         except PortRefused as refusal:
             raise Refused(f"could not use the key of {route.name}: {refusal.why}") from refusal

@@ -9,10 +9,10 @@ import click
 from akshi_mesh.api.options import Argument, Option
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations as agent_operations
+from akshi_mesh.features.devices.own_devices import has_others
 from akshi_mesh.features.memory import operations
 from akshi_mesh.features.memory.operations import StoredFact
 from akshi_mesh.presentation import human
@@ -118,7 +118,7 @@ def _is_watched(session: Session) -> bool:
 
 def _show_facts(session: Session, facts: list[StoredFact], _: Given) -> None:
     empty = "no facts are stored"
-    if not facts and command_hooks().devices.has_others(session):
+    if not facts and has_others(session):
         empty += " on this device; list an assistant's facts on the device that runs it"
     session.rows(facts, _row, empty=empty)
 

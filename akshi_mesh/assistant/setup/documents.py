@@ -4,11 +4,12 @@ import click
 
 from akshi_mesh.assistant.setup.budget import model_of
 from akshi_mesh.cli import output
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.grant_notes import command_to_allow
 from akshi_mesh.features.devices import operations as devices
+from akshi_mesh.features.devices.own_devices import has_others
+from akshi_mesh.features.inference.followed.dialog import offer_models
 from akshi_mesh.presentation.escape import escape_text
 from sandbox.builtin import ASSISTANT, DOCUMENTS
 from sandbox.formats.hints import run_on
@@ -20,7 +21,7 @@ def confirm_model(session: Session, name: str) -> None:
     Raises UsageError if the owner declines.
     """
     if not session.as_json and _can_ask_other_devices(session) and model_of(session) is None:
-        command_hooks().inference.offer_models(session)
+        offer_models(session)
     recipients = _recipients(session)
     question = f"Send passages of your documents to {recipients}?"
     if recipients and not click.confirm(question, err=True):
@@ -36,7 +37,7 @@ def note_readers(session: Session) -> None:
 
 def _can_ask_other_devices(session: Session) -> bool:
     is_running = session.home.is_held()
-    return is_running and command_hooks().devices.has_others(session)
+    return is_running and has_others(session)
 
 
 def _recipients(session: Session) -> str | None:

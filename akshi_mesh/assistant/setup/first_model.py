@@ -13,10 +13,11 @@ import trio
 from akshi_mesh.assistant.setup import finding
 from akshi_mesh.assistant.setup.finding import FoundModel
 from akshi_mesh.cli import output
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import OperatorError, UsageError
+from akshi_mesh.features.devices.own_devices import has_others
 from akshi_mesh.features.inference import ollama, operations, questions
+from akshi_mesh.features.inference.followed.dialog import offer_models
 from akshi_mesh.features.inference.operations import RouteInfo
 from akshi_mesh.features.inference.proposals import THINKING_TOKENS
 from akshi_mesh.features.inference.providers import is_embedding_model
@@ -38,8 +39,8 @@ _SMALL_MODELS: Final = (
 
 def offer_first_model(session: Session) -> None:
     """Make sure that the node has a default chat model. Raises UsageError if none was added."""
-    if _default_chat_route(session) is None and command_hooks().devices.has_others(session):
-        command_hooks().inference.offer_models(session)
+    if _default_chat_route(session) is None and has_others(session):
+        offer_models(session)
     route = _default_chat_route(session)
     if route is not None and (route.node is None or _is_responding(session, route)):
         return

@@ -1,4 +1,4 @@
-"""Hooks that supply agent information to `config check`, `fsck`, `logs` and `backup`."""
+"""Hooks that supply agent information to `fsck` and `backup`."""
 
 from __future__ import annotations
 
@@ -6,11 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
-    from akshi_mesh.cli.session import Session
-    from akshi_mesh.context.home_hooks import AgentProblem, HomeHooks
-    from sandbox.agent_spec import AgentSpec
+    from akshi_mesh.context.home_hooks import HomeHooks
     from sync.storage.database import Database
 
 
@@ -18,12 +14,6 @@ def fill(hooks: HomeHooks) -> None:
     hooks.on_backup.append(_copy_labels)
     hooks.on_restore.append(_mark_mcp_servers)
     hooks.on_recovery["data-flow labels"] = lambda old, database, _: _copy_labels(old, database)
-
-
-def problems(database: Path, agents: Sequence[AgentSpec]) -> Mapping[str, AgentProblem]:
-    from akshi_mesh.features.agents.service import problems_offline
-
-    return problems_offline(database, agents)
 
 
 def check_records(database: Database) -> list[tuple[str, str]]:
@@ -44,15 +34,3 @@ def _mark_mcp_servers(database: Database) -> list[str]:
     from akshi_mesh.features.agents.labels.restored import mark_mcp_servers
 
     return mark_mcp_servers(database)
-
-
-def print_log(session: Session, agent: str, *, follow: bool) -> None:
-    from akshi_mesh.features.agents.commands import logs
-
-    logs(session, agent, follow=follow)
-
-
-def note_changed(session: Session, *, thorough: bool) -> None:
-    from akshi_mesh.features.agents import commands
-
-    commands.note_changed(session, thorough=thorough)

@@ -13,12 +13,12 @@ import click
 from akshi_mesh.cli import output
 from akshi_mesh.cli.recovery import read_recovery_key
 from akshi_mesh.cli.session import Session
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.backups import folders, inventory, layout, operations, store
 from akshi_mesh.features.backups.health import SEALED_KEY_NOTE, TURN_ON, lacking_files
 from akshi_mesh.features.backups.operations import CopyDelivery, CopyResult
 from akshi_mesh.features.backups.settings import VERSION, CopyPermit, CopySettings
+from akshi_mesh.features.devices.hooks import stored_group
 from akshi_mesh.presentation import human
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import did_of
@@ -46,7 +46,7 @@ def turn_on(session: Session, to: Path | None, *, yes: bool, share_parts: bool |
     """
     session.require_home()
     home = session.home
-    group = home_hooks().devices.stored_group(home)
+    group = stored_group(home)
     previous = _settings_if_readable(session)
     folder = previous.folder if previous else ""
     if to:
@@ -236,6 +236,6 @@ def note_copies(session: Session) -> None:
     settings = _settings_if_readable(session)
     if settings is None:
         output.hint(f"to keep copies of this node on your other devices: {TURN_ON}")
-    elif home_hooks().devices.stored_group(session.home).id not in (None, settings.permit.recovery):
+    elif stored_group(session.home).id not in (None, settings.permit.recovery):
         output.note("this node has stopped making copies, because the group has another code")
         output.hint(TURN_ON)

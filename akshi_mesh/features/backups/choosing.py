@@ -13,7 +13,6 @@ import click
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.backups import operations, sealed, store
 from akshi_mesh.features.backups.label import CopyLabel
@@ -21,6 +20,7 @@ from akshi_mesh.features.backups.listing import held_devices
 from akshi_mesh.features.backups.operations import RemoteCopies
 from akshi_mesh.features.backups.sealed import CopyPart
 from akshi_mesh.features.backups.store import StoredCopy
+from akshi_mesh.features.devices.hooks import stored_group
 from akshi_mesh.presentation import human
 from akshi_mesh.process.home import Home, did_of
 from identity.errors import AkshiError
@@ -134,7 +134,7 @@ def restore_command(session: Session, copy: ChosenCopy) -> str:
 
 
 def _name_of(copy: ChosenCopy) -> str | None:
-    groups = map(home_hooks().devices.stored_group, copy.local_homes)
+    groups = map(stored_group, copy.local_homes)
     names = (group.names.get(copy.device) for group in groups)
     return next(filter(None, names), None)
 
@@ -157,7 +157,7 @@ def copy_of_device(session: Session, name: str, *, ask_owner: bool) -> ChosenCop
         UsageError: There is no such copy, it is invalid, or the choice is ambiguous.
     """
     session.require_home()
-    devices = held_devices(session.home, home_hooks().devices.stored_group(session.home), name)
+    devices = held_devices(session.home, stored_group(session.home), name)
     if not ask_owner:
         devices = devices[:1]
     copies = [copy for device in devices for copy in store.held_copies(session.home, device)]
@@ -213,7 +213,7 @@ def _ask_devices(session: Session, copy: ChosenCopy) -> list[RemoteCopies]:
     unasked: list[RemoteCopies] = []
     for home in copy.local_homes:
         with suppress(OperatorError, AkshiError):  # a broken neighbor must not block the restore
-            group = home_hooks().devices.stored_group(home)
+            group = stored_group(home)
             if copy.device in group.members:
                 others = set(group.members) - {copy.device, did_of(home).public_key}
                 unasked = [RemoteCopies(name) for name in sorted(map(group.name_of, others))]

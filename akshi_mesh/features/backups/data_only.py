@@ -19,7 +19,7 @@ import click
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import Client
-from akshi_mesh.context.home_hooks import CopiedNote, home_hooks
+from akshi_mesh.context.home_hooks import CopiedNote, HomeHooks
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups.copied_items import CopiedItems, read_items
 from akshi_mesh.features.backups.copied_notes import NotesRejected, choose_folder, files_in
@@ -108,7 +108,7 @@ def add_data(session: Session, backup: OpenedBackup, *, yes: bool) -> None:
         restored = RestoredItems(session.home, backup.did.public_key)
         preview = _Tally(is_preview=True, restored=restored)
         _preview_items(preview, node, backup.did.public_key, copied, agents)
-        _preview_notes(preview, session.home, backup, agents)
+        _preview_notes(session.home_hooks, preview, session.home, backup, agents)
         show = output.note if session.as_json else output.print_wrapped
         for item in preview.new:
             show(f"{item.kind} {item.description}")
@@ -197,7 +197,7 @@ def _details(item: memory.CopiedFact | schedules.CopiedSchedule) -> str:
 
 
 def _preview_notes(
-    tally: _Tally, home: Home, backup: OpenedBackup, agents: Sequence[AgentSpec]
+    hooks: HomeHooks, tally: _Tally, home: Home, backup: OpenedBackup, agents: Sequence[AgentSpec]
 ) -> None:
     saved = backup.contents.folders
     for folder in saved:
@@ -212,11 +212,11 @@ def _preview_notes(
             continue
         for path in files:
             relative = str(path.relative_to(source))
-            _offer_note(CopiedNote(path, root, relative, str(home.path), agents), tally)
+            _offer_note(hooks, CopiedNote(path, root, relative, str(home.path), agents), tally)
 
 
-def _offer_note(note: CopiedNote, tally: _Tally) -> None:
-    if (assistant := home_hooks().assistant) is None:
+def _offer_note(hooks: HomeHooks, note: CopiedNote, tally: _Tally) -> None:
+    if (assistant := hooks.assistant) is None:
         tally.left_out[_Kind.NOTE, "the assistant is not installed"] += 1
         return
     try:
@@ -232,7 +232,7 @@ def _offer_note(note: CopiedNote, tally: _Tally) -> None:
     if stored_path != note.below:
         description += f" (beside {exact(note.below)}, which differs and is kept)"
     key = note_key(note.root, note.below, note.source.stat().st_size)
-    tally.offer(_NewItem(_Kind.NOTE, description, partial(_offer_note, note)), key)
+    tally.offer(_NewItem(_Kind.NOTE, description, partial(_offer_note, hooks, note)), key)
 
 
 def _counts(tally: _Tally) -> dict[_Kind, int]:

@@ -16,11 +16,10 @@ from itertools import filterfalse, product
 from pathlib import Path
 
 from akshi_mesh.cli import output
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.node_process import ended_by_signals
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.load import placed
-from akshi_mesh.context.home_hooks import home_hooks
+from akshi_mesh.context.home_hooks import HomeHooks
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.backups import placing
 from akshi_mesh.features.backups.contents import FOLDERS, BackupContents, SavedFolder
@@ -124,7 +123,7 @@ def staging(home: Home) -> Iterator[Home]:
     home.create()
 
 
-def install(home: Home, staged: Home, options: RestoreOptions) -> Restored:
+def install(hooks: HomeHooks, home: Home, staged: Home, options: RestoreOptions) -> Restored:
     """Move the backup that was unpacked into `staged` to `home`. Call this inside `staging`.
 
     Raises:
@@ -146,14 +145,14 @@ def install(home: Home, staged: Home, options: RestoreOptions) -> Restored:
     notes += _repoint_grants(home, staged, contents, moves)
     damage = find_damage(staged)
     try:
-        tasks_held, database_notes = _prepare_database(staged, contents, options, moves)
+        tasks_held, database_notes = _prepare_database(hooks, staged, contents, options, moves)
     except DatabaseDamaged as failure:
         # This cannot wait for the owner's repair, or old tasks and pairings would be active.
         damage = damage or f"its database is damaged: {failure.why}"
         notes.append("the database had to be repaired before it could be restored")
-        findings = command_hooks().node.repair_database(staged)
+        findings = _repair_database(hooks, staged)
         notes += (finding.replace(str(staged.path), str(home.path)) for finding in findings)
-        tasks_held, database_notes = _prepare_database(staged, contents, options, moves)
+        tasks_held, database_notes = _prepare_database(hooks, staged, contents, options, moves)
     notes += database_notes
     _move_files(staged.path, home.path)
     return Restored(
@@ -241,12 +240,15 @@ def _repoint_grants(
 
 
 def _prepare_database(
-    staged: Home, contents: BackupContents, options: RestoreOptions, moves: Mapping[str, str]
+    hooks: HomeHooks,
+    staged: Home,
+    contents: BackupContents,
+    options: RestoreOptions,
+    moves: Mapping[str, str],
 ) -> tuple[int, list[str]]:
     """Run the restore hooks and pause unfinished tasks. Return their number, and any notes."""
     if not staged.database_path.exists():
         return 0, []
-    hooks = home_hooks()
     path = str(staged.database_path)
     with closing(Database.open(path, schemas=(*TASKS, *SCHEMA), durability="power")) as database:
         made = f"as it was at {human.when(contents.made_ms)}"
@@ -287,3 +289,15 @@ def _move_files(staged: Path, home: Path) -> None:
             output.note(f"renamed the existing {home / name} to {name}.before-{stamp}")
         (staged / name).rename(home / name)
         flush_path(home)
+
+
+def _repair_database(hooks: HomeHooks, home: Home) -> list[str]:
+    """Repair a database as `fsck --repair` does, and return the findings."""
+    from akshi_mesh.features.node.fsck import repair_store
+    from identity.envelope import NETWORK
+
+    network = NETWORK
+    if home.config_path.exists():  # the rest of the file may not be valid on this machine
+        network = ConfigEdit(home.config_path).get(("mesh", "network"), NETWORK)
+    report = repair_store(hooks, home.database_path, network=network, now_ms=wall_ms())
+    return [f"{finding['what']}: {finding['why']}" for finding in report["findings"]]

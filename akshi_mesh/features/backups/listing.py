@@ -13,13 +13,14 @@ import click
 from akshi_mesh.api.findings import passed, warned
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
-from akshi_mesh.context.home_hooks import StoredGroup, home_hooks
+from akshi_mesh.context.home_hooks import StoredGroup
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.backups import health, store
 from akshi_mesh.features.backups.health import TURN_ON, CopyHealth
 from akshi_mesh.features.backups.progress import FOLDER_KEY, CopyProgress
 from akshi_mesh.features.backups.sealed_files.store import SealedFileStore, count_missing
 from akshi_mesh.features.backups.settings import CopySettings
+from akshi_mesh.features.devices.hooks import stored_group
 from akshi_mesh.presentation import human
 from akshi_mesh.process.home import Home, did_of
 from akshi_mesh.process.machine_clock import wall_ms
@@ -71,7 +72,7 @@ def list_copies(session: Session) -> None:
 
 
 def _all_copies(home: Home) -> Iterator[CopyInfo]:
-    group = home_hooks().devices.stored_group(home)
+    group = stored_group(home)
     for device in store.devices_in(store.held_folder(home)):
         folder = store.folder_of(store.held_folder(home), device)
         is_frozen = device not in group.members
@@ -148,7 +149,7 @@ def held_devices(home: Home, group: StoredGroup, who: str) -> list[bytes]:
 def delete_copies(session: Session, who: str, *, yes: bool) -> None:
     """Delete the copies held for the device with the name or DID `who`, after confirmation."""
     session.require_home()
-    group = home_hooks().devices.stored_group(session.home)
+    group = stored_group(session.home)
     device, *others = held_devices(session.home, group, who)
     if others:
         dids = ", ".join(str(Did(key)) for key in (device, *others))
@@ -168,7 +169,7 @@ def note_held_copy(session: Session, did: str) -> None:
     """Before a device is removed, point out a copy here that could restore it instead."""
     device = Did.parse(did).public_key
     if copies := store.held_copies(session.home, device):
-        name = shlex.quote(home_hooks().devices.stored_group(session.home).name_of(device))
+        name = shlex.quote(stored_group(session.home).name_of(device))
         output.note(
             f"this device holds a copy of {name} from {human.when(copies[0].received_ms)}; to "
             f"bring it back instead of removing it, run: akshi-node restore --from {name}"
@@ -186,7 +187,7 @@ def findings(session: Session) -> "list[Finding]":
     if settings is None:
         problems = health.problems_without_copies(home, session.last_config().agents, wall_ms())
     else:
-        name_of = home_hooks().devices.stored_group(home).name_of
+        name_of = stored_group(home).name_of
         state = CopyHealth(CopyProgress.load(home, settings), name_of)
         problems = state.problems(wall_ms())
         if last := state.last_copy():

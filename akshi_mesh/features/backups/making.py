@@ -1,6 +1,6 @@
 """Make the next part of this node's copy: a full backup, or a differential backup.
 
-A subprocess (`packer.py`) reads and encrypts the files. The node then signs the result.
+A subprocess (`program/packer.py`) reads and encrypts the files. The node then signs the result.
 """
 
 import sys
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 PACK_TIMEOUT_S: Final = 3_600.0  # a ten-year-old home takes a minute on an idle machine
 # -P keeps the current directory out of `sys.path`. -I would also hide `pip install --user`.
-_PACKER: Final = (sys.executable, "-P", "-m", "akshi_mesh.features.backups.packer")
+_PACKER: Final = (sys.executable, "-P", "-m", "akshi_mesh.program.packer")
 EXIT_DAMAGED: Final = 65  # the packer's exit code for `NodeDamaged`
 
 

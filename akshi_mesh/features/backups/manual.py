@@ -48,7 +48,7 @@ def back_up_node(session: Session, file: Path, *, with_files: bool = True) -> No
         replacing(file) as target,
         output.progress("copying the node"),
         packing.take_snapshot(
-            home, config, reserve_bytes=reserve_bytes, with_files=with_files
+            session.home_hooks, home, config, reserve_bytes=reserve_bytes, with_files=with_files
         ) as snapshot,
     ):
         if snapshot.files and not with_files:
@@ -107,7 +107,7 @@ def restore_node(
     with open_backup(file, ask_backup) as content, installing.staging(session.home) as staged:
         with output.progress("restoring the node"):
             pieces.unpack(content, staged.path, str(file))
-        restored = installing.install(session.home, staged, options)
+        restored = installing.install(session.home_hooks, session.home, staged, options)
     report_restore(session, restored)
     output.note("never run the old home again: peers refuse two nodes with one key")
     fail_if_damaged(restored)

@@ -14,7 +14,7 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.config.edit import ConfigEdit
-from akshi_mesh.context.home_hooks import home_hooks
+from akshi_mesh.context.home_hooks import HomeHooks
 from akshi_mesh.features.backups import folders
 from akshi_mesh.features.backups.agent_databases import damaged_databases
 from akshi_mesh.features.backups.contents import FOLDERS_MAX, BackupContents, SavedFolder
@@ -40,6 +40,7 @@ _ENCODER_KEY: Final = ("embeddings", "model_path")
 
 @contextmanager
 def take_snapshot(
+    hooks: HomeHooks,
     home: Home,
     config: "Config",
     *,
@@ -62,16 +63,16 @@ def take_snapshot(
             shutil.rmtree(old, ignore_errors=True)
     with TemporaryDirectory(dir=scratch_in or home.cache_path, prefix="backup-") as folder:
         snapshot = HomeSnapshot(Path(folder), wall_ms(), copies_databases, reserve_bytes)
-        _add_databases(home, snapshot)
+        _add_databases(hooks, home, snapshot)
         _check_agent_databases(config, snapshot, checked_ms)
         _record_databases(home, config, snapshot)
-        _list_entry_files(home, snapshot)
+        _list_entry_files(hooks, home, snapshot)
         if with_files:
             _add_entry_files(home, snapshot)
         spellings = _add_config(home, config, snapshot)
         for path in _packages(home, config):
             snapshot.add(path, str(path.relative_to(home.path)))
-        _add_security(home, snapshot)
+        _add_security(hooks, home, snapshot)
         for path in (
             home.format_path,
             home.advisories_path,
@@ -109,11 +110,11 @@ def _record_databases(home: Home, config: "Config", snapshot: HomeSnapshot) -> N
         snapshot.found[DATABASE_PREFIX + agent.name] = [name] if name in added else []
 
 
-def _list_entry_files(home: Home, snapshot: HomeSnapshot) -> None:
+def _list_entry_files(hooks: HomeHooks, home: Home, snapshot: HomeSnapshot) -> None:
     path = (snapshot.scratch if snapshot.copies_databases else home.path) / home.database_path.name
     if path.exists():
         with closing(Database.read_only(str(path))) as database:
-            snapshot.files = home_hooks().files.to_back_up(database)
+            snapshot.files = hooks.files.to_back_up(database)
 
 
 def _add_entry_files(home: Home, snapshot: HomeSnapshot) -> None:
@@ -125,10 +126,10 @@ def _add_entry_files(home: Home, snapshot: HomeSnapshot) -> None:
         snapshot.entries.append(entry)
 
 
-def _add_security(home: Home, snapshot: HomeSnapshot) -> None:
+def _add_security(hooks: HomeHooks, home: Home, snapshot: HomeSnapshot) -> None:
     """Add `security/` without the API token, and with secrets that another machine can open."""
     # A warning about missing secrets is exempt from the limit of `leave_out`.
-    portable = home_hooks().secrets.write_portable(home, snapshot.scratch, snapshot.left_out.append)
+    portable = hooks.secrets.write_portable(home, snapshot.scratch, snapshot.left_out.append)
     for path in sorted(home.security.iterdir()):
         if path != home.token_path and path.name not in portable:
             snapshot.add(path, f"security/{path.name}")
@@ -207,7 +208,7 @@ def _add_deltachat_accounts(home: Home, snapshot: HomeSnapshot) -> None:
             snapshot.leave_out(f"the backup leaves out {folder}: its database kept changing")
 
 
-def _add_databases(home: Home, snapshot: HomeSnapshot) -> None:
+def _add_databases(hooks: HomeHooks, home: Home, snapshot: HomeSnapshot) -> None:
     """Add the databases of the node and its agents, and the code of unfinished tasks."""
     # Copy the node's database before the agents' databases. A task that finishes in between is
     # then paused after a restore. In the opposite order, it would count as finished although its
@@ -225,7 +226,7 @@ def _add_databases(home: Home, snapshot: HomeSnapshot) -> None:
             snapshot.add(path, str(path.relative_to(home.path)))
     _add_agent_databases(home, snapshot)
     if copy.exists():
-        _catch_up(home, copy)
+        _catch_up(hooks, home, copy)
     snapshot.add(copy if snapshot.copies_databases else home.database_path, copy.name)
 
 
@@ -266,7 +267,7 @@ def _check_agent_databases(config: "Config", snapshot: HomeSnapshot, checked_ms:
         snapshot.notes.append(f"the agents' databases were not checked: {missing}")
 
 
-def _catch_up(home: Home, copy: Path) -> None:
+def _catch_up(hooks: HomeHooks, home: Home, copy: Path) -> None:
     """Run the `on_backup` hooks, which update `copy`, the backup's copy of the node's database.
 
     The hooks bring over state that has changed in the live database since the copy was made.
@@ -275,7 +276,7 @@ def _catch_up(home: Home, copy: Path) -> None:
         closing(Database.read_only(str(home.database_path))) as database,
         closing(Database.open(str(copy), schemas=())) as copied,
     ):
-        for on_backup in home_hooks().on_backup:
+        for on_backup in hooks.on_backup:
             on_backup(database, copied)
 
 

@@ -7,7 +7,6 @@ from pathlib import Path
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import CommandFailed, OperatorError, UsageError
 from akshi_mesh.features.backups.agent_databases import damaged_databases
 from akshi_mesh.features.backups.choosing import ChosenCopy, point_to_better
@@ -20,6 +19,7 @@ from akshi_mesh.features.backups.placing import why_occupied, why_unsafe
 from akshi_mesh.features.client import operations as client_operations
 from akshi_mesh.features.deploy import operations as deploy_operations
 from akshi_mesh.features.grant import operations as grant_operations
+from akshi_mesh.features.inference.checks import local_routes
 from akshi_mesh.features.spend import operations as spend_operations
 from akshi_mesh.features.trust import operations as trust_operations
 from akshi_mesh.presentation import human
@@ -131,7 +131,7 @@ def _report(session: Session, restored: Restored) -> None:
         output.note(f"the node cannot start until you correct its configuration: {failure}")
         output.note("then check its trust entries, grants and tokens")
         return
-    if routes := home_hooks().inference.local_routes(config):
+    if routes := local_routes(config):
         output.note(
             f"these models were served by the old machine itself: {', '.join(routes)}; on another "
             "machine, install their servers or change their routes, and run: akshi-node doctor"

@@ -16,10 +16,8 @@ import click
 from akshi_mesh.api.errors import Damaged
 from akshi_mesh.cli import output
 from akshi_mesh.cli.background_node import start_node
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.model import parse_listen
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.errors import OperatorError, Refused, Unreachable, UsageError
 from akshi_mesh.features.backups import installing
@@ -40,6 +38,7 @@ from akshi_mesh.features.backups.report import (
 )
 from akshi_mesh.features.backups.sealed_files.unsealing import open_files
 from akshi_mesh.features.channels import operations as channel_operations
+from akshi_mesh.features.devices.hooks import stored_group
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.trust import operations as trust_operations
 from akshi_mesh.presentation import diagnostics
@@ -99,7 +98,7 @@ def restore_device(
             device=name,
             confirm=confirm,
         )
-        result = installing.install(home, staged, options)
+        result = installing.install(session.home_hooks, home, staged, options)
     restored = replace(session, home=home, config_path=None)
     if is_second_home:
         diagnostics.remember_node(home=home.path, config=None)
@@ -120,13 +119,15 @@ def _offer_start(restored: Session, *, yes: bool) -> None:
     if yes or not click.confirm("Start it now?", default=True, err=True):
         output.hint("akshi-node run --detach")
     elif start_node(restored, listen=None, is_quiet=True):
-        command_hooks().service.offer_boot(restored)
+        from akshi_mesh.features.service.offer import offer_boot
+
+        offer_boot(restored)
     else:
         raise Unreachable("restored the node, but could not start it", hint="akshi-node doctor")
 
 
 def _second_home(first: Home, device: bytes) -> Home:
-    name = home_hooks().devices.stored_group(first).names.get(device, "restored")
+    name = stored_group(first).names.get(device, "restored")
     return replace(first, path=first.path.with_name(f"{first.path.name}-{name}"))
 
 
@@ -138,7 +139,7 @@ def _data_only_hint(copy: ChosenCopy) -> str:
 
 def _refuse_live_or_removed(session: Session, copy: ChosenCopy) -> None:
     for local in copy.local_homes:
-        group = home_hooks().devices.stored_group(local)
+        group = stored_group(local)
         name = group.name_of(copy.device)
         if copy.device in group.removed:
             why = f"{name} was removed from your devices, so its key must never run again"
@@ -170,7 +171,7 @@ def _refuse_stolen(copy: ChosenCopy) -> None:
 def _still_has_phone(session: Session, staged: Home) -> bool:
     """Ask whether the copy's chats stay paired, if it has any."""
     read_config = replace(session, home=staged, config_path=None).last_config
-    channels = call_offline(staged, read_config, channel_operations.list_, {})
+    channels = call_offline(session.home_hooks, staged, read_config, channel_operations.list_, {})
     is_paired = any(channel.owner for channel in channels)
     question = "Do you still have the phone that it chats with?"
     return is_paired and click.confirm(question, default=None, err=True)
@@ -214,7 +215,7 @@ def _introduce(restored: Session, neighbors: Mapping[Did, Address]) -> None:
 
 
 def _note_old_machine(home: Home) -> None:
-    if len(home_hooks().devices.stored_group(home).members) > 1:
+    if len(stored_group(home).members) > 1:
         output.note(
             "if the old machine returns, it stands down when it meets a device that this node has "
             "reached; nothing else can stop it"

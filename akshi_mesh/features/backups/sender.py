@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
 import structlog
 import trio
 
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.backups import folders, making, sealed
 from akshi_mesh.features.backups.file_transfer import delivery
@@ -162,7 +161,7 @@ class CopySender:
     async def _find_destinations(self) -> bool:
         """Update `destinations`. Return False if the device group has another recovery code."""
         node = self._node
-        group = await trio.to_thread.run_sync(home_hooks().devices.stored_group, node.home)
+        group = await trio.to_thread.run_sync(node.home_hooks.devices.stored_group, node.home)
         is_ours = group.id in (None, self.settings.permit.recovery)
         keys = [key for key in group.members if key != node.me and node.trust.has_entry(key)]
         keys += [FOLDER_KEY] if self.settings.folder else []

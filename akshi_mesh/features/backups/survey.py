@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.features.backups import sealed, store
 from akshi_mesh.features.backups.operations import RemoteCopies
 from akshi_mesh.features.backups.stream_io import receive_exactly
@@ -28,7 +27,7 @@ _TIMES: Final = struct.Struct(">QQ")
 
 async def ask_devices(node: "NodeContext", device: bytes) -> list[RemoteCopies]:
     """Return what each member of the group, other than this node and `device`, holds of it."""
-    group = await trio.to_thread.run_sync(home_hooks().devices.stored_group, node.home)
+    group = await trio.to_thread.run_sync(node.home_hooks.devices.stored_group, node.home)
     peers = [key for key in group.members if key not in (node.me, device)]
     answers = {peer: RemoteCopies(group.name_of(peer)) for peer in peers}
 

@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator,
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
-from importlib import import_module
 from typing import Any, Final, NoReturn
 
 import structlog
@@ -62,7 +61,6 @@ CREATE TABLE IF NOT EXISTS clients_without_links (
 ) STRICT, WITHOUT ROWID
 """
 TABLES = (_CLIENTS, _NO_IMAGES, _NO_LINKS, PUSHES, RETIRED)
-GATEWAY: Final = "akshi_mesh.gateways.clients"
 PUSH_KEY: Final = b"akshi-mesh push 1"
 CLIENTS_MAX: Final = 256
 NAME_CHARACTERS_MAX: Final = 57  # agents see `client.NAME`, which is limited to 64
@@ -575,7 +573,11 @@ class ClientService:
         self._audit.note(AuditEvent.TRUST, subject=name, code=code, facts=facts)
 
 
-def build(node: NodeContext) -> ClientService:
+def build(
+    node: NodeContext, load_gateway: Callable[[], Callable[..., Awaitable[None]]]
+) -> ClientService:
+    """Build the service. `load_gateway` imports the server, which is a layer above."""
+
     async def serve(
         config: ClientsConfig,
         api: Api,
@@ -583,8 +585,8 @@ def build(node: NodeContext) -> ClientService:
         *,
         task_status: trio.TaskStatus[str],
     ) -> None:
-        server = await trio.to_thread.run_sync(import_module, GATEWAY)
-        await server.serve_clients(
+        serve_clients = await trio.to_thread.run_sync(load_gateway)
+        await serve_clients(
             config,
             api,
             clients,

@@ -13,11 +13,11 @@ import click
 from akshi_mesh.api.shapes import Done
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.features.dashboard import operations
 from akshi_mesh.features.dashboard.operations import DashboardLink, PairedBrowser
+from akshi_mesh.features.notify.notes import note_webhook
 from akshi_mesh.presentation import human
 
 DISPLAYS = ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")
@@ -34,7 +34,7 @@ def register(app: click.Group) -> None:
 
 def _show_removed(session: Session, done: Done, _: Given) -> None:
     session.answer(done, text=done["note"])
-    command_hooks().notify.note_webhook(session)
+    note_webhook(session)
 
 
 def dashboard(

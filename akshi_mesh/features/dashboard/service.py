@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from importlib import import_module
 from typing import Any, NoReturn, Protocol
 
 import structlog
@@ -21,7 +20,6 @@ from akshi_mesh.process.config_change import config_file, set_in_node
 from sandbox.pacing.signal import Signal
 
 TABLES = (BROWSERS,)
-GATEWAY = "akshi_mesh.gateways.dashboard.server"
 log = structlog.get_logger()
 
 
@@ -188,15 +186,18 @@ class DashboardService:
             has_ended.set()
 
 
-def build(node: NodeContext) -> DashboardService:
+def build(
+    node: NodeContext, load_gateway: Callable[[], Callable[..., Awaitable[None]]]
+) -> DashboardService:
+    """Build the service. `load_gateway` imports the server, which is a layer above."""
     pairings = Pairings(node.database, node.audit, urgent=node.reserve.urgent)
 
     async def serve(
         config: DashboardConfig, api: Api, *, task_status: trio.TaskStatus[Served]
     ) -> None:
         # Importing the pages takes 60 ms, so do it on first use and off the event loop.
-        server = await trio.to_thread.run_sync(import_module, GATEWAY)
-        await server.serve_dashboard(
+        serve_dashboard = await trio.to_thread.run_sync(load_gateway)
+        await serve_dashboard(
             config, api, cleaned=node.cleaned, pairings=pairings, task_status=task_status
         )
 

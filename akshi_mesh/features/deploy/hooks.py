@@ -1,11 +1,10 @@
-"""Revoke deploy permissions when trust ends, and show progress for `agents deploy`."""
+"""Revoke deploy permissions when trust ends."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from akshi_mesh.cli.session import Session
     from akshi_mesh.context.home_hooks import HomeHooks
     from akshi_mesh.process.disk_reserve import DiskReserve
     from sync.storage.database import Database
@@ -35,9 +34,3 @@ def _end_all_rights(database: Database, tables: frozenset[str]) -> str:
         "your denials may have been lost, so deployments need approval until you run `deploy "
         "allow` again"
     )
-
-
-def follow(session: Session, agent: str, wait_s: float) -> None:
-    from akshi_mesh.features.deploy import commands
-
-    commands.follow(session, agent, wait_s)

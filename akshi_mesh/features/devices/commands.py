@@ -9,7 +9,6 @@ from typing import Annotated
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.groups import CommandGroup
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.config.time_text import from_now_ms
@@ -17,6 +16,8 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.devices import operations, removal_commands
 from akshi_mesh.features.devices.operations import GroupDeviceInfo, GroupIdentity
 from akshi_mesh.features.invite import operations as invite_operations
+from akshi_mesh.features.invite.consent import use_relay
+from akshi_mesh.features.invite.reachability import offer_reachability
 from akshi_mesh.features.trust import operations as trust_operations
 from akshi_mesh.presentation import human
 from akshi_mesh.process.machine_clock import wall_ms
@@ -89,8 +90,8 @@ def add(
     identity = session.call(operations.check_add, name, paired=paired)
     founder = _founder(identity, own_name, other=name)
     if anywhere or relay:
-        command_hooks().invite.use_relay(session, relay, yes=yes)
-    command_hooks().invite.offer_reachability(
+        use_relay(session, relay, yes=yes)
+    offer_reachability(
         session, is_agreed=reachable, offers_relay=founder is not None, is_scripted=yes
     )
     addresses = tuple(address or ())
@@ -116,7 +117,9 @@ def _admit(
     host_only: bool,
 ) -> None:
     """Let `name` join: with an invitation that expires at `until_ms`, or else as a paired peer."""
-    key = command_hooks().backups.recovery_key_of_copies(session) if founder else None
+    from akshi_mesh.features.backups.automatic import recovery_key_of_copies
+
+    key = recovery_key_of_copies(session) if founder else None
     code = ""
     if key is None:  # only used with a founder
         code = format_recovery_code(secrets.token_bytes(SECRET_BYTES))
@@ -140,9 +143,13 @@ def _admit(
         addresses=addresses,
     )
     if not session.as_json:
-        command_hooks().backups.note_copies(session)
+        from akshi_mesh.features.backups.automatic import note_copies
+
+        note_copies(session)
     if made:
-        command_hooks().invite.print_invitation(session, made)
+        from akshi_mesh.features.invite.commands import print_device_invitation
+
+        print_device_invitation(session, made)
         return
     session.answer(done, text=done["note"])
     if host_only:
@@ -225,5 +232,5 @@ def relay(
 
     Example: akshi-node devices relay iroh://relay.example.net
     """
-    used = command_hooks().invite.use_relay(session, url, yes=yes)
+    used = use_relay(session, url, yes=yes)
     session.answer({"relay": url or used}, text=())

@@ -8,7 +8,6 @@ from typing import Annotated, Final
 import click
 
 from akshi_mesh.cli import output
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.recovery import read_recovery_key
 from akshi_mesh.cli.session import Session
@@ -86,7 +85,9 @@ def _agree(
     if retired:
         plan = session.call(operations.plan_removal, names, keep=keep, retired=True)
         for device in plan.removed:
-            command_hooks().backups.note_held_copy(session, device.did)
+            from akshi_mesh.features.backups.listing import note_held_copy
+
+            note_held_copy(session, device.did)
     _print_plan(plan)
     if plan.dropped and not yes:
         why = "a thief could have added the devices marked 'drop'"
@@ -140,7 +141,9 @@ def _print_next_steps(
     if plan.dropped:
         output.note("a dropped device leaves the group as soon as it reaches one of the others")
     for device in (*plan.removed, *plan.dropped):
-        command_hooks().journal.note_entries_of(session, device.did)
+        from akshi_mesh.features.journal.review_commands import note_entries_of
+
+        note_entries_of(session, device.did)
         try:
             reviews = session.call(operations.review, device.did)
         except OperatorError as failure:  # the removal itself has succeeded

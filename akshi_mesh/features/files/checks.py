@@ -11,7 +11,7 @@ from typing import Final
 from akshi_mesh.api.findings import failed, passed, warned
 from akshi_mesh.api.shapes import Finding
 from akshi_mesh.config.model import Config
-from akshi_mesh.context.home_hooks import StoredFile
+from akshi_mesh.context.home_hooks import HomeHooks, StoredFile
 from akshi_mesh.features.files.copies import StoredCopies
 from akshi_mesh.features.files.folder import DAMAGED, FileFolder, sizes_in
 from akshi_mesh.process.home import Home
@@ -23,7 +23,7 @@ _REMEDY: Final = "connect a peer that has the file, or restore a backup"
 
 
 def check_files(
-    home: Home, database: Database, *, hashes: bool, config: Config | None = None
+    hooks: HomeHooks, home: Home, database: Database, *, hashes: bool, config: Config | None = None
 ) -> tuple[list[Finding], list[str]]:
     """Return the findings, and the names of the lost files. `hashes` also sets those aside."""
     table = FileTable(database)
@@ -50,7 +50,7 @@ def check_files(
         checked = "hashes" if hashes else "sizes"
         why = f"{len(held) - len(findings)} of {len(held)} {checked} match"
         findings[SHOWN_MAX:] = [warned("files", why, "") if findings else passed("files", why)]
-    findings += _check_copies(table, StoredCopies(home, config or Config(), database))
+    findings += _check_copies(table, StoredCopies(hooks, home, config or Config(), database))
     if count := sum(not table.named(name) for name in sizes_in(folder.path)):
         why = f"{count} kept in {folder.path}, although damaged or without an entry"
         findings.append(warned("files", why, ""))

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from akshi_mesh.context.home_hooks import home_hooks
+from akshi_mesh.context.home_hooks import HomeHooks
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.errors import IdentityError
@@ -29,7 +29,8 @@ Holders = Mapping[FileRow, Sequence[bytes]]
 class StoredCopies:
     """Only the files that have a holder are in a result. Without a trust file, none has."""
 
-    def __init__(self, home: Home, config: "Config", database: Database) -> None:
+    def __init__(self, hooks: HomeHooks, home: Home, config: "Config", database: Database) -> None:
+        self._hooks = hooks
         self._home = home
         self._config = config
         self._db = database
@@ -58,7 +59,7 @@ class StoredCopies:
         if not self._db.value("SELECT 1 FROM journal_file_holders LIMIT 1"):
             return {}
         with suppress(IdentityError):
-            policy = home_hooks().trust.stored_policy(self._home, self._config, self._db)
+            policy = self._hooks.trust.stored_policy(self._home, self._config, self._db)
             copies = FileCopies(self._db, policy.may_sync)
             found = copies.holders(FileTable(self._db).select(condition))
             return {row: peers for row, peers in found if peers}

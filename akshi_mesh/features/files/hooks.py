@@ -13,13 +13,13 @@ if TYPE_CHECKING:
 
 
 def check(
-    home: Home, config: Config, database: Database, *, hashes: bool
+    hooks: HomeHooks, home: Home, config: Config, database: Database, *, hashes: bool
 ) -> tuple[list[Finding], list[str]]:
     from akshi_mesh.features.files.checks import check_files
 
     if not database.has_table("journal_files"):
         return [], []
-    return check_files(home, database, hashes=hashes, config=config)
+    return check_files(hooks, home, database, hashes=hashes, config=config)
 
 
 def fill(hooks: HomeHooks) -> None:

@@ -11,7 +11,6 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, ControlError, Denied
 from akshi_mesh.api.shapes import Finding
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.features.fleet import member_list, proposal, sites
 from akshi_mesh.features.fleet.founding import FleetPlan, found_fleet
 from akshi_mesh.features.fleet.host import TABLE, FleetHost
@@ -392,8 +391,8 @@ def build_offline(node: "StoppedNode") -> FleetService:
     @cache
     def opened_secrets() -> "SecretsPort":
         structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # a command has no log
-        found = home_hooks().secrets.open_broker(node)
-        home_hooks().proxy.use(node.config, found)
+        found = node.home_hooks.secrets.open_broker(node)
+        node.home_hooks.proxy.use(node.config, found)
         return found
 
     def addresses() -> tuple[Address, ...]:

@@ -6,10 +6,10 @@ from typing import Annotated
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.groups import CommandGroup
-from akshi_mesh.cli.hooks import command_hooks, require_assistant
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import CommandFailed, UsageError
+from akshi_mesh.features.devices.own_devices import has_others
 from akshi_mesh.features.inference import operations
 from akshi_mesh.features.inference.operations import RouteInfo, RouteTest
 
@@ -147,7 +147,7 @@ def check(
     Example: akshi-node models test anthropic
     """
     if assistant:
-        require_assistant().try_assistant(session, name, yes=yes)
+        session.require_assistant().try_assistant(session, name, yes=yes)
     else:
         _show_tests(session, session.call(operations.check, name))
 
@@ -179,7 +179,7 @@ def vectors(
 
 def _show_routes(session: Session, routes: Sequence[RouteInfo], _: Given) -> None:
     empty = "no models; add one: akshi-node models add PROVIDER"
-    if not routes and command_hooks().devices.has_others(session):
+    if not routes and has_others(session):
         empty += "; or use another device's models: akshi-node models add 'NODE/*'"
     routes = [*routes, *session.call(operations.transcription)]
     session.rows(routes, _route_row, empty=empty)

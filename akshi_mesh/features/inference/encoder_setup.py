@@ -15,13 +15,12 @@ from pathlib import Path
 from typing import Final
 
 from akshi_mesh.cli import output
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.providers.agents import ENCODER_FILES, TOKENIZER_FILE
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.inference.config import RouterConfig
+from akshi_mesh.features.node.commands import restart
 from akshi_mesh.process.config_change import changing, config_file
 from akshi_mesh.process.installer import run_installer
 
@@ -70,7 +69,7 @@ def set_up(session: Session, model: str | None) -> None:
         if route.gives_vectors:
             output.note(f"documents are searched with {route.name} until you remove that model")
     if edit.is_changed and session.home.is_held():
-        command_hooks().node.restart(session)
+        restart(session)
     result = {"model_path": str(directory), "file": str(path)}
     session.answer(result, text=f"semantic search now uses {directory.name}")
 
@@ -129,7 +128,9 @@ def _try(directory: Path) -> None:
     A broken model would prevent the node from starting.
     """
     try:
-        home_hooks().journal.load_encoder(directory).vectors(["A sentence."])
+        from akshi_mesh.features.journal.embeddings import OnnxEmbedder
+
+        OnnxEmbedder(directory).vectors(["A sentence."])
     except UsageError:
         raise
     except Exception as failure:  # tokenizers and onnxruntime share no exception class

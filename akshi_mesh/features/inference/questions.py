@@ -12,10 +12,8 @@ from typing import Any, Final
 import click
 
 from akshi_mesh.cli import output
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.secret_input import ask_value
 from akshi_mesh.cli.session import Session
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.inference import ollama, operations
 from akshi_mesh.features.inference.followed.dialog import add_followed
@@ -63,7 +61,7 @@ def add(session: Session, new: NewRoute) -> None:
         return
     added = add_route(session, new)
     _print_added(session, added)
-    if added.budget and _was_dialog(session, new, added) and (setup := command_hooks().assistant):
+    if added.budget and _was_dialog(session, new, added) and (setup := session.assistant):
         with suppress(click.Abort):  # the model was added regardless
             setup.offer_budget(session)
     _note_budgets(session, added)
@@ -136,7 +134,9 @@ def _note_environment(session: Session, new: NewRoute, url: Url) -> None:
         output.note(notice)
     if not is_loopback(url):
         with suppress(OperatorError):  # adding the route reports an invalid configuration
-            if notice := home_hooks().proxy.unused_notice(session.last_config()):
+            from akshi_mesh.features.proxy.environment import unused_proxy
+
+            if notice := unused_proxy(session.last_config()):
                 output.note(notice)
 
 

@@ -9,7 +9,6 @@ import structlog
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.config.model import Config
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.providers.agents import Transcriber
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.inference.clients import ModelClients
@@ -288,8 +287,8 @@ def build_offline(node: "StoppedNode") -> InferenceService:
     def connect() -> SecretsPort:
         # Silence logging, because the command prints errors itself.
         structlog.configure(logger_factory=structlog.ReturnLoggerFactory())
-        secrets = home_hooks().secrets.open_broker(node)
-        home_hooks().proxy.use(node.config, secrets)
+        secrets = node.home_hooks.secrets.open_broker(node)
+        node.home_hooks.proxy.use(node.config, secrets)
         return secrets
 
     def name_of(key: bytes) -> str | None:

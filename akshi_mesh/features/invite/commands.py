@@ -13,12 +13,13 @@ from akshi_mesh.cli import init, output
 from akshi_mesh.cli.background_node import POLL_S, start_node
 from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.groups import CommandGroup
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.needs import Needs, needs_of, rights_of_own_device
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import AllowOption, CapOption, Session, command
 from akshi_mesh.config.time_text import from_now_ms
 from akshi_mesh.errors import OperatorError, Unreachable, UsageError
+from akshi_mesh.features.discovery.offer import offer_lan
+from akshi_mesh.features.fleet.operations import LINE_PREFIX
 from akshi_mesh.features.invite import consent, operations, reachability
 from akshi_mesh.features.invite.invitation import Invitation
 from akshi_mesh.features.invite.operations import InvitationInfo, Joined
@@ -27,6 +28,7 @@ from akshi_mesh.process.paste import read_paste
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.errors import ELSEWHERE
 from akshi_mesh.transport.limits import THROUGH
+from identity.pasted import bare_code
 from sandbox.formats.hints import run_on
 from sandbox.formats.text_encoding import NotUtf8, decode_utf8
 
@@ -150,7 +152,7 @@ def invite(
         equal=equal,
     )
     if lan or (own_device and not session.as_json and any(map(_is_on_lan, made.addresses))):
-        command_hooks().discovery.offer_lan(session, is_agreed=lan)
+        offer_lan(session, is_agreed=lan)
     session.answer(made, text=made.line)
     if session.as_json:
         return
@@ -162,7 +164,7 @@ def invite(
 def print_device_invitation(session: Session, made: operations.NewInvitation) -> None:
     """Print the invitation that `devices add` created."""
     if not session.as_json and any(map(_is_on_lan, made.addresses)):
-        command_hooks().discovery.offer_lan(session, is_agreed=False)
+        offer_lan(session, is_agreed=False)
     session.answer(made, text=made.line)
     if not session.as_json:
         _print_ways(made, is_for_device=True)
@@ -254,13 +256,16 @@ def join(
     line = _read_invitation(typed)
     for_journals = {"--allow-erase": allow_erase, "--files": files, "--own-writers": own_writers}
     _check_kind(line, reachable=reachable, flags=[key for key, on in for_journals.items() if on])
-    if command_hooks().fleet.try_join(session, line, name, accept=accept, starts=start):
+    if bare_code(line).startswith(LINE_PREFIX):
+        from akshi_mesh.features.fleet.commands import join as join_fleet
+
+        join_fleet(session, line, name, accept, start)
         if anywhere:
             output.note("--anywhere has no effect, since a fleet uses no iroh relay")
         if all_writers:
             output.note("--all-writers has no effect, since a fleet's keepers relay its journals")
         if lan:
-            command_hooks().discovery.offer_lan(session, is_agreed=lan)
+            offer_lan(session, is_agreed=lan)
         return
     consent.check_flags(anywhere=anywhere, direct=direct)
     if all_writers and Invitation.parse(line).group:
@@ -298,10 +303,16 @@ def _prepare_device(session: Session, *, asks: bool, reachable: bool, needs_rela
 
 def _finish_device(session: Session, joined: Joined, *, asks: bool) -> None:
     if asks:
-        command_hooks().inference.offer_models(session)
-        command_hooks().service.offer_boot(session)
+        from akshi_mesh.features.inference.followed.dialog import offer_models
+
+        offer_models(session)
+        from akshi_mesh.features.service.offer import offer_boot
+
+        offer_boot(session)
     if not session.as_json:
-        command_hooks().backups.note_copies(session)
+        from akshi_mesh.features.backups.automatic import note_copies
+
+        note_copies(session)
         _print_device_steps(session, joined, was_asked=asks)
 
 
@@ -358,7 +369,7 @@ def _join_node(
         output.note(note)
     is_own = "a2a:*" in joined.may  # the only sign of an own-device invitation
     if lan or (is_own and not session.as_json and _is_on_lan(joined.address)):
-        command_hooks().discovery.offer_lan(session, is_agreed=lan)
+        offer_lan(session, is_agreed=lan)
     if not session.as_json:
         _print_next_steps(session, joined)
 
@@ -375,7 +386,7 @@ def _join_devices(
     for note in joined.notes:
         output.note(note)
     if lan or (not session.as_json and _is_on_lan(joined.address)):
-        command_hooks().discovery.offer_lan(session, is_agreed=lan)
+        offer_lan(session, is_agreed=lan)
     return joined
 
 

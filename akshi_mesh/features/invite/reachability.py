@@ -62,3 +62,13 @@ def offer_relay(session: Session) -> None:
         output.note(f"continuing without a relay: {failure}")
         if failure.hint:
             output.hint(failure.hint)
+
+
+def offer_reachability(
+    session: Session, *, is_agreed: bool, offers_relay: bool, is_scripted: bool
+) -> None:
+    """Ask how other devices may reach this one. `is_agreed` stands for `--reachable`."""
+    asks = may_ask(session, is_scripted=is_scripted)
+    offer_listening(session, is_agreed=is_agreed, asks=asks)
+    if asks and offers_relay:
+        offer_relay(session)

@@ -26,7 +26,6 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.readiness import Lack
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.features.mcp import pins
@@ -718,7 +717,7 @@ def build_offline(node: StoppedNode) -> McpService:
     def connected() -> Iterator[None]:
         before = structlog.get_config()
         structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # a command has no log
-        home_hooks().proxy.use(node.config, home_hooks().secrets.open_broker(node))
+        node.home_hooks.proxy.use(node.config, node.home_hooks.secrets.open_broker(node))
         try:
             yield
         finally:

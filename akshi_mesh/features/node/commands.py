@@ -16,7 +16,6 @@ from akshi_mesh.api.findings import report_of
 from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import operation_command
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.in_flight import note_in_flight_calls
 from akshi_mesh.cli.journal_rows import scope_of, shares_of
 from akshi_mesh.cli.output import progress
@@ -93,7 +92,9 @@ def status(
     Example: akshi-node status
     """
     if approvals:
-        command_hooks().approvals.print_open(session)
+        from akshi_mesh.features.approvals.commands import list_approvals
+
+        list_approvals(session)
         return
     try:
         now = present_status(session)
@@ -132,7 +133,9 @@ def status(
     if now["agents"]:
         _note_unready_agents(now["agents"])
         _note_failed_logins(now["agents"])
-        command_hooks().agents.note_changed(session, thorough=False)
+        from akshi_mesh.features.agents.commands import note_changed
+
+        note_changed(session, thorough=False)
 
 
 def _note_kept_database(path: Path | str | None) -> None:
@@ -321,7 +324,9 @@ def restart(
 
     # After an upgrade, the running node may be too old for this operation, or for the next one.
     with contextlib.suppress(NotFound):
-        command_hooks().agents.note_changed(session, thorough=True)
+        from akshi_mesh.features.agents.commands import note_changed
+
+        note_changed(session, thorough=True)
     node = session.node()
     check_old_peers(node.call(operations.status), is_agreed=yes)
     began_s = time.monotonic()
@@ -428,7 +433,9 @@ def logs(
     Example: akshi-node logs --follow
     """
     if agent is not None:
-        command_hooks().agents.print_log(session, agent, follow=follow)
+        from akshi_mesh.features.agents.commands import logs as agent_logs
+
+        agent_logs(session, agent, follow=follow)
         return
     session.require_home()
     path = session.home.log_path
@@ -506,14 +513,20 @@ def fsck(
         else:
             if repair:
                 now_ms = time.time_ns() // 1_000_000
-                report = repair_store(session.home.database_path, network=network, now_ms=now_ms)
+                report = repair_store(
+                    session.home_hooks, session.home.database_path, network=network, now_ms=now_ms
+                )
             else:
-                report = check_store(session.home.database_path, network=network)
+                report = check_store(
+                    session.home_hooks, session.home.database_path, network=network
+                )
             if recover:
                 report["findings"] += _recover(session, recover, report)
             if compact and session.home.database_path.exists():
                 report["findings"].append(_compact(session.home.database_path, report))
-            report["findings"] += check_entry_files(session.home, config, hashes)[0]
+            report["findings"] += check_entry_files(
+                session.home_hooks, session.home, config, hashes
+            )[0]
             found = check_databases_offline(session.home, minimum=config.sandbox.for_workers)
             report = report_of([*check_presence(session.home), *report["findings"], *found])
     print_report(session, report, what="fsck")
@@ -534,8 +547,10 @@ def _recover(session: Session, aside: Path, checked: "CheckReport") -> "list[Fin
     # A gap in the audit log is permanent, so other failures do not prevent a recovery.
     if any(finding["remedy"] == REPAIR for finding in checked["findings"]):
         raise Refused(f"cannot add entries, because {path.name} is damaged", hint=REPAIR)
-    erasers = partial(stored_erasers, session.home, config)
-    return recover_entries(path, aside, network=config.mesh.network, erasers=erasers)
+    erasers = partial(stored_erasers, session.home_hooks, session.home, config)
+    return recover_entries(
+        session.home_hooks, path, aside, network=config.mesh.network, erasers=erasers
+    )
 
 
 def _compact(path: Path, checked: "CheckReport") -> "Finding":

@@ -14,13 +14,12 @@ from typing import TYPE_CHECKING, Annotated
 
 from akshi_mesh.api.findings import failed, passed, report_of, warned
 from akshi_mesh.api.readiness import FAILING, describe_readiness, lacks_of, readiness
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Argument
 from akshi_mesh.cli.peer_rows import describe_peer, gap_hints, older_release, remedy_of
 from akshi_mesh.cli.session import Session, print_report
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import OperatorError, Refused
+from akshi_mesh.features.inference.checks import findings as model_findings
 from akshi_mesh.features.node import network_checks, operations
 from akshi_mesh.features.node.machine_checks import (
     TIME_FORMAT,
@@ -38,6 +37,8 @@ from akshi_mesh.process.home import shared_cache
 from identity.errors import AkshiError
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from akshi_mesh.api.shapes import AgentInfo, Finding, PeerInfo
     from akshi_mesh.config.model import Config
     from akshi_mesh.features.node.operations import IsolationInfo
@@ -117,23 +118,58 @@ def _findings(session: Session) -> "Iterator[Finding]":
     else:
         yield check_config(config)
         yield from network_checks.certificate_findings(config)
-        yield from home_hooks().inference.findings(config)
-        if notice := home_hooks().proxy.unused_notice(config):
+        yield from model_findings(config)
+        from akshi_mesh.features.proxy.environment import unused_proxy
+
+        if notice := unused_proxy(config):
             yield passed("proxy", notice)
         yield from _labels(session, config)
     yield from _isolation(config)
     yield from check_advisories(session.home, config)
     if session.home.exists:
-        yield from home_hooks().service.findings(session.home, config)
+        from akshi_mesh.features.service.commands import findings as service_findings
+
+        yield from service_findings(session.home, config)
     yield from _running(session, config)
     if session.home.exists:
-        hooks = command_hooks()
-        checks = [hooks.fleet.findings, hooks.devices.findings]
-        if hooks.assistant:
-            checks.append(hooks.assistant.channel_findings)
-        for check in (*checks, hooks.backups.findings):
+        checks = [_fleet_findings, _device_findings]
+        if session.assistant:
+            checks.append(session.assistant.channel_findings)
+        for check in (*checks, _backup_findings):
             with suppress(OperatorError, AkshiError, OSError):  # an earlier finding has the cause
                 yield from check(session)
+
+
+def _device_findings(session: Session) -> "Sequence[Finding]":
+    from akshi_mesh.features.devices import operations as devices
+
+    if not session.home.is_held():
+        return []
+    has_declined = session.last_config().mesh.reachable is False
+    found = []
+    for route in session.call(devices.routes):
+        # Not a failure, because these devices do reach each other while the third one is on.
+        finding: Finding = {"what": "devices", "ok": True, "why": route.why, "remedy": route.remedy}
+        if route.is_own and not has_declined:
+            finding["is_warning"] = True
+        found.append(finding)
+    removals = session.call(devices.removals)
+    found += [warned("devices", notice.why, notice.remedy) for notice in removals]
+    return found
+
+
+def _fleet_findings(session: Session) -> "Sequence[Finding]":
+    from akshi_mesh.features.fleet import operations as fleet
+    from identity.files import load_trust
+
+    return session.call(fleet.findings) if load_trust(session.home.path).fleets else []
+
+
+def _backup_findings(session: Session) -> "Sequence[Finding]":
+    from akshi_mesh.features.backups import listing
+    from akshi_mesh.features.backups.generations import notices
+
+    return [*notices.findings(session.home_hooks, session.home), *listing.findings(session)]
 
 
 def _labels(session: Session, config: "Config") -> "Iterator[Finding]":
@@ -245,7 +281,7 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
     try:
         status = present_status(session)
     except NoNode:
-        if config and config.agents and not home_hooks().backups.stood_down(session.home):
+        if config and config.agents and not session.home_hooks.backups.stood_down(session.home):
             why = "not running, so no agent answers and no reminder is sent"
             yield warned("node", why, NoNode.hint)
         else:

@@ -20,7 +20,7 @@ import trio
 from akshi_mesh.api.findings import failed, passed, report_of
 from akshi_mesh.api.shapes import CheckReport, Finding
 from akshi_mesh.config.model import Config
-from akshi_mesh.context.home_hooks import home_hooks
+from akshi_mesh.context.home_hooks import HomeHooks
 from akshi_mesh.features.node.salvage import finding_of, salvage
 from akshi_mesh.process.home import Home
 from sandbox.agents.databases import Databases, agents_with_database
@@ -36,7 +36,7 @@ REPAIR = "akshi-node fsck --repair"
 PAGES_SHOWN_MAX = 5
 
 
-def check_store(path: Path, *, network: str) -> CheckReport:
+def check_store(hooks: HomeHooks, path: Path, *, network: str) -> CheckReport:
     """Check the node database at `path` without repairing it.
 
     Raises:
@@ -47,14 +47,14 @@ def check_store(path: Path, *, network: str) -> CheckReport:
     findings: list[Finding] = []
     try:
         with _opened(path) as database:
-            for finding in find_in_store(database, network=network):
+            for finding in find_in_store(hooks, database, network=network):
                 findings.append(finding)
     except DatabaseDamaged as damage:
         findings.append(failed("journals" if findings else "store", damage.why, REPAIR))
     return report_of(findings)
 
 
-def find_in_store(reader: Database, *, network: str) -> Iterator[Finding]:
+def find_in_store(hooks: HomeHooks, reader: Database, *, network: str) -> Iterator[Finding]:
     """Check every page, journal, audit record and approval, and yield the findings.
 
     Raises:
@@ -65,30 +65,32 @@ def find_in_store(reader: Database, *, network: str) -> Iterator[Finding]:
     if not pages:
         yield passed("pages", "all checksums match")
     yield from map(_journal, check_journals(reader, network=network).shown)
-    wrong = home_hooks().audit.check(reader)
+    wrong = hooks.audit.check(reader)
     # Offer no repair: it could not restore an audit record, and must not hide the loss.
     yield from (failed("audit", why, remedy="") for why in wrong[:PAGES_SHOWN_MAX])
     if not wrong:
         yield passed("audit", "all records verified")
     # An unreadable row approves nothing; the agent asks again.
-    lost = home_hooks().approvals.check(reader)
+    lost = hooks.approvals.check(reader)
     yield from (failed("approvals", why, remedy="") for why in lost[:PAGES_SHOWN_MAX])
-    for why, remedy in home_hooks().agents.check_records(reader):
+    for why, remedy in hooks.agents.check_records(reader):
         yield failed("records of agents", why, remedy)
 
 
-def check_entry_files(home: Home, config: Config, hashes: bool) -> tuple[list[Finding], list[str]]:
+def check_entry_files(
+    hooks: HomeHooks, home: Home, config: Config, hashes: bool
+) -> tuple[list[Finding], list[str]]:
     """Return the findings about the files of entries, and the names of those that are lost."""
     if home.database_path.exists():
         with (
             contextlib.suppress(DatabaseDamaged),  # the check of the database reports it
             contextlib.closing(Database.read_only(str(home.database_path))) as database,
         ):
-            return home_hooks().files.check(home, config, database, hashes=hashes)
+            return hooks.files.check(hooks, home, config, database, hashes=hashes)
     return [], []
 
 
-def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
+def repair_store(hooks: HomeHooks, path: Path, *, network: str, now_ms: int) -> CheckReport:
     """Repair the node database, keeping all intact data. The caller must hold the home's lock.
 
     `now_ms` goes into the name under which a corrupt file is kept. The report lists what was kept
@@ -109,7 +111,7 @@ def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
                 )
     except DatabaseDamaged as damage:  # fall back to salvaging rows into a new file
         is_log_lost = isinstance(damage, LogLost)
-    return report_of(salvage(path, network=network, now_ms=now_ms, is_log_lost=is_log_lost))
+    return report_of(salvage(hooks, path, network=network, now_ms=now_ms, is_log_lost=is_log_lost))
 
 
 @contextlib.contextmanager

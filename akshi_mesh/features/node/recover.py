@@ -8,7 +8,7 @@ from pathlib import Path
 from akshi_mesh.api.findings import lost, passed, warned
 from akshi_mesh.api.shapes import Finding
 from akshi_mesh.config.model import Config
-from akshi_mesh.context.home_hooks import home_hooks
+from akshi_mesh.context.home_hooks import HomeHooks
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.node.salvage import (
     GARBLED,
@@ -17,7 +17,6 @@ from akshi_mesh.features.node.salvage import (
     unreadable_logs,
 )
 from akshi_mesh.process.home import Home, did_of
-from akshi_mesh.storage.tables import TABLES
 from identity.files import load_trust
 from sync.journal.check import kept_membership, salvage_journals
 from sync.journal.merge import MayErase
@@ -25,13 +24,12 @@ from sync.journal.tables.tombstones import OWNER
 from sync.storage.database import Database
 
 
-def stored_erasers(home: Home, config: Config, database: Database) -> MayErase:
+def stored_erasers(hooks: HomeHooks, home: Home, config: Config, database: Database) -> MayErase:
     """Return a rule that bars the nodes that are revoked, or no longer trusted.
 
     A stopped node does not evaluate grants. The erasures of their holders stay unapplied until the
     running node judges them.
     """
-    hooks = home_hooks()
     policy = hooks.trust.stored_policy(home, config, database)
     group = hooks.devices.stored_group(home)
     trust = load_trust(home.path)
@@ -46,7 +44,12 @@ def stored_erasers(home: Home, config: Config, database: Database) -> MayErase:
 
 
 def recover_entries(
-    path: Path, aside: Path, *, network: str, erasers: Callable[[Database], MayErase]
+    hooks: HomeHooks,
+    path: Path,
+    aside: Path,
+    *,
+    network: str,
+    erasers: Callable[[Database], MayErase],
 ) -> list[Finding]:
     """Copy missing entries from `aside` to the database at `path`, if valid and not erased.
 
@@ -58,16 +61,16 @@ def recover_entries(
     hint = f"choose a file named {path}.damaged-NUMBER"
     if not aside.is_file() or aside.resolve() == path.resolve():
         raise UsageError(f"{aside} is not a database that was set aside", hint=hint)
-    with closing(Database.open(str(path), schemas=TABLES)) as database:
+    with closing(Database.open(str(path), schemas=hooks.tables())) as database:
         try:
             with closing(Database.unverified(str(aside))) as old, database.transaction(fsync=True):
-                return _add_entries(old, database, network, erasers(database))
+                return _add_entries(hooks, old, database, network, erasers(database))
         except GARBLED as damage:
             raise UsageError(f"could not recover any entries: {damage}", hint=hint) from damage
 
 
 def _add_entries(
-    old: Database, database: Database, network: str, may_erase: MayErase
+    hooks: HomeHooks, old: Database, database: Database, network: str, may_erase: MayErase
 ) -> list[Finding]:
     require_journal_columns(old, database)
     with suppress(*GARBLED):  # the tombstones then count as missing entries
@@ -92,12 +95,12 @@ def _add_entries(
             findings.append(passed(log.title, why))
     findings += unreadable_logs(found)
     if added:
-        for what, on_recovery in home_hooks().on_recovery.items():
+        for what, on_recovery in hooks.on_recovery.items():
             try:
                 on_recovery(old, database, added.keys())
             except GARBLED as damage:
                 findings.append(lost(what, str(damage)))
-        findings += take_precautions(database, {"consumer_handled"})
+        findings += take_precautions(hooks, database, {"consumer_handled"})
     return findings or [passed("recovery", f"{old.path} has no journals")]
 
 

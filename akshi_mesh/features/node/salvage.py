@@ -21,7 +21,7 @@ import apsw
 
 from akshi_mesh.api.findings import lost, passed, warned
 from akshi_mesh.api.shapes import Finding
-from akshi_mesh.context.home_hooks import home_hooks
+from akshi_mesh.context.home_hooks import HomeHooks
 from identity.files import flush_path
 from identity.log_counter import counter_path
 from sync.errors import DatabaseDamaged
@@ -60,19 +60,20 @@ _OPTIONAL_TABLES = (
 )
 
 
-def salvage(path: Path, *, network: str, now_ms: int, is_log_lost: bool = False) -> list[Finding]:
+def salvage(
+    hooks: HomeHooks, path: Path, *, network: str, now_ms: int, is_log_lost: bool = False
+) -> list[Finding]:
     """Rebuild the database at `path`, keep the old file beside it, and report what was kept."""
-    from akshi_mesh.storage.tables import TABLES  # imports every service, which would be a cycle
-
+    schemas = hooks.tables()
     fresh_path = path.with_name(f"{path.name}.fresh")
     unverified = _unverified_tables(path)
     _delete(fresh_path)
     try:
-        journals = _copy_whole(path, fresh_path, TABLES, network)
+        journals = _copy_whole(path, fresh_path, schemas, network)
     except GARBLED:
         journals = None
         _delete(fresh_path)
-    fresh = Database.open(str(fresh_path), schemas=TABLES)
+    fresh = Database.open(str(fresh_path), schemas=schemas)
     with closing(fresh), fresh.transaction(fsync=True):
         tables = [table for table in _tables(fresh) if table not in _SIGNED_TABLES]
         incomplete: set[str] = set()
@@ -83,7 +84,7 @@ def salvage(path: Path, *, network: str, now_ms: int, is_log_lost: bool = False)
             if _has_schema(path):
                 incomplete, journals = _copy_rows(path, fresh, tables, network)
             else:
-                with _gathered(path, TABLES) as (gathered, not_found):
+                with _gathered(path, schemas) as (gathered, not_found):
                     incomplete, journals = _copy_rows(gathered, fresh, tables, network)
                 incomplete |= not_found.intersection(tables)
                 unverified = set(tables)
@@ -92,11 +93,11 @@ def salvage(path: Path, *, network: str, now_ms: int, is_log_lost: bool = False)
         discard_index(fresh)  # no signature covers it
         findings = [_describe(fresh, table, incomplete, unverified) for table in tables]
         findings += journals
-        findings += [warned("audit", why, "") for why in home_hooks().audit.check(fresh)[:1]]
+        findings += [warned("audit", why, "") for why in hooks.audit.check(fresh)[:1]]
         if is_log_lost:  # any table may lack rows
             incomplete = set(tables)
             findings.append(lost("latest changes", f"lost with {path.name}-wal"))
-        findings += take_precautions(fresh, incomplete | unverified)
+        findings += take_precautions(hooks, fresh, incomplete | unverified)
     aside = path.with_name(f"{path.name}.damaged-{now_ms}")
     for source, target in ((path, aside), (fresh_path, path)):
         for old, new in zip(_with_logs(source), _with_logs(target), strict=True):
@@ -108,9 +109,9 @@ def salvage(path: Path, *, network: str, now_ms: int, is_log_lost: bool = False)
     return [*findings, passed("damaged file", f"kept as {aside}")]
 
 
-def take_precautions(database: Database, tables: set[str]) -> list[Finding]:
+def take_precautions(hooks: HomeHooks, database: Database, tables: set[str]) -> list[Finding]:
     """Have features halt whatever relies on `tables`, which may be incomplete or wrong."""
-    halted = (on_loss(database, frozenset(tables)) for on_loss in home_hooks().on_loss)
+    halted = (on_loss(database, frozenset(tables)) for on_loss in hooks.on_loss)
     return [warned("precaution", why, "") for why in halted if why]
 
 

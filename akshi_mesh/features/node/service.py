@@ -494,7 +494,7 @@ class NodeService:
         """
         findings = await trio.to_thread.run_sync(self._check_store)
         of_files, lost = await trio.to_thread.run_sync(
-            check_entry_files, self._home, self._node.config, hashes
+            check_entry_files, self._node.home_hooks, self._home, self._node.config, hashes
         )
         for name in lost:
             with self._node.database.transaction():
@@ -506,7 +506,9 @@ class NodeService:
 
     def _check_store(self) -> list[Finding]:
         with closing(self._node.database.reader()) as reader:
-            findings = list(find_in_store(reader, network=self._node.config.mesh.network))
+            findings = list(
+                find_in_store(self._node.home_hooks, reader, network=self._node.config.mesh.network)
+            )
         for finding in findings:
             if finding["remedy"] == REPAIR:
                 finding["remedy"] = f"akshi-node stop, then: {REPAIR}"

@@ -9,12 +9,6 @@ if TYPE_CHECKING:
     from sandbox.ports import SecretsPort
 
 
-def unused_notice(config: Config) -> str | None:
-    from akshi_mesh.features.proxy.environment import unused_proxy
-
-    return unused_proxy(config)
-
-
 def use(config: Config, secrets: SecretsPort) -> None:
     from akshi_mesh.features.proxy.service import use_config
 

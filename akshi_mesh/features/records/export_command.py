@@ -129,7 +129,7 @@ def _reader(session: Session) -> AbstractContextManager[Callable[..., Any]]:
         return nullcontext(session.call)
     from akshi_mesh.context.stopped_node import reading_offline
 
-    return reading_offline(session.home, session.last_config)
+    return reading_offline(session.home_hooks, session.home, session.last_config)
 
 
 def _read(session: Session, journal: str, triples: Sequence[Any], result: RecordExport) -> None:

@@ -16,7 +16,6 @@ from akshi_mesh.cli.arguments import given_json, given_text
 from akshi_mesh.cli.conversations import Device, expiry_of, require_name, shown_name, title_of
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.groups import CommandGroup
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.cli.shortened import Before, note_shortened, page_at, same_command
@@ -189,7 +188,9 @@ def send(
         wait_s=min(wait_s, FIRST_POLL_S) if wait else 0.0,
     )
     if task["peer"].startswith("@") and not task["final"]:  # no pool member has been assigned yet
-        command_hooks().fleet.note_unused_tag(session, task["peer"][1:], did="")
+        from akshi_mesh.features.fleet.commands import note_unused_tag
+
+        note_unused_tag(session, task["peer"][1:], did="")
     if wait:
         follow(session, task, timeout, saving, stream=stream)
     else:

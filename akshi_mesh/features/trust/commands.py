@@ -13,7 +13,6 @@ from akshi_mesh.api.shapes import Done
 from akshi_mesh.cli import output
 from akshi_mesh.cli.arguments import given_file
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
@@ -46,9 +45,13 @@ def _show_added(session: Session, trusted: operations.TrustedInfo, given: Given)
         )
     if trusted.kind == "fleet":
         for tag in given["tags"] or ():
-            command_hooks().fleet.note_unused_tag(session, tag, did=trusted.did)
+            from akshi_mesh.features.fleet.commands import note_unused_tag
+
+            note_unused_tag(session, tag, did=trusted.did)
     if any(given[limit] is not None for limit in ("spend", "rate", "until_ms")):
-        command_hooks().devices.note_restricted(session, trusted.name or trusted.did)
+        from akshi_mesh.features.devices.notes import note_restricted
+
+        note_restricted(session, trusted.name or trusted.did)
     agents = _agents_here(session) if rights else []
     for missing in _unknown_agents(rights, agents):
         output.note(f"no agent named {missing!r} on this node; there are: {', '.join(agents)}")
@@ -241,7 +244,9 @@ def remove(
     if undo_after is not None:
         if approves or (right, tag, cap) != (None, None, None):
             raise UsageError("--undo-after removes the whole node, and takes only --yes")
-        command_hooks().journal.remove_writer(session, who, undo_after, yes=yes)
+        from akshi_mesh.features.journal.removal_command import remove_writer
+
+        remove_writer(session, who, undo_after, yes=yes)
         return
     if "/" in who:
         why = f"could not remove {who[:80]!r}: a node that another has invited needs --undo-after"
@@ -251,7 +256,9 @@ def remove(
         session.answer({"removed": who}, text=f"no longer trusted: {who}")
     else:
         session.answer({"removed": part, "from": who}, text=f"{who}: {done['note']}")
-    command_hooks().devices.note_restricted(session, who)
+    from akshi_mesh.features.devices.notes import note_restricted
+
+    note_restricted(session, who)
 
 
 def revoked(
@@ -276,7 +283,9 @@ def revoked(
         raise UsageError(f"{file}: not a revocation; expected a node's revocation.cbor file")
     did = session.call(operations.revoked, data).did
     session.answer({"revoked": did}, text=f"permanently revoked: {did}")
-    command_hooks().journal.note_entries_of(session, did)
+    from akshi_mesh.features.journal.review_commands import note_entries_of
+
+    note_entries_of(session, did)
 
 
 def _show_accepted(session: Session, _: Done, given: Given) -> None:

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.options import NO_EXPIRY
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.link_limit import check_room
 from akshi_mesh.features.trust import former_peers, members, self_tags
 from akshi_mesh.features.trust.manager import Grants, TrustManager
@@ -536,7 +535,7 @@ def build_offline(node: "StoppedNode") -> TrustService:
     Changes are written to disk, and take effect when the node next starts.
     """
     database = node.database
-    withdraw = partial(home_hooks().grant.withdraw, node)
+    withdraw = partial(node.home_hooks.grant.withdraw, node)
 
     def keep_proof(author: bytes, proof: bytes) -> None:
         database.create(TABLES)
@@ -593,7 +592,7 @@ def _withdraw_of_removed(
     for trusted in before:
         if after.get(trusted.public_key) is None:
             withdraw(trusted.public_key)
-            for on_untrust in home_hooks().on_untrust:
+            for on_untrust in node.home_hooks.on_untrust:
                 on_untrust(node.database, trusted.public_key, node.reserve)
 
 

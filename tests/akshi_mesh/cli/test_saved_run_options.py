@@ -15,6 +15,7 @@ from akshi_mesh.cli import keep
 from akshi_mesh.cli.session import Session
 from akshi_mesh.features.node import network_checks
 from akshi_mesh.process.home import Home
+from akshi_mesh.program import wiring
 from akshi_mesh.program.main import main
 from testnet.processes import COMMAND
 from tests.akshi_mesh.process.command_runner import LIMIT_S, typed
@@ -36,7 +37,7 @@ def mesh_of(home):
 def session(tmp_path, monkeypatch):
     monkeypatch.setattr(keep.os, "environ", dict(keep.os.environ))
     assert main(["init", "--home", str(tmp_path / "home")]) == 0
-    return Session(Home(tmp_path / "home"), None, False, None)
+    return Session(Home(tmp_path / "home"), None, False, wiring=wiring)
 
 
 def started(session, *, listen=None, peers=(), **flags):

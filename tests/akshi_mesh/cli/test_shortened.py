@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from akshi_mesh.features.journal import operations as journal
-from akshi_mesh.storage.tables import TABLES
+from akshi_mesh.tables import TABLES
 from identity.keys import SigningKey
 from sync.journal.entry import LogName
 from sync.journal.store import JournalStore

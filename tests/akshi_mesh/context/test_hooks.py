@@ -5,9 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.cli.hooks import command_hooks
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.providers import Providers
+from akshi_mesh.program.hook_providers import home_hooks
 from sync.hook import Hook
 
 FEATURES = Path(__file__).parents[3] / "akshi_mesh" / "features"
@@ -24,10 +23,9 @@ def test_hook_uses_default_until_filled_and_can_be_filled_only_once():
     assert hook("budget") == "BUDGET"
 
 
-@pytest.mark.parametrize("get_hooks", [home_hooks, command_hooks])
-def test_every_provider_is_the_hooks_module_of_its_feature(get_hooks):
-    hooks = get_hooks()
-    features = type(hooks).__annotations__
+def test_every_provider_is_the_hooks_module_of_its_feature():
+    hooks = home_hooks()
+    features = type(hooks).__annotations__.keys() - {"tables", "build_offline"}
     assert features
     for feature in features:
         assert getattr(hooks, feature).__name__.endswith(f".{feature}.hooks")

@@ -9,6 +9,7 @@ import trio
 from akshi_mesh.api.operation import OWNER, Operation
 from akshi_mesh.cli.session import Session
 from akshi_mesh.process.home import Home
+from akshi_mesh.program import wiring
 
 
 def session_over(
@@ -20,4 +21,4 @@ def session_over(
         return trio.run(operation.run, service, OWNER, operation.bind(*args, **kwargs))
 
     monkeypatch.setattr(Session, "call", call)
-    return Session(Home(Path("/nowhere"), Path("/nowhere")), None, as_json)
+    return Session(Home(Path("/nowhere"), Path("/nowhere")), None, as_json, wiring=wiring)

@@ -7,7 +7,7 @@ import trio
 
 from akshi_mesh.storage import erasure
 from akshi_mesh.storage.erasure import Erasure
-from akshi_mesh.storage.tables import TABLES
+from akshi_mesh.tables import TABLES
 from sync.storage.database import MEMORY, Database
 
 # Erased with their task or conversation, by a trigger or through `node.task_erased`.

@@ -6,7 +6,7 @@ from functools import partial
 
 from akshi_mesh.config.load import load_config
 from akshi_mesh.process.home import Home
-from akshi_mesh.storage.tables import TABLES
+from akshi_mesh.tables import TABLES
 from akshi_mesh.upgrade.home import reread, upgrade_at_start
 from sync.storage.database import Database
 from sync.storage.migrations import mark_old_home

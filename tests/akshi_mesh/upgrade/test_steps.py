@@ -15,6 +15,7 @@ from akshi_mesh.features.agents.packages.records import (
     VersionChange,
 )
 from akshi_mesh.features.node import salvage
+from akshi_mesh.program.hook_providers import home_hooks
 from akshi_mesh.upgrade.home import upgrade_before_command
 from sync.errors import DatabaseDamaged
 from tests.akshi_mesh.upgrade.old_home import ASSISTANT, ECHO, OldHome
@@ -172,7 +173,7 @@ def test_repair_that_copies_rows_marks_only_an_old_home(tmp_path, monkeypatch, f
     old = OldHome(tmp_path, ASSISTANT, is_old=False)
     with old.database() as database, database.transaction():
         database.execute(f"PRAGMA user_version = {found}")
-    salvage.salvage(old.home.database_path, network="akshi", now_ms=1)
+    salvage.salvage(home_hooks(), old.home.database_path, network="akshi", now_ms=1)
     assert old.start().agent("helper").grant_tools is (found == 36)
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.storage.tables import TABLES
+from akshi_mesh.tables import TABLES
 from identity.errors import NewerFormat
 from sync import errors
 from sync.journal.store import JournalStore

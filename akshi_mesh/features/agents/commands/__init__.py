@@ -11,7 +11,6 @@ from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.groups import CommandGroup
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.in_flight import note_in_flight_calls
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
@@ -53,8 +52,6 @@ def register(app: CommandGroup) -> None:
     command(app, "add")(changes.add)
     command(app, "allow")(changes.allow_more)
     command(app, "labels")(show_labels)
-    if assistant := command_hooks().assistant:
-        assistant.register_agent_commands(app)
     command(app, "deny")(changes.deny)
     command(app, "pack")(changes.pack)
     command(app, "update")(changes.update)

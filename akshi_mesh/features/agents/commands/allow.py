@@ -10,13 +10,13 @@ from pathlib import Path
 import click
 
 from akshi_mesh.cli import output
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import grant_notes, operations
 from akshi_mesh.features.agents.default_labels import is_undecided, unlabeled_data
 from akshi_mesh.features.agents.rights import from_here, read_allowed, read_budget, with_loopback
+from akshi_mesh.features.devices.own_devices import has_others
 from akshi_mesh.process.config_change import config_file
 from identity.trust import Capability
 from sandbox.agent_spec import mount_name
@@ -145,7 +145,7 @@ def note_missing_model(session: Session, edit: ConfigEdit, name: str) -> None:
     if not (edit.get(("router", "routes")) or edit.get(("router", "follow"))):
         output.note(f"this node has no model, so every model call by {name} will fail")
         output.hint("akshi-node models add PROVIDER")
-        if command_hooks().devices.has_others(session):
+        if has_others(session):
             output.hint("or use another device's: akshi-node models add 'NODE/*' --default")
     elif (currency := _currency(session, edit)) and not edit.get((*edit.agent(name), "spend")):
         output.note(f"{name} has no budget, so it cannot call a paid model")

@@ -9,7 +9,6 @@ from typing import Annotated
 from akshi_mesh.api.options import budget_option
 from akshi_mesh.cli import output
 from akshi_mesh.cli.agent_choices import Choices
-from akshi_mesh.cli.hooks import command_hooks, require_assistant
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
@@ -245,7 +244,7 @@ def add(
     choices = replace(choices, has_labels=labels)
     if instructions is not None or python or (model is not None and not is_coding):
         is_other = signer is not None or command is not None or is_coding
-        choices = require_assistant().for_assistant(
+        choices = session.require_assistant().for_assistant(
             "" if is_other else file, choices, instructions, model, has_python=python
         )
     choices = replace(choices, signer=signer, takes_settings=settings, has_indexes=indexes)
@@ -262,7 +261,7 @@ def add(
         done = _add_other(session, file, choices, command)
         missing = ""
     _print_added(session, done, notes_labels=labels is None, missing=missing)
-    assistant = command_hooks().assistant
+    assistant = session.assistant
     if assistant and not session.as_json:
         assistant.hint_assistant(session, done.name)
 
@@ -352,7 +351,7 @@ def _add_source(
     from akshi_mesh.features.agents.commands.library_advice import LibraryAdvice
     from akshi_mesh.features.agents.commands.reloading import refuse_other_tier
 
-    assistant = command_hooks().assistant
+    assistant = session.assistant
     if assistant and command is None and assistant.is_builtin(file, choices):
         _refuse_variables(choices)
         return assistant.write_builtin(session, file, choices)

@@ -121,9 +121,8 @@ def files_offline(node: "StoppedNode") -> AgentFiles:
             raise BadRequest(why, hint="akshi-node run --detach") from sealed
 
     def cleaner() -> Callable[[str], str]:
-        from akshi_mesh.context.home_hooks import home_hooks
 
-        home_hooks().secrets.open_broker(node)
+        node.home_hooks.secrets.open_broker(node)
         return node.cleaned
 
     return AgentFiles(node.home, key, cleaner)

@@ -6,7 +6,7 @@ import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from akshi_mesh.api.findings import failed, warned
-from akshi_mesh.context.home_hooks import home_hooks
+from akshi_mesh.context.home_hooks import HomeHooks
 from akshi_mesh.features.backups.generations.files import Generations
 from identity.errors import AkshiError
 
@@ -41,7 +41,7 @@ def stood_down(home: Home) -> StandDownNotice | None:
     return notice_of(newer) if newer else None
 
 
-def findings(home: Home) -> list[Finding]:
+def findings(hooks: HomeHooks, home: Home) -> list[Finding]:
     """Return the `doctor` findings about the generations in `home`."""
     try:
         stored = Generations.load(home)
@@ -49,10 +49,7 @@ def findings(home: Home) -> list[Finding]:
         return [failed("generation", str(error), error.hint or "")]
     if stored.superseded_by:
         why = notice_of(stored.superseded_by).why
-    elif (
-        stored.has_conflict
-        and stored.within(home_hooks().devices.stored_group(home).id).has_conflict
-    ):
+    elif stored.has_conflict and stored.within(hooks.devices.stored_group(home).id).has_conflict:
         why = CONFLICT
     else:
         return []

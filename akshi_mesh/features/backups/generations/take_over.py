@@ -3,7 +3,6 @@
 from akshi_mesh.cli import output
 from akshi_mesh.cli.recovery import read_recovery_key
 from akshi_mesh.cli.session import Session
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups import operations
 from akshi_mesh.features.backups.generations.files import (
@@ -12,6 +11,7 @@ from akshi_mesh.features.backups.generations.files import (
     known_generations,
     sign_generation,
 )
+from akshi_mesh.features.devices.hooks import stored_group
 from akshi_mesh.process.home import did_of
 from identity.keys import Did
 
@@ -20,7 +20,7 @@ def take_over(session: Session) -> None:
     """Ask for the recovery code, and sign a generation that supersedes all that the home knows."""
     session.require_home()
     home = session.home
-    group = home_hooks().devices.stored_group(home).id or Generations.load(home).group
+    group = stored_group(home).id or Generations.load(home).group
     if not group:
         why = "this node is not in a device group, so no other machine can have replaced it"
         raise Refused(why)

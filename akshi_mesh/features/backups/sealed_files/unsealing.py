@@ -9,13 +9,14 @@ from nacl.exceptions import CryptoError
 from nacl.public import PrivateKey, SealedBox
 
 from akshi_mesh.cli import output
-from akshi_mesh.context.home_hooks import StoredFile, home_hooks
+from akshi_mesh.context.home_hooks import StoredFile
 from akshi_mesh.features.backups import pieces
 from akshi_mesh.features.backups.disk_space import keep_reserve
 from akshi_mesh.features.backups.pieces import BackupPiece, PieceKind
 from akshi_mesh.features.backups.sealed_files.segments import SealedFile
 from akshi_mesh.features.backups.sealed_files.store import SealedFileStore
 from akshi_mesh.features.backups.settings import CopySettings, sealing_key
+from akshi_mesh.features.files.hooks import to_back_up
 from akshi_mesh.presentation import human
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
@@ -56,7 +57,7 @@ def _stored_files(staged: Home) -> list[StoredFile]:
         return []
     try:
         with closing(Database.read_only(str(staged.database_path), as_found=True)) as database:
-            return home_hooks().files.to_back_up(database)
+            return to_back_up(database)
     except DatabaseDamaged:  # the caller reports the damage
         output.note("the copy's files cannot be restored, because its database is damaged")
         return []

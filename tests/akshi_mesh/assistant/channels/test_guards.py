@@ -17,9 +17,9 @@ from akshi_mesh.assistant.channels.deltachat_core import DeltaChatCore
 from akshi_mesh.assistant.channels.messenger import ChatEvent, ContentRejected, MessengerFailed
 from akshi_mesh.assistant.channels.store import SCHEMA, ChannelRow, ChannelStore
 from akshi_mesh.assistant.channels.telegram import Telegram, events_of
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
+from akshi_mesh.program.hook_providers import home_hooks
 from sync.storage.database import MEMORY, Database
 
 FIELDS = "text caption entities photo document voice reply_to_message date message_id url type"

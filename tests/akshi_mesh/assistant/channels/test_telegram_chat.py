@@ -9,11 +9,11 @@ from types import SimpleNamespace
 import pytest
 import telegram
 
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.channels import operations
 from akshi_mesh.features.dashboard import operations as dashboard
 from akshi_mesh.features.task import operations as tasks
+from akshi_mesh.program import wiring
 from sync.storage.database import Database
 from tests.akshi_mesh.assistant.channels.fake_telegram import (
     TOKEN,
@@ -325,9 +325,7 @@ def test_revoked_token_is_reported_rotated_and_never_shown(node, phone):
 
 
 def test_dashboard_and_doctor_show_channel_and_remove_deletes_token(node, phone):
-    findings = command_hooks().assistant.channel_findings(
-        SimpleNamespace(call=node.process.client.call)
-    )
+    findings = wiring.assistant().channel_findings(SimpleNamespace(call=node.process.client.call))
     assert [finding["ok"] for finding in findings] == [True]
     with browser(call(node, dashboard.open_)) as web:
         assert "Ann chats with self/clerk" in web.get("/channels").text

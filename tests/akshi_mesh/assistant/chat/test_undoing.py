@@ -15,7 +15,7 @@ from akshi_mesh.assistant.memory.port import AssistantStore
 from akshi_mesh.assistant.reminders.changes import ScheduleChanges
 from akshi_mesh.assistant.reminders.undoing import ScheduleUndo
 from akshi_mesh.assistant.turn_changes import TurnLog
-from akshi_mesh.storage.tables import TABLES
+from akshi_mesh.tables import TABLES
 from sandbox.assistant.calls.schedules import ScheduleRequest
 from sandbox.rules.labels import CLEAN, LabelRules
 from tests.akshi_mesh.assistant.documents.notes.notes_desk import Desk

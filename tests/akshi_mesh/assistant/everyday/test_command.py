@@ -19,6 +19,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.process.home import Home
+from akshi_mesh.program import wiring
 from sandbox.rules.budget import Money
 from tests.akshi_mesh.assistant.everyday.everyday_model import everyday_model
 from tests.promises import world
@@ -110,7 +111,9 @@ def test_notice_about_the_model_is_shown_once(capsys):
 
 
 def test_three_quarters_are_good_enough(tmp_path, capsys):
-    print_verdict(Session(Home(tmp_path), None, False), "small", [DONE] * 3 + [WRONG], None)
+    print_verdict(
+        Session(Home(tmp_path), None, False, wiring=wiring), "small", [DONE] * 3 + [WRONG], None
+    )
     assert capsys.readouterr().out.splitlines() == [
         "3 of 4 done, 0 false claims, typically 2 s per request",
         "small is good enough for the assistant",
@@ -120,7 +123,7 @@ def test_three_quarters_are_good_enough(tmp_path, capsys):
 @pytest.mark.parametrize("verdicts", [[DONE] * 5 + [WRONG] * 3, [DONE] * 7 + [FALSE]])
 def test_fewer_or_one_false_claim_is_not_good_enough(tmp_path, verdicts):
     with pytest.raises(CommandFailed, match="small is not good enough"):
-        print_verdict(Session(Home(tmp_path), None, False), "small", verdicts, None)
+        print_verdict(Session(Home(tmp_path), None, False, wiring=wiring), "small", verdicts, None)
 
 
 def test_line_says_what_is_wrong_without_patterns():

@@ -14,10 +14,10 @@ from akshi_mesh.assistant.setup.first_assistant import set_up_assistant
 from akshi_mesh.assistant.setup.first_model import offer_first_model
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
-from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.inference.operations import RouteTest, check
 from akshi_mesh.process.home import Home
+from akshi_mesh.program import wiring
 from akshi_mesh.program.main import main
 from tests.akshi_mesh.features.agents.terminal import terminal
 from tests.akshi_mesh.features.inference.local_servers import TOOLS, listing_of, serving
@@ -40,7 +40,7 @@ def session(monkeypatch):
     with world.directory() as directory:
         monkeypatch.setenv("HOME", str(directory))
         assert world.typed(directory / "home", "init").code == 0
-        yield Session(Home(directory / "home"), None, False, call_offline)
+        yield Session(Home(directory / "home"), None, False, wiring=wiring)
 
 
 def routes_of(session):

@@ -10,6 +10,7 @@ from akshi_mesh.client import NoNode
 from akshi_mesh.config.model import Config
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.commands.changes import reload
+from akshi_mesh.program import wiring
 from identity.cid import wasm_cid
 from sandbox.errors import UnknownAgent
 from tests.akshi_mesh.features.secrets.world import new_home
@@ -29,7 +30,7 @@ def test_reload_approves_offline_only_when_node_is_stopped(
 
     monkeypatch.setattr(Session, "call", call)
     monkeypatch.setattr(Session, "last_config", lambda _: Config(agents=(spec(name="echo"),)))
-    session = Session(new_home(tmp_path), None, as_json=False)
+    session = Session(new_home(tmp_path), None, as_json=False, wiring=wiring)
     with session.home.lock("node"), pytest.raises(NoNode):
         reload(session, "echo", cid=wasm_cid(bytes(32)))
     assert called == ["agents_reload"]

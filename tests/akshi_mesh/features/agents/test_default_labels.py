@@ -11,6 +11,7 @@ from akshi_mesh.context.stopped_node import StoppedNode, open_database
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.secrets import operations as secrets
 from akshi_mesh.process.config_change import changing
+from akshi_mesh.program.hook_providers import home_hooks
 from akshi_mesh.program.main import main
 from tests.akshi_mesh.features.agents.terminal import terminal
 from tests.akshi_mesh.features.deploy.packing import package
@@ -289,6 +290,6 @@ def test_change_that_sets_a_secret_can_turn_labels_on(bob):
         node.call(secrets.set_, "key", "not-a-real-key-1234", endpoints=["example.org"])
 
     with closing(open_database(home, writes=True)) as database:
-        node = StoppedNode(home, ConfigEdit(home.config_path).check, database)
+        node = StoppedNode(home_hooks(), home, ConfigEdit(home.config_path).check, database)
         trio.run(node.service("agents").local.run, change)
     assert has_labels(bob)

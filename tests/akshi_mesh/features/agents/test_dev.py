@@ -16,6 +16,7 @@ from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.commands.dev_plain import caller_of
 from akshi_mesh.features.journal import operations as journal
+from akshi_mesh.program.hook_providers import home_hooks
 from tests.promises import world
 from tests.promises.world import Node
 
@@ -243,7 +244,7 @@ def test_first_journal_entry_of_new_agent_records_writer_name(node: Node) -> Non
     for name in ("first", "second", "third"):
         client.call(operations.develop, name, source, allow=["journal"])
         node.ask(f"self/{name}", "hi")
-        on_disk = call_offline(home, Config, journal.writers, {"journal": name})
+        on_disk = call_offline(home_hooks(), home, Config, journal.writers, {"journal": name})
         assert [writer["writer"] for writer in on_disk] == [f"self/{name}"]
         client.call(operations.forget, name)
 

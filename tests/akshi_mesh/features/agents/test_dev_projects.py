@@ -17,6 +17,7 @@ from akshi_mesh.authoring.editable import why_not_importable
 from akshi_mesh.cli.session import Session
 from akshi_mesh.features.agents import commands, operations
 from akshi_mesh.features.agents.commands.dev_plain import caller_of, service_notes
+from akshi_mesh.program import wiring
 from sandbox.rules.s3_grants import BucketGrant
 from sandbox.runtimes.native.bytecode import bytecode_note
 from testnet.processes import COMMAND
@@ -277,7 +278,7 @@ def test_bytecode_stops_a_project_and_is_named(node, project, capsys):
     assert node.ask("self/shop", "before")["text"] == "before"
     bytecode = Path(py_compile.compile(project / "main.py", project / "__pycache__/main.pyc"))
     (project / ".coverage").touch()
-    session = Session(node.process.home, config_path=None, as_json=False)
+    session = Session(node.process.home, config_path=None, as_json=False, wiring=wiring)
     commands.note_changed(session, thorough=True)  # as `akshi-node restart` does
     for said in (node.ask("self/shop", "after")["why"], capsys.readouterr().err):
         assert "'__pycache__/main.pyc'" in said

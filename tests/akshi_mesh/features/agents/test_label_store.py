@@ -7,7 +7,7 @@ import pytest
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.features.agents.labels.store import LabelStore
 from akshi_mesh.features.approvals.rules import RuleFile, rule_of
-from akshi_mesh.storage.tables import TABLES
+from akshi_mesh.tables import TABLES
 from sandbox.capabilities.labels import TaskLabel
 from sandbox.rules import destinations
 from sandbox.rules.labels import CLEAN, Label

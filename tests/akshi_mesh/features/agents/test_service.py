@@ -21,6 +21,7 @@ from akshi_mesh.features.agents.service import (
     problems_offline,
 )
 from akshi_mesh.process.home import Home
+from akshi_mesh.program.hook_providers import home_hooks
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import ModuleRefused, UnknownAgent
 from sandbox.runtimes.python import source
@@ -44,7 +45,7 @@ def test_offline_approve_accepts_only_cid_of_current_file(tmp_path: Path) -> Non
     config: Any = SimpleNamespace(agents=[spec])
 
     def call(**arguments: str) -> ApprovedAgent:
-        return call_offline(home, lambda: config, approve, arguments)
+        return call_offline(home_hooks(), home, lambda: config, approve, arguments)
 
     before = file_cid(spec)
     assert call(agent="reader", cid=before) == ApprovedAgent("reader", before)

@@ -31,6 +31,7 @@ from akshi_mesh.features.approvals.lines import request_lines
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalChange
 from akshi_mesh.presentation.exact import revealed
 from akshi_mesh.process.home import Home
+from akshi_mesh.program import wiring
 from sandbox.errors import ApprovalRefused
 from tests.akshi_mesh.features.approvals.hostile_text import FALSE, HOSTILE, WORDS
 from tests.akshi_mesh.features.approvals.linked_nodes import service_with_history
@@ -123,7 +124,7 @@ def test_always_writes_the_rule_that_it_shows_and_reloads(
         return known.get(operation.name.removeprefix("approvals_"))
 
     monkeypatch.setattr(Session, "call", call)
-    session = Session(Home(Path("/nowhere"), Path("/nowhere")), None, as_json=False)
+    session = Session(Home(Path("/nowhere"), Path("/nowhere")), None, as_json=False, wiring=wiring)
     monkeypatch.setattr(sys, "stdin", io.StringIO())
     with pytest.raises(Refused, match="no rule was written"):
         always(session, question()["id"])
@@ -141,7 +142,7 @@ def test_watch_prints_each_change(
     told = [question(), question(state="approved", answer="approve", answer_state="counted")]
     changes = [ApprovalChange(str(number), info) for number, info in enumerate(told)]
     monkeypatch.setattr(Session, "call", lambda *_: iter(changes))
-    watch(Session(Home(Path("/nowhere"), Path("/nowhere")), None, as_json=False))
+    watch(Session(Home(Path("/nowhere"), Path("/nowhere")), None, as_json=False, wiring=wiring))
     lines = capsys.readouterr().out.splitlines()
     assert [line.split("  ")[-1].split(",")[0] for line in lines if line.startswith("apr-")] == [
         "pending",

@@ -15,7 +15,7 @@ from akshi_mesh.features.backups import making
 from tests.akshi_mesh.features.backups import packer_relay
 from tests.forks import Fork
 
-PACKER = (sys.executable, "-c", "from akshi_mesh.features.backups.packer import main; main()")
+PACKER = (sys.executable, "-c", "from akshi_mesh.program.packer import main; main()")
 POLL_S = 0.05
 
 

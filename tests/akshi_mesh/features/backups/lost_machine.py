@@ -7,6 +7,7 @@ from akshi_mesh.config.load import load_config
 from akshi_mesh.features.backups import installing, packing, pieces
 from akshi_mesh.features.backups.installing import RestoreOptions
 from akshi_mesh.process.home import Home
+from akshi_mesh.program.hook_providers import home_hooks
 from identity.files import create_node_key
 
 AGENT = """
@@ -48,7 +49,7 @@ class LostMachine:
         return load_config(None, home=self.old.path)
 
     def back_up(self, **options):
-        with packing.take_snapshot(self.old, self.config, **options) as snapshot:
+        with packing.take_snapshot(home_hooks(), self.old, self.config, **options) as snapshot:
             self.pieces = [piece for entry in snapshot.entries for piece in pieces.pieces_of(entry)]
         return snapshot
 

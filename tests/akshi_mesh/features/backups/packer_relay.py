@@ -19,7 +19,8 @@ def command(address: str) -> tuple[str, ...]:
 
 def install() -> None:
     """Make each fork of this process use the relay, if its test has the fixture."""
-    from akshi_mesh.features.backups import making, packer  # noqa: F401 - loaded for the forks
+    from akshi_mesh.features.backups import making
+    from akshi_mesh.program import packer  # noqa: F401 - loaded for the forks
 
     run_packer = making._run_packer
 

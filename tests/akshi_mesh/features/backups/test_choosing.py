@@ -12,6 +12,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.features.backups import choosing, sealed, store, survey
 from akshi_mesh.features.backups.retention import DAY_MS
 from akshi_mesh.process.home import Home
+from akshi_mesh.program import wiring
 from akshi_mesh.transport.streams.errors import StreamRefused
 from bench.local_node import local_node
 from identity.keys import Did
@@ -49,7 +50,9 @@ def test_partly_synced_copy_points_to_the_newest_whole_one(directory, is_folder,
     for name in absent:
         (newest.path / name).unlink()
     with pytest.raises(sealed.InvalidCopy) as raised:
-        choosing.copy_at(Session(Home(directory / "new"), None, False), root, ask_owner=False)
+        choosing.copy_at(
+            Session(Home(directory / "new"), None, False, wiring=wiring), root, ask_owner=False
+        )
     assert raised.value.hint.endswith(f"{whole.path.name}")
 
 
@@ -58,7 +61,7 @@ def test_full_part_alone_is_used_with_a_warning_if_nothing_is_better(directory, 
     full = part()
     deliver(directory, [full, part(base=full.id)], DAY_MS)
     (stored(directory)[0].path / "difference").unlink()
-    session = Session(Home(directory / "new"), None, False)
+    session = Session(Home(directory / "new"), None, False, wiring=wiring)
     assert choosing.copy_at(session, directory, ask_owner=False).parts[0].id == full.id
     assert "lacks its latest changes" in capsys.readouterr().err
 

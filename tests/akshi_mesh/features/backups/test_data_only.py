@@ -23,6 +23,7 @@ from akshi_mesh.features.memory import operations as memory
 from akshi_mesh.features.schedule import operations as schedules
 from akshi_mesh.features.schedule.rows import select
 from akshi_mesh.process.home import Home
+from akshi_mesh.program import wiring
 from identity.keys import Did
 from sandbox.rules.labels import Label
 from sync.storage.database import Database
@@ -87,7 +88,7 @@ def make_copy(stolen, path, folder):
 
 def restore(mesh, *, copy=None, yes=True, as_json=True, stdin=None):
     out, err = io.StringIO(), io.StringIO()
-    session = Session(Home(mesh.heir.home), None, as_json)
+    session = Session(Home(mesh.heir.home), None, as_json, wiring=wiring)
     contents = BackupContents("/old", 0, folders=() if copy else (mesh.folder,))
     backup = OpenedBackup(copy or mesh.copy, contents, Did.parse(mesh.stolen.did), "stolen")
     refusal = None

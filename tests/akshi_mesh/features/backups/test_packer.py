@@ -24,7 +24,6 @@ from akshi_mesh.features.backups import (
     inventory,
     making,
     opening,
-    packer,
     pieces,
     sealed,
     snapshot,
@@ -33,7 +32,7 @@ from akshi_mesh.features.backups.contents import SavedFolder
 from akshi_mesh.features.backups.progress import PART_FILE, MadePart, own_folder
 from akshi_mesh.features.backups.settings import CopyPermit, CopySettings
 from akshi_mesh.features.backups.withheld import WithheldKey
-from akshi_mesh.program import footprint
+from akshi_mesh.program import footprint, packer, wiring
 from sync.support import RELEASE
 from tests.akshi_mesh.features.backups.agent_files import fill
 from tests.akshi_mesh.features.backups.lost_machine import LostMachine, write
@@ -290,7 +289,7 @@ def test_files_come_from_the_newest_copy_if_it_only_lacks_a_database(machine, mo
         machine.back_up().inventory.save(machine.old)
         make_part(machine.root / f"usb/2026010{day}T000000.000Z/full", machine.pieces)
         database.unlink(missing_ok=True)
-    session = Session(machine.new, None, False)
+    session = Session(machine.new, None, False, wiring=wiring)
     copy = choosing.copy_at(session, machine.root / "usb", ask_owner=False)
     inspecting.extract_files(session, copy, machine.root / "out", is_exact=False)
     assert (machine.root / "out/notes/lists/todo.md").read_text() == "2"

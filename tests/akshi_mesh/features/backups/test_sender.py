@@ -8,19 +8,11 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from akshi_mesh.features.backups import (
-    folders,
-    health,
-    making,
-    operations,
-    packer,
-    packing,
-    sealed,
-    sender,
-)
+from akshi_mesh.features.backups import folders, health, making, operations, packing, sealed, sender
 from akshi_mesh.features.backups.progress import FOLDER_KEY, CopyProgress, HolderState, MadePart
 from akshi_mesh.features.backups.retention import DAY_MS
 from akshi_mesh.features.backups.settings import CopyPermit, CopySettings
+from akshi_mesh.program import packer
 from bench.local_node import wait_until
 from sync.storage.database import Database
 from sync.support import RELEASE

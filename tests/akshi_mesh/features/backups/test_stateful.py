@@ -14,13 +14,14 @@ from tempfile import TemporaryDirectory, mkdtemp
 
 import pytest
 
-from akshi_mesh.features.backups import making, packer, sealed, store
+from akshi_mesh.features.backups import making, sealed, store
 from akshi_mesh.features.backups.generations.files import Generations
 from akshi_mesh.features.backups.label import CopyLabel
 from akshi_mesh.features.backups.progress import PART_FILE, MadePart, own_folder
 from akshi_mesh.features.backups.retention import DAY_MS, WEEK_MS
 from akshi_mesh.features.backups.settings import CopyPermit, CopySettings
 from akshi_mesh.process.home import Home
+from akshi_mesh.program import packer
 from identity.files import load_node_key, make_private_directory
 from identity.recovery_code import format_recovery_code, recovery_key
 from sync.errors import DatabaseDamaged

@@ -11,6 +11,7 @@ from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.service import ApprovedComponents
 from akshi_mesh.features.deploy.review import ReviewContext, request_text, review
+from akshi_mesh.program.hook_providers import home_hooks
 from sync.storage.database import Database
 from tests.akshi_mesh.features.deploy.packing import package
 from tests.promises import world
@@ -25,7 +26,9 @@ class Bob:
     def call(self, operation, *arguments, **named):
         home = self.node.process.home
         config = partial(load_config, home.config_path, home=home.path)
-        return call_offline(home, config, operation, operation.bind(*arguments, **named))
+        return call_offline(
+            home_hooks(), home, config, operation, operation.bind(*arguments, **named)
+        )
 
     def deploy(self, *wants, daily="", sender="ann"):
         """Deploy, store the approval text in `question`, and return the agent's permissions."""

@@ -5,10 +5,11 @@ import sys
 import click
 import pytest
 
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.features.discovery.config import DiscoveryConfig
+from akshi_mesh.features.discovery.offer import offer_lan
 from akshi_mesh.process.home import Home
+from akshi_mesh.program import wiring
 from akshi_mesh.program.main import main
 
 
@@ -21,9 +22,9 @@ def test_lan_discovery_is_enabled_only_by_yes_or_flag(
     tmp_path, monkeypatch, has_flag, typed, is_on
 ):
     assert main(["init", "--home", str(tmp_path / "home")]) == 0
-    session = Session(Home(tmp_path / "home"), None, False, None)
+    session = Session(Home(tmp_path / "home"), None, False, wiring=wiring)
     for stream in (sys.stdin, sys.stdout):
         monkeypatch.setattr(stream, "isatty", lambda: typed is not None)
     monkeypatch.setattr(click.termui, "visible_prompt_func", lambda _: typed)
-    command_hooks().discovery.offer_lan(session, is_agreed=has_flag)
+    offer_lan(session, is_agreed=has_flag)
     assert session.config().section(DiscoveryConfig).lan == is_on

@@ -11,6 +11,7 @@ from akshi_mesh.features.files.copies import StoredCopies
 from akshi_mesh.features.files.reading import OpenedFile
 from akshi_mesh.features.files.transfer import protocol
 from akshi_mesh.features.journal import operations as journals
+from akshi_mesh.program.hook_providers import home_hooks
 from bench.local_node import local_node
 from sync.journal.entry import EntryPlace
 from testnet.processes import NodeProcess
@@ -27,7 +28,7 @@ def photo(size_bytes=100_000):
 def only_here(member):
     """Return the names of the files that a node holds, and that have no second copy."""
     node = member.node
-    copied = StoredCopies(node.home, node.config, node.database).of_held_files()
+    copied = StoredCopies(home_hooks(), node.home, node.config, node.database).of_held_files()
     held = node.files.table.select("sponsor IS NOT NULL")
     return [row.stored for row in held if row not in copied]
 

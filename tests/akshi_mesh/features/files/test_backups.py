@@ -8,6 +8,7 @@ import trio
 from akshi_mesh.config.load import load_config
 from akshi_mesh.features.files.checks import files_to_back_up
 from akshi_mesh.features.files.copies import StoredCopies
+from akshi_mesh.program.hook_providers import home_hooks
 from identity.keys import Did
 from sync import support
 from tests.akshi_mesh.features.files.stores import (
@@ -43,7 +44,7 @@ async def test_only_a_trusted_peer_that_keeps_everything_is_a_copy(tmp_path, rig
     if right:
         await trio.to_thread.run_sync(node.must, "trust", "add", str(Did(bob.id)), "--allow", right)
     given = (node.process.home, load_config(None, home=node.home), ann.database)
-    assert len(StoredCopies(*given).of_held_files()) == (1 if is_copy else 0)
+    assert len(StoredCopies(home_hooks(), *given).of_held_files()) == (1 if is_copy else 0)
     assert len(files_to_back_up(ann.database)) == 1
 
 

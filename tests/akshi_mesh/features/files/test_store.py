@@ -16,6 +16,7 @@ from akshi_mesh.features.files.errors import FileHasSecret, FileNotAvailable, Fi
 from akshi_mesh.features.files.folder import CHUNK_BYTES, FileFolder
 from akshi_mesh.features.files.sweeper import UPLOAD_KEPT_MS
 from akshi_mesh.features.files.task_files import TaskFiles
+from akshi_mesh.program.hook_providers import home_hooks
 from sandbox.rules.secrets import Search, Watch
 from sync.journal.check import repair_journals
 from sync.journal.content import FILES_MARK, EntryFile, text_with_files
@@ -323,7 +324,7 @@ async def test_check_keeps_a_sound_file_that_it_could_not_open(ann, monkeypatch,
     home = SimpleNamespace(files_path=ann.path)
     with monkeypatch.context() as patch:
         patch.setattr(FileFolder, "open", Mock(side_effect=OSError(errno.EACCES, "denied")))
-        findings, lost = check_files(home, ann.node.database, hashes=hashes)
+        findings, lost = check_files(home_hooks(), home, ann.node.database, hashes=hashes)
     assert "denied" in str(findings)
     assert "0 of 1" in str(findings)
     assert await ann.read(place) == b"roof"
@@ -335,7 +336,7 @@ async def test_check_of_sizes_renames_nothing(ann):
     await ann.on_disk()
     (ann.path / stored).write_bytes(b"ro")
     home = SimpleNamespace(files_path=ann.path)
-    assert check_files(home, ann.node.database, hashes=False)[1] == [stored]
+    assert check_files(home_hooks(), home, ann.node.database, hashes=False)[1] == [stored]
     assert (ann.path / stored).exists()
 
 

@@ -15,6 +15,7 @@ from akshi_mesh.features.fleet import commands
 from akshi_mesh.features.fleet.invitation import FleetInvitation, Proposal
 from akshi_mesh.features.fleet.registrar_client import RegistrarClient
 from akshi_mesh.process.home import Home
+from akshi_mesh.program.hook_providers import home_hooks
 from sync.storage.database import Database
 from tests.akshi_mesh.features.fleet.cli import BROKER, typed  # noqa: F401 - a fixture
 
@@ -38,7 +39,9 @@ def hq(typed, tmp_path, monkeypatch):  # noqa: F811
 
     async def ask(client, request, **_):
         with closing(Database.open(str(home.database_path), schemas=())) as database:
-            node = StoppedNode(home, lambda: load_config(None, home=home.path), database)
+            node = StoppedNode(
+                home_hooks(), home, lambda: load_config(None, home=home.path), database
+            )
             return node.service("fleet").registrar().answer(replace(request, at_ms=client.now_ms()))
 
     monkeypatch.setattr(RegistrarClient, "ask", ask)

@@ -18,6 +18,7 @@ from akshi_mesh.features.fleet.member_list import close_open_invitations
 from akshi_mesh.features.fleet.messages import RegistrarAnswer, RegistrarRequest, RequestKind
 from akshi_mesh.features.fleet.server_config import Certificates
 from akshi_mesh.features.fleet.service import build_offline
+from akshi_mesh.program.hook_providers import home_hooks
 from akshi_mesh.transport.address import Address
 from identity.keys import SigningKey
 from identity.membership import open_membership
@@ -34,7 +35,9 @@ class RegistrarHarness:
     def __init__(self, directory: Path, database: Database) -> None:
         self.home = NodeProcess.create("r", directory / "r", '[mesh]\nlisten = "off"\n').home
         self.database = database
-        node = StoppedNode(self.home, lambda: load_config(None, home=self.home.path), database)
+        node = StoppedNode(
+            home_hooks(), self.home, lambda: load_config(None, home=self.home.path), database
+        )
         self.service = build_offline(node)
         urls = ["nats://broker.example"]
         self.service.init(FleetPlan("acme", "hq", (), urls, "own", (), Certificates(), "", ""))

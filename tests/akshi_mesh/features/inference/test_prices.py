@@ -8,7 +8,7 @@ from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.context.home_hooks import home_hooks
+from akshi_mesh.features.inference.checks import findings as model_findings
 from akshi_mesh.features.inference.operations import with_prices
 from akshi_mesh.features.inference.prices import listed_prices
 from akshi_mesh.features.inference.proposals import price_notes
@@ -107,7 +107,7 @@ def test_price_notes_report_future_or_higher_list_price(route, day, notes):
 
 def test_doctor_names_a_route_that_is_priced_below_the_list():
     lines = [f'{key} = "{value}"' for key, value in (FLASH | {"price_in": "0.01USD"}).items()]
-    (finding,) = home_hooks().inference.findings(read("\n".join(["[[router.routes]]", *lines])))
+    (finding,) = model_findings(read("\n".join(["[[router.routes]]", *lines])))
     assert (finding["what"], finding["ok"]) == ("model flash", True)
     assert TOO_LITTLE in finding["why"]
 

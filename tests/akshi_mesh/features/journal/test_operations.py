@@ -14,6 +14,7 @@ from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.service import JournalService
 from akshi_mesh.process.home import Home
+from akshi_mesh.program.hook_providers import home_hooks
 from sync.errors import JournalError
 from sync.storage.database import Database
 from tests.akshi_mesh.features.journal.world import journal_service, journal_with
@@ -121,7 +122,9 @@ def test_home_that_never_ran_has_no_journals(tmp_path: Path, has_store: bool) ->
         Database.open(str(home.database_path), schemas=()).close()
 
     def ask(operation: Operation[..., Any], **arguments: object) -> Any:
-        return call_offline(home, lambda: load_config(None, home=tmp_path), operation, arguments)
+        return call_offline(
+            home_hooks(), home, lambda: load_config(None, home=tmp_path), operation, arguments
+        )
 
     assert ask(operations.list_) == []
     assert ask(operations.read, journal="notes")["entries"] == []

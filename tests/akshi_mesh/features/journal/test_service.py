@@ -13,6 +13,7 @@ from akshi_mesh.features.journal.operations import EntryPage, Note
 from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.presentation import human
 from akshi_mesh.process.home import Home
+from akshi_mesh.program import wiring
 from identity.attestation import attest
 from identity.cid import wasm_cid
 from identity.envelope import Author
@@ -198,7 +199,7 @@ def test_writer_comes_from_signing_key_not_claimed_originator(
     entries = page["entries"]
     assert [entry["writer"] for entry in entries] == ["mallory", "mallory/scribe"]
     assert {entry["originator"] for entry in entries} == {VICTIM}
-    _print(Session(Home(tmp_path), None, as_json=False), page, empty="", ids=False)
+    _print(Session(Home(tmp_path), None, as_json=False, wiring=wiring), page, empty="", ids=False)
     for line in capsys.readouterr().out.splitlines():
         assert f"  for {VICTIM}  " in line, "a claim, and said to be one"
         assert f"{human.when(NOW.wall_ms)}  mallory" in line

@@ -13,7 +13,8 @@ import pytest
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.node.compact import compact_store
 from akshi_mesh.features.node.fsck import check_store
-from akshi_mesh.storage.tables import TABLES
+from akshi_mesh.program.hook_providers import home_hooks
+from akshi_mesh.tables import TABLES
 from sync.storage.database import CACHE_KIB, Database, Row
 from tests.promises import world
 
@@ -66,7 +67,7 @@ def test_compaction_shrinks_the_file_and_keeps_rowids_and_checksums(path: Path) 
     assert after_bytes == path.stat().st_size < 0.6 * before_bytes
     assert checked_rows(path) == rows
     flip_last_page(path)
-    assert not check_store(path, network="akshi")["ok"]
+    assert not check_store(home_hooks(), path, network="akshi")["ok"]
 
 
 def test_every_table_keeps_its_rowids() -> None:

@@ -7,6 +7,7 @@ import pytest
 
 from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.features.node.fsck import check_store, repair_store
+from akshi_mesh.program.hook_providers import home_hooks
 from akshi_mesh.storage import audit_log
 from identity.keys import Did
 from sync.clock import Moment
@@ -60,8 +61,8 @@ def flip(path: Path, *, page: int, offset: int = 2_000) -> None:
 
 
 def test_missing_store_passes_check_and_repair(tmp_path: Path) -> None:
-    assert check_store(tmp_path / "node.db", network=NETWORK)["ok"]
-    assert repair_store(tmp_path / "node.db", network=NETWORK, now_ms=1)["ok"]
+    assert check_store(home_hooks(), tmp_path / "node.db", network=NETWORK)["ok"]
+    assert repair_store(home_hooks(), tmp_path / "node.db", network=NETWORK, now_ms=1)["ok"]
     assert list(tmp_path.iterdir()) == []
 
 
@@ -104,15 +105,15 @@ def test_repair_works_for_every_damaged_page(tmp_path: Path) -> None:
             stale.unlink()
         path.write_bytes(whole)
         flip(path, page=page)
-        report = check_store(path, network=NETWORK)
+        report = check_store(home_hooks(), path, network=NETWORK)
         if report["ok"]:
             continue
         found_at.append(page)
         remedies = {finding["remedy"] for finding in report["findings"] if not finding["ok"]}
         assert "akshi-node fsck --repair" in remedies
-        assert repair_store(path, network=NETWORK, now_ms=77)["ok"]
+        assert repair_store(home_hooks(), path, network=NETWORK, now_ms=77)["ok"]
         assert (tmp_path / "node.db.damaged-77").exists()
-        left = check_store(path, network=NETWORK)["findings"]
+        left = check_store(home_hooks(), path, network=NETWORK)["findings"]
         # Only the gap in the audit log is permanent.
         assert {finding["what"] for finding in left if not finding["ok"]} <= {"audit"}, page
     assert len(found_at) >= 0.9 * len(whole) // PAGE_BYTES
@@ -128,7 +129,7 @@ def test_repair_keeps_the_journals_of_a_release_without_fleets(tmp_path: Path) -
     database.checkpoint()
     database.close()
     flip(path, page=leaf - 1)
-    report = repair_store(path, network=NETWORK, now_ms=77)
+    report = repair_store(home_hooks(), path, network=NETWORK, now_ms=77)
     assert "damaged file" in [finding["what"] for finding in report["findings"]]
     assert len(book(path).read("notes", after=None, limit=100)["entries"]) == ENTRIES
 
@@ -145,7 +146,7 @@ def test_repair_reports_losses_and_keeps_the_rest(tmp_path: Path) -> None:
     (leaf,) = leaves[len(leaves) // 2]
     assert root
     flip(path, page=leaf - 1, offset=0)  # the page's type, without which it is unreadable
-    report = repair_store(path, network=NETWORK, now_ms=77)
+    report = repair_store(home_hooks(), path, network=NETWORK, now_ms=77)
     said = {finding["what"]: finding["why"] for finding in report["findings"]}
     kept, _, rest = said["table audit"].partition(" ")
     assert 0 < int(kept) < ENTRIES
@@ -164,11 +165,11 @@ def test_repair_moves_non_database_file_aside(tmp_path: Path) -> None:
     path.chmod(0o600)
     with pytest.raises(DatabaseDamaged):
         Database.open(str(path), schemas=())
-    assert not check_store(path, network=NETWORK)["ok"]
-    report = repair_store(path, network=NETWORK, now_ms=77)
+    assert not check_store(home_hooks(), path, network=NETWORK)["ok"]
+    report = repair_store(home_hooks(), path, network=NETWORK, now_ms=77)
     assert any("lost" in finding["why"] for finding in report["findings"])
     assert (tmp_path / "node.db.damaged-77").read_bytes().startswith(b"not a database")
-    assert check_store(path, network=NETWORK)["ok"]
+    assert check_store(home_hooks(), path, network=NETWORK)["ok"]
 
 
 def test_invalid_log_is_truncated(tmp_path: Path) -> None:
@@ -178,12 +179,12 @@ def test_invalid_log_is_truncated(tmp_path: Path) -> None:
     with database.transaction():
         database.execute("DELETE FROM journal_entries WHERE seq = 20")
     database.close()
-    assert not check_store(path, network=NETWORK)["ok"]
-    report = repair_store(path, network=NETWORK, now_ms=77)
+    assert not check_store(home_hooks(), path, network=NETWORK)["ok"]
+    report = repair_store(home_hooks(), path, network=NETWORK, now_ms=77)
     kept, lost = (int(word) for word in report["findings"][0]["why"].split() if word.isdecimal())
     assert kept <= 20
     assert kept + lost == ENTRIES
-    assert check_store(path, network=NETWORK)["ok"]
+    assert check_store(home_hooks(), path, network=NETWORK)["ok"]
     assert not (tmp_path / "node.db.damaged-77").exists()
 
 
@@ -202,11 +203,11 @@ def test_missing_table_or_column_is_repaired(tmp_path: Path, damage: str, told: 
     with database.transaction():
         database.execute(damage)
     database.close()
-    (finding,) = check_store(path, network=NETWORK)["findings"]
+    (finding,) = check_store(home_hooks(), path, network=NETWORK)["findings"]
     assert told in finding["why"]
     assert finding["remedy"] == "akshi-node fsck --repair"
-    report = repair_store(path, network=NETWORK, now_ms=77)
+    report = repair_store(home_hooks(), path, network=NETWORK, now_ms=77)
     said = {finding["what"]: finding["why"] for finding in report["findings"]}
     assert said["table audit"] == f"{ENTRIES} rows kept"
-    assert check_store(path, network=NETWORK)["ok"]
+    assert check_store(home_hooks(), path, network=NETWORK)["ok"]
     Database.open(str(path), schemas=SCHEMAS).close()

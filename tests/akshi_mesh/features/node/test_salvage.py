@@ -13,8 +13,9 @@ from akshi_mesh.features.devices.state import FILE_NAME, GroupState, KnownDevice
 from akshi_mesh.features.node.fsck import REPAIR, check_store, repair_store
 from akshi_mesh.features.node.recover import recover_entries, stored_erasers
 from akshi_mesh.process.home import Home, did_of
+from akshi_mesh.program.hook_providers import home_hooks
 from akshi_mesh.program.main import main
-from akshi_mesh.storage.tables import TABLES
+from akshi_mesh.tables import TABLES
 from identity.device_records import DeviceRole
 from identity.files import load_trust, save_trust
 from sandbox.rules.labels import Label
@@ -58,8 +59,8 @@ class Store:
         self.path.write_bytes(data)
 
     def repair(self):
-        findings = repair_store(self.path, network=NETWORK, now_ms=1)["findings"]
-        remaining = check_store(self.path, network=NETWORK)["findings"]
+        findings = repair_store(home_hooks(), self.path, network=NETWORK, now_ms=1)["findings"]
+        remaining = check_store(home_hooks(), self.path, network=NETWORK)["findings"]
         assert not any(finding["remedy"] == REPAIR for finding in remaining)
         self.open()
         return findings
@@ -72,7 +73,7 @@ class Store:
     def recover(self):
         self.node.database.close()
         findings = recover_entries(
-            self.path, self.aside, network=NETWORK, erasers=lambda _: lambda *_: True
+            home_hooks(), self.path, self.aside, network=NETWORK, erasers=lambda _: lambda *_: True
         )
         self.open()
         return findings
@@ -271,7 +272,7 @@ def test_recovery_obeys_only_nodes_that_are_still_trusted(tmp_path):
         with database.transaction():
             sql = "INSERT INTO revoked_strangers (author, data) VALUES (?, x'')"
             database.execute(sql, (key("stranger"),))
-        may_erase = stored_erasers(home, Config(), database)
+        may_erase = stored_erasers(home_hooks(), home, Config(), database)
         for node in (me, key("server")):
             assert may_erase("notes", node)
         for name in ("revoked", "stranger", "blocked", "removed"):

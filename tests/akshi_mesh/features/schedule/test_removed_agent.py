@@ -6,7 +6,7 @@ import pytest
 
 from akshi_mesh.process.home import Home
 from akshi_mesh.program.main import main
-from akshi_mesh.storage.tables import TABLES
+from akshi_mesh.tables import TABLES
 from sync.storage.database import Database
 
 pytestmark = pytest.mark.slow

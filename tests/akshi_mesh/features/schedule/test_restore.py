@@ -4,10 +4,10 @@ from contextlib import closing
 
 import pytest
 
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.features.schedule.config import ScheduleConfig
 from akshi_mesh.features.schedule.rows import CLOCK_SKIPPED, COPIED, RESTORED
 from akshi_mesh.features.schedule.times import Cron, Interval
+from akshi_mesh.program.hook_providers import home_hooks
 from sync.storage.database import Database
 from tests.akshi_mesh.features.schedule.owner import add, add_by_command, texts
 from tests.akshi_mesh.features.schedule.world import NODE, START_MS, Node

@@ -7,11 +7,12 @@ import subprocess
 import pytest
 
 from akshi_mesh.cli.background_node import start_node
-from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.service import commands
+from akshi_mesh.features.service.offer import offer_boot
 from akshi_mesh.process.home import Home
+from akshi_mesh.program import wiring
 from identity.files import create_node_key
 from testnet.processes import COMMAND
 from tests.akshi_mesh.features.agents.terminal import terminal
@@ -50,7 +51,7 @@ def session():
         home = Home(directory / "home")
         world.typed(home.path, "init")
         home.config_path.write_text('[mesh]\nlisten = "off"\n')
-        yield Session(home, None, False)
+        yield Session(home, None, False, wiring=wiring)
         world.typed(home.path, "stop")
 
 
@@ -72,7 +73,7 @@ def start(session):
 
 def offer(session, *answers):
     with terminal(*answers):
-        command_hooks().service.offer_boot(session)
+        offer_boot(session)
 
 
 def test_install_takes_over_from_a_background_node(session, systemd):

@@ -17,6 +17,7 @@ from akshi_mesh.errors import Unreachable, UsageError
 from akshi_mesh.features.task import commands, follow, operations
 from akshi_mesh.features.task.operations import TaskInfo
 from akshi_mesh.process.home import Home
+from akshi_mesh.program import wiring
 from akshi_mesh.program.config_check import COMPONENT
 from akshi_mesh.program.main import main
 from tests.akshi_mesh.cli.screen import Screen
@@ -45,7 +46,7 @@ class Compiling:
 def test_send_timeout_ignores_the_first_compilation(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    session = Session(Home(tmp_path, tmp_path), None, as_json=False)
+    session = Session(Home(tmp_path, tmp_path), None, as_json=False, wiring=wiring)
     node = Compiling(looks=20)
     monkeypatch.setattr(Session, "node", lambda _: node)
     ended = follow._wait(session, node.waiting(), wait_s=follow.POLL_S)
@@ -120,7 +121,7 @@ def test_watch_distinguishes_a_stopped_node_from_a_missing_one(
         yield from told
         raise NoNode("no node is running here")
 
-    session = Session(Home(Path("/nowhere"), Path("/nowhere")), None, as_json=False)
+    session = Session(Home(Path("/nowhere"), Path("/nowhere")), None, as_json=False, wiring=wiring)
     monkeypatch.setattr(Session, "call", lambda *_: steps())
     with pytest.raises(NoNode):
         commands.watch(session, "64f24a2f")

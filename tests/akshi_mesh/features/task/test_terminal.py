@@ -9,6 +9,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.task import commands, operations
 from akshi_mesh.process.home import Home
+from akshi_mesh.program import wiring
 from tests.akshi_mesh.cli.screen import Screen
 from tests.akshi_mesh.features.task.world import DID, TASK_ID, info, step
 
@@ -36,7 +37,11 @@ def test_coding_job_output_has_short_ids_and_hints_only_on_terminal(
         screen = Screen() if is_terminal else io.StringIO()
         monkeypatch.setattr("sys.stdout", screen)
         monkeypatch.setattr("sys.stderr", screen)
-        command(Session(Home(tmp_path, tmp_path), None, as_json=False), *arguments, **options)
+        command(
+            Session(Home(tmp_path, tmp_path), None, as_json=False, wiring=wiring),
+            *arguments,
+            **options,
+        )
         return screen.getvalue()
 
     shown = TASK_ID[:8] if is_terminal else TASK_ID

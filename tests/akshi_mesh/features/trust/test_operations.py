@@ -17,6 +17,7 @@ from akshi_mesh.features.trust.effects import Revocations
 from akshi_mesh.features.trust.operations import TrustedInfo
 from akshi_mesh.features.trust.service import TrustService
 from akshi_mesh.process.home import Home
+from akshi_mesh.program.hook_providers import home_hooks
 from identity.attestation import seal_revocation
 from identity.files import load_trust
 from identity.grants import make_grant
@@ -47,7 +48,7 @@ def ask(trust: TrustService, operation: Operation[..., Any], *args: Any, **kwarg
 
 
 def at_rest(home: Home, operation: Operation[..., Any], *args: Any, **kwargs: Any) -> Any:
-    return call_offline(home, Config, operation, operation.bind(*args, **kwargs))
+    return call_offline(home_hooks(), home, Config, operation, operation.bind(*args, **kwargs))
 
 
 def test_add_keeps_existing_rights(trust: TrustService) -> None:

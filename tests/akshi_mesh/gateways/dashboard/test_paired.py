@@ -14,7 +14,6 @@ import trio.testing
 
 from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.config.section import WrongValue
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.features.chat import operations as chat
 from akshi_mesh.features.dashboard.config import DashboardConfig, parse_public_url
 from akshi_mesh.features.dashboard.pairings import Pairings
@@ -23,6 +22,7 @@ from akshi_mesh.gateways.dashboard.proxied import listening_at
 from akshi_mesh.gateways.dashboard.server import ROUTES
 from akshi_mesh.gateways.dashboard.session import LINK_S
 from akshi_mesh.gateways.dashboard.view import Post
+from akshi_mesh.program.hook_providers import home_hooks
 from sync.errors import StoreError
 from tests.akshi_mesh.features.audit.logs import SmallLog
 from tests.akshi_mesh.gateways.dashboard.pages.world import hostile_node

@@ -9,7 +9,7 @@ import pytest
 from akshi_mesh.assistant.memory.history import HistoryStore
 from akshi_mesh.features.agents.labels.port import attach
 from akshi_mesh.features.agents.labels.store import LabelStore
-from akshi_mesh.storage.tables import TABLES
+from akshi_mesh.tables import TABLES
 from identity.keys import SigningKey
 from sandbox.agent_spec import AgentSpec
 from sandbox.assistant.calls.history import LoadConversation

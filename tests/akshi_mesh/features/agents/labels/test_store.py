@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from akshi_mesh.features.agents.labels.store import LabelStore, copy_store_labels
-from akshi_mesh.storage.tables import TABLES
+from akshi_mesh.tables import TABLES
 from sandbox.capabilities.labels import DATABASE, JOURNAL, LabelStep, TaskLabel
 from sandbox.rules.labels import CLEAN
 from sync.storage.database import MEMORY, Database

@@ -1,12 +1,15 @@
 """Offer discovery on the local network when an own device is invited, or joins."""
 
-from __future__ import annotations
-
 import sys
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from akshi_mesh.cli.session import Session
+import click
+
+from akshi_mesh.cli import output
+from akshi_mesh.cli.session import Session
+from akshi_mesh.features.discovery.config import DiscoveryConfig, lan_hint
+from akshi_mesh.features.node import operations as node_operations
+from akshi_mesh.process.config_change import changing, config_file, reloading
 
 _QUESTION: Final = (
     "Let the two nodes find each other on the local network if an address changes? This reveals "
@@ -16,13 +19,6 @@ _QUESTION: Final = (
 
 def offer_lan(session: Session, *, is_agreed: bool) -> None:
     """Enable `[discovery] lan` if `is_agreed`, or if the user confirms at a prompt."""
-    import click
-
-    from akshi_mesh.cli import output
-    from akshi_mesh.features.discovery.config import DiscoveryConfig, lan_hint
-    from akshi_mesh.features.node import operations as node_operations
-    from akshi_mesh.process.config_change import changing, config_file, reloading
-
     config = session.last_config()
     is_on = config.section(DiscoveryConfig).lan
     if not (is_on or is_agreed):

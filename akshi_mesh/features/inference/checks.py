@@ -1,4 +1,4 @@
-"""Model checks for `doctor`, and the offers of models in `join` and `chat`."""
+"""Check the configured models, for `doctor` and `restore`."""
 
 from __future__ import annotations
 
@@ -6,17 +6,11 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
-    from akshi_mesh.cli.session import Session
     from akshi_mesh.config.model import Config
 
 
-def offer_models(session: Session) -> None:
-    from akshi_mesh.features.inference.followed import dialog
-
-    dialog.offer_models(session)
-
-
 def local_routes(config: Config) -> list[str]:
+    """Return the names of the routes whose server is on the node's own machine."""
     from akshi_mesh.features.inference.config import TRANSCRIPTION, RouterConfig
     from akshi_mesh.features.inference.routes import is_loopback
 

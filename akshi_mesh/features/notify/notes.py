@@ -1,18 +1,12 @@
 """When a paired browser is removed, warn that its device may still receive notifications."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from akshi_mesh.cli.session import Session
+from akshi_mesh.cli import output
+from akshi_mesh.cli.session import Session
+from akshi_mesh.errors import OperatorError
+from akshi_mesh.features.notify.config import NotifyConfig
 
 
 def note_webhook(session: Session) -> None:
-    from akshi_mesh.cli import output
-    from akshi_mesh.errors import OperatorError
-    from akshi_mesh.features.notify.config import NotifyConfig
-
     try:
         config = session.last_config().section(NotifyConfig)
     except OperatorError:  # an invalid configuration must not fail the removal

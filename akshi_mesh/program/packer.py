@@ -24,6 +24,7 @@ from akshi_mesh.features.backups.sealed_files import file_list
 from akshi_mesh.features.backups.snapshot import HomeSnapshot
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.logs import configure_logs
+from akshi_mesh.program.hook_providers import home_hooks
 from identity.errors import AkshiError, Malformed
 from sync.errors import DatabaseDamaged
 from sync.support import RELEASE
@@ -63,6 +64,7 @@ def _pack(order: PackOrder, *, copies_databases: bool) -> tuple[bytes, HomeSnaps
     folder = Path(order.folder)
     config = load_config(Path(order.config) if order.config else None, home=home.path)
     with packing.take_snapshot(
+        home_hooks(),
         home,
         config,
         copies_databases=copies_databases,
