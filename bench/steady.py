@@ -25,12 +25,12 @@ from typing import NamedTuple
 import trio
 
 from akshi_mesh.client import connect
+from akshi_mesh.commands.journal.batches import batches_of
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.audit import operations as audit
 from akshi_mesh.features.audit.export import export_directory, note_exported
 from akshi_mesh.features.audit.reader import AuditReader
 from akshi_mesh.features.journal import operations as journals
-from akshi_mesh.features.journal.batches import batches_of
 from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.task import operations as tasks
 from bench.figure import Promise, Sample

@@ -13,7 +13,7 @@ PUBLIC = {
     "PATIENCE_S": ("akshi_mesh/client/", "akshi_mesh/assistant/chat/"),
     "patience_s": ("akshi_mesh/client/",),
     "broker_trouble": ("akshi_mesh/features/fleet/",),
-    "trouble": ("akshi_mesh/features/mcp/commands.py", "akshi_mesh/features/mcp/operations.py"),
+    "trouble": ("akshi_mesh/commands/mcp/commands.py", "akshi_mesh/features/mcp/operations.py"),
 }
 
 

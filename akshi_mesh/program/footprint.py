@@ -38,7 +38,7 @@ class FootprintItem:
 
 def footprint(home: Home, config: Path | None, *, delete_data: bool) -> list[FootprintItem]:
     """List the files that `uninstall` removes, in order, followed by those that it keeps."""
-    from akshi_mesh.features.service.commands import unit_path
+    from akshi_mesh.commands.service.commands import unit_path
 
     kinds: dict[Path, str] = {unit_path(home): "service"}
     cache = shared_cache(os.environ)

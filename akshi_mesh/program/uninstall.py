@@ -82,8 +82,8 @@ def _confirm(*, delete_data: bool) -> None:
 
 
 def _stop(session: Session) -> None:
-    from akshi_mesh.features.node.commands import stop
-    from akshi_mesh.features.service import commands as service
+    from akshi_mesh.commands.node.commands import stop
+    from akshi_mesh.commands.service import commands as service
 
     progress = replace(session, as_json=False)
     with redirect_stdout(sys.stderr):

@@ -18,24 +18,24 @@ import trio.testing
 from akshi_mesh.api.operation import OWNER
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
+from akshi_mesh.commands.agents import commands as agents
+from akshi_mesh.commands.approvals import commands as approvals
+from akshi_mesh.commands.audit import commands as audit
+from akshi_mesh.commands.journal import commands as journal
+from akshi_mesh.commands.mcp import commands as mcp
+from akshi_mesh.commands.node import commands as node_commands
+from akshi_mesh.commands.peers import commands as peer_commands
+from akshi_mesh.commands.task import commands as task
 from akshi_mesh.config.model import Config, TelemetryConfig
 from akshi_mesh.errors import OperatorError
-from akshi_mesh.features.agents import commands as agents
 from akshi_mesh.features.agents import operations as agent_api
 from akshi_mesh.features.agents.operations import LogLine
 from akshi_mesh.features.agents.running import agent_log
-from akshi_mesh.features.approvals import commands as approvals
 from akshi_mesh.features.approvals import operations as asked
-from akshi_mesh.features.audit import commands as audit
 from akshi_mesh.features.audit import operations as audit_operations
-from akshi_mesh.features.journal import commands as journal
 from akshi_mesh.features.journal import operations as written
-from akshi_mesh.features.mcp import commands as mcp
 from akshi_mesh.features.mcp.operations import McpToolInfo
-from akshi_mesh.features.node import commands as node_commands
 from akshi_mesh.features.node import operations as node_api
-from akshi_mesh.features.peers import commands as peer_commands
-from akshi_mesh.features.task import commands as task
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.presentation import diagnostics, escape
 from akshi_mesh.process.logs import VALUE_CHARS_MAX, configure_logs

@@ -13,8 +13,8 @@ import trio
 from structlog.testing import capture_logs
 
 from akshi_mesh.api.server import Api
+from akshi_mesh.commands.node import commands as node_commands
 from akshi_mesh.feature import each
-from akshi_mesh.features.node import commands as node_commands
 from akshi_mesh.process.home import Home
 from akshi_mesh.program.main import main
 from tests.akshi_mesh.features.agents.world import service_with_history as agents_history

@@ -5,8 +5,8 @@ import shlex
 
 import pytest
 
+from akshi_mesh.commands.node import doctor
 from akshi_mesh.features.journal import operations as journal
-from akshi_mesh.features.node import doctor
 from tests.promises import world
 from tests.promises.world import Node
 

@@ -20,10 +20,10 @@ from unittest.mock import patch
 
 from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.cli import node_process
+from akshi_mesh.commands.node import commands as node_commands
+from akshi_mesh.commands.task import follow
 from akshi_mesh.features.journal import operations as journals
-from akshi_mesh.features.node import commands as node_commands
 from akshi_mesh.features.node import operations as node_api
-from akshi_mesh.features.task import follow
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.program.main import main
 from testnet.processes import NodeProcess

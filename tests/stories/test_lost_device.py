@@ -88,7 +88,7 @@ def test_device_removal_interrupts_running_model_stream():
 
 def test_device_restored_from_backup_catches_up_with_removal(monkeypatch):
     for prompt in ("ask_new", "ask_backup"):
-        monkeypatch.setattr(f"akshi_mesh.features.backups.manual.{prompt}", lambda: "passphrase")
+        monkeypatch.setattr(f"akshi_mesh.commands.backups.manual.{prompt}", lambda: "passphrase")
     with world.directory() as directory:
         server, laptop, desktop = (
             world.node(directory, name) for name in ("server", "laptop", "desktop")

@@ -9,8 +9,9 @@ import pytest
 
 from akshi_mesh.client import connect
 from akshi_mesh.client.requests import RequestSender
+from akshi_mesh.commands.records import commands
 from akshi_mesh.features.journal import operations as journals
-from akshi_mesh.features.records import commands, operations
+from akshi_mesh.features.records import operations
 from tests.promises import world
 from tests.sandbox.runtimes.native_world import needs_jail
 from tests.stories.both_tiers import Tier, out_of, wait_question

@@ -15,8 +15,8 @@ from akshi_mesh.assistant.chat.editor_view import EditorView
 from akshi_mesh.cli import answers
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import NoNode, connect, parts_of
+from akshi_mesh.commands.approvals import asking
 from akshi_mesh.errors import OperatorError
-from akshi_mesh.features.approvals import asking
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskEvent, TaskInfo, TaskQuestion, TaskState
 from akshi_mesh.presentation import diagnostics

@@ -20,9 +20,9 @@ from akshi_mesh.cli.background_node import (
     with_last_config,
 )
 from akshi_mesh.cli.session import Session
+from akshi_mesh.commands.service.offer import offer_boot
 from akshi_mesh.config.model import LISTEN_DEFAULT
 from akshi_mesh.errors import OperatorError, Unreachable, UsageError
-from akshi_mesh.features.service.offer import offer_boot
 from akshi_mesh.presentation import diagnostics, human
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.config_change import changing

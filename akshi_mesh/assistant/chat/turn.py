@@ -20,7 +20,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.step_printer import StepPrinter
 from akshi_mesh.client import NoNode
 from akshi_mesh.client.connection import PATIENCE_S
-from akshi_mesh.features.approvals import asking
+from akshi_mesh.commands.approvals import asking
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskInfo, TaskState, TaskStep

@@ -10,9 +10,9 @@ from akshi_mesh.api.options import Argument, Option
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.session import Session, command
+from akshi_mesh.commands.own_devices import has_others
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations as agent_operations
-from akshi_mesh.features.devices.own_devices import has_others
 from akshi_mesh.features.memory import operations
 from akshi_mesh.features.memory.operations import StoredFact
 from akshi_mesh.presentation import human

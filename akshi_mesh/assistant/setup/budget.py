@@ -3,12 +3,8 @@
 from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.cli.session import Session
+from akshi_mesh.commands.agents.allow import asked_budget, offer_to_devices, prompt_for_budget
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.commands.allow import (
-    asked_budget,
-    offer_to_devices,
-    prompt_for_budget,
-)
 from sandbox.builtin import ASSISTANT
 from sandbox.rules.budget import Money
 

@@ -17,14 +17,10 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.agent_choices import Choices
 from akshi_mesh.cli.arguments import given_text
 from akshi_mesh.cli.session import Session
+from akshi_mesh.commands.agents.allow import asked_budget, config_path, note_missing_model
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.commands.allow import (
-    asked_budget,
-    config_path,
-    note_missing_model,
-)
 from akshi_mesh.features.agents.operations import InstalledAgent
 from akshi_mesh.features.agents.rights import from_here, read_allowed
 from akshi_mesh.features.agents.unused_grants import TOOL_CAPABILITIES

@@ -13,9 +13,9 @@ import click
 from akshi_mesh.assistant.setup.web_command import set_web_access
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
+from akshi_mesh.commands.agents.grant_notes import note_grant
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.grant_notes import note_grant
 from akshi_mesh.features.agents.rights import from_here
 from akshi_mesh.presentation import diagnostics
 from akshi_mesh.presentation.escape import escape_text

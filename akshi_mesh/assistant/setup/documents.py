@@ -5,11 +5,11 @@ import click
 from akshi_mesh.assistant.setup.budget import model_of
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
+from akshi_mesh.commands.agents.grant_notes import command_to_allow
+from akshi_mesh.commands.inference.followed_models import offer_models
+from akshi_mesh.commands.own_devices import has_others
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.grant_notes import command_to_allow
 from akshi_mesh.features.devices import operations as devices
-from akshi_mesh.features.devices.own_devices import has_others
-from akshi_mesh.features.inference.followed.dialog import offer_models
 from akshi_mesh.presentation.escape import escape_text
 from sandbox.builtin import ASSISTANT, DOCUMENTS
 from sandbox.formats.hints import run_on

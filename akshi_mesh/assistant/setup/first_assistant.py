@@ -11,10 +11,10 @@ from akshi_mesh.assistant.setup.budget import ask_budget, model_of
 from akshi_mesh.authoring.compiling import noting_compilation
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
+from akshi_mesh.commands.agents.allow import offer_to_devices
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.changes.rights import refuse_closed_folder
-from akshi_mesh.features.agents.commands.allow import offer_to_devices
 from sandbox.builtin import ASSISTANT
 from sandbox.rules.time_zone import LOCAL
 

@@ -14,10 +14,11 @@ from akshi_mesh.assistant.setup import finding
 from akshi_mesh.assistant.setup.finding import FoundModel
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
+from akshi_mesh.commands.inference import questions
+from akshi_mesh.commands.inference.followed_models import offer_models
+from akshi_mesh.commands.own_devices import has_others
 from akshi_mesh.errors import OperatorError, UsageError
-from akshi_mesh.features.devices.own_devices import has_others
-from akshi_mesh.features.inference import ollama, operations, questions
-from akshi_mesh.features.inference.followed.dialog import offer_models
+from akshi_mesh.features.inference import ollama, operations
 from akshi_mesh.features.inference.operations import RouteInfo
 from akshi_mesh.features.inference.proposals import THINKING_TOKENS
 from akshi_mesh.features.inference.providers import is_embedding_model

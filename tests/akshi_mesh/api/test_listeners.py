@@ -13,9 +13,9 @@ from akshi_mesh.api import listeners
 from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.api.listeners import USER_VARIABLE, check_listener, socket_owner_uids
 from akshi_mesh.client import NoNode, connect
+from akshi_mesh.commands.mcp import assistant
 from akshi_mesh.config.listener import ListenerConfig
 from akshi_mesh.features.client import operations
-from akshi_mesh.features.mcp import assistant
 from akshi_mesh.gateways.listen import listening
 
 STRANGER = 54_321  # a uid without a user name

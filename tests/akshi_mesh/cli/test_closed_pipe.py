@@ -12,8 +12,8 @@ import pytest
 from akshi_mesh.cli import output
 from akshi_mesh.cli.answers import SaveOptions
 from akshi_mesh.cli.session import print_report
+from akshi_mesh.commands.task.follow import follow
 from akshi_mesh.errors import CommandFailed
-from akshi_mesh.features.task.follow import follow
 from sync.tasks.states import TaskState
 
 COMPLETED = TaskState.COMPLETED

@@ -250,7 +250,7 @@ def test_dumb_terminal_shows_the_source(monkeypatch):
 @pytest.mark.smoke
 def test_commands_do_not_import_the_renderer_until_they_show_an_answer():
     program = (
-        "import sys, akshi_mesh.features.task.follow, akshi_mesh.assistant.chat.conversation\n"
+        "import sys, akshi_mesh.commands.task.follow, akshi_mesh.assistant.chat.conversation\n"
         "print({'markdown_it', 'pygments'} & set(sys.modules))"
     )
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "set()\n"

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.cli.recovery import read_recovery_key
+from akshi_mesh.commands.invite.commands import _read_invitation
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.fleet.operations import LINE_PREFIX
-from akshi_mesh.features.invite.commands import _read_invitation
 from akshi_mesh.features.invite.invitation import Invitation
 from akshi_mesh.presentation import pasted
 from akshi_mesh.program.main import main

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from akshi_mesh.commands.agents.env_files import environment_from
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.commands.env_files import environment_from
 from akshi_mesh.features.inference.proposals import refuse_provider_prefix
 from akshi_mesh.features.invite.invitation import Invitation
 from akshi_mesh.features.mcp.adding import permissions

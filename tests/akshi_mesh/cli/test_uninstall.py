@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from nacl.signing import SigningKey
 
+from akshi_mesh.commands.service import commands as service
 from akshi_mesh.features.agents.recipes import folder_of
 from akshi_mesh.features.backups import store
 from akshi_mesh.features.mcp.adding.steps import server_data_folder, servers_folder
-from akshi_mesh.features.service import commands as service
 from akshi_mesh.process.home import Home, shared_cache
 from akshi_mesh.program.main import main
 
@@ -168,6 +168,6 @@ def test_another_nodes_home_inside_the_cache_is_kept():
 def test_a_running_node_is_stopped_first(home, monkeypatch, programs):
     with ExitStack() as node:
         node.enter_context(home.lock())
-        monkeypatch.setattr("akshi_mesh.features.node.commands.stop", lambda _: node.close())
+        monkeypatch.setattr("akshi_mesh.commands.node.commands.stop", lambda _: node.close())
         assert main(["uninstall", "--yes"]) == 0
     assert not any(path.exists() for path in programs)

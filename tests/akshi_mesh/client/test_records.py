@@ -25,7 +25,7 @@ from akshi_mesh.client import (
 )
 from akshi_mesh.client.record_streams import report
 from akshi_mesh.client.requests import RequestSender
-from akshi_mesh.features.records.inputs import parse_fields
+from akshi_mesh.commands.records.inputs import parse_fields
 from akshi_mesh.features.records.operations import PAGE_MAX, UPDATES_MAX
 from tests.promises import world
 

@@ -17,8 +17,8 @@ from mcp import Client, StdioServerParameters
 from mcp.client.streamable_http import streamable_http_client
 
 from akshi_mesh.api.operation import OWNER
+from akshi_mesh.commands.mcp.assistant import PROGRAMS, TOKEN_VARIABLE
 from akshi_mesh.features.approvals import operations as approvals
-from akshi_mesh.features.mcp.assistant import PROGRAMS, TOKEN_VARIABLE
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.gateways.mcp import QUESTIONS, TOOLS, McpServer
 from tests.akshi_mesh.gateways.dashboard.serving import FakeApi

@@ -5,8 +5,8 @@ from unittest.mock import Mock, patch
 import pytest
 
 from akshi_mesh.cli.session import Session
+from akshi_mesh.commands.inference.followed_models import offer_models
 from akshi_mesh.config.edit import ConfigEdit
-from akshi_mesh.features.inference.followed.dialog import offer_models
 from akshi_mesh.features.inference.operations import RouteInfo, routes
 from akshi_mesh.program.main import main
 from identity.keys import SigningKey

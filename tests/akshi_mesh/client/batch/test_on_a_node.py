@@ -14,9 +14,9 @@ import pytest
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.client import MapProgress, connect
 from akshi_mesh.client.requests import RequestSender
+from akshi_mesh.commands.task import map_command
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.client import operations as clients
-from akshi_mesh.features.task import map_command
 from akshi_mesh.features.task import operations as tasks
 from tests import machines
 from tests.akshi_mesh.features.records.importer import workbook

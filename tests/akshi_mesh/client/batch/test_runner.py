@@ -14,8 +14,8 @@ import pytest
 from akshi_mesh.client import BatchStopped, NoNode
 from akshi_mesh.client.batch import runner
 from akshi_mesh.client.notices import LOGGER
+from akshi_mesh.commands.task import map_command
 from akshi_mesh.errors import Refused, UsageError
-from akshi_mesh.features.task import map_command
 from sync.tasks.events import SHARE_OF_AGENTS, TaskLimits
 from tests.akshi_mesh.client.batch.model_node import Killed, ModelNode
 

@@ -9,8 +9,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from akshi_mesh.commands.agents import coding as command
 from akshi_mesh.features.agents import recipes
-from akshi_mesh.features.agents.commands import coding as command
 from akshi_mesh.process import npm
 from akshi_mesh.process.indexes import Indexes
 from akshi_mesh.process.toolchains import HostToolchain

@@ -6,11 +6,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from akshi_mesh.commands.node.label_checks import label_findings
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.changes.buckets import BucketTerms, grant_for
 from akshi_mesh.features.agents.changes.preview import settings_of
 from akshi_mesh.features.deploy.ceiling import DeployCeiling
-from akshi_mesh.features.node.label_checks import label_findings
 from identity.trust import Capability
 from tests.akshi_mesh.config.reading import read
 from tests.promises import world

@@ -6,8 +6,8 @@ import pytest
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.cli.needs import needs_of
+from akshi_mesh.commands.agents.driver_advice import note_drivers
 from akshi_mesh.features.agents.changes.private_sources import needed_rules
-from akshi_mesh.features.agents.commands.driver_advice import note_drivers
 from akshi_mesh.features.deploy.ceiling import checked_caps
 from akshi_mesh.features.fleet.proposal import Proposal, require_valid
 from identity.errors import Malformed

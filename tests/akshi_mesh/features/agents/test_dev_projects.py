@@ -15,8 +15,9 @@ import pytest
 from akshi_mesh import client
 from akshi_mesh.authoring.editable import why_not_importable
 from akshi_mesh.cli.session import Session
-from akshi_mesh.features.agents import commands, operations
-from akshi_mesh.features.agents.commands.dev_plain import caller_of, service_notes
+from akshi_mesh.commands.agents import commands
+from akshi_mesh.commands.agents.dev_plain import caller_of, service_notes
+from akshi_mesh.features.agents import operations
 from akshi_mesh.program import wiring
 from sandbox.rules.s3_grants import BucketGrant
 from sandbox.runtimes.native.bytecode import bytecode_note

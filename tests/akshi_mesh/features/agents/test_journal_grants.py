@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.features.agents.commands.add import uses_of
+from akshi_mesh.commands.agents.add import uses_of
 from akshi_mesh.features.fleet.proposal import Proposal, require_valid
 from akshi_mesh.gateways.dashboard import refusals
 from akshi_mesh.gateways.dashboard.pages.agents import _grants

@@ -113,8 +113,8 @@ def test_reload_by_cid_refuses_a_broken_import(node):
 
 
 def test_broken_import_shows_in_reload_list_and_status(node, monkeypatch):
-    monkeypatch.setattr("akshi_mesh.features.agents.commands.reloading.try_import", lambda *_: None)
-    monkeypatch.setattr("akshi_mesh.features.agents.commands.changes.IMPORT_REPORT_S", 120)
+    monkeypatch.setattr("akshi_mesh.commands.agents.reloading.try_import", lambda *_: None)
+    monkeypatch.setattr("akshi_mesh.commands.agents.changes.IMPORT_REPORT_S", 120)
     try:
         # A reload would refuse this code, but a start runs whatever is approved.
         (node.home.parent / "clerk.py").write_text(SOURCE + "1 / 0")

@@ -13,9 +13,9 @@ from unittest import mock
 import pytest
 
 from akshi_mesh.authoring.project import is_sdk_agent
+from akshi_mesh.commands.agents import add
 from akshi_mesh.config.load import load_config
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.commands import add
 from testnet.processes import COMMAND
 from tests import machines
 from tests.attacks.jail_helpers import IS_ROOT, ORDINARY, world_executable_python

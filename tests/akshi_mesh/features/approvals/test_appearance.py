@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from akshi_mesh.assistant.channels import deltachat, telegram
 from akshi_mesh.assistant.channels.rendering import approval_messages
 from akshi_mesh.assistant.channels.request_text import request_spans
-from akshi_mesh.features.approvals.lines import prompt_lines, request_lines
+from akshi_mesh.commands.approvals.lines import prompt_lines, request_lines
 from akshi_mesh.features.approvals.notifications import full_text
 from akshi_mesh.features.approvals.wording import describe_request
 from sandbox.rules.labels import THE_WEB

@@ -9,12 +9,12 @@ import pytest
 import trio
 
 from akshi_mesh.api.errors import Denied
+from akshi_mesh.commands.approvals.commands import list_approvals
+from akshi_mesh.commands.approvals.lines import chosen
+from akshi_mesh.commands.node.label_checks import label_findings
 from akshi_mesh.config.edit import ConfigEdit
-from akshi_mesh.features.approvals.commands import list_approvals
-from akshi_mesh.features.approvals.lines import chosen
 from akshi_mesh.features.approvals.rules import RuleFile
 from akshi_mesh.features.approvals.wording import describe_request
-from akshi_mesh.features.node.label_checks import label_findings
 from identity.trust import Capability
 from sandbox.rules import destinations
 from sandbox.rules.approvals import Approval, ApprovalState, digest_of

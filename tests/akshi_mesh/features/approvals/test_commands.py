@@ -15,9 +15,7 @@ from hypothesis import strategies as st
 
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.cli.session import Session
-from akshi_mesh.errors import Refused
-from akshi_mesh.features.approvals import operations
-from akshi_mesh.features.approvals.commands import (
+from akshi_mesh.commands.approvals.commands import (
     _answer,
     _confirm,
     _print_approval,
@@ -27,7 +25,9 @@ from akshi_mesh.features.approvals.commands import (
     page,
     watch,
 )
-from akshi_mesh.features.approvals.lines import request_lines
+from akshi_mesh.commands.approvals.lines import request_lines
+from akshi_mesh.errors import Refused
+from akshi_mesh.features.approvals import operations
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalChange
 from akshi_mesh.presentation.exact import revealed
 from akshi_mesh.process.home import Home

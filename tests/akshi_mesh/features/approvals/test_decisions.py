@@ -13,8 +13,8 @@ from akshi_mesh.api.errors import Denied
 from akshi_mesh.assistant.channels import deltachat, telegram
 from akshi_mesh.assistant.channels.rendering import approval_messages
 from akshi_mesh.assistant.channels.request_text import request_spans
+from akshi_mesh.commands.approvals.lines import brief, request_lines
 from akshi_mesh.features.approvals import operations, quotas, remote
-from akshi_mesh.features.approvals.lines import brief, request_lines
 from akshi_mesh.features.approvals.notifications import for_notifications, full_text
 from akshi_mesh.features.approvals.rules import choices_of
 from akshi_mesh.features.approvals.store import CLOSED_PER_AGENT_MAX

@@ -7,7 +7,7 @@ import pytest
 from akshi_mesh.assistant.channels import deltachat, telegram
 from akshi_mesh.assistant.channels.rendering import approval_messages
 from akshi_mesh.assistant.channels.request_text import request_spans
-from akshi_mesh.features.approvals.lines import request_lines
+from akshi_mesh.commands.approvals.lines import request_lines
 from akshi_mesh.features.approvals.notifications import for_notifications, full_text
 from akshi_mesh.features.approvals.phrases import KINDS
 from akshi_mesh.features.approvals.wording import describe_request

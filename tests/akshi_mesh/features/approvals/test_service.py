@@ -8,8 +8,8 @@ import trio.testing
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.api.operation import Caller
+from akshi_mesh.commands.approvals.commands import page
 from akshi_mesh.features.approvals import operations
-from akshi_mesh.features.approvals.commands import page
 from akshi_mesh.features.approvals.operations import ApprovalChange
 from akshi_mesh.features.approvals.service import ApprovalService
 from identity.keys import Did

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.features.backups import backup_file
+from akshi_mesh.commands.backups import backup_file
 from akshi_mesh.process.home import shared_cache
 from akshi_mesh.program.main import main
 from tests.akshi_mesh.features.backups.forked_packer import forked_packer  # noqa: F401 - a fixture

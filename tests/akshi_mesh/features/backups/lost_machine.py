@@ -3,9 +3,10 @@
 import json
 from pathlib import Path
 
+from akshi_mesh.commands.backups import installing
+from akshi_mesh.commands.backups.installing import RestoreOptions
 from akshi_mesh.config.load import load_config
-from akshi_mesh.features.backups import installing, packing, pieces
-from akshi_mesh.features.backups.installing import RestoreOptions
+from akshi_mesh.features.backups import packing, pieces
 from akshi_mesh.process.home import Home
 from akshi_mesh.program.hook_providers import home_hooks
 from identity.files import create_node_key

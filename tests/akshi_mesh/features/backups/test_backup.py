@@ -12,11 +12,12 @@ import pytest
 
 from akshi_mesh.authoring.environments.lock import Lock, lock_path
 from akshi_mesh.authoring.environments.store import CodeStore
+from akshi_mesh.commands.backups import backup_file
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.labels.store import LabelStore
-from akshi_mesh.features.backups import backup_file, encryption, live_databases, pieces, snapshot
+from akshi_mesh.features.backups import encryption, live_databases, pieces, snapshot
 from akshi_mesh.features.backups.health import manual_backup_path
 from akshi_mesh.features.client import service as clients
 from akshi_mesh.features.invite import service as invite

@@ -9,7 +9,8 @@ import pytest
 import trio
 
 from akshi_mesh.cli.session import Session
-from akshi_mesh.features.backups import choosing, sealed, store, survey
+from akshi_mesh.commands.backups import choosing
+from akshi_mesh.features.backups import sealed, store, survey
 from akshi_mesh.features.backups.retention import DAY_MS
 from akshi_mesh.process.home import Home
 from akshi_mesh.program import wiring

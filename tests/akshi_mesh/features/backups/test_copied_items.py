@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from akshi_mesh.commands.backups.copied_items import ROW_BYTES_MAX, read_items
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.backups.copied_items import ROW_BYTES_MAX, read_items
 from akshi_mesh.features.memory.operations import CopiedFact
 from akshi_mesh.features.schedule import rows
 from akshi_mesh.features.schedule.adding import parse_copied

@@ -15,10 +15,10 @@ import pytest
 
 from akshi_mesh.assistant.memory.port import SENDER_FACTS_MAX
 from akshi_mesh.cli.session import Session
+from akshi_mesh.commands.backups.data_only import add_data
+from akshi_mesh.commands.backups.inspecting import OpenedBackup
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups.contents import BackupContents, SavedFolder
-from akshi_mesh.features.backups.data_only import add_data
-from akshi_mesh.features.backups.inspecting import OpenedBackup
 from akshi_mesh.features.memory import operations as memory
 from akshi_mesh.features.schedule import operations as schedules
 from akshi_mesh.features.schedule.rows import select
@@ -252,7 +252,7 @@ def test_full_memory_names_the_facts_that_were_left_out(mesh, tmp_path):
 
 def test_command_adds_a_backup_file_to_an_assistant_with_another_name(mesh, monkeypatch):
     for prompt in ("ask_new", "ask_backup"):
-        monkeypatch.setattr(f"akshi_mesh.features.backups.manual.{prompt}", lambda: "secret")
+        monkeypatch.setattr(f"akshi_mesh.commands.backups.manual.{prompt}", lambda: "secret")
     with world.directory() as directory:
         file = str(directory / "backup")
         (mesh.notes.parents[1] / "old" / "notes" / "plan.md").write_text("plan")

@@ -5,8 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from akshi_mesh.commands.backups import placing
 from akshi_mesh.errors import Refused
-from akshi_mesh.features.backups import pieces, placing
+from akshi_mesh.features.backups import pieces
 from akshi_mesh.features.backups.pieces import BackupPiece, PieceKind
 
 MIB = 1 << 20

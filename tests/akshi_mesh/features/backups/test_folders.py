@@ -12,9 +12,10 @@ from pathlib import Path
 
 import pytest
 
+from akshi_mesh.commands.backups import installing
 from akshi_mesh.config.load import load_config
 from akshi_mesh.errors import Refused, UsageError
-from akshi_mesh.features.backups import folders, installing
+from akshi_mesh.features.backups import folders
 from akshi_mesh.features.backups.snapshot import LEFT_OUT_MAX
 from akshi_mesh.process.home import Home
 from sync.storage.database import Database

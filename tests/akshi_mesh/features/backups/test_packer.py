@@ -16,22 +16,13 @@ import pytest
 import trio
 
 from akshi_mesh.cli.session import Session
+from akshi_mesh.commands.backups import choosing, inspecting, opening
+from akshi_mesh.commands.backups.withheld import WithheldKey
 from akshi_mesh.errors import CommandFailed
-from akshi_mesh.features.backups import (
-    choosing,
-    folders,
-    inspecting,
-    inventory,
-    making,
-    opening,
-    pieces,
-    sealed,
-    snapshot,
-)
+from akshi_mesh.features.backups import folders, inventory, making, pieces, sealed, snapshot
 from akshi_mesh.features.backups.contents import SavedFolder
 from akshi_mesh.features.backups.progress import PART_FILE, MadePart, own_folder
 from akshi_mesh.features.backups.settings import CopyPermit, CopySettings
-from akshi_mesh.features.backups.withheld import WithheldKey
 from akshi_mesh.program import footprint, packer, wiring
 from sync.support import RELEASE
 from tests.akshi_mesh.features.backups.agent_files import fill

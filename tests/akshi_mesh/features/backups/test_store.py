@@ -11,9 +11,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from akshi_mesh.commands.backups import restoring
+from akshi_mesh.commands.backups.choosing import ChosenCopy
 from akshi_mesh.errors import Refused
-from akshi_mesh.features.backups import restoring, sealed, store, transfer
-from akshi_mesh.features.backups.choosing import ChosenCopy
+from akshi_mesh.features.backups import sealed, store, transfer
 from akshi_mesh.features.backups.retention import DAY_MS, PERIODS_MS, copies_to_keep
 from akshi_mesh.features.backups.transfer import parse_offers
 from akshi_mesh.process import machine_clock

@@ -87,9 +87,9 @@ def test_denials_of_removed_agent_survive_backup_and_restore(bob, tmp_path, monk
     bob.remove()
     (old := bob.node.home / "packages/older/denied.json").parent.mkdir()
     old.write_text('["journal"]')
-    monkeypatch.setattr("akshi_mesh.features.backups.backup_file._key", lambda *_: bytes(32))
+    monkeypatch.setattr("akshi_mesh.commands.backups.backup_file._key", lambda *_: bytes(32))
     for asking in ("ask_new", "ask_backup"):
-        monkeypatch.setattr(f"akshi_mesh.features.backups.manual.{asking}", lambda: "word")
+        monkeypatch.setattr(f"akshi_mesh.commands.backups.manual.{asking}", lambda: "word")
     bob.node.must("backup", str(tmp_path / "copy"))
     shutil.rmtree(bob.node.home)
     bob.node.must("restore", str(tmp_path / "copy"))

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from akshi_mesh.commands.deploy.commands import _print, _row
 from akshi_mesh.features.deploy import view
-from akshi_mesh.features.deploy.commands import _print, _row
 from akshi_mesh.features.deploy.messages import DeployReport, OrderState
 from akshi_mesh.features.deploy.view import DeploymentViews
 from tests.akshi_mesh.features.deploy.simulated_mesh import Mesh

@@ -6,8 +6,8 @@ import click
 import pytest
 
 from akshi_mesh.cli.session import Session
+from akshi_mesh.commands.discovery.offer import offer_lan
 from akshi_mesh.features.discovery.config import DiscoveryConfig
-from akshi_mesh.features.discovery.offer import offer_lan
 from akshi_mesh.process.home import Home
 from akshi_mesh.program import wiring
 from akshi_mesh.program.main import main

@@ -9,9 +9,9 @@ from dataclasses import replace
 
 import pytest
 
+from akshi_mesh.commands.fleet import commands
 from akshi_mesh.config.load import load_config
 from akshi_mesh.context.stopped_node import StoppedNode
-from akshi_mesh.features.fleet import commands
 from akshi_mesh.features.fleet.invitation import FleetInvitation, Proposal
 from akshi_mesh.features.fleet.registrar_client import RegistrarClient
 from akshi_mesh.process.home import Home

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from akshi_mesh.commands.invite import reachability
 from akshi_mesh.features.inference import operations
-from akshi_mesh.features.invite import reachability
 from tests.akshi_mesh.features.devices.removal import remove
 from tests.akshi_mesh.features.devices.world import recovery_code
 from tests.akshi_mesh.features.inference.shared_models import route

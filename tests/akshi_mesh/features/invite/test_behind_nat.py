@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from akshi_mesh.api.errors import Denied
-from akshi_mesh.features.invite import commands, consent
+from akshi_mesh.commands.invite import commands, consent
 from akshi_mesh.features.invite.indirect_paths import Ways
 from akshi_mesh.features.invite.operations import Joined, NewInvitation
 from akshi_mesh.transport.address import Address

@@ -8,10 +8,10 @@ import click
 import pytest
 
 from akshi_mesh.api.errors import BadRequest, Denied, PeerSilent
+from akshi_mesh.commands.invite import consent
 from akshi_mesh.config.model import SandboxConfig
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.fleet.invitation import RegistrarContact, parse_brokers
-from akshi_mesh.features.invite import consent
 from akshi_mesh.features.invite.invitation import Invitation
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.errors import NoAddressAnswers, Unanswered

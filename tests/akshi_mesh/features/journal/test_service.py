@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from akshi_mesh.cli.session import Session
+from akshi_mesh.commands.journal.commands import _print
 from akshi_mesh.features.agents.running.journal_adapter import read_page
-from akshi_mesh.features.journal.commands import _print
 from akshi_mesh.features.journal.notes import shared_notes
 from akshi_mesh.features.journal.operations import EntryPage, Note
 from akshi_mesh.features.journal.reader import JournalReader

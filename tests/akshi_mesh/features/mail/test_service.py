@@ -13,7 +13,8 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from akshi_mesh.features.mail import commands, mailbox
+from akshi_mesh.commands.mail import commands
+from akshi_mesh.features.mail import mailbox
 from akshi_mesh.features.mail.mailbox import TIMEOUT_S, ReadWatch
 from akshi_mesh.features.mail.service import MailService
 from akshi_mesh.transport import jetstream

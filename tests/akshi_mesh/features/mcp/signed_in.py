@@ -5,8 +5,8 @@ from pathlib import Path
 import httpx2
 
 from akshi_mesh.api.operation import OWNER
+from akshi_mesh.commands.mcp.oauth import LoginOptions, sign_in
 from akshi_mesh.features.mcp import operations
-from akshi_mesh.features.mcp.login.oauth import LoginOptions, sign_in
 from akshi_mesh.features.mcp.login.tokens import Logins
 from akshi_mesh.process.home import Home
 from sandbox.agent_spec import McpServerSpec

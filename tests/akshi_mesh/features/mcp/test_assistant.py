@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from akshi_mesh.commands.mcp.assistant import PROGRAMS, entry, installing, serve
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.mcp import jsonc
-from akshi_mesh.features.mcp.assistant import PROGRAMS, entry, installing, serve
 
 URL = "http://127.0.0.1:1/mcp"
 META = {"_meta": {"io.modelcontextprotocol/protocolVersion": "2026-07-28"}}

@@ -9,8 +9,9 @@ from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.api.operation import OWNER
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
+from akshi_mesh.commands.mcp import commands
 from akshi_mesh.errors import Refused, UsageError
-from akshi_mesh.features.mcp import commands, operations
+from akshi_mesh.features.mcp import operations
 from akshi_mesh.features.mcp.operations import approve
 from akshi_mesh.features.mcp.pins import pin_of
 from identity.trust import Capability

@@ -15,8 +15,8 @@ from typing import Any, Final
 import pytest
 import trio
 
+from akshi_mesh.commands.mcp.oauth import LoginOptions
 from akshi_mesh.errors import Refused
-from akshi_mesh.features.mcp.login.oauth import LoginOptions
 from sandbox.agent_spec import McpServerSpec
 from sandbox.errors import ActFailed
 from tests.akshi_mesh.features.mcp.signed_in import LoginWorld

@@ -2,7 +2,7 @@
 
 import pytest
 
-from akshi_mesh.features.node.doctor import _peer
+from akshi_mesh.commands.node.doctor import _peer
 from akshi_mesh.features.node.peer_state import condition_of
 from akshi_mesh.transport.base import LinkInfo
 from tests.akshi_mesh.features.node.world import FixedPeers

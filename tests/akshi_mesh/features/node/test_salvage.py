@@ -6,12 +6,12 @@ from contextlib import closing
 
 import pytest
 
+from akshi_mesh.commands.node.recover import recover_entries, stored_erasers
 from akshi_mesh.config.model import Config
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.labels.store import LabelStore
 from akshi_mesh.features.devices.state import FILE_NAME, GroupState, KnownDevice
 from akshi_mesh.features.node.fsck import REPAIR, check_store, repair_store
-from akshi_mesh.features.node.recover import recover_entries, stored_erasers
 from akshi_mesh.process.home import Home, did_of
 from akshi_mesh.program.hook_providers import home_hooks
 from akshi_mesh.program.main import main

@@ -5,8 +5,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
+from akshi_mesh.commands.service.commands import UNIT
 from akshi_mesh.features.node.shutdown import NodeShutdown
-from akshi_mesh.features.service.commands import UNIT
 from sandbox.pacing.drain import DRAIN_S, OpenActs
 
 

@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from akshi_mesh.commands.dashboard.commands import _show_removed
 from akshi_mesh.config.load import load_config
-from akshi_mesh.features.dashboard.commands import _show_removed
 
 
 @pytest.mark.parametrize(

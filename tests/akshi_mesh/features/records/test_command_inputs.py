@@ -10,11 +10,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from akshi_mesh.commands.journal import erase_prompt
+from akshi_mesh.commands.records import erase_command
+from akshi_mesh.commands.records.conditions import OPERATORS, TypedCondition
+from akshi_mesh.commands.records.inputs import parse_fields, parse_operations, read_ids
 from akshi_mesh.errors import Refused, UsageError
-from akshi_mesh.features.journal import erase_prompt
-from akshi_mesh.features.records import erase_command, operations
-from akshi_mesh.features.records.conditions import OPERATORS, TypedCondition
-from akshi_mesh.features.records.inputs import parse_fields, parse_operations, read_ids
+from akshi_mesh.features.records import operations
 
 PIECES = [*OPERATORS, *' "\\[]{},=!\n', " ", "qty", "5", "1e999", "null", "é", "\udc80"]
 words = st.lists(st.sampled_from(PIECES) | st.text(max_size=3), max_size=9).map("".join)

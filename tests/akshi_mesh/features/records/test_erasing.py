@@ -7,8 +7,9 @@ import pytest
 import trio
 
 from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.commands.records import erase_command
 from akshi_mesh.features.journal.erasing import JournalEraser
-from akshi_mesh.features.records import erase_command, operations, service
+from akshi_mesh.features.records import operations, service
 from akshi_mesh.features.records.kept_edits import kept_records
 from sync.errors import JournalError, RecordRefused
 from sync.journal.entry import EntryPlace

@@ -7,7 +7,7 @@ import pytest
 
 from akshi_mesh.cli import output
 from akshi_mesh.client import Add, File, Include
-from akshi_mesh.features.records.importing import checking
+from akshi_mesh.commands.records.importing import checking
 from akshi_mesh.features.records.operations import UPDATES_MAX
 from tests.akshi_mesh.features.records import importer
 from tests.akshi_mesh.features.records.importer import column, sheet_rows, values

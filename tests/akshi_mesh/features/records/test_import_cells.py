@@ -8,11 +8,11 @@ from datetime import date, datetime, timedelta
 
 import pytest
 
+from akshi_mesh.commands.records.importing import json_arrays
+from akshi_mesh.commands.records.importing.dates import DateColumn
+from akshi_mesh.commands.records.importing.findings import NOTES_MAX, BadCell, ImportFindings
+from akshi_mesh.commands.records.importing.numbers import NumberColumn
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.records.importing import json_arrays
-from akshi_mesh.features.records.importing.dates import DateColumn
-from akshi_mesh.features.records.importing.findings import NOTES_MAX, BadCell, ImportFindings
-from akshi_mesh.features.records.importing.numbers import NumberColumn
 from sandbox.sdk.python.akshi_schema.cells import row_to_json
 from sandbox.sdk.python.akshi_schema.plain import Mismatch
 

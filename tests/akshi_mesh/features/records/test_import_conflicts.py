@@ -8,12 +8,12 @@ from types import SimpleNamespace
 import pytest
 
 from akshi_mesh.api.errors import RecordConflict
+from akshi_mesh.commands.records.importing.checking import CheckedFile
+from akshi_mesh.commands.records.importing.findings import ImportFindings
+from akshi_mesh.commands.records.importing.options import ImportOptions
+from akshi_mesh.commands.records.importing.staging import Staging
+from akshi_mesh.commands.records.importing.writing import ImportWriter
 from akshi_mesh.features.records import operations
-from akshi_mesh.features.records.importing.checking import CheckedFile
-from akshi_mesh.features.records.importing.findings import ImportFindings
-from akshi_mesh.features.records.importing.options import ImportOptions
-from akshi_mesh.features.records.importing.staging import Staging
-from akshi_mesh.features.records.importing.writing import ImportWriter
 from sync.errors import RecordRefused
 from tests.akshi_mesh.features.records.desk import Desk
 

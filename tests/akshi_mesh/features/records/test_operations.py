@@ -4,7 +4,7 @@ import pytest
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import OWNER
-from akshi_mesh.features.records.display import patch_row
+from akshi_mesh.commands.records.display import patch_row
 from sandbox.formats.record_updates import describe_operation
 from sync.errors import JournalError
 from tests.akshi_mesh.features.records.desk import Desk

@@ -185,7 +185,7 @@ def test_find_notes_syntax_that_it_read_as_text(office):
 
 
 def test_find_pages_and_its_hint_lists_the_rest(office, monkeypatch):
-    monkeypatch.setattr("akshi_mesh.features.records.find_command.PAGE_MAX", 1)
+    monkeypatch.setattr("akshi_mesh.commands.records.find_command.PAGE_MAX", 1)
     find = ("records", "find", "shops", "qty >= 0", 'zip prefix ""', "--order-by", "-zip")
     first = office.must(*find, "--json", "-n", "2")
     assert [record["id"] for record in first.objects] == ["b", "a"]

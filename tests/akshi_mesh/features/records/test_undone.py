@@ -4,10 +4,10 @@ import json
 
 import pytest
 
+from akshi_mesh.commands.records.history_export import history_rows
 from akshi_mesh.features.invite import journal_rights
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.records import operations as records
-from akshi_mesh.features.records.history_export import history_rows
 from tests.akshi_mesh.features.files.linked_nodes import WAIT_S, nodes, until
 from tests.akshi_mesh.features.journal.sites import join, shows
 from tests.akshi_mesh.gateways.dashboard.pages.browsing import browsing

@@ -10,7 +10,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from trio.testing import MockClock
 
 from akshi_mesh.api.errors import Denied, NotFound
-from akshi_mesh.features.schedule import commands
+from akshi_mesh.commands.schedule import commands
 from akshi_mesh.features.schedule.clock import DuePlan
 from akshi_mesh.features.schedule.config import ScheduleConfig
 from akshi_mesh.features.schedule.configured import JOURNAL_PAUSE_S

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.features.service.commands import UNIT
+from akshi_mesh.commands.service.commands import UNIT
 from testnet.processes import NodeProcess
 from tests.akshi_mesh.features.node.doctor_report import NATIVE, doctor
 from tests.akshi_mesh.features.service.reader_agent import READER

@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 
-from akshi_mesh.features.task import commands, why
+from akshi_mesh.commands.task import commands
+from akshi_mesh.features.task import why
 from akshi_mesh.features.task.why import (
     WORDS_CHARACTERS_MAX,
     Explainer,

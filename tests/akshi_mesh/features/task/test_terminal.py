@@ -6,8 +6,9 @@ import pytest
 
 from akshi_mesh.cli import answers
 from akshi_mesh.cli.session import Session
+from akshi_mesh.commands.task import commands
 from akshi_mesh.features.node import operations as node_operations
-from akshi_mesh.features.task import commands, operations
+from akshi_mesh.features.task import operations
 from akshi_mesh.process.home import Home
 from akshi_mesh.program import wiring
 from tests.akshi_mesh.cli.screen import Screen

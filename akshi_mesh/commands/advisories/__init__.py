@@ -1,0 +1,1 @@
+"""The command line of the `advisories` feature. Start with `commands.py`."""

@@ -1,0 +1,1 @@
+"""The command line of the `agents` feature. Start with `commands.py`."""

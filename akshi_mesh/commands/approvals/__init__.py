@@ -1,0 +1,1 @@
+"""The command line of the `approvals` feature. Start with `commands.py`."""

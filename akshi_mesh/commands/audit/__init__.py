@@ -1,0 +1,1 @@
+"""The command line of the `audit` feature. Start with `commands.py`."""

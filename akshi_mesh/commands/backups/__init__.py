@@ -1,0 +1,1 @@
+"""The command line of the `backups` feature. Start with `commands.py`."""

@@ -1,0 +1,1 @@
+"""The command line of the `client` feature. Start with `commands.py`."""

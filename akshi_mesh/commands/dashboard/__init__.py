@@ -1,0 +1,1 @@
+"""The command line of the `dashboard` feature. Start with `commands.py`."""

@@ -1,0 +1,1 @@
+"""The command line of the `deploy` feature. Start with `commands.py`."""

@@ -1,0 +1,1 @@
+"""The command line of the `grant` feature. Start with `commands.py`."""

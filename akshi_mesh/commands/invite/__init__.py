@@ -1,0 +1,1 @@
+"""The command line of the `invite` feature. Start with `commands.py`."""

@@ -1,0 +1,1 @@
+"""The command line of the `journal` feature. Start with `commands.py`."""

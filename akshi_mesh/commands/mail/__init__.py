@@ -1,0 +1,1 @@
+"""The command line of the `mail` feature. Start with `commands.py`."""

@@ -1,0 +1,1 @@
+"""The command line of the `mcp` feature. Start with `commands.py`."""

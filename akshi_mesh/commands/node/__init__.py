@@ -1,0 +1,1 @@
+"""The command line of the `node` feature. Start with `commands.py`."""

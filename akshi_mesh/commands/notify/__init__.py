@@ -1,0 +1,1 @@
+"""The command line of the `notify` feature. Start with `commands.py`."""

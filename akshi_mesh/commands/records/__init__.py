@@ -1,0 +1,1 @@
+"""The command line of the `records` feature. Start with `commands.py`."""

@@ -1,0 +1,155 @@
+"""Turn JSON objects, and the lines of `records list --json`, into IDs and fields."""
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from akshi_mesh.commands.records.importing.columns import (
+    FieldNames,
+    TableCell,
+    TableColumn,
+    find_name,
+    kind_like,
+    type_note,
+)
+from akshi_mesh.commands.records.importing.findings import ImportFindings, quoted
+from akshi_mesh.commands.records.importing.options import ImportOptions
+from akshi_mesh.commands.records.importing.sources import JsonSource
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.records.operations import ImportObstacle
+
+_LISTED_KEYS: Final = frozenset({"journal", "version", "conflicts"})
+
+
+class ObjectReader:
+    """The counterpart of `TableReader` for JSON, in which each object has its own keys."""
+
+    def __init__(
+        self,
+        source: JsonSource,
+        journal: str,
+        stored: Mapping[str, Sequence[str]],
+        options: ImportOptions,
+        findings: ImportFindings,
+    ) -> None:
+        self._source = source
+        self._own_journal = journal if stored else None  # an empty one has no files to keep
+        self._options = options
+        self._findings = findings
+        self._stored = stored
+        self._columns: dict[str, TableColumn] = {}  # of the fields whose text is converted
+        self._fields = FieldNames(stored, options, findings)
+        self._unused = {
+            *(("--type", name) for name in options.types),
+            *(("--rename", name) for name in options.renames),
+            *(("--skip-column", name) for name in options.skipped_columns),
+            *(("--stock-take", name) for name in options.stock_takes),
+        }
+
+    def observed_rows(self) -> Iterator[tuple[int, Sequence[object], object]]:
+        """Yield the line, the ID's parts and the JSON data of each object."""
+        for line, item in self._source.items:
+            if isinstance(item, dict):
+                parts, fields = self._split(line, item)
+                named = self._named(line, fields)
+                yield line, parts, [parts, named, self._observed_cells(line, named)]
+            else:
+                self._findings.add_problem(line, "expected a JSON object")
+        self._findings.check()
+        for option, name in sorted(self._unused):
+            raise UsageError(f"{option} names {quoted(name)}, which no object of the file has")
+
+    def _split(self, line: int, item: dict[str, Any]) -> tuple[list[object], dict[str, Any]]:
+        is_listed = item.keys() >= _LISTED_KEYS and isinstance(item.get("value"), dict)
+        keys = [self._id_key(wanted, list(item)) for wanted in self._options.id_columns]
+        parts = [None if key is None else item[key] for key in keys]
+        if is_listed:
+            return parts, self._listed_fields(line, item)
+        if len(keys) == 1:  # the parts of an ID are also stored as fields
+            item.pop(keys[0] or "", None)
+        item.pop("", None)  # pandas and R write their row numbers in a column without a name
+        return parts, item
+
+    def _id_key(self, wanted: str, keys: list[str]) -> str | None:
+        renamed = [old for old, new in self._options.renames.items() if new == wanted]
+        self._unused -= {("--rename", old) for old in renamed}
+        # This is how an export names the ID if a field is called id.
+        if wanted == "id" and keys[:1] == ["_id"] and "id" in map(str.lower, self._stored):
+            return "_id"
+        index = find_name(next(iter(renamed), wanted), keys)
+        return None if index is None else keys[index]
+
+    def _listed_fields(self, line: int, listed: dict[str, Any]) -> dict[str, Any]:
+        fields: dict[str, Any] = listed["value"]
+        files = listed.get("files")
+        for name in sorted(fields.keys() & files) if isinstance(files, dict) else ():
+            if self._options.skip_files:
+                del fields[name]
+                self._findings.add_note(line, "file", f"the file in {quoted(name)} was left out")
+            elif listed["journal"] != self._own_journal:  # there, the description keeps the file
+                text = f"the file in {quoted(name)} was left out, and its description is stored as "
+                self._findings.add_note(line, "file", f"{text}data; --skip-files omits that too")
+        return fields
+
+    def _named(self, line: int, given: dict[str, Any]) -> dict[str, Any]:
+        keys = list(given)
+        renames = {
+            self._key("--rename", old, keys): new for old, new in self._options.renames.items()
+        }
+        skipped = {self._key("--skip-column", name, keys) for name in self._options.skipped_columns}
+        fields: dict[str, Any] = {}
+        for key, value in given.items():
+            if key in skipped:
+                continue
+            name = renames.get(key) or self._fields.field_for(key, given, line)
+            if name in fields:
+                why = f"several keys would fill the field {quoted(name)}"
+                self._findings.add_problem(line, why, "add --rename or --skip-column")
+            elif name is not None:
+                fields[name] = value
+        for name in self._options.stock_takes:
+            self._key("--stock-take", name, list(fields))
+        return fields
+
+    def _key(self, option: str, wanted: str, keys: list[str]) -> str | None:
+        index = find_name(wanted, keys)
+        if index is None:
+            return None
+        self._unused.discard((option, wanted))
+        return keys[index]
+
+    def _observed_cells(self, line: int, fields: dict[str, Any]) -> dict[str, TableCell]:
+        """Return the values to convert, as the cell and the kind that a workbook would have."""
+        options = self._options
+        keys = list(fields)
+        types = {self._key("--type", name, keys): kind for name, kind in options.types.items()}
+        cells = {}
+        for name, value in fields.items():
+            is_text = isinstance(value, str)
+            kind = types.get(name, "")
+            if is_text and not kind and self._stored:
+                if options.match_fields:
+                    like = kind_like(self._stored, name)
+                    kind = "" if like in {"text", "decimal text", "mixed"} else like
+                elif note := type_note(self._stored, name, "text"):
+                    self._findings.add_note(line, f"type {name}", note)
+            if kind and value is not None:
+                if name not in self._columns:
+                    self._columns[name] = TableColumn(0, name, kind, options, ",")
+                letter = "n" if type(value) in {int, float} else "t"
+                cells[name] = TableCell(value if is_text else json.dumps(value), letter)
+                self._columns[name].observe(cells[name])
+        return cells
+
+    def read_id(self, _line: int, data: Any) -> tuple[list[object], str]:
+        return data[0], ""
+
+    def read(self, line: int, data: Any, _record: ImportObstacle | None) -> dict[str, Any]:
+        """Return the fields of an object."""
+        fields: dict[str, Any] = data[1]
+        for name, cell in data[2].items():
+            fields[name] = self._columns[name].read(TableCell(*cell), line, self._findings)
+        return fields
+
+    def type_notes(self) -> Iterator[str]:
+        return iter(())

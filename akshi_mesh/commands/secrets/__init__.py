@@ -1,0 +1,1 @@
+"""The command line of the `secrets` feature. Start with `commands.py`."""

@@ -1,0 +1,1 @@
+"""The command line of the `spend` feature. Start with `commands.py`."""

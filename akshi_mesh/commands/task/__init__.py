@@ -1,0 +1,1 @@
+"""The command line of the `task` feature. Start with `commands.py`."""

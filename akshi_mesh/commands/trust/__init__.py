@@ -1,0 +1,1 @@
+"""The command line of the `trust` feature. Start with `commands.py`."""

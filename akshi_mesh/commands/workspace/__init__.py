@@ -1,0 +1,1 @@
+"""The command line of the `workspace` feature. Start with `commands.py`."""
