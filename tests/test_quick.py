@@ -5,15 +5,17 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.feature import FEATURES, module_name
+from akshi_mesh.feature import FEATURES, defines, module_name
 from tests import quick
 
 
 @pytest.mark.parametrize("feature", FEATURES)
 def test_each_feature_has_a_folder_of_tests(feature):
-    service = Path(*module_name(feature, "service").split("."))
-    files = quick.mirror(service)
-    assert {file.parent for file in files} == {"tests" / service.parent}
+    main = (
+        "service" if defines(feature, "service") or not defines(feature, "commands") else "commands"
+    )
+    path = Path(*module_name(feature, main).split("."))
+    assert {file.parent for file in quick.mirror(path)} == {"tests" / path.parent}
 
 
 def test_folder_without_tests_selects_parent_folders_tests():

@@ -12,7 +12,7 @@ PINNED = ("sandbox/builtin/", "sandbox/runtimes/python/guest/", "sandbox/sdk/")
 PUBLIC = {
     "PATIENCE_S": ("akshi_mesh/client/", "akshi_mesh/assistant/chat/"),
     "patience_s": ("akshi_mesh/client/",),
-    "broker_trouble": ("akshi_mesh/features/fleet/",),
+    "broker_trouble": ("akshi_mesh/features/fleet/", "akshi_mesh/commands/fleet/"),
     "trouble": ("akshi_mesh/commands/mcp/commands.py", "akshi_mesh/features/mcp/operations.py"),
 }
 

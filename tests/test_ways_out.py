@@ -67,7 +67,7 @@ WAYS = {
     "answers, questions and progress": (
         "akshi_mesh/gateways/a2a/large.py akshi_mesh/gateways/a2a/server.py"
         " akshi_mesh/gateways/clients.py akshi_mesh/gateways/listen.py"
-        " akshi_mesh/gateways/mcp.py akshi_mesh/gateways/models.py ~mcp/assistant.py"
+        " akshi_mesh/gateways/mcp.py akshi_mesh/gateways/models.py ^mcp/assistant.py"
     ),
     "forwarded ports": "~forward/listener.py ~forward/routes.py ~forward/service.py",
     "push messages of A2A": "akshi_mesh/gateways/a2a/push.py",
@@ -78,7 +78,7 @@ WAYS = {
         "akshi_mesh/assistant/channels/outbox.py akshi_mesh/assistant/channels/telegram.py"
     ),
     "the API and the dashboard": (
-        "akshi_mesh/api/* akshi_mesh/gateways/dashboard/* ~dashboard/commands.py"
+        "akshi_mesh/api/* akshi_mesh/gateways/dashboard/* ^dashboard/commands.py"
     ),
     "audit records": "~audit/service.py",
     "answers to chat commands": "akshi_mesh/assistant/chat/service.py",
@@ -98,12 +98,13 @@ WAYS = {
         "~devices/service.py ~discovery/* ~fleet/registrar_client.py ~trust/effects.py"
     ),
     "checks and logins": (
-        "~inference/listing.py ~inference/needs.py ~mcp/login/* ~node/network_checks.py"
-        " akshi_mesh/process/late_address.py ~backups/free_ports.py"
+        "~inference/listing.py ~inference/needs.py ~mcp/login/* ^mcp/login_callback.py"
+        " ^mcp/oauth.py ~node/network_checks.py"
+        " akshi_mesh/process/late_address.py ^backups/free_ports.py"
     ),
     "downloads": (
-        "~advisories/fetch.py akshi_mesh/authoring/confined_pip.py ~agents/packages/download.py"
-        " ~advisories/engine_build.py ~inference/encoder_setup.py akshi_mesh/process/installer.py"
+        "^advisories/fetch.py akshi_mesh/authoring/confined_pip.py ~agents/packages/download.py"
+        " ^advisories/engine_build.py ^inference/encoder_setup.py akshi_mesh/process/installer.py"
         " akshi_mesh/authoring/environments/install.py akshi_mesh/authoring/environments/compile.py"
         " akshi_mesh/authoring/environments/downgrades.py"
         " akshi_mesh/authoring/environments/survey.py"
@@ -114,16 +115,17 @@ WAYS = {
         " sandbox/runtimes/wasm/zygote.py"
     ),
     "programs outside a jail": (
-        "akshi_mesh/authoring/build.py ~agents/commands/dev_loop.py ~agents/commands/coding.py"
+        "akshi_mesh/authoring/build.py ^agents/dev_loop.py ^agents/coding.py"
         " akshi_mesh/authoring/plain.py ~agents/packages/git_ignored.py"
         " akshi_mesh/cli/background_node.py ~mcp/adding/git_author.py ~workspace/clone.py"
-        " ~service/commands.py ~service/lingering.py ~task/repository.py ~backups/opening.py"
+        " ^service/commands.py ^service/lingering.py ^task/repository.py ^backups/opening.py"
         " akshi_mesh/process/restart.py sandbox/kernel/processes.py sandbox/microvm/image.py"
         " sandbox/runtimes/python/build.py sandbox/wasi/build.py akshi_mesh/cli/node_process.py"
         " sync/storage/scrub.py"
     ),
 }
-PATTERNS = " ".join(WAYS.values()).replace("~", "akshi_mesh/features/").split()
+FOLDERS = str.maketrans({"~": "akshi_mesh/features/", "^": "akshi_mesh/commands/"})
+PATTERNS = " ".join(WAYS.values()).translate(FOLDERS).split()
 
 
 def is_way_out(source):

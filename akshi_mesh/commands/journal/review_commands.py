@@ -1,6 +1,7 @@
 """The commands that reject a thief's entries, apply a peer's rejection, or drop refused entries.
 
-Each one lists the entries, asks, and then erases exactly what it has listed. See `reviews.py`.
+Each one lists the entries, asks, and then erases exactly what it has listed.
+See `features/journal/reviews.py`.
 """
 
 import json

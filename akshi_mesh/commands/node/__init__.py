@@ -1,1 +1,4 @@
-"""The command line of the `node` feature. Start with `commands.py`."""
+"""Top-level commands, such as `status`, in `commands.py`.
+
+`doctor.py` also works while the node is stopped.
+"""

@@ -1,1 +1,4 @@
-"""The command line of the `task` feature. Start with `commands.py`."""
+"""The `task` commands. Start with `commands.py`.
+
+`follow.py` prints a running task, and `branch.py` implements `task checkout` and `task push`.
+"""

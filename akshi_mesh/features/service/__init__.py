@@ -1,6 +1,4 @@
 """Start the node at boot, as a systemd service.
 
-`commands.py` writes and installs the unit. `lingering.py` keeps a user's service running while that
-user is logged out. `handover.py` decides whether the service can replace a running node, and
-`offer.py` asks for the service during setup.
+This feature has only commands, in `commands/service/`.
 """

@@ -6,6 +6,6 @@ its own key *stands down*: it stops, and refuses to start again.
 
 `files.py` stores the generations that a home knows, and decides which are superseded. `exchange.py`
 sends them to other nodes and stops a superseded one. `notices.py` has the messages for the owner,
-and `take_over.py` puts a node back into service.
+and `commands/backups/take_over.py` puts a node back into service.
 Spec: docs/spec/generations.md.
 """

@@ -149,7 +149,7 @@ def prepare(monkeypatch, results, *answers, is_running=True):
     hooks = Mock()
     session = Mock(call=Mock(side_effect=results))
     session.home.is_held.return_value = is_running
-    monkeypatch.setattr(first_run, "command_hooks", lambda: hooks)
+    monkeypatch.setattr(first_run, "offer_boot", hooks.service.offer_boot)
     for module, step in (
         ("setup.first_model", "offer_first_model"),
         ("setup.first_assistant", "set_up_assistant"),

@@ -41,15 +41,11 @@ def rig(monkeypatch, capsys):
         rig.fetched, rig.installed, rig.restarts, rig.pip_fails, rig.is_broken = [], [], [], 0, 0
         rig.offered = ["onnx/model.onnx", "onnx/model_quantized.onnx", "tokenizer.json"]
         hub = SimpleNamespace(list_repo_files=lambda _: rig.offered, hf_hub_download=download)
-        hooks = SimpleNamespace(
-            journal=SimpleNamespace(load_encoder=load),
-            node=SimpleNamespace(restart=rig.restarts.append),
-        )
         monkeypatch.setitem(sys.modules, "huggingface_hub", hub)
         monkeypatch.setattr(encoder_setup, "find_spec", lambda name: name != "numpy" or None)
         monkeypatch.setattr(encoder_setup, "run_installer", install)
-        monkeypatch.setattr(encoder_setup, "home_hooks", lambda: hooks)
-        monkeypatch.setattr(encoder_setup, "command_hooks", lambda: hooks)
+        monkeypatch.setattr("akshi_mesh.features.journal.embeddings.OnnxEmbedder", load)
+        monkeypatch.setattr(encoder_setup, "restart", rig.restarts.append)
         yield rig
 
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from akshi_mesh.cli import secret_input
 from akshi_mesh.cli.secret_input import ask_value
 from akshi_mesh.errors import UsageError
 from akshi_mesh.process import passphrase
@@ -55,6 +56,7 @@ def typing(monkeypatch: pytest.MonkeyPatch) -> Callable[..., list[str]]:
 
         monkeypatch.setattr("sys.stdin", Input(b"", is_terminal=True))
         monkeypatch.setattr(passphrase, "read_paste", answer)
+        monkeypatch.setattr(secret_input, "read_paste", answer)
         return asked
 
     return give

@@ -32,7 +32,7 @@ CAPPED_CHECKOUT = f"""
 import resource, sys
 from types import SimpleNamespace
 from akshi_mesh.errors import CommandFailed
-from akshi_mesh.features.task import branch
+from akshi_mesh.commands.task import branch
 
 if sys.platform == "linux":  # macOS does not support this limit
     resource.setrlimit(resource.RLIMIT_AS, ({ADDRESS_SPACE_BYTES}, {ADDRESS_SPACE_BYTES}))

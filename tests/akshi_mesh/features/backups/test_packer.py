@@ -49,7 +49,8 @@ for _ in sys.stdin:
 # The packer of a home whose vault key is in a keyring. It hangs once it has taken its snapshot.
 STUCK_PACKER = """
 import os, signal, time
-from akshi_mesh.features.backups import packer, sealed
+from akshi_mesh.features.backups import sealed
+from akshi_mesh.program import packer
 from akshi_mesh.features.secrets import vault
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])  # as in a child of the node
 vault.with_key_file = lambda *_: (b"vault", b"key")

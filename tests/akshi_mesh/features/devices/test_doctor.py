@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from akshi_mesh.features.devices import hooks
+from akshi_mesh.commands.node import doctor
 from akshi_mesh.features.devices.operations import IndirectRoute, routes
 
 
@@ -19,6 +19,6 @@ def test_indirect_route_is_at_most_a_warning(reachable, is_own, is_warning):
         last_config=lambda: SimpleNamespace(mesh=SimpleNamespace(reachable=reachable)),
         call=lambda operation: [route] if operation is routes else [],
     )
-    (finding,) = hooks.findings(session)
+    (finding,) = doctor._device_findings(session)
     assert finding["ok"]
     assert ("is_warning" in finding) is is_warning

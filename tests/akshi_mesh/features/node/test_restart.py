@@ -96,7 +96,9 @@ def test_restart_under_systemd_keeps_process_and_resumes_tasks(tmp_path: Path, m
 
 def test_restart_is_refused_if_passphrase_cannot_be_prompted(tmp_path: Path) -> None:
     node = NodeProcess.create("n", tmp_path / "n", '[mesh]\nlisten = "off"\n')
-    node.command = command("from akshi_mesh.cli import passphrase; passphrase._prompted.add('key')")
+    node.command = command(
+        "from akshi_mesh.process.passphrase import _prompted; _prompted.add('key')"
+    )
     elsewhere = node.config.rename(tmp_path / "runtime.toml")
     try:
         typed(node, "run", "-d", "-c", str(elsewhere))
