@@ -11,6 +11,8 @@ status. `program/main.py` prints the message and hint and exits with the code, a
 an `AkshiError` from a lower-level package. Internal errors exit with code 1.
 """
 
+NO_ASSISTANT = "the built-in assistant is not installed on this node"
+
 
 class Error(Exception):
     """The base class of the client's errors.

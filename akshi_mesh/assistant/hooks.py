@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from akshi_mesh.cli.groups import CommandGroup
     from akshi_mesh.cli.session import Session
     from akshi_mesh.context.home_hooks import CopiedNote
+    from akshi_mesh.features.agents.assistant_slot import AssistantSetup
     from akshi_mesh.features.agents.operations import InstalledAgent
     from akshi_mesh.process.home import Home
     from sync.storage.database import Database
@@ -23,6 +24,12 @@ def register_agent_commands(app: CommandGroup) -> None:
 
     command(app, "web")(web)
     command(app, "skills")(skills)
+
+
+def agent_setup() -> AssistantSetup:
+    from akshi_mesh.assistant.setup import agent_setup
+
+    return agent_setup
 
 
 def is_builtin(word: str, choices: Choices) -> bool:

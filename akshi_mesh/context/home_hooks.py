@@ -136,6 +136,9 @@ class TrustHomeProvider(Protocol):
 
 
 class AssistantHomeProvider(Protocol):
+    def agent_setup(self) -> Any:
+        """Return the `AssistantSetup` of the `agents` feature, whose types are above this layer."""
+
     def add_note(self, note: CopiedNote, *, is_preview: bool) -> str:
         """Add a note, and return its path below the folder, or "" if it is already there.
 

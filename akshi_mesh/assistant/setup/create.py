@@ -2,9 +2,10 @@
 
 from collections.abc import Sequence
 
-from akshi_mesh.assistant.setup.settings import AssistantChange, write_change
+from akshi_mesh.assistant.setup.settings import write_change
 from akshi_mesh.config.builtin import add_builtin
 from akshi_mesh.errors import UsageError
+from akshi_mesh.features.agents.assistant_slot import AssistantChange
 from akshi_mesh.features.agents.changes.create import refuse_taken
 from akshi_mesh.features.agents.changes.install import run_new
 from akshi_mesh.features.agents.changes.local import EditedNode

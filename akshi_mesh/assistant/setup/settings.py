@@ -1,10 +1,11 @@
 """Configure a built-in assistant's instructions, model, memory and Python tool."""
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from akshi_mesh.config.builtin import add_builtin, set_assistant
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
+from akshi_mesh.features.agents.assistant_slot import AssistantChange
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.changes.rights import (
     add_labels,
@@ -17,20 +18,6 @@ from akshi_mesh.features.agents.rights import absolute_folder, refuse_inheritanc
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.builtin import FOLDER, PYTHON, PYTHON_ADDRESS
-
-
-@dataclass(frozen=True, slots=True)
-class AssistantChange:
-    """New assistant settings. None leaves a setting unchanged."""
-
-    instructions: str | None = None
-    model: str | None = None
-    python: bool | None = None
-    memory: bool | None = None
-    grant_tools: bool | None = None
-    shared_memory: bool | None = None
-    timezone: str | None = None
-    notes: str | None = None  # a folder to add, which the assistant may read and write
 
 
 def settings_of(spec: AgentSpec) -> AssistantSettings:

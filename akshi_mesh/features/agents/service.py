@@ -801,6 +801,7 @@ def build_offline(node: "StoppedNode") -> StoppedAgents:
         components.settle(records, specs.values())
     agents.local = EditedNode(
         home=node.home,
+        hooks=node.home_hooks,
         path=lambda: config_file(node.config, node.home),
         me=lambda: node.me,
         is_running=False,

@@ -12,6 +12,7 @@ from akshi_mesh.api.operation import Operations
 from akshi_mesh.features.agents.api.installing import InstalledAgent
 from akshi_mesh.features.agents.api.permissions import AskableAgent
 from akshi_mesh.features.agents.api.timeouts import INSTALL_S
+from akshi_mesh.features.agents.assistant_slot import AssistantChange, setup_of
 
 if TYPE_CHECKING:
     from akshi_mesh.features.agents.service import AgentService, StoppedAgents
@@ -107,9 +108,6 @@ async def add_builtin(
     The arguments from `instructions` on only apply to `assistant`; see `configure`. Its `memory` is
     shared by the owner's devices, and `notes` is a folder that it may read and write.
     """
-    from akshi_mesh.assistant.setup.create import from_builtin
-    from akshi_mesh.assistant.setup.settings import AssistantChange
-
     change = AssistantChange(
         instructions,
         model,
@@ -120,7 +118,7 @@ async def add_builtin(
         notes=notes,
     )
     return await agents.local.run(
-        from_builtin,
+        setup_of(agents.local).from_builtin,
         builtin,
         name,
         folders,
@@ -135,11 +133,12 @@ async def add_builtin(
 @operations.reads()
 async def settings(agents: "AgentService", name: str) -> AssistantSettings | None:
     """Return the settings of a built-in assistant, or None for any other agent."""
-    from akshi_mesh.assistant.setup.settings import settings_of
     from sandbox.builtin import ASSISTANT
 
     spec = agents.specs.get(name)
-    return settings_of(spec) if spec and spec.builtin == ASSISTANT else None
+    if spec is None or spec.builtin != ASSISTANT:
+        return None
+    return setup_of(agents.local).settings_of(spec)
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
@@ -163,12 +162,10 @@ async def configure(
     With `shared_memory`, this node's user and the group's full devices have the same facts.
     `timezone` is an IANA name, or ``local``.
     """
-    from akshi_mesh.assistant.setup.settings import AssistantChange, configure
-
     change = AssistantChange(
         instructions, model, python, memory, grant_tools, shared_memory, timezone
     )
-    return await agents.local.run(configure, name, change)
+    return await agents.local.run(setup_of(agents.local).configure, name, change)
 
 
 @operations.reads(offline=True, timeout_s=INSTALL_S)
@@ -182,9 +179,7 @@ async def askable(agents: "StoppedAgents", agent: str) -> list[AskableAgent]:
 @operations.reads(offline=True)
 async def web(agents: "StoppedAgents", agent: str) -> WebAccess:
     """Show whether an agent may read the public web, and which search service it uses."""
-    from akshi_mesh.assistant.setup.web_access import web_access
-
-    return await agents.local.run(web_access, agent)
+    return await agents.local.run(setup_of(agents.local).web_access, agent)
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
@@ -196,25 +191,21 @@ async def set_web(
     `search` is the URL of a SearXNG instance, or ``brave``. The agent may then ask the built-in
     `research` agent, which is added if necessary. An empty string turns research off.
     """
-    from akshi_mesh.assistant.setup.web_access import set_web
-
-    return await agents.local.run(set_web, agent, is_enabled=enabled, search=search)
+    return await agents.local.run(
+        setup_of(agents.local).set_web, agent, is_enabled=enabled, search=search
+    )
 
 
 @operations.reads(offline=True)
 async def skills(agents: "StoppedAgents", agent: str) -> list[SkillInfo]:
     """List the Agent Skills that were added to an agent."""
-    from akshi_mesh.assistant.skills.changes import listed
-
-    return await agents.local.run(listed, agent)
+    return await agents.local.run(setup_of(agents.local).list_skills, agent)
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def preview_skills(agents: "StoppedAgents", agent: str, path: str) -> FoundSkills:
     """Describe the skills that `add_skills` would add from the directory `path` on the node."""
-    from akshi_mesh.assistant.skills.changes import preview
-
-    return await agents.local.run(preview, agent, path)
+    return await agents.local.run(setup_of(agents.local).preview_skills, agent, path)
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
@@ -225,14 +216,10 @@ async def add_skills(
 
     Pass the `digests` from `preview_skills` to refuse files that have changed since.
     """
-    from akshi_mesh.assistant.skills.changes import add
-
-    return await agents.local.run(add, agent, path, digests)
+    return await agents.local.run(setup_of(agents.local).add_skills, agent, path, digests)
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S, urgent=True)
 async def remove_skill(agents: "StoppedAgents", agent: str, skill: str) -> list[SkillInfo]:
     """Remove one of an agent's skills, and return the others."""
-    from akshi_mesh.assistant.skills.changes import remove
-
-    return await agents.local.run(remove, agent, skill)
+    return await agents.local.run(setup_of(agents.local).remove_skill, agent, skill)

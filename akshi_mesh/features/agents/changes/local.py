@@ -13,6 +13,7 @@ from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import Operation, OwnerCall
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.model import Config
+from akshi_mesh.context.home_hooks import HomeHooks
 from akshi_mesh.features.agents.packages.records import AgentRecords
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.process.config_change import reloading
@@ -41,6 +42,7 @@ class EditedNode:
     """
 
     home: Home
+    hooks: HomeHooks
     path: Callable[[], Path]
     me: Callable[[], bytes]
     is_running: bool

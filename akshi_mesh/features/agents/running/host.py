@@ -521,6 +521,7 @@ class AgentHost:
 
         return EditedNode(
             home=node.home,
+            hooks=node.home_hooks,
             path=lambda: config_file(node.config, node.home),
             me=lambda: node.me,
             is_running=True,
