@@ -45,7 +45,9 @@ def imports():
         module = ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
         source = path.read_text()
         if "import_module" in source or "akshi_mesh.feature import" in source:
-            found[module] |= imported_by_name(source, modules)
+            # A module's own packages are loaded before it, so their names import nothing.
+            named = imported_by_name(source, modules)
+            found[module] |= {name for name in named if not module.startswith(f"{name}.")}
     return found
 
 

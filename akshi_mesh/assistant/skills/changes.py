@@ -37,12 +37,12 @@ from sandbox.rules.skill_pins import SkillPin
 _OWN_SKILL_HOMES: Final = (".qwen", ".claude")
 
 
-def preview(node: EditedNode, name: str, path: str) -> FoundSkills:
+def preview_skills(node: EditedNode, name: str, path: str) -> FoundSkills:
     """Describe the skills at `path` that the agent `name` would get. Raises UsageError."""
     return _described(_spec(node, name), *_find(path))
 
 
-def add(node: EditedNode, name: str, path: str, digests: Sequence[str]) -> FoundSkills:
+def add_skills(node: EditedNode, name: str, path: str, digests: Sequence[str]) -> FoundSkills:
     """Copy the skills at `path` for the agent `name`, replacing any that have the same names.
 
     Raises:
@@ -63,10 +63,10 @@ def add(node: EditedNode, name: str, path: str, digests: Sequence[str]) -> Found
     return _described(spec, skills, problems)
 
 
-def remove(node: EditedNode, name: str, skill: str) -> list[SkillInfo]:
+def remove_skill(node: EditedNode, name: str, skill: str) -> list[SkillInfo]:
     """Remove one of an agent's skills, and return the others. Raises NotFound, UsageError."""
     spec = _spec(node, name)
-    if all(info.name != skill for info in listed(node, name)):
+    if all(info.name != skill for info in list_skills(node, name)):
         why = f"{name} has no skill {skill[:80]!r}"
         raise NotFound(why, hint=f"akshi-node agents skills {name}")
     if spec.workspace:
@@ -75,10 +75,10 @@ def remove(node: EditedNode, name: str, skill: str) -> list[SkillInfo]:
     else:
         with _changing_pins(node, name) as pins:
             del pins[skill]
-    return listed(node, name)
+    return list_skills(node, name)
 
 
-def listed(node: EditedNode, name: str) -> list[SkillInfo]:
+def list_skills(node: EditedNode, name: str) -> list[SkillInfo]:
     """Return the skills of the agent `name`. Raises UnknownAgent."""
     spec = node.spec(name)
     found = []
