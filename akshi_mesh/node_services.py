@@ -15,9 +15,10 @@ from typing import Any
 from akshi_mesh.api.operation import OWNER, Operation
 from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.config.model import Config
+from akshi_mesh.context.absent_service import AbsentService
 from akshi_mesh.context.home_hooks import HomeHooks
 from akshi_mesh.context.node_context import NodeContext, P, ResultT, Run, ServiceT
-from akshi_mesh.feature import FEATURES, HAS_ASSISTANT, defines, each, load
+from akshi_mesh.feature import FEATURES, HAS_ASSISTANT, defines, each, is_absent, load
 from akshi_mesh.features.agents.labels import port as labels
 from akshi_mesh.features.agents.running import on_cancel
 from akshi_mesh.features.agents.running.host import AgentHost
@@ -110,7 +111,9 @@ class NodeServices(NodeContext):
         self._build_agents(known, zygote, start_zygote, refusal)
         gateways = {"client": [_load_client_gateway], "dashboard": [_load_dashboard_gateway]}
         for name in FEATURES:
-            if name not in _WIRED_BY_HAND and defines(name, "service"):
+            if is_absent(name):
+                self._services[name] = AbsentService()
+            elif name not in _WIRED_BY_HAND and defines(name, "service"):
                 self._services[name] = load(name, "service").build(self, *gateways.get(name, ()))
         add_consumers(self, self._services["schedule"])
         if HAS_ASSISTANT:

@@ -39,6 +39,9 @@ NO_RUNNER_IN_MICROVM: Final = (
 )
 MEMORY_REMEDY: Final = "close other programs, or add memory or swap"
 LACK_OF_MEMORY: Final = f"the machine is out of memory; {MEMORY_REMEDY}"
+# The built-in documents agent recognizes these two reasons, and has a copy of each.
+DATABASE_BUSY: Final = "another task of this agent is writing"
+PERMISSION_DENIED: Final = "may not be read by this node"
 INVALID_INPUT: Final = "invalid-input"  # the code of a task that failed by its sender's mistake
 BAD_INPUT_PREFIX: Final = f"akshi:{INVALID_INPUT}: "  # starts a guest's error for such a task
 REJECTED_CODE: Final = "rejected"  # the code of a task to which the agent or a person said no

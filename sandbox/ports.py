@@ -41,18 +41,11 @@ from sandbox.pacing.spans import OFF, Tracer
 from sandbox.rules.approvals import Decision, Question, Vote
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import Url
-from sandbox.rules.labels import Label
+from sandbox.rules.labels import Label, OfferedCall, OfferPurpose
 from sandbox.rules.permissions import Permissions
 from sandbox.rules.secrets import Injection, Redactor
 
 if TYPE_CHECKING:
-    from sandbox.assistant.calls.base import AssistantPort
-    from sandbox.assistant.calls.notes import NotePort
-    from sandbox.assistant.calls.offers import OfferPort
-    from sandbox.assistant.calls.recall import RecallPort
-    from sandbox.assistant.calls.schedule_changes import ScheduleChangePort
-    from sandbox.assistant.calls.schedules import SchedulePort
-    from sandbox.assistant.calls.skills import SkillPort
     from sandbox.pacing.drain import OpenActs
 
 
@@ -426,6 +419,22 @@ class DevicePort(Protocol):
         """Return whether the peer `key` is a full device with all the rights of that role."""
 
 
+class OfferUsePort(Protocol):
+    """Tracks the use of offers, which are calls that need no approval; see `OfferedCall`."""
+
+    def begin_turn(self, task: TaskRun) -> None:
+        """Record the owner's words in a new task, if they sent it directly."""
+
+    def unused(self, task_id: bytes, purpose: OfferPurpose) -> list[OfferedCall]:
+        """Return the offers that the task has not used."""
+
+    def use(self, task_id: bytes, offer: OfferedCall, number: int) -> None:
+        """Mark an offer as used by the call `number`. Raises PortRefused unless it is unused."""
+
+    def is_used_by(self, task_id: bytes, offer: OfferedCall, number: int) -> bool:
+        """Return whether the call `number` has used `offer`."""
+
+
 class OpenWorkspace(Protocol):
     """A conversation's workspace, while a task is using it."""
 
@@ -480,13 +489,14 @@ class Ports:
     workspaces: WorkspacePort | None = None
     steps: StepPort | None = None
     confirmations: ConfirmationPort | None = field(default=None, kw_only=True)
-    assistant: "AssistantPort | None" = field(default=None, kw_only=True)
-    recall: "RecallPort | None" = field(default=None, kw_only=True)
-    notes: "NotePort | None" = field(default=None, kw_only=True)
-    offers: "OfferPort | None" = field(default=None, kw_only=True)
-    skills: "SkillPort | None" = field(default=None, kw_only=True)
-    schedules: "SchedulePort | None" = field(default=None, kw_only=True)
-    schedule_changes: "ScheduleChangePort | None" = field(default=None, kw_only=True)
+    offers: OfferUsePort | None = field(default=None, kw_only=True)
+    # Only the assistant uses the next six, and `sandbox/assistant/ports.py` has their types.
+    assistant: object = field(default=None, kw_only=True)
+    recall: object = field(default=None, kw_only=True)
+    notes: object = field(default=None, kw_only=True)
+    skills: object = field(default=None, kw_only=True)
+    schedules: object = field(default=None, kw_only=True)
+    schedule_changes: object = field(default=None, kw_only=True)
     delegations: DelegationPort | None = field(default=None, kw_only=True)
     devices: DevicePort | None = field(default=None, kw_only=True)
     run_terms: Callable[[bytes], RunTerms | None] | None = field(default=None, kw_only=True)

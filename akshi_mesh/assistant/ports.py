@@ -8,6 +8,7 @@ from akshi_mesh.assistant.skills.store import SkillStore
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.schedule.service import ScheduleService
 from sandbox.assistant.calls.routes import ROUTES
+from sandbox.assistant.ports import own_ports
 from sandbox.ports import TaskRun
 from sandbox.rules.time_zone import LOCAL
 
@@ -32,6 +33,8 @@ def fill_ports(node: NodeContext, service: ScheduleService) -> None:
         zone_of=lambda name: (spec.timezone if (spec := labels.spec_of(name)) else "") or LOCAL,
     )
     node.ports.routes = ROUTES
-    node.ports.schedules = agent_schedules
-    node.ports.schedule_changes = ScheduleChanges(agent_schedules, service.editor.set_zone)
-    node.ports.skills = SkillStore(node.home)
+    own_ports(node.ports).schedules = agent_schedules
+    own_ports(node.ports).schedule_changes = ScheduleChanges(
+        agent_schedules, service.editor.set_zone
+    )
+    own_ports(node.ports).skills = SkillStore(node.home)

@@ -25,8 +25,8 @@ from akshi_mesh.cli.session import (
     help_texts,
     open_session,
 )
-from akshi_mesh.errors import UsageError
-from akshi_mesh.feature import FEATURES, HAS_ASSISTANT, defines, load, summary
+from akshi_mesh.errors import NO_ASSISTANT, UsageError
+from akshi_mesh.feature import FEATURES, HAS_ASSISTANT, defines, is_absent, load, summary
 from akshi_mesh.installation.shadowing import own_name
 from akshi_mesh.presentation.diagnostics import PROGRAM
 from akshi_mesh.program import config_check, run, uninstall
@@ -118,6 +118,7 @@ class RootGroup(CommandGroup):
             rows = [
                 (name, command.get_short_help_str(SUMMARY_LENGTH_MAX))
                 for name, command in commands.items()
+                if command is not None
             ]
             with formatter.section(heading):
                 formatter.write_dl(rows)
@@ -128,11 +129,18 @@ class RootGroup(CommandGroup):
         own = super().get_command(ctx, cmd_name)
         if own is not None:
             return own
-        if cmd_name in ROOT_COMMANDS:
+        if cmd_name in ROOT_COMMANDS and not is_absent(ROOT_COMMANDS[cmd_name]):
             return _root_commands_of(ROOT_COMMANDS[cmd_name]).commands[cmd_name]
         if cmd_name in GROUPS and defines(GROUPS[cmd_name], "commands"):
             return _commands_of(GROUPS[cmd_name])
         return next((_load(entry) for entry in _plugin_commands() if entry.name == cmd_name), None)
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        if is_absent((GROUPS | ROOT_COMMANDS).get(args[0], "")) and not ctx.resilient_parsing:
+            raise UsageError(NO_ASSISTANT)
+        return super().resolve_command(ctx, args)
 
     def suggestions(self, context: click.Context, word: str) -> list[str]:
         if word in TRIED:
@@ -147,8 +155,9 @@ class RootGroup(CommandGroup):
 
     def list_commands(self, ctx: Any) -> list[str]:
         features = [name for name, feature in GROUPS.items() if defines(feature, "commands")]
+        roots = [name for name, feature in ROOT_COMMANDS.items() if not is_absent(feature)]
         joined = sorted(entry.name for entry in _plugin_commands())
-        return [*super().list_commands(ctx), *ROOT_COMMANDS, *features, *joined]
+        return [*super().list_commands(ctx), *roots, *features, *joined]
 
 
 @contextmanager

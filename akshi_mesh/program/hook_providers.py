@@ -3,8 +3,9 @@
 from collections.abc import Sequence
 from functools import cache
 
+from akshi_mesh.context.absent_service import AbsentService
 from akshi_mesh.context.home_hooks import HomeHooks
-from akshi_mesh.feature import HAS_ASSISTANT, each, load
+from akshi_mesh.feature import HAS_ASSISTANT, each, is_absent, load
 from akshi_mesh.features.agents import hooks as agents
 from akshi_mesh.features.approvals import hooks as approvals
 from akshi_mesh.features.audit import hooks as audit
@@ -37,7 +38,9 @@ def home_hooks() -> HomeHooks:
     hooks.trust = trust
     hooks.assistant = assistant if HAS_ASSISTANT else None
     hooks.tables = _tables
-    hooks.build_offline = lambda feature, node: load(feature, "service").build_offline(node)
+    hooks.build_offline = lambda feature, node: (
+        AbsentService() if is_absent(feature) else load(feature, "service").build_offline(node)
+    )
     for module in each("hooks"):
         if hasattr(module, "fill"):
             module.fill(hooks)

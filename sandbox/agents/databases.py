@@ -49,8 +49,8 @@ from identity.errors import Malformed
 from identity.files import replace_file
 from identity.log_counter import counter_path, read_counter, write_counter
 from sandbox.agent_spec import AgentSpec
-from sandbox.builtin.documents import fault_reasons
 from sandbox.errors import (
+    DATABASE_BUSY,
     ActFailed,
     ChangesLost,
     DatabaseClosed,
@@ -574,7 +574,7 @@ class Databases:
                 raise ActFailed(FaultCode.CANCELLED, "the task has ended")
             session.has_write_lock = True
             return
-        raise ActFailed(FaultCode.UNAVAILABLE, fault_reasons.DATABASE_BUSY)
+        raise ActFailed(FaultCode.UNAVAILABLE, DATABASE_BUSY)
 
     async def _ask(self, session: _Session, verb: Verb, *arguments: object) -> object:
         """Send a task's request to its database process, and return the response.

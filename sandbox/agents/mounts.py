@@ -17,9 +17,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from sandbox.builtin.documents import fault_reasons
 from sandbox.capabilities.filesystem import UNREADABLE, FilePiece, GuestPath
-from sandbox.errors import ActFailed, FaultCode
+from sandbox.errors import PERMISSION_DENIED, ActFailed, FaultCode
 from sandbox.formats import guest_json
 from sandbox.kernel import beneath
 from sandbox.rules.secrets import Mask
@@ -36,8 +35,8 @@ _FAULTS: dict[int | None, tuple[FaultCode, str]] = {
     errno.ENOTDIR: (FaultCode.INVALID, "does not exist"),
     errno.ELOOP: (FaultCode.NOT_ALLOWED, "is or passes through a symbolic link"),
     errno.EXDEV: (FaultCode.NOT_ALLOWED, "leads outside the allowed directory or to another mount"),
-    errno.EACCES: (FaultCode.NOT_ALLOWED, fault_reasons.PERMISSION_DENIED),
-    errno.EPERM: (FaultCode.NOT_ALLOWED, fault_reasons.PERMISSION_DENIED),
+    errno.EACCES: (FaultCode.NOT_ALLOWED, PERMISSION_DENIED),
+    errno.EPERM: (FaultCode.NOT_ALLOWED, PERMISSION_DENIED),
     errno.ENOSYS: (FaultCode.UNAVAILABLE, "needs openat2 (Linux 5.6)"),
 }
 

@@ -1,10 +1,18 @@
 """The mesh works on nodes that cannot import the assistant's packages."""
 
+import re
 import subprocess
 import sys
 
+import httpx
 import pytest
 
+from akshi_mesh.errors import NO_ASSISTANT, Error
+from akshi_mesh.features.agents import operations as agent_operations
+from akshi_mesh.features.channels import operations as channel_operations
+from akshi_mesh.features.chat import operations as chat_operations
+from akshi_mesh.features.dashboard import operations as dashboard_operations
+from akshi_mesh.features.memory import operations as memory_operations
 from akshi_mesh.features.task import operations as task_operations
 from testnet.processes import mesh_journal
 from tests.promises import world
@@ -21,6 +29,7 @@ from akshi_mesh.program.main import main
 sys.exit(main())
 """
 JOURNAL = mesh_journal("notes")
+ITEMS = mesh_journal("items")
 AGENTS = (
     world.agent("scribe", "scribe", capabilities=["journal"])
     + world.agent("ticker", "echo")
@@ -32,7 +41,7 @@ AGENTS = (
 def nodes():
     with world.directory() as folder:
         laptop = world.node(folder, "laptop", JOURNAL)
-        server = world.node(folder, "server", JOURNAL + mesh_journal("scribe") + AGENTS)
+        server = world.node(folder, "server", JOURNAL + mesh_journal("scribe") + ITEMS + AGENTS)
         for node in (laptop, server):
             node.process.command = ("env", sys.executable, "-c", PROGRAM)
         with world.running(laptop, server):
@@ -46,19 +55,72 @@ def texts(node, journal):
     return [entry["text"] for entry in node.must("journal", "read", journal, "--json").objects]
 
 
-def test_nodes_do_not_serve_the_assistants_operations(nodes):
-    for node in nodes:
-        assert node.type("status").code == 0
-        assert node.type("channels", "list").code != 0
+def command_line(node):
+    """Return a function that runs a command which cannot import the assistant either."""
+
+    def run(*words):
+        command = [sys.executable, "-c", PROGRAM, "--home", str(node.home), *words]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    return run
+
+
+@pytest.mark.parametrize("option", ["--help", "--help-all"])
+def test_help_lists_only_the_commands_of_the_mesh(nodes, option):
+    listed = re.findall(r"(?m)^  (\w+)  ", command_line(nodes[1])(option).stdout)
+    assert {"task", "records", "status", "doctor"} <= {*listed}
+    assert not {"chat", "channels", "memory", "acp"} & {*listed}
+
+
+def test_status_and_doctor_report_on_the_node(nodes):
+    run = command_line(nodes[1])
+    assert run("status").returncode == 0
+    doctor = run("doctor", "--json")
+    assert '"what"' in doctor.stdout
+    assert "assistant" not in doctor.stderr
+
+
+def test_records_are_written_and_read(nodes):
+    run = command_line(nodes[1])
+    assert run("records", "put", "items", "milk", '{"litres": 2}').returncode == 0
+    assert "litres" in run("records", "get", "items", "milk").stdout
+
+
+def test_stopped_node_is_checked_and_refuses_the_assistants_operations():
+    with world.directory() as folder:
+        node = world.node(folder, "alone", JOURNAL)
+        node.process.command = ("env", sys.executable, "-c", PROGRAM)
+        with world.running(node):
+            pass
+        run = command_line(node)
+        assert run("fsck").returncode == 0
+        assert NO_ASSISTANT in run("chat").stderr
+        assert NO_ASSISTANT in run("memory", "list").stderr
+
+
+def test_assistants_operations_say_that_it_is_not_installed(nodes):
+    call = nodes[1].process.client.call
+    for operation, *arguments in (
+        (channel_operations.list_,),
+        (memory_operations.list_,),
+        (chat_operations.is_assistant, "self/scribe"),
+        (agent_operations.skills, "scribe"),
+        (agent_operations.add_builtin, "assistant", "assistant"),
+    ):
+        with pytest.raises(Error, match=NO_ASSISTANT):
+            call(operation, *arguments)
+
+
+def test_dashboard_shows_its_pages(nodes):
+    link = nodes[1].process.client.call(dashboard_operations.open_)
+    with httpx.Client(follow_redirects=True, trust_env=False, timeout=60) as browser:
+        browser.get(link.url)
+        for path in ("/", "/agents/scribe"):
+            assert browser.get(httpx.URL(link.url).join(path)).status_code == 200
 
 
 def test_commands_for_agents_and_models_do_not_need_the_assistant(nodes):
-    _, server = nodes
-
-    def run(*words):
-        command = [sys.executable, "-c", PROGRAM, "--home", str(server.process.home.path), *words]
-        return subprocess.run(command, capture_output=True, text=True, check=False)
-
+    run = command_line(nodes[1])
     assert "scribe" in run("agents", "list").stdout
     assert "no such file" in run("agents", "add", "missing.py").stderr
     assert "is not installed" in run("agents", "add", "assistant", "--python").stderr

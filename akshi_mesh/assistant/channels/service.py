@@ -11,7 +11,13 @@ import trio
 
 from akshi_mesh.api.errors import NotFound, Unavailable
 from akshi_mesh.assistant.channels.store import SCHEMA, ChannelRow, ChannelStore, all_channels
-from akshi_mesh.features.channels.operations import ChannelInfo
+from akshi_mesh.features.channels.operations import (
+    ChannelInfo,
+    Channels,
+    MessengerName,
+    PairingCandidate,
+    PairingLink,
+)
 from akshi_mesh.features.secrets import operations as secrets
 from identity.keys import Did
 from sandbox.audit import AuditEvent
@@ -33,6 +39,34 @@ class ChannelService:
 
     async def manager(self) -> "ChannelManager":
         raise Unavailable("the node is not running", hint="akshi-node run --detach")
+
+    async def add(
+        self,
+        messenger: MessengerName,
+        credential: str,
+        *,
+        agent: str,
+        name: str | None,
+        api_url: str | None,
+        is_trusted: bool,
+        is_conversational: bool | None,
+    ) -> PairingLink:
+        return await (await self.manager()).setup.add(
+            messenger,
+            credential,
+            agent=agent,
+            name=name,
+            api_url=api_url,
+            is_trusted=is_trusted,
+            is_conversational=is_conversational,
+        )
+
+    async def candidate(self, name: str) -> PairingCandidate | None:
+        return await (await self.manager()).setup.pairing_of(name).wait()
+
+    async def confirm(self, name: str, user: str) -> ChannelInfo:
+        (await self.manager()).setup.confirm(name, user)
+        return self.info(self.get(name))
 
     def get(self, name: str) -> ChannelRow:
         for row in all_channels(self._node.database):
@@ -147,7 +181,7 @@ def pairing_command(row: ChannelRow, agent: str) -> str:
     return f"akshi-node channels add {row.messenger} {options}"
 
 
-def build(node: "NodeContext") -> ChannelService:
+def build(node: "NodeContext") -> Channels:
     """Create the channel service, and register its background task with `node`."""
     service = RunningChannelService(node)
     node.runs.append(service.run)
@@ -155,6 +189,6 @@ def build(node: "NodeContext") -> ChannelService:
     return service
 
 
-def build_offline(node: "StoppedNode") -> ChannelService:
+def build_offline(node: "StoppedNode") -> Channels:
     """Create the channel service for a stopped node. It cannot add channels."""
     return ChannelService(node)

@@ -25,6 +25,7 @@ from akshi_mesh.process.machine_clock import wall_ms
 from identity.keys import Did
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
+from sandbox.assistant.ports import own_ports
 from sandbox.audit import AuditEvent
 from sandbox.builtin import ASSISTANT
 from sandbox.errors import PortRefused
@@ -425,7 +426,7 @@ class NodeCommands:
     def _zone_name(self) -> str:
         if zone := zone_named(self.spec.timezone or LOCAL):
             return str(zone)
-        port = self.node.ports.assistant
+        port = own_ports(self.node.ports).assistant
         return (port.local_zone_name() if port else "") or f"{datetime.now().astimezone():%Z}"
 
 

@@ -15,7 +15,7 @@ from akshi_mesh.api.errors import BadRequest, Denied, NotFound, PeerSilent
 from akshi_mesh.assistant.chat import unshown
 from akshi_mesh.assistant.chat.undoing import finish_interrupted
 from akshi_mesh.errors import OperatorError
-from akshi_mesh.features.chat.operations import COMMAND_S, CommandReply
+from akshi_mesh.features.chat.operations import COMMAND_S, Chats, CommandReply
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.process.containment import contained
 from akshi_mesh.transport.streams.errors import StreamRefused, StreamReset
@@ -220,7 +220,7 @@ class ChatService:
         await stream.send_all(json.dumps({**asdict(reply), "is_error": is_error}).encode())
 
 
-def build(node: "NodeContext") -> ChatService:
+def build(node: "NodeContext") -> Chats:
     """Create the chat service, and accept the commands of the owner's other devices."""
     service = ChatService(node)
     node.links.streams.serve(SERVICE, handle=service.serve, check=service.check)

@@ -6,12 +6,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.errors import NotFound
+from akshi_mesh.api.shapes import AddOutcome
 from akshi_mesh.assistant.memory.copies import RecordedCopies
 from akshi_mesh.assistant.parts import notes_of
 from akshi_mesh.assistant.turn_changes import TurnLog
 from akshi_mesh.context.hooks import DeviceChange, RemovedDevice
-from akshi_mesh.features.memory.operations import StoredFact
+from akshi_mesh.features.memory.operations import CopiedFact, Facts, StoredFact
 from identity.keys import Did
+from sandbox.assistant.ports import own_ports
 from sandbox.formats.plain_text import truncate
 from sync.storage.database import Database
 
@@ -177,6 +179,12 @@ class MemoryService:
         await self.copies.erase()
         return facts
 
+    def add_copied(
+        self, agent: str, device: bytes, fact: CopiedFact, *, is_preview: bool
+    ) -> AddOutcome:
+        assert self.adder is not None, "the node is running"
+        return self.adder.add(agent, device, fact, is_preview=is_preview)
+
     def _fact(self, fact_id: int) -> StoredFact:
         fact = next((fact for fact in self.facts(None) if fact.id == fact_id), None)
         if fact is None:
@@ -237,7 +245,7 @@ def _facts_by(node: "NodeContext", key: bytes) -> Iterator[DeviceChange]:
         yield DeviceChange(what, f"akshi-node memory remove {fact_id}")
 
 
-def build(node: "NodeContext") -> MemoryService:
+def build(node: "NodeContext") -> Facts:
     from akshi_mesh.assistant.memory.adding import FactAdder
     from akshi_mesh.assistant.memory.hidden_facts import HiddenFactsNotice
     from akshi_mesh.assistant.memory.offers import OfferStore
@@ -287,11 +295,11 @@ def build(node: "NodeContext") -> MemoryService:
     node.hooks.on_device_removed.append(partial(_inherit_facts, node))
     node.hooks.device_changes.append(partial(_facts_by, node))
     store.scope_of_chat = owner.scope_of_chat
-    node.ports.assistant = store
+    own_ports(node.ports).assistant = store
     node.tasks.conversations.has_agent_data.fill(store.has_data)
-    offers = node.ports.offers = OfferStore(node.database, store, owner.is_direct)
+    offers = own_ports(node.ports).offers = OfferStore(node.database, store, owner.is_direct)
     node.task_erased += [store.erase, offers.erase]
-    recall = node.ports.recall = RecallService(node)
+    recall = own_ports(node.ports).recall = RecallService(node)
     node.tasks.conversations.on_change.fill(recall.indexer.note_change)
     node.conversation_erased.append(conversation_erased)
     _erase_recordings(node, service.copies)
@@ -302,7 +310,7 @@ def build(node: "NodeContext") -> MemoryService:
     return service
 
 
-def build_offline(node: "StoppedNode") -> MemoryService:
+def build_offline(node: "StoppedNode") -> Facts:
     def delete_index() -> None:
         from akshi_mesh.assistant.memory.recall_index import FILE_NAME
         from sync.search import forget_index

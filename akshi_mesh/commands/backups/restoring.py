@@ -170,6 +170,8 @@ def _refuse_stolen(copy: ChosenCopy) -> None:
 
 def _still_has_phone(session: Session, staged: Home) -> bool:
     """Ask whether the copy's chats stay paired, if it has any."""
+    if session.assistant is None:
+        return False
     read_config = replace(session, home=staged, config_path=None).last_config
     channels = call_offline(session.home_hooks, staged, read_config, channel_operations.list_, {})
     is_paired = any(channel.owner for channel in channels)

@@ -1,12 +1,9 @@
 """Operations to connect, list and remove messenger channels."""
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Final, Literal, get_args
+from typing import Annotated, Final, Literal, Protocol, get_args
 
 from akshi_mesh.api.operation import Operations
-
-if TYPE_CHECKING:
-    from akshi_mesh.assistant.channels.service import ChannelService
 
 CONNECT_S: Final = 120.0  # covers creating a Delta Chat account on a slow server
 PAIRING_S: Final = 600  # enough to find the phone and install the app
@@ -62,12 +59,38 @@ class PairingCandidate:
     number: str
 
 
+class Channels(Protocol):
+    """The service behind these operations, which `assistant/channels/service.py` implements."""
+
+    async def add(
+        self,
+        messenger: MessengerName,
+        credential: str,
+        *,
+        agent: str,
+        name: str | None,
+        api_url: str | None,
+        is_trusted: bool,
+        is_conversational: bool | None,
+    ) -> PairingLink: ...
+
+    async def candidate(self, name: str) -> PairingCandidate | None: ...
+
+    async def confirm(self, name: str, user: str) -> ChannelInfo: ...
+
+    def listed(self) -> list[ChannelInfo]: ...
+
+    def set_conversational(self, name: str, *, is_on: bool) -> ChannelInfo: ...
+
+    async def remove(self, name: str) -> None: ...
+
+
 operations = Operations("channels")
 
 
 @operations.changes(timeout_s=CONNECT_S)
 async def add(
-    channels: "ChannelService",
+    channels: "Channels",
     messenger: MessengerName,
     credential: str,
     *,
@@ -83,7 +106,7 @@ async def add(
     `dcaccount:` or `dclogin:` link. `api_url` is a self-hosted Telegram Bot API server. By
     default, only the channel of a built-in assistant is conversational.
     """
-    return await (await channels.manager()).setup.add(
+    return await channels.add(
         messenger,
         credential,
         agent=agent,
@@ -95,20 +118,19 @@ async def add(
 
 
 @operations.reads()
-async def candidate(channels: "ChannelService", name: str) -> PairingCandidate | None:
+async def candidate(channels: "Channels", name: str) -> PairingCandidate | None:
     """Return the user who opened the pairing link, or None if nobody does within a few seconds."""
-    return await (await channels.manager()).setup.pairing_of(name).wait()
+    return await channels.candidate(name)
 
 
 @operations.changes()
-async def confirm(channels: "ChannelService", name: str, *, user: str) -> ChannelInfo:
+async def confirm(channels: "Channels", name: str, *, user: str) -> ChannelInfo:
     """Accept the `user` that `candidate` returned as the owner of the chat."""
-    (await channels.manager()).setup.confirm(name, user)
-    return channels.info(channels.get(name))
+    return await channels.confirm(name, user)
 
 
 @operations.reads(offline=True)
-async def list_(channels: "ChannelService") -> list[ChannelInfo]:
+async def list_(channels: "Channels") -> list[ChannelInfo]:
     """List the connected messengers, and any problems with them.
 
     Example: akshi-node channels list
@@ -117,13 +139,13 @@ async def list_(channels: "ChannelService") -> list[ChannelInfo]:
 
 
 @operations.changes(offline=True)
-async def set_(channels: "ChannelService", name: str, *, is_conversational: bool) -> ChannelInfo:
+async def set_(channels: "Channels", name: str, *, is_conversational: bool) -> ChannelInfo:
     """Change whether a channel is conversational. Its chat stays paired."""
     return channels.set_conversational(name, is_on=is_conversational)
 
 
 @operations.changes(offline=True, urgent=True, erases=True)
-async def remove(channels: "ChannelService", name: Annotated[str, "Name of the channel."]) -> None:
+async def remove(channels: "Channels", name: Annotated[str, "Name of the channel."]) -> None:
     """Disconnect a messenger, and delete its token or account.
 
     Its unfinished tasks keep running, and its conversations remain in the dashboard.

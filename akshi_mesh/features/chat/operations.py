@@ -3,13 +3,12 @@
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from akshi_mesh.api.operation import Operations
 from akshi_mesh.presentation.chat_text import quoted_line
 
 if TYPE_CHECKING:
-    from akshi_mesh.assistant.chat.service import ChatService
     from akshi_mesh.features.task.operations import Confirmation
 
 COMMAND_S: Final = 120.0  # switching the model reloads the configuration, which may start agents
@@ -113,12 +112,24 @@ class CommandReply:
     hint: str = ""
 
 
+class Chats(Protocol):
+    """The service behind these operations, which `assistant/chat/service.py` implements."""
+
+    async def command(
+        self, target: str, name: str, argument: str, *, is_trusted: bool, context_id: str = ""
+    ) -> CommandReply: ...
+
+    def mark_shown(self, target: str, task_id: str, number: int) -> None: ...
+
+    async def is_assistant(self, target: str) -> bool: ...
+
+
 operations = Operations("chat")
 
 
 @operations.changes(timeout_s=COMMAND_S + 10)
 async def command(
-    chat: "ChatService",
+    chat: "Chats",
     target: str,
     name: str,
     argument: str = "",
@@ -138,12 +149,12 @@ async def command(
 
 
 @operations.changes()
-async def mark_shown(chat: "ChatService", target: str, task_id: str, number: int) -> None:
+async def mark_shown(chat: "Chats", target: str, task_id: str, number: int) -> None:
     """Report that a chat has shown a task's confirmations up to `number`, so they need no post."""
     chat.mark_shown(target, task_id, number)
 
 
 @operations.reads(timeout_s=COMMAND_S + 10)
-async def is_assistant(chat: "ChatService", target: str) -> bool:
+async def is_assistant(chat: "Chats", target: str) -> bool:
     """Return whether `target` is a built-in assistant, here or on another own device."""
     return await chat.is_assistant(target)

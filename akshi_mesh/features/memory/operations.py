@@ -1,14 +1,11 @@
 """Operations to list, mark and delete the facts that assistants have stored."""
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Final, Literal
+from typing import Annotated, Final, Literal, Protocol
 
 from akshi_mesh.api.operation import Operations
 from akshi_mesh.api.options import Argument
 from akshi_mesh.api.shapes import AddOutcome
-
-if TYPE_CHECKING:
-    from akshi_mesh.assistant.memory.service import MemoryService
 
 STILL_IN_CONVERSATIONS: Final = (
     "Conversations that mention a private fact still contain it, and the assistant can search "
@@ -46,12 +43,28 @@ class CopiedFact:
     causes: tuple[str, ...] = ()
 
 
+class Facts(Protocol):
+    """The service behind these operations, which `assistant/memory/service.py` implements."""
+
+    def facts(self, agent: str | None) -> list[StoredFact]: ...
+
+    async def remove(self, fact_id: int) -> StoredFact: ...
+
+    def mark(self, fact_id: int, *, is_private: bool) -> StoredFact: ...
+
+    async def clear(self, agent: str) -> list[StoredFact]: ...
+
+    def add_copied(
+        self, agent: str, device: bytes, fact: CopiedFact, *, is_preview: bool
+    ) -> AddOutcome: ...
+
+
 operations = Operations("memory")
 
 
 @operations.reads(offline=True)
 async def list_(
-    memory: "MemoryService", *, agent: Annotated[str | None, "Only this agent's facts."] = None
+    memory: "Facts", *, agent: Annotated[str | None, "Only this agent's facts."] = None
 ) -> list[StoredFact]:
     """List the stored facts, oldest first.
 
@@ -62,7 +75,7 @@ async def list_(
 
 @operations.changes(offline=True, urgent=True, erases=True)
 async def remove(
-    memory: "MemoryService", fact_id: Annotated[int, Argument("ID", help="From `memory list`.")]
+    memory: "Facts", fact_id: Annotated[int, Argument("ID", help="From `memory list`.")]
 ) -> StoredFact:
     """Delete one fact.
 
@@ -73,7 +86,7 @@ async def remove(
 
 @operations.changes(offline=True, urgent=True)
 async def mark(
-    memory: "MemoryService",
+    memory: "Facts",
     fact_id: Annotated[int, Argument("ID", help="From `memory list`.")],
     kind: Annotated[Literal["private", "ordinary"], Argument("KIND", help="private or ordinary.")],
 ) -> StoredFact:
@@ -85,7 +98,7 @@ async def mark(
 
 
 @operations.changes(offline=True, urgent=True, erases=True)
-async def clear(memory: "MemoryService", agent: str) -> list[StoredFact]:
+async def clear(memory: "Facts", agent: str) -> list[StoredFact]:
     """Delete all of an agent's facts, for every sender.
 
     Example: akshi-node memory clear assistant
@@ -95,8 +108,7 @@ async def clear(memory: "MemoryService", agent: str) -> list[StoredFact]:
 
 @operations.changes()
 async def add_copied(
-    memory: "MemoryService", agent: str, device: bytes, fact: CopiedFact, *, is_preview: bool
+    memory: "Facts", agent: str, device: bytes, fact: CopiedFact, *, is_preview: bool
 ) -> AddOutcome:
     """Add a fact from a copy of `device`. With `is_preview`, only return what would happen."""
-    assert memory.adder is not None, "the node is running"
-    return memory.adder.add(agent, device, fact, is_preview=is_preview)
+    return memory.add_copied(agent, device, fact, is_preview=is_preview)

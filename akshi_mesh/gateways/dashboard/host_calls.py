@@ -4,11 +4,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
+from akshi_mesh.feature import HAS_ASSISTANT
 from akshi_mesh.features.audit.operations import AuditLine
 from akshi_mesh.gateways.dashboard.fault_codes import without_codes
-from sandbox.assistant.calls.routes import GUARDED_FUNCTIONS
 from sandbox.capabilities import DECLARATIONS, FUNCTIONS
-from sandbox.capabilities.base import Effect
+from sandbox.capabilities.base import Effect, HostCall
 from sandbox.capabilities.database import QueryDatabase
 from sandbox.capabilities.mcp import ALL_SERVERS, ShowTools
 from sandbox.rules.data_folders import MOUNT_FUNCTION
@@ -26,9 +26,17 @@ class _UsePostgres(QueryDatabase):
     effect = Effect.OUTSIDE
 
 
+def _assistant_functions() -> dict[str, type[HostCall]]:
+    if not HAS_ASSISTANT:
+        return {}
+    from sandbox.assistant.calls.routes import GUARDED_FUNCTIONS
+
+    return GUARDED_FUNCTIONS
+
+
 _SHOWN: Final = (
     FUNCTIONS
-    | GUARDED_FUNCTIONS
+    | _assistant_functions()
     # A task with mounts counts as reading those folders.
     | {MOUNT_FUNCTION: FUNCTIONS["filesystem.read-file"], USE_FUNCTION: _UsePostgres}
 )

@@ -44,6 +44,7 @@ from akshi_mesh.api.raw_http import RawResponse
 from akshi_mesh.api.server import Api
 from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.errors import OperatorError, Refused
+from akshi_mesh.feature import HAS_ASSISTANT
 from akshi_mesh.features.channels import operations as channel_operations
 from akshi_mesh.features.dashboard.config import DashboardConfig
 from akshi_mesh.features.dashboard.operations import DashboardLink
@@ -381,7 +382,9 @@ class Dashboard:
         with suppress(ControlError):  # on failure, keep the page so that it can show the error
             spent = await self._api.call(CALLER, spend_operations.show)
         has_browsers = bool(self._pairings and self._pairings.listed())
-        has_channels = bool(await self._api.call(CALLER, channel_operations.list_))
+        has_channels = HAS_ASSISTANT and bool(
+            await self._api.call(CALLER, channel_operations.list_)
+        )
         return unused_pages(status, spent, has_browsers=has_browsers, has_channels=has_channels)
 
 

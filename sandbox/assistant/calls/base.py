@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol, Self
 
+from sandbox.assistant.ports import own_ports
 from sandbox.capabilities.base import CallContext, CallWithoutTarget, require_port
 from sandbox.capabilities.http_fetch import read_fetch
 from sandbox.capabilities.reserved_urls import ASSISTANT
@@ -74,7 +75,9 @@ class AssistantPort(Protocol):
 
 
 def assistant_of(context: CallContext) -> AssistantPort:
-    return require_port(context.ports.assistant, "this node has no storage for assistants")
+    return require_port(
+        own_ports(context.ports).assistant, "this node has no storage for assistants"
+    )
 
 
 def json_response(value: object) -> str:

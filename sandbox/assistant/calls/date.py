@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 from sandbox.agent_spec import AgentSpec
 from sandbox.assistant.calls.base import AssistantCall, assistant_of, json_response
+from sandbox.assistant.ports import own_ports
 from sandbox.capabilities.base import Allow, CallContext, Deny, Effect, NodeState, no_flow
 from sandbox.errors import FaultCode
 from sandbox.rules.time_zone import describe_date, describe_time
@@ -27,7 +28,7 @@ class ReadDate(AssistantCall):
         return Allow()
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
-        port = context.ports.assistant
+        port = own_ports(context.ports).assistant
         local_name = port.local_zone_name() if port else ""
         zone = _zone_of(context)
         return json_response(describe_date(context.wall_ms(), zone, local_name=local_name))

@@ -9,6 +9,7 @@ from typing import Final, Self
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.assistant.calls.base import AssistantCall, assistant_of, json_response
+from sandbox.assistant.ports import own_ports
 from sandbox.capabilities.base import (
     Allow,
     CallContext,
@@ -58,7 +59,7 @@ class RecallFacts(_MemoryCall):
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
         # Facts are trusted: each comes from a task without untrusted input, or was approved.
-        port = context.ports.assistant
+        port = own_ports(context.ports).assistant
         is_private = port is not None and port.has_private_facts(context.task)
         return Flow(Label.of(MEMORY, is_outside=False, is_private=is_private))
 
@@ -110,8 +111,8 @@ class _ChangeMemory(_MemoryCall):
         return Flow(exit=Egress(Reach.SENDS, MEMORY, offer=self.offer))
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
-        if context.ports.offers is not None:
-            context.ports.offers.tie_to_fact(context.task.id, self.text)
+        if (offers := own_ports(context.ports).offers) is not None:
+            offers.tie_to_fact(context.task.id, self.text)
         return json_response(self.change(context))
 
     def change(self, context: CallContext) -> object:
@@ -132,14 +133,14 @@ class RememberFact(_ChangeMemory):
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
         flow = _ChangeMemory.flow(self, agent, context)
-        port = context.ports.assistant
+        port = own_ports(context.ports).assistant
         if port and port.is_chosen_private(context.task, self.text, call_number=context.number):
             return replace(flow, source=PRIVATE_FACT)
         return flow
 
     def change(self, context: CallContext) -> None:
         port = assistant_of(context)
-        offers = context.ports.offers
+        offers = own_ports(context.ports).offers
         if offers is not None and offers.is_used_by(context.task.id, self.offer, context.number):
             port.remember_as_ordinary(context.task, self.text)
         else:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, ClassVar, Final, Literal, Protocol, Self
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec, mount_name
 from sandbox.assistant.calls.base import AssistantCall, json_response
+from sandbox.assistant.ports import own_ports
 from sandbox.assistant.rules.note_exceptions import Exemption, NoteExceptions
 from sandbox.assistant.rules.undoable import has_read_untrusted
 from sandbox.capabilities.base import (
@@ -348,7 +349,7 @@ def _has_read_untrusted(context: CallContext) -> bool:
 
 
 def _port(context: CallContext) -> NotePort:
-    return require_port(context.ports.notes, "this node cannot write notes")
+    return require_port(own_ports(context.ports).notes, "this node cannot write notes")
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.assistant.calls.base import AssistantCall, assistant_of, json_response
 from sandbox.assistant.calls.clean_prompt import OwnWords, clean_prompt
 from sandbox.assistant.calls.memory import PRIVATE_FACT, RememberFact, may_remember
+from sandbox.assistant.ports import own_ports
 from sandbox.assistant.rules.offers import offers_in
 from sandbox.capabilities.a2a import SendTask, address_of
 from sandbox.capabilities.base import (
@@ -32,6 +33,7 @@ from sandbox.capabilities.inference.prompt import Prompt
 from sandbox.capabilities.labels import gets_offers
 from sandbox.errors import FaultCode, MalformedInput, PortRefused
 from sandbox.formats import guest_json
+from sandbox.ports import OfferUsePort
 from sandbox.rules.endpoint import Url
 from sandbox.rules.labels import NO_FLOW, Flow, OfferedCall, OfferPurpose
 from sandbox.rules.time_zone import describe_time
@@ -56,11 +58,8 @@ class CleanInput(NamedTuple):
     sent_ms: int
 
 
-class OfferPort(Protocol):
+class OfferPort(OfferUsePort, Protocol):
     """Records the owner's words and each task's offers. Writes join the open transaction."""
-
-    def begin_turn(self, task: "TaskRun") -> None:
-        """Record the owner's words in a new task, if they sent it directly."""
 
     def has_turn(self, task_id: bytes) -> bool:
         """Return whether the task's words were recorded."""
@@ -80,19 +79,10 @@ class OfferPort(Protocol):
     def store(self, task_id: bytes, purpose: OfferPurpose, offers: Sequence[OfferedCall]) -> None:
         """Store the offers in the reply to a claimed prompt."""
 
-    def unused(self, task_id: bytes, purpose: OfferPurpose) -> list[OfferedCall]:
-        """Return the offers that the task has not used."""
-
-    def use(self, task_id: bytes, offer: OfferedCall, number: int) -> None:
-        """Mark an offer as used by the call `number`. Raises PortRefused unless it is unused."""
-
-    def is_used_by(self, task_id: bytes, offer: OfferedCall, number: int) -> bool:
-        """Return whether the call `number` has used `offer`."""
-
 
 def has_offers(context: CallContext) -> bool:
     """Return whether the task may get offers: its agent does, and the owner sent it directly."""
-    port = context.ports.offers
+    port = own_ports(context.ports).offers
     return gets_offers(context.agent) and port is not None and port.has_turn(context.task.id)
 
 
@@ -179,7 +169,7 @@ class RequestOffers(AskModel):
         return Allow(state.target)
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
-        port = context.ports.offers
+        port = own_ports(context.ports).offers
         offers = port.unused(context.task.id, self.purpose) if port else ()
         return Flow(PRIVATE_FACT) if any(offer.is_private for offer in offers) else NO_FLOW
 
@@ -194,4 +184,4 @@ class RequestOffers(AskModel):
 
 
 def _offers_of(context: CallContext) -> OfferPort:
-    return require_port(context.ports.offers, "this node makes no offers")
+    return require_port(own_ports(context.ports).offers, "this node makes no offers")

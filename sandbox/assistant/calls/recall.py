@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, Protocol, Self
 from sandbox.agent_spec import AgentSpec
 from sandbox.assistant.calls.base import assistant_of, json_response
 from sandbox.assistant.calls.memory import RecallFacts
+from sandbox.assistant.ports import own_ports
 from sandbox.capabilities.base import CallContext, require_max_length, require_port
 from sandbox.capabilities.http_fetch import read_fetch
 from sandbox.rules.labels import CONVERSATIONS, Flow, Label
@@ -44,7 +45,9 @@ class SearchMemory(RecallFacts):
         return Flow(Label.unknown(CONVERSATIONS))
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
-        port = require_port(context.ports.recall, "this node cannot search conversations")
+        port = require_port(
+            own_ports(context.ports).recall, "this node cannot search conversations"
+        )
         facts = assistant_of(context).facts(context.task, is_private=True)
         search = port.search(context.task, self.text, facts=facts, timezone=context.agent.timezone)
         return json_response(await context.waited(search))

@@ -16,6 +16,7 @@ from sandbox.assistant.calls.schedules import (
     read_option,
     read_strings,
 )
+from sandbox.assistant.ports import own_ports
 from sandbox.assistant.rules import undoable
 from sandbox.capabilities.base import (
     Allow,
@@ -95,7 +96,7 @@ class ScheduleChangePort(Protocol):
 
 
 def _port(ports: "Ports", *, is_conversational: bool = False) -> ScheduleChangePort:
-    port = require_port(ports.schedule_changes, "this node has no schedules")
+    port = require_port(own_ports(ports).schedule_changes, "this node has no schedules")
     return port.conversational() if is_conversational else port
 
 

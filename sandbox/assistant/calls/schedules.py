@@ -12,6 +12,7 @@ from identity.errors import Malformed
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.assistant.calls.base import AssistantCall, json_response
+from sandbox.assistant.ports import own_ports
 from sandbox.assistant.rules import undoable
 from sandbox.capabilities.base import (
     Allow,
@@ -87,7 +88,7 @@ class SchedulePort(Protocol):
 
 
 def _port(ports: "Ports") -> SchedulePort:
-    return require_port(ports.schedules, "this node has no schedules")
+    return require_port(own_ports(ports).schedules, "this node has no schedules")
 
 
 def may_schedule(context: CallContext) -> bool:

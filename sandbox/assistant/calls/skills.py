@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from sandbox.assistant.calls.base import AssistantCall, json_response
+from sandbox.assistant.ports import own_ports
 from sandbox.capabilities.base import THREAD_MS, CallContext, Effect, no_flow
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.rules.skill_pins import SkillPin
@@ -43,8 +44,9 @@ def _usable_pins(context: CallContext) -> tuple[SkillPin, ...]:
 
 
 async def _load(context: CallContext, pin: SkillPin) -> StoredSkill:
-    assert context.ports.skills is not None, "no pin is usable without the port"
-    skill = await context.in_thread(partial(context.ports.skills.load, pin))
+    port = own_ports(context.ports).skills
+    assert port is not None, "no pin is usable without the port"
+    skill = await context.in_thread(partial(port.load, pin))
     context.charge(THREAD_MS + PARSE_MS_PER_MIB * sum(map(len, skill.files.values())) / (1 << 20))
     return skill
 
@@ -53,8 +55,9 @@ async def descriptions(context: CallContext) -> dict[str, str]:
     """Return the descriptions of the skills that the task may read, by name."""
     found = {}
     for pin in _usable_pins(context):
-        assert context.ports.skills is not None, "no pin is usable without the port"
-        known = context.ports.skills.known_description(pin)
+        port = own_ports(context.ports).skills
+        assert port is not None, "no pin is usable without the port"
+        known = port.known_description(pin)
         try:
             found[pin.name] = known or (await _load(context, pin)).description
         except ActFailed as failure:

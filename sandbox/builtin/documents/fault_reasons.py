@@ -1,8 +1,7 @@
 """Fault reasons that the documents agent has to tell apart.
 
 A fault crosses the agent ABI as a code and a reason, and these cases share their code with other
-errors. The host builds the reasons from these constants. The database process cannot import this
-package, so a test checks its use of READ_AGAIN.
+errors. The host does not import an agent's code, so tests check that it gives these reasons.
 """
 
 DATABASE_BUSY = "another task of this agent is writing"

@@ -14,8 +14,10 @@ import structlog.testing
 import trio
 import trio.testing
 
+from sandbox import errors
 from sandbox.agents import databases as module
 from sandbox.agents.databases import Databases
+from sandbox.builtin.documents import fault_reasons
 from sandbox.builtin.documents.fault_reasons import READ_AGAIN
 from sandbox.errors import ActFailed, ChangesLost, FaultCode
 from sandbox.rules.sql import read_statement
@@ -548,3 +550,8 @@ async def test_database_from_earlier_release_is_backed_up_and_stays_usable(
     assert await home.query(A, "SELECT count(*) FROM t", agent="bob") == [[2]]
     assert kept.read_bytes() == before
     assert home.databases.agents() == ["ann", "bob"]
+
+
+def test_documents_agent_knows_the_hosts_fault_reasons():
+    assert fault_reasons.DATABASE_BUSY == errors.DATABASE_BUSY
+    assert fault_reasons.PERMISSION_DENIED == errors.PERMISSION_DENIED

@@ -36,6 +36,7 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from sandbox.agent_spec import AgentSpec
 from sandbox.assistant.calls.notes import NoteChange, WriteRequest
+from sandbox.assistant.ports import own_ports
 from sandbox.assistant.rules import undoable
 from sandbox.capabilities.confirmations import UndoableChange
 from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
@@ -291,7 +292,7 @@ def attach(node: NodeContext) -> None:
         return is_for_clients or node.trust.is_open_to_others(agent)
 
     node.database.create(TABLES)
-    node.ports.notes = notes = NoteService(
+    own_ports(node.ports).notes = notes = NoteService(
         node.database,
         node.ports,
         str(node.home.path),
