@@ -82,7 +82,7 @@ def test_status_and_doctor_report_on_the_node(nodes):
 
 def test_records_are_written_and_read(nodes):
     run = command_line(nodes[1])
-    assert run("records", "put", "items", "milk", '{"litres": 2}').returncode == 0
+    assert run("records", "update", "items", "milk", "litres:=2").returncode == 0
     assert "litres" in run("records", "get", "items", "milk").stdout
 
 
@@ -112,11 +112,16 @@ def test_assistants_operations_say_that_it_is_not_installed(nodes):
 
 
 def test_dashboard_shows_its_pages(nodes):
-    link = nodes[1].process.client.call(dashboard_operations.open_)
-    with httpx.Client(follow_redirects=True, trust_env=False, timeout=60) as browser:
-        browser.get(link.url)
+    link = httpx.URL(nodes[1].process.client.call(dashboard_operations.open_).url)
+    with httpx.Client(
+        base_url=f"http://127.0.0.1:{link.port}",
+        headers={"host": link.netloc.decode()},  # a name that only browsers resolve
+        timeout=world.WAIT_S,
+        trust_env=False,
+    ) as browser:
+        browser.headers["cookie"] = browser.get(link.path).headers["set-cookie"].partition(";")[0]
         for path in ("/", "/agents/scribe"):
-            assert browser.get(httpx.URL(link.url).join(path)).status_code == 200
+            assert browser.get(path, follow_redirects=True).status_code == 200
 
 
 def test_commands_for_agents_and_models_do_not_need_the_assistant(nodes):
