@@ -3,6 +3,7 @@
 from typing import Final
 
 from sync.record_tables import FORGET
+from sync.sql import SqlConnection
 
 _COUNT_REMOVAL: Final = (
     "UPDATE journal_record_feeds SET removals = removals + 1"
@@ -101,3 +102,13 @@ RECORDS_SCHEMA: Final = (
         UPDATE journal_records SET {FORGET}, removals = removals + 1 WHERE number = old.record;
     END""",  # noqa: S608
 )
+
+
+def has_dropped_indexes(database: SqlConnection) -> bool:
+    sql = "SELECT 1 FROM journal_record_indexes WHERE journal IS NULL LIMIT 1"
+    return bool(database.value(sql))
+
+
+def has_field_indexes(database: SqlConnection) -> bool:
+    sql = "SELECT 1 FROM journal_record_indexes LIMIT 1"
+    return bool(database.value(sql))

@@ -11,15 +11,21 @@ from typing import Any, Final
 
 from sync.errors import RecordRefused
 from sync.journal.content import EntryFile
+from sync.journal.tables.agent_records import IS_PATCH
 from sync.records.changes import check_by, check_id
 from sync.records.index import RecordIndex, RecordRow, Steps, finish, merge_until
 from sync.records.merge import MergedRecord, PlacedPatch
-from sync.records.patch import Patch
+from sync.records.patch import BATCH, Patch
 from sync.records.updates import change_request
 from sync.records.writing import ChangeRequest, PlannedWrite
+from sync.sql import SqlConnection
 
 STAGED: Final = "staged"
 Json = dict[str, Any]
+_PATCHES: Final = (
+    "FROM journal_staged INDEXED BY journal_staged_patches"
+    f" WHERE {IS_PATCH} AND journal = ? AND author = ?"
+)
 
 
 class TaskIndex(RecordIndex):
@@ -133,3 +139,34 @@ def patch_info(placed: PlacedPatch, author: str = "", at_ms: int = 0) -> Json:
 def conflict_info(refusal: RecordRefused) -> Json:
     why = f"{refusal}; {refusal.hint}"
     return {"conflict": {"why": why, "reason": refusal.reason, "fields": refusal.fields}}
+
+
+def staged_patches(
+    database: SqlConnection, journal: str, author: bytes, task_id: bytes, record_id: str
+) -> list[tuple[bytes, str]]:
+    sql = f"SELECT nonce, text {_PATCHES} AND task = ? AND tag = ? ORDER BY number, part"
+    return database.rows(sql, (journal, author, task_id, record_id))
+
+
+def staged_record_ids(
+    database: SqlConnection, journal: str, author: bytes, task_id: bytes, after: str, *, limit: int
+) -> list[tuple[str]]:
+    sql = f"SELECT DISTINCT tag {_PATCHES} AND task = ? AND tag > ? ORDER BY tag LIMIT ?"
+    return database.rows(sql, (journal, author, task_id, after, limit))
+
+
+def has_staged_batch(database: SqlConnection, task_id: bytes, journal: str) -> bool:
+    sql = (
+        f"SELECT 1 FROM journal_staged WHERE task = ? AND journal = ? AND {IS_PATCH}"  # noqa: S608
+        f" AND text -> '$.seen.{BATCH}' NOT NULL LIMIT 1"
+    )
+    return bool(database.value(sql, (task_id, journal)))
+
+
+def other_task_on(
+    database: SqlConnection, journal: str, author: bytes, task_id: bytes, record_id: str
+) -> bytes | None:
+    """Return a task other than `task_id` that has staged a patch of the record."""
+    sql = f"SELECT task {_PATCHES} AND task <> ? AND tag = ?"
+    found: bytes | None = database.value(sql, (journal, author, task_id, record_id))
+    return found

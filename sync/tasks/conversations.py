@@ -87,6 +87,7 @@ TASK_ID: Final = re.compile(r"[0-9a-f]{64}")  # the context id of an unnamed con
 _SCANNED_AT_ONCE: Final = 256
 _RESCAN_MS: Final = 3_600_000  # how often `purge` reconsiders the conversations that it has kept
 _PURGED_AT_ONCE: Final = 16  # conversations per purge; up to 8 MB
+_HISTORY: Final = "SELECT 1 FROM conversation_messages WHERE key = ? LIMIT 1"
 
 
 class Side(enum.IntEnum):
@@ -539,3 +540,21 @@ class ConversationTable:
         ((account, size),) = self._db.rows(sql, (key,))
         if account in self._sizes:
             self._sizes[account] -= size
+
+
+def user_messages(database: SqlConnection, key: bytes | None) -> list[tuple[bytes, str]]:
+    """Return the task ID and JSON of the user's messages in a conversation, newest first."""
+    sql = (
+        "SELECT task_id, message FROM conversation_messages"
+        " WHERE key = ? AND message ->> 'role' = 'ROLE_USER' ORDER BY number DESC"
+    )
+    return database.rows(sql, (key,))
+
+
+def has_messages(database: SqlConnection, key: bytes) -> bool:
+    return bool(database.value(_HISTORY, (key,)))
+
+
+def task_ids_of_kind(database: SqlConnection, key: bytes | None, kind: str) -> list[tuple[bytes]]:
+    sql = "SELECT task_id FROM conversation_messages WHERE key = ? AND kind = ?"
+    return database.rows(sql, (key, kind))

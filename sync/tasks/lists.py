@@ -53,6 +53,10 @@ CLIENT_ROWS: Final = 64  # rows scanned per page; takes 5 ms with 46 KB results
 # Rows scanned per page, which takes about 1 ms.
 WINDOW_ROWS: Final = 250
 OPEN_ROWS: Final = 1_000
+_EXPIRIES: Final = """
+    SELECT number, peer, expires_ms, answered AND ?1 IN (peer, pool) AND (?2 IS NULL OR client = ?2)
+    FROM tasks_sent WHERE number > ?3 ORDER BY number LIMIT ?4
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -327,3 +331,10 @@ def find_offered(database: SqlConnection, envelope_id: bytes) -> tuple[str, byte
     commands.
     """
     return database.row("SELECT kind, task_id, peer FROM tasks_outbox WHERE id = ?", (envelope_id,))
+
+
+def page_of_expiries(
+    database: SqlConnection, target: bytes, client: str | None, after: int, limit: int
+) -> list[tuple[int, bytes, int, int]]:
+    """Return each sent task's number, peer and expiry, and whether it matches and was answered."""
+    return database.rows(_EXPIRIES, (target, client, after, limit))

@@ -557,3 +557,28 @@ class Recordings:
 
     def _measured(self) -> tuple[int, int]:
         return self._db.rows("SELECT COUNT(*), COALESCE(SUM(LENGTH(trace)), 0) FROM task_traces")[0]
+
+
+def running_task_ids(database: SqlConnection) -> list[tuple[bytes]]:
+    sql = "SELECT task_id FROM tasks_running"
+    return database.rows(sql)
+
+
+def task_ids_with_calls(database: SqlConnection) -> list[tuple[bytes]]:
+    sql = "SELECT DISTINCT task_id FROM task_calls"
+    return database.rows(sql)
+
+
+def is_task_unfinished(database: SqlConnection, task_id: bytes | None) -> bool:
+    sql = "SELECT 1 FROM tasks_received WHERE id = ? AND finished_ms IS NULL"
+    return bool(database.value(sql, (task_id,)))
+
+
+def has_unfinished_tasks(database: SqlConnection) -> bool:
+    """Return whether a received task is unfinished. The tables need not exist."""
+    sql = "SELECT 1 FROM tasks_received WHERE finished_ms IS NULL LIMIT 1"
+    return database.has_table("tasks_received") and database.row(sql) is not None
+
+
+def has_trace_table(database: SqlConnection) -> bool:
+    return database.has_table("task_traces")

@@ -16,7 +16,7 @@ from typing import Final
 import trio
 
 from sync.storage.database import Database, Row
-from sync.tasks.running import RunningTasks
+from sync.tasks.running import RunningTasks, has_trace_table
 
 _FACT_ERASED: Final = "fact-erased"
 _CONVERSATION_ERASED: Final = "conversation-erased"
@@ -84,7 +84,7 @@ class RecordedCopies:
         return self.database.row(sql, tuple(_CALLS_BY_KIND)) if self._has_node_run() else None
 
     def _has_node_run(self) -> bool:
-        return self.database.has_table("task_traces")  # the first start creates all tables
+        return has_trace_table(self.database)  # the first start creates all tables
 
     async def _drop_recordings(self, agent: str, calls: tuple[bytes, ...]) -> None:
         running = RunningTasks(self.database)

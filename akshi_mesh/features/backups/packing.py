@@ -28,6 +28,7 @@ from akshi_mesh.process.machine_clock import wall_ms
 from identity.log_counter import read_counter, write_counter
 from sandbox.errors import InvalidAgent, JailMissing
 from sync.storage.database import Database
+from sync.tasks.running import has_unfinished_tasks
 
 if TYPE_CHECKING:
     from akshi_mesh.config.model import Config
@@ -285,8 +286,7 @@ def _code_of_tasks(home: Home, database: Database) -> list[Path]:
 
     They take 10 MB or more, so a backup only includes them when they may be needed.
     """
-    unfinished = "SELECT 1 FROM tasks_received WHERE finished_ms IS NULL LIMIT 1"
-    if not database.has_table("tasks_received") or database.row(unfinished) is None:
+    if not has_unfinished_tasks(database):
         return []
     return sorted((*home.code_path.glob("*"), *home.sources_path.glob("*")))
 

@@ -20,6 +20,7 @@ from sync.journal.consumers import Consumer
 from sync.journal.content import PATCH_MARK
 from sync.journal.entry import Entry
 from sync.journal.tables.handled import EntryRange
+from sync.journal.tables.lookups import entries_of_log, is_handled_by, log_rows_of
 from sync.records.batch_marks import batch_of
 from sync.records.patch import Patch
 
@@ -69,15 +70,10 @@ class EarlierAdditions:
     ) -> AsyncIterator[tuple[Entry, Patch]]:
         """Yield the agent's patches that have an operation, in the order of each log."""
         database = self.node.database
-        logs = database.rows(
-            "SELECT l.id FROM journal_logs l CROSS JOIN journal_names n ON n.id = l.journal"
-            " WHERE author = ? AND name = ?",
-            (consumer.author, journal),
-        )
-        sql = "SELECT seq, data FROM journal_entries WHERE log = ? AND seq > ? ORDER BY seq LIMIT ?"
+        logs = log_rows_of(database, consumer.author, journal)
         for (log,) in logs:
             last = -1
-            while rows := database.rows(sql, (log, last, PAGE_ENTRIES)):
+            while rows := entries_of_log(database, log, last, PAGE_ENTRIES):
                 last = rows[-1][0]
                 for _, data in rows:
                     entry = Entry.parse(data)
@@ -90,10 +86,4 @@ class EarlierAdditions:
 
     def _is_handled(self, consumer: Consumer, part: EntryRange) -> bool:
         """Return whether any consumer of the agent has finished with these entries."""
-        sql = (
-            "SELECT 1 FROM consumers c CROSS JOIN consumer_handled h ON h.consumer = c.name"
-            " WHERE author = ?1 AND log = ?2 AND start <= ?3 AND stop >= ?4 AND NOT EXISTS"
-            " (SELECT 1 FROM consumer_aside a"
-            " WHERE a.log = ?2 AND seq >= ?3 AND seq < ?4 AND a.consumer = c.name)"
-        )
-        return bool(self.node.database.value(sql, (consumer.author, *part)))
+        return is_handled_by(self.node.database, consumer.author, *part)

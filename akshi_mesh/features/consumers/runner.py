@@ -45,6 +45,7 @@ from sync.errors import StorageUnavailable, SubmitRefused
 from sync.journal.consumers import ENTRIES_MAX, NOT_HALTED, Consumer, NextBatch, count_of
 from sync.journal.tables.files import FileRow
 from sync.journal.tables.handled import REPORTS
+from sync.tasks.running import is_task_unfinished
 
 RETRIES: Final = Backoff(5.0, 3_600.0, jitter=0)
 RECHECK_S: Final = 5.0  # for changes that cause no event, such as new code or free disk space
@@ -214,8 +215,7 @@ class ConsumerRunner:
 
     def _is_running(self, consumer: Consumer) -> bool:
         # A task that its sender has given up can still complete, so both sides must have ended.
-        sql = "SELECT 1 FROM tasks_received WHERE id = ? AND finished_ms IS NULL"
-        is_unfinished = bool(self._runs.database.value(sql, (consumer.task,)))
+        is_unfinished = is_task_unfinished(self._runs.database, consumer.task)
         return is_unfinished or self._runs.is_open(consumer.task)
 
     def _poll(self, consumer: Consumer) -> float:

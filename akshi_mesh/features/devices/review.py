@@ -29,14 +29,13 @@ from akshi_mesh.process.containment import contained
 from identity.keys import Did
 from sandbox.formats.plain_text import replace_unprintable, truncate
 from sandbox.pacing.signal import Signal
-from sync.tasks.conversations import received_key
+from sync.tasks.conversations import has_messages, received_key
 from sync.tasks.device_context import DeviceContext
 from sync.tasks.rows import read_provenance
 
 ANSWER_S: Final = 20.0  # a device scans its audit log for the answer
 RESEND_S: Final = 2.0  # a request is lost if its link is full or is being replaced
 REQUESTS_MAX: Final = 64  # unanswered requests from other devices; they ask again
-_HISTORY: Final = "SELECT 1 FROM conversation_messages WHERE key = ? LIMIT 1"
 # A chain names the device if one of its tasks reached the agent through another agent.
 _USED: Final = """
 SELECT peer, agent, chain, IFNULL(context_id, lower(hex(id))) AS name, context_id IS NOT NULL,
@@ -164,7 +163,7 @@ class DeviceReviews:
     def _is_stored(self, used: _UsedConversation) -> bool:
         """Return whether a conversation still has a history or a workspace."""
         workspace = self.node.workspace.directory_of(used.agent, used.key)
-        has_history = self.node.database.value(_HISTORY, (used.key,)) is not None
+        has_history = has_messages(self.node.database, used.key)
         return has_history or (workspace is not None and workspace.exists())
 
     def _conversation_change(self, used: _UsedConversation) -> DeviceChange:

@@ -15,6 +15,7 @@ from akshi_mesh.context.home_hooks import HomeHooks, StoredFile
 from akshi_mesh.features.files.copies import StoredCopies
 from akshi_mesh.features.files.folder import DAMAGED, FileFolder, sizes_in
 from akshi_mesh.process.home import Home
+from sync.journal.tables.file_uploads import staged_uploads
 from sync.journal.tables.files import IS_AT_PEER, IS_VISIBLE, FileRow, FileTable
 from sync.storage.database import Database
 
@@ -95,11 +96,10 @@ def mark_absent(database: Database) -> int:
 
 def files_to_back_up(database: Database) -> list[StoredFile]:
     """Return the files that unfinished tasks have attached, and those of stored entries."""
-    sql = (
-        "SELECT 'incoming/' || id, size_bytes, sha256 FROM file_uploads"
-        " WHERE nonce IS NOT NULL AND stored IS NULL"
-    )
-    files = [StoredFile(path, path, *described) for path, *described in database.rows(sql)]
+    files = [
+        StoredFile(path, path, size_bytes, sha256)
+        for path, size_bytes, sha256 in staged_uploads(database)
+    ]
     for row in FileTable(database).select("sponsor IS NOT NULL"):
         earlier = f"incoming/{row.upload}" if row.upload else row.stored
         files.append(StoredFile(row.stored, earlier, row.size_bytes, row.sha256))

@@ -14,6 +14,7 @@ from identity.errors import IdentityError
 from identity.files import load_trust
 from sync.clock import DAY_MS
 from sync.journal.file_copies import FileCopies
+from sync.journal.tables.file_holders import has_holders, lasting_holders
 from sync.journal.tables.files import IS_SHOWN, FileRow, FileTable
 from sync.storage.database import Database
 
@@ -47,8 +48,7 @@ class StoredCopies:
         if not (holders := self._holders(f"sponsor IS NOT NULL AND {IS_SHOWN}")):
             return {}
         trust = load_trust(self._home.path)
-        sql = "SELECT peer, journal FROM journal_file_peers WHERE mode & 3 = 3"
-        lasting = {row for row in self._db.rows(sql) if trust.lookup(row[0], wall_ms())}
+        lasting = {row for row in lasting_holders(self._db) if trust.lookup(row[0], wall_ms())}
         found = {
             row: [peer for peer in peers if (peer, row.journal) in lasting]
             for row, peers in holders.items()
@@ -56,7 +56,7 @@ class StoredCopies:
         return {row: peers for row, peers in found.items() if peers}
 
     def _holders(self, condition: str) -> Holders:
-        if not self._db.value("SELECT 1 FROM journal_file_holders LIMIT 1"):
+        if not has_holders(self._db):
             return {}
         with suppress(IdentityError):
             policy = self._hooks.trust.stored_policy(self._home, self._config, self._db)

@@ -16,8 +16,9 @@ def check(
     hooks: HomeHooks, home: Home, config: Config, database: Database, *, hashes: bool
 ) -> tuple[list[Finding], list[str]]:
     from akshi_mesh.features.files.checks import check_files
+    from sync.journal.tables.files import has_file_tables
 
-    if not database.has_table("journal_files"):
+    if not has_file_tables(database):
         return [], []
     return check_files(hooks, home, database, hashes=hashes, config=config)
 
@@ -28,8 +29,9 @@ def fill(hooks: HomeHooks) -> None:
 
 def _note_absent_files(database: Database) -> list[str]:
     from akshi_mesh.features.files.checks import mark_absent
+    from sync.journal.tables.files import has_file_tables
 
-    count = mark_absent(database) if database.has_table("journal_files") else 0
+    count = mark_absent(database) if has_file_tables(database) else 0
     note = (
         f"the backup omits {count} of the journals' files; the node fetches those that peers have"
     )
@@ -38,5 +40,6 @@ def _note_absent_files(database: Database) -> list[str]:
 
 def to_back_up(database: Database) -> list[StoredFile]:
     from akshi_mesh.features.files.checks import files_to_back_up
+    from sync.journal.tables.files import has_file_tables
 
-    return files_to_back_up(database) if database.has_table("journal_files") else []
+    return files_to_back_up(database) if has_file_tables(database) else []

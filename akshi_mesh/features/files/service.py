@@ -13,7 +13,7 @@ from akshi_mesh.features.journal.service import JournalService
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import settled_ms
 from sync.journal.entry import EntryPlace
-from sync.journal.tables.files import FileRow
+from sync.journal.tables.files import FileRow, has_files, uses_files
 
 if TYPE_CHECKING:
     from akshi_mesh.api.operation import Caller
@@ -28,10 +28,6 @@ if TYPE_CHECKING:
     from akshi_mesh.features.journal.writes import NewEntry, Written
 
 TABLES: Final = ()  # they are part of the journals' schema
-_IS_USED: Final = (
-    "SELECT 1 FROM journal_files UNION ALL SELECT 1 FROM journal_file_backlog"
-    " UNION ALL SELECT 1 FROM file_uploads UNION ALL SELECT 1 FROM file_trash LIMIT 1"
-)
 
 
 class FileService:
@@ -106,7 +102,7 @@ class FileService:
             await self.exchange.reads.fetch(row)
 
     def _has_any(self) -> bool:
-        return bool(self.state.database.value("SELECT 1 FROM journal_files LIMIT 1"))
+        return has_files(self.state.database)
 
     def with_peer(self, peer: bytes) -> "PeerFiles | None":
         return self.exchange.reports.with_peer(peer) if self._used.is_set() else None
@@ -192,7 +188,7 @@ class FileService:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        if self.state.path.exists() or self.state.database.value(_IS_USED):
+        if self.state.path.exists() or uses_files(self.state.database):
             with contained("files.not_swept"):
                 await self.sweeper.recover()
             self.state.sweep_due.notify()

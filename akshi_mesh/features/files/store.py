@@ -30,7 +30,16 @@ from akshi_mesh.features.journal.limits import QUOTA_WARNED
 from akshi_mesh.features.journal.notes import SHOWN_MAX
 from sync.errors import StoreFull
 from sync.journal.quota import describe_quota
-from sync.journal.tables.files import FILE_OVERHEAD_BYTES, LOCAL, FileRow
+from sync.journal.tables.files import (
+    FILE_OVERHEAD_BYTES,
+    LOCAL,
+    FileRow,
+    forget_trash,
+    fullest_file_quotas,
+    is_in_trash,
+    names_in_trash,
+    used_file_bytes,
+)
 
 if TYPE_CHECKING:
     from akshi_mesh.features.files.state import FileState
@@ -81,10 +90,9 @@ class FileStore:
 
     def check_quota(self, name: str, sponsor: bytes, size_bytes: int) -> None:
         """Raise FilesFull unless the incoming file `name` may grow to `size_bytes`."""
-        sql = "SELECT total(bytes) FROM journal_file_usage WHERE sponsor = ?"
         claims = self.claims | {name: (sponsor, size_bytes)}
         claimed = sum(size + FILE_OVERHEAD_BYTES for key, size in claims.values() if key == sponsor)
-        if self.database.value(sql, (sponsor,)) + claimed > self.state.quota_mb << 20:
+        if used_file_bytes(self.database, sponsor) + claimed > self.state.quota_mb << 20:
             raise FilesFull(
                 f"could not store the file: {self._describe(sponsor)} would exceed their quota of "
                 f"{self.state.quota_mb} MiB",
@@ -94,8 +102,9 @@ class FileStore:
     def warnings(self) -> Iterator[str]:
         yield from self.damaged.warnings()
         quota_mb = self.state.quota_mb
-        sql = "SELECT * FROM journal_file_usage WHERE bytes >= ? ORDER BY bytes DESC LIMIT ?"
-        for sponsor, used in self.database.rows(sql, (QUOTA_WARNED * (quota_mb << 20), SHOWN_MAX)):
+        for sponsor, used in fullest_file_quotas(
+            self.database, QUOTA_WARNED * (quota_mb << 20), SHOWN_MAX
+        ):
             yield (
                 f"{self._describe(sponsor)} take {used / (quota_mb << 20):.0%} of their quota of "
                 f"{quota_mb} MiB; erase files, or {RAISE_QUOTA}"
@@ -116,7 +125,7 @@ class FileStore:
     @asynccontextmanager
     async def partial(self, row: FileRow) -> AsyncIterator["PartialFile"]:
         """Start or resume storing a missing file. Only one task at a time may do so."""
-        if self.database.value("SELECT 1 FROM file_trash WHERE name = ?", (row.stored,)):
+        if is_in_trash(self.database, row.stored):
             await self.empty_trash()  # the entry was removed, and has returned
         self.require(row)
         self.check_room(row)
@@ -147,15 +156,14 @@ class FileStore:
 
     async def empty_trash(self) -> None:
         """Unlink the files of deleted entries, and discarded uploads."""
-        sql = "SELECT name FROM file_trash LIMIT ?"
         async with self.moving:
-            while names := [name for (name,) in self.database.rows(sql, (UNLINKED_MAX,))]:
+            while names := [name for (name,) in names_in_trash(self.database, UNLINKED_MAX)]:
                 await self.state.flushed()  # or a power cut could bring back only the entry
                 await trio.to_thread.run_sync(self.folder.unlink, names)
                 with self.database.transaction():
                     for name in names:
                         self.claims.pop(name, None)
-                        self.database.execute("DELETE FROM file_trash WHERE name = ?", (name,))
+                        forget_trash(self.database, name)
                 self.state.on_unlinked()
 
 

@@ -14,7 +14,16 @@ from akshi_mesh.features.files.store import FileStore
 from akshi_mesh.process.containment import contained
 from sync.errors import JournalError
 from sync.journal.entry import EntryPlace
-from sync.journal.tables.files import LOCAL, FileRow
+from sync.journal.tables.file_uploads import (
+    abandoned_uploads,
+    forget_upload,
+    has_upload,
+    has_uploads,
+    unsigned_uploads,
+    uploads_to_move,
+)
+from sync.journal.tables.files import LOCAL, FileRow, take_backlog
+from sync.journal.tables.lookups import is_removed_or_erased
 
 UPLOAD_KEPT_MS: Final = 6 * 3_600_000  # enough to upload an entry's other files on a slow link
 POLL_S: Final = 10.0  # while there are uploads, or after a failure
@@ -36,15 +45,14 @@ class FileSweeper:
         folder = self._store.folder
         incoming = await trio.to_thread.run_sync(sizes_in, folder.incoming)
         with self._db.transaction():
-            sql = "SELECT id, sponsor, nonce FROM file_uploads WHERE stored IS NULL"
-            for name, sponsor, nonce in self._db.rows(sql):
+            for name, sponsor, nonce in unsigned_uploads(self._db):
                 is_resent = nonce is None and sponsor.startswith(LOCAL + b"agent:")  # by a replay
                 if is_resent or name not in incoming:  # or a backup has left it out
                     self._table.discard(name)
         for name, size_bytes in incoming.items():
             if row := self._table.named(name):
                 self._store.claims[name] = (self._store.sponsor_of(row), size_bytes)
-            elif not self._db.value("SELECT 1 FROM file_uploads WHERE id = ?", (name,)):
+            elif not has_upload(self._db, name):
                 await trio.to_thread.run_sync((folder.incoming / name).unlink)
         self._list_backlog()
         await self.sweep()
@@ -55,8 +63,8 @@ class FileSweeper:
                 for row in rows:
                     is_there = sizes.pop(row.stored, None) == row.size_bytes
                     if is_there != row.is_held and row.upload is None:
-                        sponsor = self._store.sponsor_of(row) if is_there else None
-                        self._table.set_sponsor(row.stored, sponsor)
+                        quota = self._store.sponsor_of(row) if is_there else None
+                        self._table.set_sponsor(row.stored, quota)
             after = rows[-1].id
         self._spare = sizes
         self._adopt_set_aside()
@@ -67,7 +75,7 @@ class FileSweeper:
     def _list_backlog(self) -> None:
         journals = self._state.journals.store
         with self._db.transaction():
-            for key, seq in self._db.rows("DELETE FROM journal_file_backlog RETURNING log, seq"):
+            for key, seq in take_backlog(self._db):
                 if (log := journals.log(key)) and journals.entries.has(log, seq):
                     (data,) = journals.entries.read(log, seq, seq + 1)
                     self._table.add(log, [(seq, data)])
@@ -89,7 +97,7 @@ class FileSweeper:
             is_idle = False
             with contained("files.not_swept"):
                 await self.sweep()
-                is_idle = not self._db.value("SELECT 1 FROM file_uploads")
+                is_idle = not has_uploads(self._db)
             await trio.sleep(PAUSE_S)
             with trio.move_on_after(math.inf if is_idle else POLL_S):
                 await self._state.sweep_due.wait()
@@ -97,11 +105,8 @@ class FileSweeper:
     async def sweep(self) -> None:
         """Delete what is no longer needed, and name uploads after their entries."""
         with self._db.transaction():
-            for (name,) in self._db.rows(
-                "SELECT id FROM file_uploads WHERE stored IS NULL AND iif(nonce IS NULL,"
-                " abs(at_ms - ?) > ?, nonce NOT IN (SELECT nonce FROM journal_staged)"
-                " AND NOT EXISTS (SELECT 1 FROM journal_unsealed)) LIMIT ?",
-                (self._state.now_ms(), UPLOAD_KEPT_MS, ROWS_MAX),
+            for (name,) in abandoned_uploads(
+                self._db, self._state.now_ms(), UPLOAD_KEPT_MS, ROWS_MAX
             ):
                 self._table.discard(name)
         await self._store.empty_trash()
@@ -109,14 +114,13 @@ class FileSweeper:
             pass
 
     async def _move_uploads(self) -> int:
-        sql = "SELECT id, stored FROM file_uploads WHERE stored IS NOT NULL LIMIT ?"
         async with self._store.moving:
-            if moves := self._db.rows(sql, (ROWS_MAX,)):
+            if moves := uploads_to_move(self._db, ROWS_MAX):
                 await self._state.flushed()
                 await trio.to_thread.run_sync(self._store.folder.publish, moves)
                 with self._db.transaction():
                     for name, _ in moves:
-                        self._db.execute("DELETE FROM file_uploads WHERE id = ?", (name,))
+                        forget_upload(self._db, name)
         return len(moves)
 
     async def purge(self) -> None:
@@ -134,11 +138,7 @@ class FileSweeper:
             return False
         if self._table.named(name.removesuffix(DAMAGED)):  # such as a set-aside entry's file
             return False
-        sql = (
-            "SELECT 1 FROM journal_logs WHERE key = ?1 AND (removed > ?2 OR EXISTS"
-            " (SELECT 1 FROM journal_tombstones WHERE log = id AND seq = ?2 AND is_erased))"
-        )
-        return bool(self._db.value(sql, place))
+        return is_removed_or_erased(self._db, *place)
 
 
 def _place_of(name: str) -> EntryPlace | None:

@@ -31,6 +31,7 @@ from sandbox.capabilities.blobs import CALL_BYTES_MAX
 from sandbox.capabilities.records import ReadFilePiece, WriteFilePiece
 from sync.journal.content import EntryFile, content_of
 from sync.journal.entry import EntryPlace
+from sync.journal.tables.agent_records import staged_entry
 
 FETCH_WAIT_S: Final = 30.0  # long enough to dial a peer
 CONSUMER_WAIT_S: Final = 3.0  # other writers' entries wait meanwhile
@@ -83,10 +84,8 @@ class TaskFiles:
 
     async def _open(self, context: CallContext, journal: str, place: str, index: int) -> OpenedFile:
         if staged := _STAGED.fullmatch(place):
-            row = self._files.state.database.row(
-                "SELECT nonce, originator, tag, text FROM journal_staged"
-                " WHERE task = ? AND journal = ? AND nonce = unhex(?)",
-                (context.task.id, journal, f"{int(staged[1]):032x}"),
+            row = staged_entry(
+                self._files.state.database, context.task.id, journal, f"{int(staged[1]):032x}"
             )
             if row is None or index not in range(len(files := content_of(*row[1:]).files)):
                 raise NotFound("this task has staged no such file")

@@ -25,6 +25,14 @@ from akshi_mesh.features.journal.writes import JournalWrites, NewEntry, Written
 from identity.files import flush_path
 from sync.journal.content import FILE_BYTES_MAX, FILES_MARK, EntryFile, text_with_files
 from sync.journal.entry import NONCE_BYTES, EntryPlace, check_name
+from sync.journal.tables.file_uploads import (
+    add_upload,
+    attach_upload,
+    attached_upload,
+    count_uploads,
+    find_upload,
+    is_unattached,
+)
 from sync.journal.tables.files import LOCAL
 
 UPLOADS_MAX: Final = 4_096  # unsigned ones per owner; more than one request can attach
@@ -52,8 +60,7 @@ class FileUploads:
         check_name(journal)
         name = secrets.token_hex(16)
         sponsor = LOCAL + owner.encode()
-        sql = "SELECT count(*) FROM file_uploads WHERE sponsor = ?"
-        if self._db.value(sql, (sponsor,)) >= UPLOADS_MAX:
+        if count_uploads(self._db, sponsor) >= UPLOADS_MAX:
             why = f"could not store the file: {UPLOADS_MAX:,} uploads are waiting for their entries"
             raise FilesFull(why, hint="attach or discard them first")
         search = self._state.strong_secrets() if owner else self._state.all_secrets()
@@ -81,10 +88,8 @@ class FileUploads:
             await write(finish)
             upload = StoredUpload(name, file.size_bytes, file.hash.hexdigest())
             with disk_errors(), self._db.transaction():
-                self._db.execute(
-                    "INSERT INTO file_uploads (id, size_bytes, sha256, sponsor, journal, at_ms)"
-                    " VALUES (?, ?, ?, ?, ?, ?)",
-                    (*upload, sponsor, journal, self._state.now_ms()),
+                add_upload(
+                    self._db, *upload, sponsor=sponsor, journal=journal, at_ms=self._state.now_ms()
                 )
         except BaseException:
             with trio.CancelScope(shield=True), suppress(OSError):
@@ -121,12 +126,7 @@ class FileUploads:
                 pass
             case _:
                 raise BadRequest("each file needs the strings 'upload', 'name' and 'media_type'")
-        found = self._db.row(
-            "SELECT size_bytes, sha256 FROM file_uploads WHERE (id, sponsor, journal) = (?, ?, ?)"
-            " UNION ALL SELECT size_bytes, sha256 FROM journal_files"
-            " WHERE (source, sponsor, journal) = (?1, ?2, ?3)",
-            (source["upload"], LOCAL + owner.encode(), journal),
-        )
+        found = find_upload(self._db, source["upload"], LOCAL + owner.encode(), journal)
         if found is None:
             raise _unknown(source["upload"])
         return EntryFile(source["name"], source["media_type"], *found)
@@ -134,11 +134,7 @@ class FileUploads:
     def attach(self, upload_ids: Sequence[str], nonce: bytes) -> None:
         """Give described uploads to an entry, in the transaction that stages it."""
         for number, upload_id in enumerate(upload_ids):
-            self._db.execute(
-                "UPDATE file_uploads SET nonce = ?1, number = ?2"
-                " WHERE id = ?3 AND (nonce IS NULL OR (nonce, number) = (?1, ?2))",
-                (nonce, number, upload_id),
-            )
+            attach_upload(self._db, nonce, number, upload_id)
             if not self._db.changes():
                 raise _unknown(upload_id)
 
@@ -176,17 +172,15 @@ class FileUploads:
 
     def discard(self, upload_ids: Iterable[str]) -> None:
         """Delete the described uploads that no entry has taken."""
-        sql = "SELECT 1 FROM file_uploads WHERE id = ? AND nonce IS NULL"
         with self._db.transaction():
             for upload_id in upload_ids:
-                if self._db.value(sql, (upload_id,)):
+                if is_unattached(self._db, upload_id):
                     self._store.table.discard(upload_id)
                     self._state.sweep_due.notify()
 
     async def open(self, nonce: bytes, index: int, file: EntryFile) -> OpenedFile:
         """Open a file of a staged entry."""
-        sql = "SELECT id FROM file_uploads WHERE nonce = ? AND number = ? AND sha256 = ?"
-        name = self._db.value(sql, (nonce, index, file.sha256))
+        name = attached_upload(self._db, nonce, index, file.sha256)
         if name is None:
             raise NotFound(f"the file {file.name!r} is no longer attached")
         with disk_errors():

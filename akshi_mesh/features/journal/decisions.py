@@ -22,15 +22,11 @@ from akshi_mesh.storage.audit_log import AuditLog
 from identity.keys import Did
 from sandbox.audit import AuditEvent
 from sync.engine import SyncEngine
+from sync.journal.tables.lookups import count_stored_of
 from sync.journal.terms import JournalNode
 
 # The first entry takes three round trips: the permit, a comparison and the request.
 SILENT_S: Final = 10.0  # `refetch` stops waiting after this long without a new entry
-_STORED: Final = """
-SELECT total(size - missing - erased - withheld)
-FROM journal_logs l LEFT JOIN journal_attestations a USING (author)
-WHERE l.journal = (SELECT id FROM journal_names WHERE name = ?) AND coalesce(a.node, l.author) = ?
-"""
 
 
 @dataclass(eq=False, repr=False)
@@ -123,7 +119,7 @@ class DifferenceDecisions:
         return "waiting"
 
     def _stored(self, author: JournalNode) -> int:
-        return int(self.gaps.database.value(_STORED, author))
+        return int(count_stored_of(self.gaps.database, *author))
 
     def acknowledge(self, journal: str) -> str:
         """End the warnings about the journal's present gaps, and return a confirmation."""

@@ -12,6 +12,13 @@ from typing import TYPE_CHECKING
 from akshi_mesh.api.errors import Denied
 from sync.journal.content import erasable_record
 from sync.journal.entry import EntryPlace
+from sync.journal.tables.erased_records import (
+    erased_record_at,
+    has_retired_any,
+    is_retired_by,
+    places_erased_by,
+    places_retired_by,
+)
 
 if TYPE_CHECKING:
     from sync.engine import SyncEngine
@@ -29,11 +36,10 @@ class DiscardedWrites:
     def among(self, peer: bytes, journal: str, places: Sequence[EntryPlace]) -> set[EntryPlace]:
         """Return the `places` that `peer` has discarded."""
         if self._erases_silently(peer, journal):
-            sql = "SELECT 1 FROM retired_records WHERE (journal, record, eraser) = (?, ?, ?)"
             return {
                 place
                 for place in places
-                if self._db.value(sql, (journal, self._record_of(journal, place), peer))
+                if is_retired_by(self._db, journal, self._record_of(journal, place), peer)
             }
         logs = {place.log for place in places}
         indexes = {log_id: self._logs.discards.by_peer(peer, log_id) for log_id in logs}
@@ -44,20 +50,15 @@ class DiscardedWrites:
         if not self._erases_silently(peer, journal):
             logs = self._logs.discards.in_journal(peer, journal)
             return {EntryPlace(log_id, seq) for log_id, indexes in logs.items() for seq in indexes}
-        return self._own(
-            "SELECT log, seq FROM retired_records CROSS JOIN erasures"
-            " USING (journal, record, eraser) WHERE journal = ? AND eraser = ?",
-            journal,
-            peer,
-        )
+        return self._own(journal, places_retired_by(self._db, journal, peer))
 
     def erased_by(self, peers: Collection[bytes], journal: str, record_id: str) -> set[EntryPlace]:
         """Return the patches of a record whose erasure one of `peers` signed.
 
         This node may have applied the erasure, so that the record no longer lists them.
         """
-        sql = "SELECT log, seq FROM erasures WHERE journal = ? AND record = ? AND eraser = ?"
-        return set[EntryPlace]().union(*(self._own(sql, journal, record_id, key) for key in peers))
+        found = (places_erased_by(self._db, journal, record_id, key) for key in peers)
+        return set[EntryPlace]().union(*(self._own(journal, rows) for rows in found))
 
     def refusal(self, name: str, journal: str, place: EntryPlace) -> Denied:
         """Explain that the peer called `name` has discarded `place`."""
@@ -70,13 +71,12 @@ class DiscardedWrites:
 
     def _erases_silently(self, peer: bytes, journal: str) -> bool:
         """Return whether `peer` has erased a record, and is too old to list what it discards."""
-        sql = "SELECT 1 FROM retired_records WHERE journal = ? AND eraser = ?"
         is_older = self._mesh.support.is_too_old(peer)
-        return is_older and bool(self._db.value(sql, (journal, peer)))
+        return is_older and has_retired_any(self._db, journal, peer)
 
-    def _own(self, sql: str, journal: str, *values: str | bytes) -> set[EntryPlace]:
-        """Return the places that a query finds, if this node wrote them. A peer can name any."""
-        places = set(map(EntryPlace._make, self._db.rows(sql, (journal, *values))))
+    def _own(self, journal: str, rows: list[tuple[bytes, int]]) -> set[EntryPlace]:
+        """Return the places in `rows`, if this node wrote them. A peer can name any."""
+        places = set(map(EntryPlace._make, rows))
         logs = map(self._logs.own_log, {place.log for place in places})
         sizes = {log.id: log.size for log in logs if log and log.name.journal == journal}
         return {place for place in places if place.seq < sizes.get(place.log, 0)}
@@ -86,6 +86,4 @@ class DiscardedWrites:
         log = self._store.log(place.log)
         if log and (data := self._store.tombstones.stored(log, place.seq)):
             return erasable_record(data)
-        sql = "SELECT record FROM erasures WHERE log = ? AND seq = ? AND journal = ? AND is_granted"
-        record_id: str | None = self._db.value(sql, (*place, journal))
-        return record_id
+        return erased_record_at(self._db, *place, journal)

@@ -15,6 +15,19 @@ from typing import Any, Final, NamedTuple
 from akshi_mesh.api.errors import BadRequest
 from sync.clock import DAY_MS, Moment
 from sync.journal.entry import Entry, EntryPlace
+from sync.journal.tables.lookups import entry_data
+from sync.journal.tables.writes import (
+    add_key,
+    charge_for_keys,
+    delete_key,
+    delete_old_returns,
+    expired_keys,
+    find_key,
+    key_bytes_of,
+    returned_places,
+    store_running_ms,
+    stored_running_ms,
+)
 from sync.storage.database import Database
 
 KEPT_MS: Final = 30 * DAY_MS
@@ -63,12 +76,12 @@ class IdempotencyKeys:
         self._db = database
         self._clock = clock
         self._started_s = started_s
-        self._earlier_ms: int = database.value("SELECT running_ms FROM idempotency_clock") or 0
+        self._earlier_ms: int = stored_running_ms(database) or 0
         self._sweep_at_ms = 0
 
     def find(self, key: bytes, request: object) -> Written | None:
         """Return the write that used `key`. Raises BadRequest if its request was different."""
-        row = self._db.row("SELECT request, outcome FROM idempotency_keys WHERE key = ?", (key,))
+        row = find_key(self._db, key)
         if row is None:
             return None
         first, count, anchors, result = json.loads(row[1])
@@ -81,8 +94,7 @@ class IdempotencyKeys:
 
     def returned(self, key_mac: str) -> list[ReturnedEntry]:
         """Return the patches with this mark that have come back after a restore, in order."""
-        sql = "SELECT log, seq FROM idempotency_returns WHERE mac = ? ORDER BY log, seq"
-        places = map(EntryPlace._make, self._db.rows(sql, (key_mac,)))
+        places = map(EntryPlace._make, returned_places(self._db, key_mac))
         return [ReturnedEntry(place, self._entry_at(place)) for place in places]
 
     def keep(
@@ -97,47 +109,34 @@ class IdempotencyKeys:
         first = str(places[0]) if places else ""
         outcome = json.dumps([first, len(places), list(map(str, anchors)), written.result])
         digest = _hash_request([*written.ids, *map(self._id_at, anchors)], request)
-        row = (key, client, digest, outcome, self._running_ms())
-        self._db.execute("INSERT INTO idempotency_keys VALUES (?, ?, ?, ?, ?)", row)
+        add_key(self._db, key, client, digest, outcome, running_ms=self._running_ms())
         self._charge(client, KEY_OVERHEAD_BYTES + len(outcome))
 
     def forget(self, key: bytes) -> None:
-        sql = "DELETE FROM idempotency_keys WHERE key = ? RETURNING client, length(outcome)"
-        for client, size_bytes in self._db.rows(sql, (key,)):
+        for client, size_bytes in delete_key(self._db, key):
             self._charge(client, -KEY_OVERHEAD_BYTES - size_bytes)
 
     def used_bytes(self, client: str) -> int:
-        sql = "SELECT bytes FROM idempotency_usage WHERE client = ?"
-        return int(self._db.value(sql, (client,)) or 0)
+        return int(key_bytes_of(self._db, client) or 0)
 
     def sweep(self) -> None:
         """Save the running time and delete some expired keys, in a transaction of its own."""
         running_ms = self._running_ms()
         if running_ms < self._sweep_at_ms:
             return
-        sql = "SELECT key FROM idempotency_keys WHERE running_ms < ? LIMIT ?"
-        expired = self._db.rows(sql, (running_ms - KEPT_MS, SWEPT_MAX))
+        expired = expired_keys(self._db, running_ms - KEPT_MS, SWEPT_MAX)
         with self._db.transaction():
-            self._db.execute("REPLACE INTO idempotency_clock VALUES (0, ?)", (running_ms,))
+            store_running_ms(self._db, running_ms)
             for (key,) in expired:
                 self.forget(key)
-            # Rows are inserted in the order of their age, so this looks only at the oldest.
-            self._db.execute(
-                "DELETE FROM idempotency_returns WHERE running_ms < ? AND rowid IN"
-                " (SELECT rowid FROM idempotency_returns ORDER BY rowid LIMIT ?)",
-                (running_ms - KEPT_MS, SWEPT_MAX),
-            )
+            delete_old_returns(self._db, running_ms - KEPT_MS, SWEPT_MAX)
             swept = max(len(expired), self._db.changes())
         if swept < SWEPT_MAX:
             self._sweep_at_ms = running_ms + SAVED_EVERY_MS
 
     def _charge(self, client: str, size_bytes: int) -> None:
         if client:
-            self._db.execute(
-                "INSERT INTO idempotency_usage VALUES (?1, ?2)"
-                " ON CONFLICT DO UPDATE SET bytes = bytes + ?2",
-                (client, size_bytes),
-            )
+            charge_for_keys(self._db, client, size_bytes)
 
     def _running_ms(self) -> int:
         return self._earlier_ms + int((self._clock().mono_s - self._started_s) * 1_000)
@@ -147,11 +146,7 @@ class IdempotencyKeys:
         return entry.id if entry else ""
 
     def _entry_at(self, place: EntryPlace) -> Entry | None:
-        data = self._db.value(
-            "SELECT data FROM journal_logs JOIN journal_entries ON log = id"
-            " WHERE key = ? AND seq = ?",
-            place,
-        )
+        data = entry_data(self._db, *place)
         return Entry.parse(data) if data else None
 
 

@@ -22,6 +22,7 @@ from akshi_mesh.features.journal.operations import (
 from identity.keys import Did
 from sandbox.formats.hints import run_on
 from sync.journal.entry import due_until, wall_of
+from sync.journal.tables.lookups import entries_after, unaccepted_forks
 from sync.journal.view import JournalView
 from sync.storage.database import Database
 
@@ -61,11 +62,7 @@ def stored_notes(
     if erased := JournalView(database).erased(journal):
         text = "1 entry was erased" if erased == 1 else f"{erased:,} entries were erased"
         notes.append({"text": text, "hint": ""})
-    ahead = database.row(
-        "SELECT count(*), min(time) FROM journal_entries WHERE time > ?"
-        " AND journal = (SELECT id FROM journal_names WHERE name = ?)",
-        (due_until(now_ms), journal),
-    )
+    ahead = entries_after(database, due_until(now_ms), journal)
     if ahead is not None and ahead[0]:
         minutes = (wall_of(ahead[1]) - now_ms) // 60_000
         count = "1 entry is" if ahead[0] == 1 else f"{ahead[0]:,} entries are"
@@ -99,13 +96,7 @@ def open_forks(database: Database, journal: str | None) -> list[tuple[str, bytes
 
     A fork means that an author signed two conflicting histories.
     """
-    rows = database.rows(
-        "SELECT n.name, l.author, min(f.fork_index) FROM journal_forks f"
-        " JOIN journal_logs l ON l.id = f.log JOIN journal_names n ON n.id = l.journal"
-        " WHERE n.name = coalesce(?, n.name) AND NOT f.accepted"
-        " GROUP BY n.name, l.author ORDER BY n.name, l.author",
-        (journal,),
-    )
+    rows = unaccepted_forks(database, journal)
     return [(name, author, index) for name, author, index in rows]
 
 

@@ -10,7 +10,9 @@ import trio
 from akshi_mesh.features.journal.search import JournalSearch
 from akshi_mesh.storage.erasure import PAUSE_S, ROUND_S, Erasure
 from sandbox.pacing.signal import Signal
+from sync.journal.tables.lookups import has_erased_entries
 from sync.storage.database import Database
+from sync.tasks.running import running_task_ids, task_ids_with_calls
 
 
 @dataclass(eq=False, repr=False)
@@ -52,7 +54,7 @@ class JournalPurger:
 
         A task's stored calls are deleted when it ends, but stay in the WAL until the next round.
         """
-        if self.database.value("SELECT 1 FROM journal_logs WHERE erased"):
+        if has_erased_entries(self.database):
             self._erased.notify()  # the node may have been killed before its last round
         task_status.started()
         tasks: set[bytes] = set()
@@ -68,6 +70,6 @@ class JournalPurger:
                 self.erasure.finish_soon()
 
     def _started_tasks(self) -> set[bytes]:
-        running = self.database.rows("SELECT task_id FROM tasks_running")
-        stored = self.database.rows("SELECT DISTINCT task_id FROM task_calls")
+        running = running_task_ids(self.database)
+        stored = task_ids_with_calls(self.database)
         return {task_id for (task_id,) in running + stored}

@@ -36,6 +36,13 @@ from sync.journal.entry import Cursor, Entry, EntryPlace, wall_of
 from sync.journal.feed import ArrivedEntry
 from sync.journal.redaction import NO_REDACTION, Redaction
 from sync.journal.store import JournalStore as JournalTables
+from sync.journal.tables.lookups import (
+    author_and_time,
+    entries_containing,
+    entry_or_copy,
+    proofs_of_forks,
+    set_aside_places,
+)
 from sync.journal.view import BLANK, JournalView, ViewedEntry, ViewedPage
 from sync.storage.database import Database
 from sync.tasks.messages import AGENT
@@ -116,32 +123,18 @@ class JournalReader:
     def places_of(self, journal: str, ids: Collection[str]) -> dict[str, list[EntryPlace]]:
         """Find the entries with each of `ids`. This scans, since the index may be off or behind."""
         found: dict[str, list[EntryPlace]] = {entry_id: [] for entry_id in ids}
-        has_id = " OR ".join(["instr(e.data, unhex(?))"] * len(ids))
-        for log, seq, data in self.database.execute(
-            "SELECT l.key, e.seq, e.data FROM journal_logs l JOIN journal_entries e ON e.log = l.id"  # noqa: S608
-            f" WHERE l.journal = (SELECT id FROM journal_names WHERE name = ?) AND ({has_id})",
-            (journal, *ids),
-        ):
+        for log, seq, data in entries_containing(self.database, journal, ids):
             if (entry_id := Entry.parse(data).nonce.hex()) in found:
                 found[entry_id].append(EntryPlace(log, seq))
-        for entry_id, log, seq in self.database.execute(  # these outlive retention
-            "SELECT id, log, seq FROM consumer_aside JOIN consumers ON name = consumer"
-            " WHERE journal = ?",
-            (journal,),
-        ):
+        # These outlive retention.
+        for entry_id, log, seq in set_aside_places(self.database, journal):
             if entry_id in found and (log, seq) not in found[entry_id]:
                 found[entry_id].append(EntryPlace(log, seq))
         return found
 
     def stored(self, journal: str, place: EntryPlace) -> EntryInfo | None:
         """Return the entry at `place`, even if a fork hides it."""
-        row = self.database.row(
-            "SELECT l.author, l.epoch, e.data FROM journal_logs l"
-            " JOIN journal_entries e ON e.log = l.id WHERE l.key = ?1 AND e.seq = ?2"
-            " UNION ALL SELECT l.author, l.epoch, c.data FROM journal_logs l"
-            " JOIN consumer_copies c ON c.log = l.key WHERE l.key = ?1 AND c.seq = ?2 LIMIT 1",
-            (place.log, place.seq),
-        )
+        row = entry_or_copy(self.database, place.log, place.seq)
         if row is None:
             return None
         author, epoch, data = row
@@ -151,11 +144,7 @@ class JournalReader:
 
     def signer(self, log: str, seq: int) -> tuple[str, str, int]:
         """Return the `author`, `writer` and `at_ms` of an entry. A staged one has none."""
-        row = self.database.row(
-            "SELECT author, time FROM journal_logs JOIN journal_entries ON log = id"
-            " WHERE key = unhex(?) AND seq = ?",
-            (log, seq),
-        )
+        row = author_and_time(self.database, log, seq)
         return (str(Did(row[0])), self._writer(row[0]), wall_of(row[1])) if row else ("", "", 0)
 
     def writers(self, journal: str, *, skip: int = 0) -> list[WriterInfo]:
@@ -337,11 +326,7 @@ class JournalReader:
         return f"{self._node(attestation.node)}/{attestation.name}"
 
     def fork_proofs(self, journal: str) -> list[bytes]:
-        rows = self.database.rows(
-            "SELECT f.proof FROM journal_forks f JOIN journal_logs l ON l.id = f.log"
-            " JOIN journal_names n ON n.id = l.journal WHERE n.name = ? ORDER BY f.log",
-            (journal,),
-        )
+        rows = proofs_of_forks(self.database, journal)
         return [proof for (proof,) in rows]
 
     def _info(self, view: JournalView, name: str) -> JournalInfo:

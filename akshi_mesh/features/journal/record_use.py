@@ -7,8 +7,8 @@ from typing import Final
 from akshi_mesh.config.model import JournalConfig
 from sync.journal.content import PATCH_MARK
 from sync.journal.entry import Entry
+from sync.journal.tables.lookups import first_entries, oldest_entry
 from sync.journal.tables.rows import Log
-from sync.journal.tables.schema import JOURNAL_ID
 from sync.sql import SqlConnection
 
 RECORD_USE: Final = """CREATE TABLE IF NOT EXISTS record_use (
@@ -24,8 +24,7 @@ def has_used_records(database: SqlConnection, journal: str) -> bool:
 
 def holds_records(database: SqlConnection, journal: str) -> bool:
     """Return whether the oldest entry is a patch, which needs no record index."""
-    sql = f"SELECT data FROM journal_entries WHERE journal = {JOURNAL_ID} ORDER BY time LIMIT 1"  # noqa: S608
-    data = database.value(sql, (journal,))
+    data = oldest_entry(database, journal)
     return bool(data and Entry.field_of(data, "originator").endswith(PATCH_MARK))
 
 
@@ -52,8 +51,7 @@ def has_limit(database: SqlConnection, journals: Sequence[JournalConfig], journa
 
 def count_trimmed(database: SqlConnection, log: Log, end: int, count_max: int) -> None:
     """Count the patches among the first entries of `log`, which are about to be removed."""
-    sql = "SELECT data FROM journal_entries WHERE log = ? AND seq < ? ORDER BY seq LIMIT ?"
-    rows = database.rows(sql, (log.row, end, count_max))
+    rows = first_entries(database, log.row, end, count_max)
     if count := sum(Entry.field_of(data, "originator").endswith(PATCH_MARK) for (data,) in rows):
         database.execute(
             "INSERT INTO record_use VALUES (?1, false, ?2)"

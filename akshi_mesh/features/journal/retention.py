@@ -19,6 +19,7 @@ from sync.engine import SyncEngine
 from sync.errors import StorageUnavailable
 from sync.journal.arrival_times import ArrivalTimes
 from sync.journal.retention import LOGS_MAX
+from sync.journal.tables.lookups import last_hole_id, logs_with_holes
 from sync.journal.tables.rows import Log
 from sync.journal.view import JournalView
 
@@ -209,13 +210,9 @@ class JournalTrimmer:
         """
         engine = self.mesh.journals
         wanted = sum(self.view.absent(journal))
-        last_hole = self._db.value("SELECT coalesce(max(id), 0) FROM journal_holes")
+        last_hole = last_hole_id(self._db)
         # Peers are likeliest to still have the newest logs, so those are requested first.
-        keys = self._db.rows(
-            "SELECT key FROM journal_logs WHERE missing AND frozen_at IS NULL"
-            " AND journal = (SELECT id FROM journal_names WHERE name = ?) ORDER BY last_time DESC",
-            (journal,),
-        )
+        keys = logs_with_holes(self._db, journal)
         for start in range(0, len(keys), LOGS_MAX):
             with self.mesh.transaction():
                 for (key,) in keys[start : start + LOGS_MAX]:

@@ -40,6 +40,7 @@ from identity.keys import Did
 from sync.journal.engine import STEP_PAUSE_S
 from sync.journal.entry import EntryPlace
 from sync.journal.rejections import void_places
+from sync.journal.tables.lookups import node_of_log, stored_places
 from sync.journal.tree.rulings import NodeCut, Ruling
 from sync.journal.unsynced import CHECKED_MAX
 
@@ -287,20 +288,12 @@ def _stored_in(
     reader: JournalReader, spans: Iterable[tuple[int, int, int]]
 ) -> Iterable[EntryPlace]:
     """Yield the places of the stored entries in each (log row ID, start, stop)."""
-    sql = (
-        "SELECT key, seq FROM journal_logs CROSS JOIN journal_entries ON log = id"
-        " WHERE id = ? AND seq >= ? AND seq < ? ORDER BY seq"
-    )
     for span in spans:
-        yield from map(EntryPlace._make, reader.database.execute(sql, span))
+        yield from map(EntryPlace._make, stored_places(reader.database, *span))
 
 
 def _count_by_node(reader: JournalReader, places: PlaceList) -> Counter[bytes]:
-    sql = (
-        "SELECT coalesce(node, author) FROM journal_logs"
-        " LEFT JOIN journal_attestations USING (author) WHERE key = ?"
-    )
     counts = Counter[bytes]()
     for log_id, count in Counter(places.logs).items():
-        counts[reader.database.value(sql, (log_id,))] += count
+        counts[node_of_log(reader.database, log_id)] += count
     return counts

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from sync.journal.by_arrival import places_by_arrival
 from sync.journal.entry import EntryPlace
+from sync.journal.tables.lookups import is_longer_than
 from sync.journal.tree.rulings import EntryErasure, NodeCut, Retirement, Ruling
 from sync.storage.database import Database
 
@@ -28,13 +29,9 @@ def waiting_rulings(
 
 def hidden_by(database: Database, journal: str, rulings: Iterable[Ruling]) -> Iterator[EntryPlace]:
     """Yield the places on this node that `rulings` would hide. A place can repeat."""
-    sql = (
-        "SELECT 1 FROM journal_logs WHERE key = ? AND size > ?"
-        " AND journal = (SELECT id FROM journal_names WHERE name = ?)"
-    )
     kept: dict[bytes, dict[bytes, int]] = {}  # the sizes in each node's latest cut
     for ruling in rulings:
-        if isinstance(ruling, EntryErasure) and database.value(sql, (*ruling.target, journal)):
+        if isinstance(ruling, EntryErasure) and is_longer_than(database, *ruling.target, journal):
             yield ruling.target
         elif isinstance(ruling, NodeCut):
             earlier_parts = kept.get(ruling.node, {}) if ruling.part > 1 else {}

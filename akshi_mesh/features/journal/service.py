@@ -51,6 +51,7 @@ from sync.embeddings import HashingEmbedder
 from sync.journal.entry import check_name
 from sync.journal.quota import QUOTA_MB_DEFAULT
 from sync.journal.redaction import NO_REDACTION, Redaction
+from sync.journal.tables.lookups import has_journal_tables
 from sync.journal.view import JournalView
 from sync.search import WHOLE, Part, SearchIndex
 from sync.storage.database import MEMORY, Database
@@ -560,7 +561,7 @@ def build_offline(node: "StoppedNode") -> JournalService:
     """Create the journal service for a stopped node. It does not compute embeddings."""
     database = node.database
     cache = node.home.cache_path
-    if not database.has_table("journal_names"):
+    if not has_journal_tables(database):
         # No node ever ran here. A reader must not create tables, so use an empty database.
         database = Database.open(MEMORY, schemas=TABLES)
     trusted = lru_cache(partial(load_trust, node.home.path))

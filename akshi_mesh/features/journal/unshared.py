@@ -21,7 +21,7 @@ from akshi_mesh.features.journal.operations import Note
 from akshi_mesh.presentation.human import plural
 from identity.permissions import matches
 from sync.errors import StorageUnavailable
-from sync.journal.tables.schema import JOURNAL_ID
+from sync.journal.tables.lookups import has_entries, has_journal
 from sync.storage.database import Database
 
 # The name does not start with `journal_`, because a repair must copy this table row by row.
@@ -30,7 +30,6 @@ UNSHARED_JOURNALS: Final = (
 )
 # Peers choose the offered names, and comparing two long ones takes up to a millisecond.
 COMPARED_MAX: Final = 64
-_HAS_ENTRIES: Final = f"SELECT 1 FROM journal_entries WHERE journal = {JOURNAL_ID} LIMIT 1"  # noqa: S608
 
 
 @dataclass(eq=False, repr=False)
@@ -44,7 +43,7 @@ class UnsharedJournals:
     is_declared: Callable[[str], bool]  # whether the configuration or an agent names a journal
 
     def exists(self, journal: str) -> bool:
-        return bool(self.database.value("SELECT 1 FROM journal_names WHERE name = ?", (journal,)))
+        return has_journal(self.database, journal)
 
     def note_created(self, caller: Caller, journal: str) -> list[Note]:
         """Handle a successful write to a journal that did not exist, and return any notice."""
@@ -71,7 +70,7 @@ class UnsharedJournals:
         journals = [
             journal
             for journal, is_decided in self._stored().items()
-            if not is_decided and self.database.value(_HAS_ENTRIES, (journal,))
+            if not is_decided and has_entries(self.database, journal)
         ]
         for journal in journals[:SHOWN_MAX]:
             text = f"the new journal {journal!r} is not shared, so its name may be mistyped"

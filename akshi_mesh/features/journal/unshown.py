@@ -13,8 +13,8 @@ from akshi_mesh.features.journal.notes import MORE_AUTHORS, SHOWN_MAX, STATUS, a
 from akshi_mesh.features.journal.operations import Note
 from akshi_mesh.presentation.human import plural
 from sync.journal.differences import Difference, Holding
-from sync.journal.tables.differences import DifferenceTable
-from sync.journal.tables.schema import JOURNAL_ID
+from sync.journal.tables.differences import DifferenceTable, has_difference_tables
+from sync.journal.tables.lookups import size_of_logs
 from sync.journal.terms import JournalNode
 from sync.storage.database import Database
 
@@ -23,10 +23,6 @@ if TYPE_CHECKING:
     from sync.journal.engine import JournalEngine
 
 STOPPED_MAX: Final = 1_024  # differences that a read of a stopped node examines, as on any other
-_STORED: Final = (
-    f"SELECT total(size) FROM journal_logs WHERE journal = {JOURNAL_ID} AND author IN"  # noqa: S608
-    " (SELECT ?2 UNION ALL SELECT author FROM journal_attestations WHERE node = ?2)"
-)
 
 
 def running_notices(
@@ -54,7 +50,7 @@ def stopped_notices(
     name_of: Callable[[bytes], str],
 ) -> list[Note]:
     """Return the same notices on a stopped node, which has no engine to consult."""
-    if not database.has_table("peer_differences"):
+    if not has_difference_tables(database):
         return []  # an older release ran last
 
     def may_write(node: bytes) -> bool:
@@ -66,7 +62,7 @@ def stopped_notices(
         return trust().covers(node, "reader", journal) and not may_write(node)
 
     def is_current(found: Difference) -> bool:
-        if found.here.stored < found.there.stored <= database.value(_STORED, found.author):
+        if found.here.stored < found.there.stored <= size_of_logs(database, *found.author):
             return False  # another peer has supplied the entries
         if found.lacking and is_reader(found.author.node):
             return False

@@ -18,6 +18,7 @@ from sync.clock import Moment
 from sync.journal.content import PATCH_MARK
 from sync.journal.entry import EntryPlace
 from sync.journal.quota import ENTRY_OVERHEAD_BYTES, QUOTA_MB_DEFAULT, RAISE_QUOTA, Quota
+from sync.journal.tables.writes import add_client_journal, charge_for_entries
 from sync.journal.writer import NewEntry
 from sync.storage.database import Database
 
@@ -136,9 +137,12 @@ class JournalWrites:
         return size_bytes
 
     def _charge(self, client: str, journal: str, last: EntryPlace, size_bytes: int) -> None:
-        self._db.execute("INSERT OR IGNORE INTO client_journals VALUES (?)", (journal,))
-        self._db.execute(
-            "INSERT INTO client_entries VALUES (?1, ?2, ?3, ?4, ?5)"
-            " ON CONFLICT DO UPDATE SET stop = ?4, bytes = bytes + ?5",
-            (last.log, last.seq // BLOCK_ENTRIES, client, last.seq + 1, size_bytes),
+        add_client_journal(self._db, journal)
+        charge_for_entries(
+            self._db,
+            last.log,
+            last.seq // BLOCK_ENTRIES,
+            client,
+            stop=last.seq + 1,
+            size_bytes=size_bytes,
         )

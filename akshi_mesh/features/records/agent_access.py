@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from sync.journal.tables.agent_records import has_reads
+
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
     from akshi_mesh.features.records.port import RecordAdapter
@@ -32,7 +34,7 @@ class AgentAccess:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         async with trio.open_nursery() as self._nursery:
             self.node.ports.records = lambda: self.port
-            if self.node.database.value("SELECT 1 FROM task_entry_reads"):
+            if has_reads(self.node.database):
                 self.node.ports.records()  # an erasure must reach the parked tasks
             task_status.started()
             await trio.sleep_forever()

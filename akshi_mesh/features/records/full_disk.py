@@ -11,20 +11,17 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from akshi_mesh.features.journal.operations import Note
 from sync.errors import StorageUnavailable
+from sync.journal.tables.lookups import entry_totals
 
 if TYPE_CHECKING:
     from akshi_mesh.features.journal.service import JournalService
     from akshi_mesh.features.records.service import RecordService
 
 AnswerT = TypeVar("AnswerT", bound=Any)  # a dict with `notes`
-_ENTRIES_STATE: Final = (
-    "SELECT total(visible), total(removed), total(missing), total(withheld),"
-    " (SELECT count(*) FROM journal_tombstones) FROM journal_logs"
-)
 
 
 @dataclass(eq=False, repr=False)
@@ -60,4 +57,4 @@ class FullDiskReads:
                 return answer
 
     def _entries_state(self) -> object:
-        return self.records.journals.database.row(_ENTRIES_STATE)
+        return entry_totals(self.records.journals.database)

@@ -13,6 +13,7 @@ from akshi_mesh.features.records.reading import PAGE_BYTES_MAX
 from sync.journal.tree.view import TreeView
 from sync.records.changes import is_id
 from sync.records.index import ROWS_MAX, RecordIndex, Steps
+from sync.records.lookups import add_record_ids, record_numbered, records_from
 
 if TYPE_CHECKING:
     from akshi_mesh.features.records.service import RecordService
@@ -50,16 +51,12 @@ async def _next_histories(
         await records.drive(journal, _add_undone_records(index))
     else:
         cursor = _CURSOR.fullmatch(after)
-        sql = "SELECT id FROM journal_records WHERE journal = ? AND number = ?"
-        row = index.database.row(sql, (journal, int(cursor[1]))) if cursor else None
+        row = record_numbered(index.database, journal, int(cursor[1])) if cursor else None
         if cursor is None or row is None:
             raise BadRequest("expected the `after` cursor from an earlier page of these histories")
         (first_id,) = row
         within = cursor[2] or None
-    rows = index.database.rows(
-        "SELECT number, id FROM journal_records WHERE journal = ? AND id >= ? ORDER BY id LIMIT ?",
-        (journal, first_id, RECORDS_MAX + 1),
-    )
+    rows = records_from(index.database, journal, first_id, RECORDS_MAX + 1)
     histories: list[RecordHistory] = []
     size_bytes = 0
     for count, (number, record_id) in enumerate(rows):
@@ -82,9 +79,6 @@ def _add_undone_records(index: RecordIndex) -> Steps[None]:
     view = TreeView(index.database)
     after = ""
     while record_ids := view.records_with_history(index.journal, after, ROWS_MAX):
-        index.database.execute(
-            "INSERT OR IGNORE INTO journal_records (journal, id) SELECT ?, value FROM json_each(?)",
-            (index.journal, json.dumps(record_ids)),
-        )
+        add_record_ids(index.database, index.journal, json.dumps(record_ids))
         after = record_ids[-1]
         yield

@@ -17,6 +17,7 @@ from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable
 from sync.journal.content import erasable_record
 from sync.journal.messages import KEPT_MAX
+from sync.records.lookups import retired_by, unnamed_patches
 
 if TYPE_CHECKING:
     from sync.engine import SyncEngine
@@ -24,18 +25,6 @@ if TYPE_CHECKING:
 
 RECORDS_A_STEP: Final = 256
 PATCHES_MAX: Final = 256  # read per record; with more deletes than this, it counts as kept
-_RETIRED: Final = (
-    "SELECT record FROM retired_records WHERE journal = ? AND record > ? AND eraser = ?"
-    " ORDER BY record LIMIT ?"
-)
-# The signer's own patches are left out. Only a restore can lose one, and sync returns it.
-_UNNAMED_PATCHES: Final = """
-SELECT e.data FROM journal_records r CROSS JOIN journal_patches p ON p.record = number
-CROSS JOIN journal_logs l ON l.id = p.log LEFT JOIN journal_attestations USING (author)
-CROSS JOIN journal_entries e ON (e.log, e.seq) = (p.log, p.seq)
-WHERE r.journal = ?1 AND r.id = ?2 AND coalesce(node, author) <> ?3 AND NOT EXISTS (SELECT 1
-    FROM erasures WHERE (log, journal, seq, eraser) = (key, ?1, p.seq, ?3)) LIMIT ?4
-"""
 
 
 class KeptEdits:
@@ -86,12 +75,10 @@ def kept_records(index: "RecordIndex", signer: bytes) -> "Steps[list[str]]":
     kept: list[str] = []
     after = ""
     yield from index.follow()
-    while page := database.rows(_RETIRED, (index.journal, after, signer, RECORDS_A_STEP)):
+    while page := retired_by(database, index.journal, after, signer, RECORDS_A_STEP):
         (after,) = page[-1]
         for (record_id,) in page:
-            patches = database.rows(
-                _UNNAMED_PATCHES, (index.journal, record_id, signer, PATCHES_MAX)
-            )
+            patches = unnamed_patches(database, index.journal, record_id, signer, PATCHES_MAX)
             if len(patches) == PATCHES_MAX or any(erasable_record(data) for (data,) in patches):
                 kept.append(record_id)
             if len(kept) == KEPT_MAX:

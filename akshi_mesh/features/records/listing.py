@@ -29,6 +29,7 @@ from sync.records.conditions import Query, SortPlace
 from sync.records.index import RecordIndex
 from sync.records.keys import indexes_of
 from sync.records.lists import check_syntax, listed_place
+from sync.records.lookups import last_record_number
 from sync.records.planner import QueryPlanner
 from sync.records.positions import last_change
 from sync.records.shown import shown_id
@@ -170,7 +171,7 @@ class RecordLists:
             self._sorted[sort, end] = rest
             self._sorted = dict(list(self._sorted.items())[-SORTS_KEPT:])
         if self._journals.mesh is not None and last_change(index) > cursor.change:
-            last = index.database.value("SELECT max(number) FROM journal_records")
+            last = last_record_number(index.database)
             page.catch_up = str(end._replace(numbers=range(last + 1)))
         return page
 

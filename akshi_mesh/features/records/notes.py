@@ -14,7 +14,9 @@ from akshi_mesh.features.journal.notes import (
 from akshi_mesh.features.journal.operations import Note
 from sync.errors import RecordRefused
 from sync.journal.quota import ENTRY_OVERHEAD_BYTES, RAISE_QUOTA, describe_quota
+from sync.journal.tables.lookups import sponsors_over
 from sync.journal.view import JournalView
+from sync.records.lookups import faulty_records
 
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
@@ -37,12 +39,7 @@ def read_notes(
             hint = STATUS  # a writer has erased them, and `status` says how to accept that
         notes.append({"text": text, "hint": hint})
     notes += _received_quotas(records, journal)
-    for name, malformed, is_oversized in database.rows(
-        "SELECT id, malformed, is_oversized FROM journal_records"  # noqa: S608 - only constants
-        f" {'WHERE id = ?2 AND' if record_id else 'INDEXED BY journal_records_faulty WHERE'}"
-        " journal = ?1 AND (malformed OR is_oversized) LIMIT ?3",
-        (journal, record_id, SHOWN_MAX),
-    ):
+    for name, malformed, is_oversized in faulty_records(database, journal, record_id, SHOWN_MAX):
         text = f"record {name!r} ignores {malformed:,} of its patches as malformed"
         hint = "erase the record, or the entries at fault"
         if is_oversized:
@@ -63,8 +60,7 @@ def _received_quotas(records: "RecordService", journal: str) -> list[Note]:
         for name, sponsor in peers.over_quota(peer)
         if name == journal
     }
-    sql = "SELECT sponsor FROM journal_received WHERE bytes >= ?"
-    nearly = {sponsor for (sponsor,) in node.database.rows(sql, (_warned_bytes(node),))}
+    nearly = {sponsor for (sponsor,) in sponsors_over(node.database, _warned_bytes(node))}
     states = dict.fromkeys(sorted(full), "reached their quota, so records may be incomplete")
     if nearly and records.journals.is_shared(journal):
         states |= dict.fromkeys(

@@ -14,6 +14,7 @@ import trio
 from akshi_mesh.api.errors import Denied
 from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable
+from sync.records.schema import has_dropped_indexes, has_field_indexes
 from sync.storage.database import Database
 
 if TYPE_CHECKING:
@@ -76,13 +77,12 @@ class QueryUpkeep:
             drop_obsolete(journals.database, journals.clock().wall_ms, fingerprints)
 
     def wake_if_dropped(self) -> None:
-        sql = "SELECT 1 FROM journal_record_indexes WHERE journal IS NULL LIMIT 1"
-        if self.journals.database.value(sql):
+        if has_dropped_indexes(self.journals.database):
             self._wake.notify()
 
     async def sweep(self) -> None:
         database = self.journals.database
-        if not database.value("SELECT 1 FROM journal_record_indexes LIMIT 1"):
+        if not has_field_indexes(database):
             return
         from sync.records.key_store import delete_dropped
 

@@ -38,9 +38,10 @@ from sync.records.conditions import FindCursor, Query, SortPlace, check_field
 from sync.records.index import RecordIndex
 from sync.records.key_store import KeyStore
 from sync.records.keys import FieldIndex, indexes_of
+from sync.records.lookups import stored_values
 from sync.records.merge import MergedRecord
 from sync.records.planner import Overlay, QueryPlanner
-from sync.records.shown import SET_NAMES, with_sets
+from sync.records.shown import with_sets
 from sync.storage.database import Database
 
 if TYPE_CHECKING:
@@ -251,10 +252,8 @@ def _read_page(
             loaded.append(_Loaded(match, staged["value"], staged["version"], None))
             size_bytes += len(json.dumps(staged))
         else:
-            ((value, version, is_plain, set_names),) = index.database.rows(
-                f"SELECT value, version, NOT (has_conflicts OR has_files), {SET_NAMES}"  # noqa: S608
-                " FROM journal_records WHERE journal = ? AND id = ?",
-                (index.journal, match.id),
+            ((value, version, is_plain, set_names),) = stored_values(
+                index.database, index.journal, match.id
             )
             merged = None if is_plain else _merged(index, match.id, version)
             loaded.append(_Loaded(match, with_sets(json.loads(value), set_names), version, merged))

@@ -32,10 +32,11 @@ from sync.journal.feed import Position
 from sync.records.changes import check_id
 from sync.records.index import RecordIndex
 from sync.records.info import record_info
+from sync.records.lookups import stored_values
 from sync.records.merge import MergedRecord
 from sync.records.patch import Patch
 from sync.records.positions import changes_after, check_position, issue_position
-from sync.records.shown import SET_NAMES, with_sets
+from sync.records.shown import with_sets
 
 if TYPE_CHECKING:
     from akshi_mesh.features.records.service import RecordService
@@ -80,11 +81,8 @@ class RecordReads:
         names = self._journals.reader()
         size_bytes = 0
         for record_id in ids:
-            value, version, is_plain, set_names = self._db.row(
-                f"SELECT value, version, NOT (has_conflicts OR has_files), {SET_NAMES}"  # noqa: S608
-                " FROM journal_records WHERE journal = ? AND id = ?",
-                (index.journal, record_id),
-            ) or (None, "", True, None)
+            rows = stored_values(self._db, index.journal, record_id)
+            value, version, is_plain, set_names = rows[0] if rows else (None, "", True, None)
             if value is None:
                 yield None
             elif is_plain:

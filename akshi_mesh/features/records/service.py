@@ -25,6 +25,7 @@ from akshi_mesh.features.records.agent_access import AgentAccess
 from akshi_mesh.features.records.query_upkeep import QueryUpkeep
 from sync.errors import JournalError, RecordRefused
 from sync.journal.entry import EntryPlace, check_name
+from sync.journal.tables.erased_records import surviving_records
 from sync.journal.view import JournalView
 from sync.records.schema import INDEX_TABLES, RECORDS_SCHEMA
 
@@ -227,11 +228,7 @@ def _report_late_patches(node: NodeContext) -> None:
 def _survivor_warnings(node: NodeContext) -> list[str]:
     """Name the indexed records that a peer has erased without having all of their patches."""
     patches = node.mesh.journals.patches
-    survivors = node.database.rows(
-        "SELECT r.journal, eraser, min(id) FROM retired_records e CROSS JOIN journal_records r"
-        " ON r.journal = e.journal AND id = record WHERE value IS NOT NULL AND NOT stale"
-        " GROUP BY 1, 2"
-    )
+    survivors = surviving_records(node.database)
     return [
         f"{node.name_of(eraser)} erased record {record_id!r} of {journal!r}, but lacked some of "
         "its edits; if this warning stays, erase the record on this node too"

@@ -7,17 +7,19 @@ import trio
 from akshi_mesh.context.node_context import NodeContext
 from sandbox.capabilities.base import CallContext
 from sandbox.errors import FaultCode, PortRefused
-from sync.journal.tables.agent_records import IS_PATCH
+from sync.journal.tables.agent_records import awaits_sealing
 from sync.records.merge import PlacedPatch
-from sync.records.patch import BATCH
-from sync.records.staged import TaskIndex, staged_patch
+from sync.records.staged import (
+    TaskIndex,
+    has_staged_batch,
+    other_task_on,
+    staged_patch,
+    staged_patches,
+    staged_record_ids,
+)
 
 PAGE_MAX: Final = 100  # records; each is decoded on the event loop, to find its places
 SEAL_PAUSE_S: Final = 0.01  # about the time that one flush takes
-_PATCHES: Final = (
-    "FROM journal_staged INDEXED BY journal_staged_patches"
-    f" WHERE {IS_PATCH} AND journal = ? AND author = ?"
-)
 
 
 class StagedIndex(TaskIndex):
@@ -28,34 +30,23 @@ class StagedIndex(TaskIndex):
         self._key = (journal, node.agent_keys[context.task.agent].public_key, context.task.id)
 
     def staged(self, record_id: str) -> list[PlacedPatch]:
-        sql = f"SELECT nonce, text {_PATCHES} AND task = ? AND tag = ? ORDER BY number, part"
-        return [staged_patch(*row) for row in self._db.rows(sql, (*self._key, record_id))]
+        return [staged_patch(*row) for row in staged_patches(self._db, *self._key, record_id)]
 
     def staged_ids(self, after: str) -> list[str]:
-        sql = f"SELECT DISTINCT tag {_PATCHES} AND task = ? AND tag > ? ORDER BY tag LIMIT ?"
-        return [tag for (tag,) in self._db.rows(sql, (*self._key, after, PAGE_MAX))]
+        return [tag for (tag,) in staged_record_ids(self._db, *self._key, after, limit=PAGE_MAX)]
 
     def has_named_batch(self) -> bool:
         """Return whether one of the task's patches has the ranges of its consumer's batch."""
         journal, _, task_id = self._key
-        sql = (
-            f"SELECT 1 FROM journal_staged WHERE task = ? AND journal = ? AND {IS_PATCH}"  # noqa: S608
-            f" AND text -> '$.seen.{BATCH}' NOT NULL LIMIT 1"
-        )
-        return bool(self._db.value(sql, (task_id, journal)))
+        return has_staged_batch(self._db, task_id, journal)
 
     async def wait_sealed(self) -> None:
         """Wait for the patches of the agent's completed tasks, which each flush signs in part."""
-        sql = (
-            "SELECT 1 FROM journal_committed c"
-            " WHERE (SELECT author FROM journal_staged WHERE task = c.task) = ?"
-        )
-        while self._db.value(sql, self._key[1:2]):  # noqa: ASYNC110 - sealing has no signal
+        while awaits_sealing(self._db, self._key[1]):  # noqa: ASYNC110 - sealing has no signal
             await trio.sleep(SEAL_PAUSE_S)
 
     def check_free(self, record_id: str) -> None:
         """Refuse a record that another task has changed: in one log, they could not conflict."""
-        sql = f"SELECT task {_PATCHES} AND task <> ? AND tag = ?"
-        if other := self._db.value(sql, (*self._key, record_id)):
+        if other := other_task_on(self._db, *self._key, record_id):
             why = f"task {other.hex()[:8]} of this agent is changing record {record_id!r}"
             raise PortRefused(FaultCode.UNAVAILABLE, f"{why}; try again when it has ended")

@@ -15,6 +15,7 @@ from akshi_mesh.features.records.notes import read_notes
 from akshi_mesh.features.records.operations import FieldUse, JournalSummary, RecordTally
 from sync.records.index import RecordIndex
 from sync.records.positions import last_change
+from sync.records.survey import count_records, field_uses
 from sync.sql import SqlConnection
 
 if TYPE_CHECKING:
@@ -23,10 +24,6 @@ if TYPE_CHECKING:
 CACHED_MAX: Final = 256  # journals
 FIELDS_MAX: Final = 500  # listed for one journal; a peer chooses the fields
 RECOUNT_SHARE: Final = 0.01  # of a journal's changes, after which all its fields are counted again
-_FIELD_USES: Final = """
-    SELECT key, sum(type != 'null') AS used, sum(type = 'text')
-    FROM journal_records r INDEXED BY journal_records_change, json_each(r.value)
-    WHERE journal = ? AND change > ? GROUP BY key ORDER BY used DESC, key LIMIT ?"""
 
 
 class _FieldCounts(NamedTuple):
@@ -126,14 +123,9 @@ class RecordSummaries:
 
 
 def _count_fields(journal: str, since: int, database: SqlConnection) -> list[tuple[str, int, int]]:
-    return database.rows(_FIELD_USES, (journal, since, FIELDS_MAX))
+    return field_uses(database, journal, since, FIELDS_MAX)
 
 
 def _count(journal: str, database: SqlConnection) -> RecordTally:
-    # This index is in the order of the last changes, which is close to the order on disk.
-    ((records, conflicts),) = database.rows(
-        "SELECT count(*), count(*) FILTER (WHERE has_conflicts) FROM journal_records"
-        " INDEXED BY journal_records_change WHERE journal = ? AND value NOT NULL",
-        (journal,),
-    )
+    ((records, conflicts),) = count_records(database, journal)
     return RecordTally(records=records, conflicts=conflicts)

@@ -15,6 +15,14 @@ from akshi_mesh.features.records.writing import KEEPER_S
 from sync.records.index import RecordIndex, Steps
 from sync.records.merge import MergedRecord
 from sync.records.patch import DELETED, IMPORT, FieldValue
+from sync.records.survey import (
+    has_record,
+    known_among,
+    odd_ids_after,
+    padded_id_widths,
+    sample_field_types,
+    unedited_record,
+)
 from sync.sql import SqlConnection
 
 if TYPE_CHECKING:
@@ -23,38 +31,7 @@ if TYPE_CHECKING:
 SAMPLE_RECORDS: Final = 2_000  # a small import into a large journal must stay quick
 FIELD_TYPES_MAX: Final = 5_000  # pairs of a field and a type; a peer chooses the fields
 ANSWER_BYTES_MAX: Final = 1 << 20  # plus one record; an answer is serialized on the event loop
-_FIELD_TYPES: Final = """
-    SELECT DISTINCT key, CASE
-        WHEN type IN ('true', 'false') THEN 'boolean'
-        WHEN type = 'real' THEN 'number'
-        WHEN type = 'text' AND atom GLOB ?3 THEN 'date'
-        WHEN type = 'text' AND atom GLOB ?3 || 'T[0-9][0-9]:*' THEN 'datetime'
-        WHEN type = 'text' AND atom GLOB '*[0-9]' AND NOT ltrim(atom, '-') GLOB '*[^0-9.]*'
-            AND NOT atom GLOB '*.*.*' THEN iif(atom GLOB '*[0-9].*', 'decimal', 'digits')
-        ELSE type END
-    FROM (SELECT value AS fields FROM journal_records WHERE journal = ?1 AND value IS NOT NULL
-        ORDER BY change DESC LIMIT ?2), json_each(fields) LIMIT ?4"""
 _DATE: Final = "[0-9][0-9][0-9][0-9]-[0-9][0-9]-[0-9][0-9]"
-# This selects every ID that `clean_id` would change, and some others.
-_ODD_IDS: Final = """
-    SELECT id FROM journal_records WHERE journal = ? AND id > ?
-    AND (id GLOB '*[^ -~]*' OR id != trim(id) OR id GLOB '*.0') AND value IS NOT NULL
-    ORDER BY id LIMIT ?"""
-_PADDED_WIDTHS: Final = """
-    SELECT DISTINCT length(id) FROM journal_records WHERE journal = ? AND id > '0' AND id < '1'
-    AND length(id) <= 20 AND NOT id GLOB '*[^0-9]*' AND value IS NOT NULL"""
-_KNOWN: Final = """
-    SELECT wanted.value FROM json_each(?1) wanted
-    WHERE EXISTS (SELECT 1 FROM journal_records WHERE journal = ?2 AND id = wanted.value)
-    OR EXISTS (SELECT 1 FROM retired_records WHERE journal = ?2 AND record = wanted.value)
-    ORDER BY wanted.key"""
-# A visible record with a single plain patch has no state, and nobody has edited it.
-_PLAIN: Final = """
-    SELECT value, version FROM journal_records WHERE journal = ? AND id = ?
-    AND value IS NOT NULL AND state IS NULL AND NOT (stale OR has_files)"""
-_IS_STORED: Final = (
-    "SELECT 1 FROM journal_records WHERE journal = ? AND id = ? AND value IS NOT NULL"
-)
 
 
 async def survey_page(records: "RecordService", journal: str, after: str) -> JournalSurvey:
@@ -72,15 +49,15 @@ async def survey_page(records: "RecordService", journal: str, after: str) -> Jou
 def _survey_page(journal: str, after: str, database: SqlConnection) -> JournalSurvey:
     fields: dict[str, list[str]] = {}
     sample = (journal, 0 if after else SAMPLE_RECORDS, _DATE, FIELD_TYPES_MAX)
-    for name, kind in sorted(database.rows(_FIELD_TYPES, sample)):
+    for name, kind in sorted(sample_field_types(database, *sample)):
         fields.setdefault(name, []).extend({kind} - {"null"})
     for name, kinds in fields.items():  # "20" is a price beside "19.50", and otherwise any text
         whole = "decimal" if "decimal" in kinds else "text"
         fields[name] = sorted({whole if kind == "digits" else kind for kind in kinds})
-    widths = [] if after else [width for (width,) in database.rows(_PADDED_WIDTHS, (journal,))]
-    odd = [record_id for (record_id,) in database.rows(_ODD_IDS, (journal, after, PAGE_MAX))]
+    widths = [] if after else [width for (width,) in padded_id_widths(database, journal)]
+    odd = [record_id for (record_id,) in odd_ids_after(database, journal, after, PAGE_MAX)]
     unclean_ids = [
-        (record_id, bool(database.value(_IS_STORED, (journal, clean_id(record_id)))))
+        (record_id, has_record(database, journal, clean_id(record_id)))
         for record_id in odd
         if clean_id(record_id) != record_id
     ]
@@ -107,7 +84,7 @@ def _obstacles(
     mesh = records.journals.mesh
     assert mesh is not None, "the node runs"
     yield from index.refresh(record_ids)
-    candidates = index.database.rows(_KNOWN, (json.dumps(record_ids), index.journal))
+    candidates = known_among(index.database, json.dumps(record_ids), index.journal)
     found = []
     size_bytes = 0
     for (record_id,) in candidates:
@@ -136,7 +113,7 @@ def _obstacles(
 
 def _fill(index: RecordIndex, obstacle: ImportObstacle, *, with_imports: bool) -> Steps[None]:
     record_id = obstacle["id"]
-    plain = index.database.row(_PLAIN, (index.journal, record_id))
+    plain = unedited_record(index.database, index.journal, record_id)
     if plain:
         obstacle["value"] = json.loads(plain[0])
         obstacle["version"] = plain[1]

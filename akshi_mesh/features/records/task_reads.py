@@ -17,16 +17,23 @@ from akshi_mesh.process.machine_clock import now
 from sandbox.capabilities.base import CallContext
 from sandbox.pacing.signal import Signal
 from sync.journal.entry import EntryPlace
+from sync.journal.tables.agent_records import (
+    delete_reads,
+    mark_read_erased,
+    note_read,
+    take_erased_reads,
+    tasks_with_reads,
+)
 from sync.records.index import RecordIndex
 from sync.records.merge import MergedRecord
 from sync.records.staged import STAGED
+from sync.tasks.running import is_task_unfinished
 
 WHY: Final = "a record or file that it had read was erased"
 SWEEP_S: Final = 2.0  # how long the unused uploads of a finished task still count toward the quota
 DELETED_AT_ONCE: Final = 1_024
 WHOLE_JOURNAL: Final = -1  # the `seq` of a row that has a journal's name in place of a log
 PATCHES_NOTED_MAX: Final = 256  # of one counter; a page of 100 records is noted without a pause
-_NOTE: Final = "INSERT OR IGNORE INTO task_entry_reads (task, log, seq) VALUES (?, ?, ?)"
 
 
 class TaskReads:
@@ -34,7 +41,7 @@ class TaskReads:
         self._node = node
         self._db = node.database
         self._added = Signal()
-        tasks = self._db.rows("SELECT DISTINCT task FROM task_entry_reads")
+        tasks = tasks_with_reads(self._db)
         self._warned: dict[bytes, set[str]] = {task_id: set() for (task_id,) in tasks}
 
     def note(self, task_id: bytes, places: Iterable[str]) -> None:
@@ -44,7 +51,7 @@ class TaskReads:
         with self._db.transaction():
             for place in places:
                 if not place.startswith(STAGED):
-                    self._db.execute(_NOTE, (task_id, *EntryPlace.parse(place)))
+                    note_read(self._db, task_id, *EntryPlace.parse(place))
 
     def note_record(
         self, task_id: bytes, index: RecordIndex, record_id: str, record: MergedRecord
@@ -70,7 +77,7 @@ class TaskReads:
         """
         self.note(task_id, ())
         with self._db.transaction():
-            self._db.execute(_NOTE, (task_id, journal.encode(), WHOLE_JOURNAL))
+            note_read(self._db, task_id, journal.encode(), WHOLE_JOURNAL)
 
     def warn(self, context: CallContext, notes: Iterable[Note]) -> None:
         """Write each note to the agent's log once per task. They name peers, so it gets none."""
@@ -83,19 +90,15 @@ class TaskReads:
     def cancel_readers(self, journal: str) -> None:
         """Call this in the transaction that erases entries, so that no approval comes between."""
         node = self._node
-        self._db.execute(
-            "UPDATE task_entry_reads SET is_erased = 1 WHERE is_erased = 0 AND log = ? AND seq = ?",
-            (journal.encode(), WHOLE_JOURNAL),
-        )
-        erased = self._db.rows("DELETE FROM task_entry_reads WHERE is_erased = 1 RETURNING task")
+        mark_read_erased(self._db, journal.encode(), WHOLE_JOURNAL)
+        erased = take_erased_reads(self._db)
         for (task_id,) in set(erased):
             if self._is_unfinished(task_id) and (task := node.tasks.received.get(task_id)):
                 node.mesh.after_commit(node.mesh.tasks.receiver.cancel_here(task, now(), why=WHY))
                 node.approvals.purge(task.agent, task_id, WHY)
 
     def _is_unfinished(self, task_id: bytes) -> bool:
-        sql = "SELECT 1 FROM tasks_received WHERE id = ? AND finished_ms IS NULL"
-        return bool(self._db.value(sql, (task_id,)))
+        return is_task_unfinished(self._db, task_id)
 
     async def run(self, on_ended: Callable[[bytes], None]) -> NoReturn:
         """Forget the tasks that have ended."""
@@ -114,9 +117,5 @@ class TaskReads:
 
     def _delete_some(self, task_id: bytes) -> bool:
         with self._db.transaction():
-            self._db.execute(
-                "DELETE FROM task_entry_reads WHERE (task, log, seq) IN"
-                " (SELECT task, log, seq FROM task_entry_reads WHERE task = ? LIMIT ?)",
-                (task_id, DELETED_AT_ONCE),
-            )
+            delete_reads(self._db, task_id, DELETED_AT_ONCE)
             return self._db.changes() == DELETED_AT_ONCE

@@ -7,21 +7,18 @@ import trio
 
 from akshi_mesh.features.task.operations import UnexpiredTasks, forgotten_ms
 from sync.storage.database import Database
+from sync.tasks.lists import page_of_expiries
 from sync.tasks.pools import node_of
 from sync.tasks.sender import NewTask
 
 PAGE_ROWS: Final = 500  # per event loop step
-_PAGE: Final = """
-    SELECT number, peer, expires_ms, answered AND ?1 IN (peer, pool) AND (?2 IS NULL OR client = ?2)
-    FROM tasks_sent WHERE number > ?3 ORDER BY number LIMIT ?4
-"""
 
 
 async def count_unexpired(database: Database, like: NewTask, now_ms: int) -> list[UnexpiredTasks]:
     """Count the tasks for the node or pool of `like`. An API client gets only its own."""
     counts = Counter[tuple[bytes, int]]()
     after = 0
-    while rows := database.rows(_PAGE, (like.peer, like.client, after, PAGE_ROWS)):
+    while rows := page_of_expiries(database, like.peer, like.client, after, PAGE_ROWS):
         counts.update((peer, forgotten_ms(at_ms)) for _, peer, at_ms, is_match in rows if is_match)
         after = rows[-1][0]
         await trio.lowlevel.checkpoint()

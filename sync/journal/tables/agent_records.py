@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from sync.sql import SqlConnection
+
 IS_PATCH: Final = "originator GLOB '* +1'"  # see `PATCH_MARK`
 AGENT_RECORDS_SCHEMA: Final = (
     "CREATE INDEX IF NOT EXISTS journal_staged_patches ON journal_staged (journal, author, tag)"
@@ -22,3 +24,57 @@ AGENT_RECORDS_SCHEMA: Final = (
         PRIMARY KEY (consumer, author)
     ) STRICT, WITHOUT ROWID""",
 )
+_NOTE: Final = "INSERT OR IGNORE INTO task_entry_reads (task, log, seq) VALUES (?, ?, ?)"
+
+
+def tasks_with_reads(database: SqlConnection) -> list[tuple[bytes]]:
+    sql = "SELECT DISTINCT task FROM task_entry_reads"
+    return database.rows(sql)
+
+
+def mark_read_erased(database: SqlConnection, log: bytes, seq: int) -> None:
+    sql = "UPDATE task_entry_reads SET is_erased = 1 WHERE is_erased = 0 AND log = ? AND seq = ?"
+    database.execute(sql, (log, seq))
+
+
+def take_erased_reads(database: SqlConnection) -> list[tuple[bytes]]:
+    """Delete the reads of erased entries, and return the task of each."""
+    sql = "DELETE FROM task_entry_reads WHERE is_erased = 1 RETURNING task"
+    return database.rows(sql)
+
+
+def delete_reads(database: SqlConnection, task_id: bytes, limit: int) -> None:
+    sql = (
+        "DELETE FROM task_entry_reads WHERE (task, log, seq) IN"
+        " (SELECT task, log, seq FROM task_entry_reads WHERE task = ? LIMIT ?)"
+    )
+    database.execute(sql, (task_id, limit))
+
+
+def note_read(database: SqlConnection, task_id: bytes, log: bytes, seq: int) -> None:
+    database.execute(_NOTE, (task_id, log, seq))
+
+
+def has_reads(database: SqlConnection) -> bool:
+    sql = "SELECT 1 FROM task_entry_reads"
+    return bool(database.value(sql))
+
+
+def staged_entry(
+    database: SqlConnection, task_id: bytes, journal: str, nonce_hex: str
+) -> tuple[bytes, str, str, str] | None:
+    """Return the nonce, originator, tag and text of an entry that a task has staged."""
+    sql = (
+        "SELECT nonce, originator, tag, text FROM journal_staged"
+        " WHERE task = ? AND journal = ? AND nonce = unhex(?)"
+    )
+    return database.row(sql, (task_id, journal, nonce_hex))
+
+
+def awaits_sealing(database: SqlConnection, author: bytes) -> bool:
+    """Return whether entries of the agent's completed tasks have yet to be signed."""
+    sql = (
+        "SELECT 1 FROM journal_committed c"
+        " WHERE (SELECT author FROM journal_staged WHERE task = c.task) = ?"
+    )
+    return bool(database.value(sql, (author,)))

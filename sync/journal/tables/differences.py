@@ -135,3 +135,7 @@ def _difference(row: tuple[Any, ...]) -> Difference:
     here = Holding(row[3], row[4], Cause(row[5]))
     there = Holding(row[6], row[7], Cause(row[8]))
     return Difference(peer, JournalNode(journal, node), here, there, row[9])
+
+
+def has_difference_tables(database: SqlConnection) -> bool:
+    return database.has_table("peer_differences")

@@ -99,6 +99,11 @@ _ENTRY: Final = (
 )
 _HIDDEN: Final = "SELECT 1 FROM tree_bin WHERE log = ? AND seq = ?"
 _COPY: Final = "SELECT data FROM consumer_copies WHERE log = ?1 AND seq = ?2 LIMIT 1"
+_IS_USED: Final = (
+    "SELECT 1 FROM journal_files UNION ALL SELECT 1 FROM journal_file_backlog"
+    " UNION ALL SELECT 1 FROM file_uploads UNION ALL SELECT 1 FROM file_trash LIMIT 1"
+)
+_NEXT_LOG: Final = "SELECT log, journal FROM journal_files WHERE log > ? ORDER BY log LIMIT 1"
 
 
 class FileRow(NamedTuple):
@@ -254,3 +259,63 @@ def _files_of(entry: Entry) -> "Sequence[EntryFile]":
     from sync.journal.content import content_of
 
     return content_of(entry.originator, entry.tag, entry.text).files
+
+
+def take_backlog(database: SqlConnection) -> list[tuple[bytes, int]]:
+    """Delete and return the places of the entries whose files have yet to be listed."""
+    sql = "DELETE FROM journal_file_backlog RETURNING log, seq"
+    return database.rows(sql)
+
+
+def used_file_bytes(database: SqlConnection, sponsor: bytes) -> float:
+    sql = "SELECT total(bytes) FROM journal_file_usage WHERE sponsor = ?"
+    found: float = database.value(sql, (sponsor,))
+    return found
+
+
+def fullest_file_quotas(
+    database: SqlConnection, bytes_min: float, limit: int
+) -> list[tuple[bytes, int]]:
+    """Return sponsors and their used bytes, largest first."""
+    sql = "SELECT * FROM journal_file_usage WHERE bytes >= ? ORDER BY bytes DESC LIMIT ?"
+    return database.rows(sql, (bytes_min, limit))
+
+
+def is_in_trash(database: SqlConnection, name: str) -> bool:
+    sql = "SELECT 1 FROM file_trash WHERE name = ?"
+    return bool(database.value(sql, (name,)))
+
+
+def names_in_trash(database: SqlConnection, limit: int) -> list[tuple[str]]:
+    sql = "SELECT name FROM file_trash LIMIT ?"
+    return database.rows(sql, (limit,))
+
+
+def forget_trash(database: SqlConnection, name: str) -> None:
+    sql = "DELETE FROM file_trash WHERE name = ?"
+    database.execute(sql, (name,))
+
+
+def uses_files(database: SqlConnection) -> bool:
+    """Return whether there is any file, upload, backlog or trash."""
+    return bool(database.value(_IS_USED))
+
+
+def has_files(database: SqlConnection) -> bool:
+    sql = "SELECT 1 FROM journal_files LIMIT 1"
+    return bool(database.value(sql))
+
+
+def newest_file_id(database: SqlConnection) -> int | None:
+    sql = "SELECT max(id) FROM journal_files"
+    found: int | None = database.value(sql)
+    return found
+
+
+def next_log_with_files(database: SqlConnection, after: bytes) -> tuple[bytes, str] | None:
+    """Return the key and the journal of the next log that has a file."""
+    return database.row(_NEXT_LOG, (after,))
+
+
+def has_file_tables(database: SqlConnection) -> bool:
+    return database.has_table("journal_files")

@@ -68,3 +68,94 @@ def note_returned(
                 " SELECT ?, ?, ?, coalesce(max(running_ms), 0) FROM idempotency_clock",
                 (found[1], log.id, seq),
             )
+
+
+def stored_running_ms(database: SqlConnection) -> int | None:
+    sql = "SELECT running_ms FROM idempotency_clock"
+    found: int | None = database.value(sql)
+    return found
+
+
+def find_key(database: SqlConnection, key: bytes) -> tuple[bytes, str] | None:
+    """Return the digest of the request that used an idempotency key, and its outcome."""
+    sql = "SELECT request, outcome FROM idempotency_keys WHERE key = ?"
+    return database.row(sql, (key,))
+
+
+def returned_places(database: SqlConnection, key_mac: str) -> list[tuple[bytes, int]]:
+    sql = "SELECT log, seq FROM idempotency_returns WHERE mac = ? ORDER BY log, seq"
+    return database.rows(sql, (key_mac,))
+
+
+def add_key(
+    database: SqlConnection,
+    key: bytes,
+    client: str,
+    digest: bytes,
+    outcome: str,
+    *,
+    running_ms: int,
+) -> None:
+    sql = "INSERT INTO idempotency_keys VALUES (?, ?, ?, ?, ?)"
+    database.execute(sql, (key, client, digest, outcome, running_ms))
+
+
+def delete_key(database: SqlConnection, key: bytes) -> list[tuple[str, int]]:
+    """Delete a key, and return its client and the size of its outcome."""
+    sql = "DELETE FROM idempotency_keys WHERE key = ? RETURNING client, length(outcome)"
+    return database.rows(sql, (key,))
+
+
+def key_bytes_of(database: SqlConnection, client: str) -> int | None:
+    sql = "SELECT bytes FROM idempotency_usage WHERE client = ?"
+    found: int | None = database.value(sql, (client,))
+    return found
+
+
+def expired_keys(database: SqlConnection, before_ms: int, limit: int) -> list[tuple[bytes]]:
+    sql = "SELECT key FROM idempotency_keys WHERE running_ms < ? LIMIT ?"
+    return database.rows(sql, (before_ms, limit))
+
+
+def store_running_ms(database: SqlConnection, running_ms: int) -> None:
+    sql = "REPLACE INTO idempotency_clock VALUES (0, ?)"
+    database.execute(sql, (running_ms,))
+
+
+def delete_old_returns(database: SqlConnection, before_ms: int, limit: int) -> None:
+    # Rows are inserted in the order of their age, so this looks only at the oldest.
+    sql = (
+        "DELETE FROM idempotency_returns WHERE running_ms < ? AND rowid IN"
+        " (SELECT rowid FROM idempotency_returns ORDER BY rowid LIMIT ?)"
+    )
+    database.execute(sql, (before_ms, limit))
+
+
+def charge_for_keys(database: SqlConnection, client: str, size_bytes: int) -> None:
+    sql = (
+        "INSERT INTO idempotency_usage VALUES (?1, ?2) ON CONFLICT DO UPDATE SET bytes = bytes + ?2"
+    )
+    database.execute(sql, (client, size_bytes))
+
+
+def add_client_journal(database: SqlConnection, journal: str) -> None:
+    sql = "INSERT OR IGNORE INTO client_journals VALUES (?)"
+    database.execute(sql, (journal,))
+
+
+def charge_for_entries(
+    database: SqlConnection, log: bytes, block: int, client: str, *, stop: int, size_bytes: int
+) -> None:
+    sql = (
+        "INSERT INTO client_entries VALUES (?1, ?2, ?3, ?4, ?5)"
+        " ON CONFLICT DO UPDATE SET stop = ?4, bytes = bytes + ?5"
+    )
+    database.execute(sql, (log, block, client, stop, size_bytes))
+
+
+def entry_bytes_by_client(database: SqlConnection) -> list[tuple[str, int]]:
+    sql = (
+        "SELECT client, sum(bytes) FROM client_entries CROSS JOIN journal_logs ON key = log"
+        " WHERE stop > removed GROUP BY client"
+    )
+    return database.rows(sql)

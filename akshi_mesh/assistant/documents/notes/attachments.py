@@ -21,6 +21,7 @@ from sandbox.errors import MalformedInput
 from sandbox.formats.file_names import portable, with_letters_only
 from sandbox.ports import TaskRun
 from sync.storage.database import Database
+from sync.tasks.conversations import user_messages
 
 # Types that are neither notes nor programs, and that load nothing when they are opened.
 KEPT_SUFFIX: Final = re.compile(
@@ -81,11 +82,7 @@ def attachments_named(
     Raises:
         MalformedInput: There are none.
     """
-    earlier = database.rows(
-        "SELECT task_id, message FROM conversation_messages"
-        " WHERE key = ? AND message ->> 'role' = 'ROLE_USER' ORDER BY number DESC",
-        (conversation,),
-    )
+    earlier = user_messages(database, conversation)
     messages = [(task.id, task.message_json), *earlier]
     by_message = [list(_attachments_in(task_id, json.loads(text))) for task_id, text in messages]
     return _best_matches(by_message, name)

@@ -16,7 +16,7 @@ from akshi_mesh.features.files.transfer.sender import FileSender
 from akshi_mesh.features.files.transfer.topics import FileTopics
 from akshi_mesh.process.containment import contained
 from sandbox.pacing.signal import Signal
-from sync.journal.tables.files import FileRow
+from sync.journal.tables.files import FileRow, newest_file_id
 
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
@@ -97,7 +97,7 @@ class FileExchange:
             for link in self.peers.links.values():
                 link.to_ask.include(log, first, last)
                 link.to_tell.include(log, first, last)
-        newest_id = self.peers.node.database.value("SELECT max(id) FROM journal_files") or 0
+        newest_id = newest_file_id(self.peers.node.database) or 0
         if self._changed or newest_id > self.peers.spread_id:
             self._changed.clear()
             self.peers.spread_id = newest_id

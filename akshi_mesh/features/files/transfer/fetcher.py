@@ -29,7 +29,7 @@ import trio
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.features.files.errors import FilesFull, WrongBytes
 from akshi_mesh.features.files.transfer import protocol
-from akshi_mesh.features.files.transfer.holders import HELD_BY, FileHolders
+from akshi_mesh.features.files.transfer.holders import FileHolders
 from akshi_mesh.features.files.transfer.peers import (
     FAILURES,
     RETRY,
@@ -40,6 +40,7 @@ from akshi_mesh.features.files.transfer.peers import (
 from akshi_mesh.features.files.transfer.protocol import ITEMS_MAX, NUMBER_MAX, number_of
 from akshi_mesh.transport.streams.errors import StreamReset
 from akshi_mesh.transport.streams.stream import LinkStream
+from sync.journal.tables.file_holders import HELD_BY
 from sync.journal.tables.files import IS_VISIBLE, FileRow
 
 BATCH_BYTES: Final = 64 << 20  # outlasts a stream's slow start, and leaves files for other peers

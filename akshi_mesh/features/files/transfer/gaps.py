@@ -24,27 +24,16 @@ from akshi_mesh.features.files.transfer.peers import FilePeers
 from akshi_mesh.presentation.human import plural
 from akshi_mesh.process.machine_clock import now
 from sync.clock import DAY_MS
-from sync.journal.tables.files import IS_SHOWN
+from sync.journal.tables.missing_files import (
+    acknowledge_file,
+    forget_acknowledged_files,
+    lacks_files,
+    missing_files,
+    missing_groups,
+)
 
 CACHED_S: Final = 1.0  # `peers` asks once for each peer; trust can change without a database write
 ON_ITS_WAY_MS: Final = 7 * DAY_MS  # a laptop may be off for days in the middle of an upload
-_MISSING: Final = f"FROM journal_files f WHERE journal = ?1 AND sponsor IS NULL AND {IS_SHOWN}"
-_HOLDERS: Final = "(SELECT group_concat(hex(peer)) FROM journal_file_holders WHERE file = f.id)"
-# Whether the file's entry arrived after the time ?3 (see `sync/journal/arrival_times.py`), and the
-# file is not among the damaged ones in ?4.
-_IS_NEW: Final = """(SELECT a.last + 1 - a.stop + f.seq FROM journal_logs l
-    CROSS JOIN journal_arrivals a ON a.log = l.id WHERE l.key = f.log AND a.start <= f.seq
-    ORDER BY a.start DESC LIMIT 1)
-    > (SELECT min(after) FROM journal_marks WHERE journal = ?1 AND wall_ms > ?3)
-    AND stored NOT IN (SELECT value FROM json_each(?4))"""
-_GROUPS: Final = (
-    f"SELECT log, {_HOLDERS}, id > ?2, {_IS_NEW}, stored IN acknowledged_files,"
-    f" count(*), sum(size_bytes) {_MISSING} GROUP BY 1, 2, 3, 4, 5"
-)
-_FORGET: Final = (
-    "DELETE FROM acknowledged_files WHERE stored IN"
-    " (SELECT stored FROM journal_files WHERE journal = ? AND sponsor IS NULL)"
-)
 
 
 @dataclass(slots=True)
@@ -99,8 +88,7 @@ class FileGaps:
         return [
             f"files on demand in {journal!r}"
             for journal in sorted(self._engine.peers.shared_with(peer))
-            if not self._peers.fetches_all(journal)
-            and self._db.value(f"SELECT 1 {_MISSING} LIMIT 1", (journal,))
+            if not self._peers.fetches_all(journal) and lacks_files(self._db, journal)
         ]
 
     def acknowledge(self, journal: str) -> int:
@@ -108,17 +96,16 @@ class FileGaps:
         if not self._peers.fetches_all(journal):
             return 0
         is_listed = cache(self._is_listed)
-        sql = f"SELECT stored, {_HOLDERS} {_MISSING} AND id <= ?2"
-        rows = self._db.rows(sql, (journal, self._peers.answered_id()))
+        rows = missing_files(self._db, journal, self._peers.answered_id())
         names = [stored for stored, holders in rows if not is_listed(journal, holders)]
         with self._db.transaction():
             for name in names:
-                self._db.execute("INSERT OR IGNORE INTO acknowledged_files VALUES (?)", (name,))
+                acknowledge_file(self._db, name)
         return len(names)
 
     def forget_acknowledgments(self, journal: str) -> None:
         with self._db.transaction():
-            self._db.execute(_FORGET, (journal,))
+            forget_acknowledged_files(self._db, journal)
 
     def _on_link(self, peer: bytes, journal: str, counts: Counter[bytes]) -> int:
         """Add up the counts of the authors that the link with `peer` carries."""
@@ -141,7 +128,7 @@ class FileGaps:
         store = self._engine.store
         since_ms = now().wall_ms - ON_ITS_WAY_MS
         damaged = json.dumps(list(self._peers.store.damaged.names))
-        groups = self._db.rows(_GROUPS, (journal, self._peers.answered_id(), since_ms, damaged))
+        groups = missing_groups(self._db, journal, self._peers.answered_id(), since_ms, damaged)
         is_listed = cache(self._is_listed)
         for log_id, holders, is_awaited, is_new, is_acknowledged, count, size_bytes in groups:
             if is_listed(journal, holders):
@@ -169,7 +156,7 @@ class FileGaps:
         )
 
     def _is_listed(self, journal: str, holders: str | None) -> bool:
-        """Return whether one of `holders`, given as in `_HOLDERS`, can still be asked for files."""
+        """Return whether one of `holders`, in hex with commas, can still be asked for files."""
         for peer in map(bytes.fromhex, holders.split(",") if holders else ()):
             link = self._peers.sharing.links.get(peer) or self._engine.peers.former.get(peer)
             has_left = link and link.theirs is not None and journal not in link.theirs

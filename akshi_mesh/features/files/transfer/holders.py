@@ -23,7 +23,6 @@ After a new link, a change of sharing or a failed request, `must_ask_all` has ev
 That also corrects the belief about a peer that was restored. `topics.py` chooses the logs, and
 `sender.py` answers. Spec: docs/spec/files.md §1.
 """
-# ruff: noqa: S608 - only constants are interpolated into SQL
 
 import time
 from collections.abc import Container, Sequence
@@ -38,38 +37,21 @@ from akshi_mesh.features.files.transfer.topics import FileTopics, LogInterest
 from akshi_mesh.transport.streams.errors import StreamReset
 from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable
-from sync.journal.tables.files import IS_SHOWN
+from sync.journal.tables.file_holders import (
+    HELD_BY,
+    PAGE_FILES,
+    add_holder,
+    held_numbers,
+    note_removed,
+    page_of_files,
+    peer_mode,
+    peer_modes,
+    remove_holder,
+    set_peer_mode,
+)
 
-PAGE_FILES: Final = 256  # that one digest covers
 PAUSE_S: Final = 0.05  # between comparisons, so that changes share one
 REST_FACTOR: Final = 4  # a peer that keeps announcing changes gets a fifth of the CPU time
-_NUMBER: Final = "seq * 16 + number"
-_IN_RANGE: Final = f"log = ?1 AND seq BETWEEN ?2 / 16 AND ?3 / 16 AND {_NUMBER} BETWEEN ?2 AND ?3"
-_PAGE: Final = (
-    f"SELECT {_NUMBER}, id, sponsor IS NOT NULL, peer IS NOT NULL FROM journal_files"
-    f" LEFT JOIN journal_file_holders ON file = id AND peer = ?4 WHERE {_IN_RANGE}"
-    f" ORDER BY seq, number LIMIT {PAGE_FILES}"
-)
-_HELD: Final = (
-    f"SELECT {_NUMBER} FROM journal_files f WHERE {_IN_RANGE} AND sponsor IS NOT NULL"
-    f" AND {IS_SHOWN} ORDER BY seq, number LIMIT {protocol.LISTED_MAX}"
-)
-HELD_BY: Final = "EXISTS (SELECT 1 FROM journal_file_holders WHERE file = f.id AND peer = ?)"
-_REMOVAL: Final = "SELECT 1 FROM journal_file_removals WHERE file = f.id AND is_current"
-REMOVED_BY: Final = f"EXISTS ({_REMOVAL} AND peer = ?)"
-WAS_DELIVERED: Final = f"EXISTS ({_REMOVAL} AND was_held)"
-# This takes the peer twice.
-DELIVERED_TO: Final = f"({HELD_BY} OR EXISTS ({_REMOVAL} AND was_held AND peer = ?))"
-_NOTE_REMOVED: Final = (
-    "INSERT INTO journal_file_removals SELECT id, ?4, peer IS NOT NULL, true FROM journal_files"
-    f" LEFT JOIN journal_file_holders ON file = id AND peer = ?4 WHERE {_IN_RANGE} AND seq < ?5"
-    " ON CONFLICT DO UPDATE SET was_held = was_held OR excluded.was_held, is_current = true"
-    " WHERE NOT is_current"
-)
-_NOTE_NOT_REMOVED: Final = (
-    "UPDATE journal_file_removals SET is_current = false WHERE peer = ?4 AND is_current"
-    f" AND file IN (SELECT id FROM journal_files WHERE {_IN_RANGE} AND seq >= ?5)"
-)
 _Item = tuple[bytes, int, int, bytes]
 
 
@@ -88,34 +70,30 @@ class FileHolders:
         self._db = peers.node.database
 
     def held_here(self, log: bytes, first: int, last: int) -> list[int]:
-        return [number for (number,) in self._db.rows(_HELD, (log, first, last))]
+        return held_numbers(self._db, log, first, last, protocol.LISTED_MAX)
 
     def holds(self, peer: bytes, row_id: int) -> bool:
         return bool(self._peers.table.select(f"id = ? AND {HELD_BY}", (row_id, peer)))
 
     def forget(self, peer: bytes, row_id: int) -> None:
         with self._db.transaction():
-            sql = "DELETE FROM journal_file_holders WHERE file = ? AND peer = ?"
-            self._db.execute(sql, (row_id, peer))
+            remove_holder(self._db, row_id, peer)
 
     def mode_of(self, peer: bytes, journal: str) -> FileMode:
         """Return a peer's last mode. Until it sends one, expect it to fetch files."""
-        sql = "SELECT mode FROM journal_file_peers WHERE peer = ? AND journal = ?"
-        mode = self._db.value(sql, (peer, journal))
+        mode = peer_mode(self._db, peer, journal)
         return FileMode.FETCHES_ALL if mode is None else FileMode(mode)
 
     def note_mode(self, peer: bytes, journal: str, mode: int) -> None:
         mode &= sum(FileMode)
         if mode != self.mode_of(peer, journal):
             with self._db.transaction():
-                sql = "INSERT OR REPLACE INTO journal_file_peers VALUES (?, ?, ?)"
-                self._db.execute(sql, (peer, journal, mode))
+                set_peer_mode(self._db, peer, journal, mode)
             self.changed.notify()
 
     def note_journals(self, peer: bytes, shared: Container[str]) -> None:
         """Stop counting a peer as a second copy of the journals that it no longer shares."""
-        sql = "SELECT journal, mode FROM journal_file_peers WHERE peer = ?"
-        for journal, mode in self._db.rows(sql, (peer,)):
+        for journal, mode in peer_modes(self._db, peer):
             if journal not in shared:
                 self.note_mode(peer, journal, mode & ~FileMode.KEEPS_ALL)
 
@@ -182,7 +160,7 @@ class FileHolders:
         items = []
         while first <= last:
             started_s = time.thread_time()
-            page = self._db.rows(_PAGE, (log, first, last, link.peer))
+            page = page_of_files(self._db, log, first, last, link.peer)
             if page and (self._peers.fetches_all(journal) or any(row[2] for row in page)):
                 believed = [number for number, _, _, is_there in page if is_there]
                 items.append((log, page[0][0], page[-1][0], protocol.digest_of(believed)))
@@ -216,11 +194,8 @@ class FileHolders:
 
     def _note_removed(self, peer: bytes, log: bytes, first: int, last: int, removed: int) -> None:
         """Record the files that `peer` has removed, before `_store` forgets that it had them."""
-        has_news = False
         with self._db.transaction():
-            for sql in (_NOTE_REMOVED, _NOTE_NOT_REMOVED):
-                self._db.execute(sql, (log, first, last, peer, removed))
-                has_news |= self._db.changes() > 0
+            has_news = note_removed(self._db, peer, log, (first, last), removed)
         if has_news:
             self.changed.notify()
 
@@ -234,11 +209,12 @@ class FileHolders:
             last = numbers[-1]
         listed = set(numbers)
         with self._db.transaction():
-            for number, row_id, _, was_there in self._db.rows(_PAGE, (log, first, last, link.peer)):
+            for number, row_id, _, was_there in page_of_files(
+                self._db, log, first, last, link.peer
+            ):
                 is_there = number in listed and (link.peer, row_id) not in self._peers.wrong
                 if is_there and not was_there:
-                    sql = "INSERT INTO journal_file_holders VALUES (?, ?)"
-                    self._db.execute(sql, (row_id, link.peer))
+                    add_holder(self._db, row_id, link.peer)
                     link.fetch_due.notify()
                 elif was_there and not is_there:
                     self.forget(link.peer, row_id)

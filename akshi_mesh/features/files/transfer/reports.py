@@ -3,19 +3,12 @@
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.api.shapes import PeerFiles
 from akshi_mesh.features.files.transfer.fetcher import FileFetcher
 from akshi_mesh.features.files.transfer.gaps import FileGaps
-from akshi_mesh.features.files.transfer.holders import (
-    DELIVERED_TO,
-    HELD_BY,
-    REMOVED_BY,
-    WAS_DELIVERED,
-    FileHolders,
-)
+from akshi_mesh.features.files.transfer.holders import FileHolders
 from akshi_mesh.features.files.transfer.peers import FilePeers
 from akshi_mesh.features.files.transfer.protocol import FileMode
 from akshi_mesh.features.files.transfer.sender import FileSender
@@ -23,16 +16,16 @@ from akshi_mesh.features.journal.notes import SHOWN_MAX
 from akshi_mesh.presentation.human import plural
 from sandbox.formats.hints import run_on
 from sync.journal.entry import EntryPlace
-from sync.journal.tables.files import IS_AT_PEER, IS_SHOWN
-
-_TOTALS: Final = f"count(*), coalesce(sum(size_bytes), 0) FROM journal_files f WHERE {IS_SHOWN}"
-_OWN_LOGS: Final = "SELECT key FROM journal_logs WHERE run IS NOT NULL"
-
-_REMOVED_TOO_EARLY: Final = (
-    "SELECT peer, journal, count(*) FROM journal_file_removals CROSS JOIN journal_files f"  # noqa: S608
-    f" ON id = file WHERE is_current AND NOT was_held AND log IN ({_OWN_LOGS}) AND {IS_SHOWN}"
-    " GROUP BY peer, journal"
+from sync.journal.tables.file_holders import (
+    DELIVERED_TO,
+    OWN_LOGS,
+    REMOVED_BY,
+    WAS_DELIVERED,
+    files_to_fetch,
+    removed_too_early,
+    undelivered_files,
 )
+from sync.journal.tables.files import IS_AT_PEER, IS_SHOWN
 
 
 @dataclass(eq=False, repr=False)
@@ -45,7 +38,7 @@ class FileReports:
 
     def has_sole_copies(self, journal: str) -> bool:
         """Return whether no peer has one of the files that were attached here."""
-        condition = f"log IN ({_OWN_LOGS}) AND journal = ? AND sponsor IS NOT NULL AND {IS_SHOWN}"
+        condition = f"log IN ({OWN_LOGS}) AND journal = ? AND sponsor IS NOT NULL AND {IS_SHOWN}"
         condition += f" AND NOT {IS_AT_PEER} AND NOT {WAS_DELIVERED} LIMIT 1"
         return bool(self.peers.table.select(condition, (journal,)))
 
@@ -56,12 +49,6 @@ class FileReports:
         link = sharing.links.get(peer) or node.mesh.journals.peers.former.get(peer)
         if link and journal in link.only_theirs:  # a keeper has thousands of such peers
             return 0, 0
-        # Only a file's author has to know whether the peer had the file before it removed it.
-        sql = (
-            f"SELECT log, {_TOTALS} AND journal = ? AND sponsor IS NOT NULL AND NOT {DELIVERED_TO}"
-            f" AND (NOT {REMOVED_BY} OR log IN ({_OWN_LOGS}))"
-        )
-        sql += "" if link else f" AND log IN ({_OWN_LOGS})"
         # The peer never fetches the files of entries that it has erased, and does not say which.
         partly_erased = {
             found.author.node
@@ -69,7 +56,7 @@ class FileReports:
             if found.author.journal == journal and found.there.hidden > found.here.hidden
         }
         count = size_bytes = 0
-        rows = node.database.rows(f"{sql} GROUP BY log", (journal, peer, peer, peer))
+        rows = undelivered_files(node.database, journal, peer, own_only=not link)
         for log_id, files, log_bytes in rows:
             log = node.mesh.journals.store.log(log_id)
             if log and node.mesh.journals.store.authors.node_of(log.name.author) in partly_erased:
@@ -89,8 +76,7 @@ class FileReports:
                 found["to_send_bytes"] += size_bytes
                 found["is_full"] |= count > 0 and FileMode.IS_FULL in mode
             if self.peers.fetches_all(journal):
-                sql = f"SELECT {_TOTALS} AND sponsor IS NULL AND journal = ? AND {HELD_BY}"
-                ((count, size_bytes),) = self.peers.node.database.rows(sql, (journal, peer))
+                count, size_bytes = files_to_fetch(self.peers.node.database, journal, peer)
                 awaited, awaited_bytes = self.gaps.awaited(peer, journal)
                 found["to_fetch"] += count + awaited
                 found["to_fetch_bytes"] += size_bytes + awaited_bytes
@@ -132,7 +118,7 @@ class FileReports:
         """Return the entries whose files were attached here, and that `peer` has yet to fetch."""
         if FileMode.FETCHES_ALL not in self.holders.mode_of(peer, journal):
             return set()
-        condition = f"log IN ({_OWN_LOGS}) AND journal = ? AND NOT {DELIVERED_TO} AND {IS_SHOWN}"
+        condition = f"log IN ({OWN_LOGS}) AND journal = ? AND NOT {DELIVERED_TO} AND {IS_SHOWN}"
         return {row.place for row in self.peers.table.select(condition, (journal, peer, peer))}
 
     def warnings(self) -> Iterator[str]:
@@ -145,7 +131,7 @@ class FileReports:
         for link in [link for link in peers.links.values() if link.error][:SHOWN_MAX]:
             yield f"could not fetch files from {node.name_of(link.peer)}: {link.error}"
         may_sync = node.mesh.journals.peers.may_sync
-        removed = [row for row in node.database.rows(_REMOVED_TOO_EARLY) if may_sync(*row[:2])]
+        removed = [row for row in removed_too_early(node.database) if may_sync(*row[:2])]
         for peer, journal, count in removed[:SHOWN_MAX]:
             name = node.name_of(peer)
             yield (

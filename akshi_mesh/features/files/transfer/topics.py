@@ -24,16 +24,12 @@ from akshi_mesh.features.files.transfer.peers import FileLink, FilePeers
 from akshi_mesh.features.files.transfer.protocol import NUMBER_MAX
 from sync.journal.entry import LogName
 from sync.journal.link import JournalLink
-from sync.journal.tables.files import FileRow
+from sync.journal.tables.file_holders import holds_file_of
+from sync.journal.tables.files import FileRow, next_log_with_files
 from sync.journal.terms import JournalNode
 
 WATCHED_MAX: Final = 4_096  # logs per peer; beyond that, the peer counts as watching all of them
 LOADED_PER_TURN: Final = 256  # logs, which take about 3 ms
-_NEXT_LOG: Final = "SELECT log, journal FROM journal_files WHERE log > ? ORDER BY log LIMIT 1"
-_IS_LISTED: Final = (
-    "SELECT 1 FROM journal_files JOIN journal_file_holders ON file = id AND peer = ?"
-    " WHERE log = ? LIMIT 1"
-)
 
 
 class LogInterest(Enum):
@@ -77,7 +73,7 @@ class FileTopics:
         log = b""
         while True:
             for _ in range(LOADED_PER_TURN):
-                found = self._peers.node.database.row(_NEXT_LOG, (log,))
+                found = next_log_with_files(self._peers.node.database, log)
                 if found is None:
                     return
                 log, journal = found
@@ -117,7 +113,7 @@ class FileTopics:
         if log in link.probed:
             return None
         if self._is_left_out_here(link.sync, name) or (
-            is_review and self._peers.node.database.value(_IS_LISTED, (link.peer, log))
+            is_review and holds_file_of(self._peers.node.database, link.peer, log)
         ):
             return FileTopic(name.journal, LogInterest.PROBE)
         return None

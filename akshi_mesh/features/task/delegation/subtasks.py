@@ -18,7 +18,7 @@ from sandbox.errors import FaultCode, PortRefused
 from sandbox.pacing.signal import Signal
 from sandbox.ports import TaskRun
 from sandbox.rules.origins import origin_of
-from sync.tasks.conversations import POST, sent_conversation
+from sync.tasks.conversations import POST, sent_conversation, task_ids_of_kind
 from sync.tasks.delegated import delegated_name, is_delegated_name
 from sync.tasks.device_context import DeviceContext
 from sync.tasks.dialogue import compact
@@ -151,8 +151,7 @@ class Delegations:
         if not questions or (parent := self._tasks.received.get(task.id)) is None:
             return None
         origins = set(map(origin_of, json.loads(parent.message)["parts"]))
-        sql = "SELECT task_id FROM conversation_messages WHERE key = ? AND kind = ?"
-        post_ids = self._db.rows(sql, (parent.conversation_key, POST))
+        post_ids = task_ids_of_kind(self._db, parent.conversation_key, POST)
         quoted = {post_id for (post_id,) in post_ids if post_id.hex() in origins}
         posts = self._node.posts
         for subtask, question_id in questions.items():
