@@ -11,7 +11,7 @@ from akshi_mesh.assistant.memory.copies import RecordedCopies
 from akshi_mesh.assistant.parts import notes_of
 from akshi_mesh.assistant.turn_changes import TurnLog
 from akshi_mesh.context.hooks import DeviceChange, RemovedDevice
-from akshi_mesh.features.memory.operations import CopiedFact, Facts, StoredFact
+from akshi_mesh.features.memory.operations import CopiedFact, FactKeeper, StoredFact
 from identity.keys import Did
 from sandbox.assistant.ports import own_ports
 from sandbox.formats.plain_text import truncate
@@ -245,7 +245,7 @@ def _facts_by(node: "NodeContext", key: bytes) -> Iterator[DeviceChange]:
         yield DeviceChange(what, f"akshi-node memory remove {fact_id}")
 
 
-def build(node: "NodeContext") -> Facts:
+def build(node: "NodeContext") -> FactKeeper:
     from akshi_mesh.assistant.memory.adding import FactAdder
     from akshi_mesh.assistant.memory.hidden_facts import HiddenFactsNotice
     from akshi_mesh.assistant.memory.offers import OfferStore
@@ -310,7 +310,7 @@ def build(node: "NodeContext") -> Facts:
     return service
 
 
-def build_offline(node: "StoppedNode") -> Facts:
+def build_offline(node: "StoppedNode") -> FactKeeper:
     def delete_index() -> None:
         from akshi_mesh.assistant.memory.recall_index import FILE_NAME
         from sync.search import forget_index
