@@ -63,7 +63,8 @@ typecheck: $(DEV) ## check types and the import rules
 	$(BIN)/lint-imports --no-cache
 	$(BIN)/lint-imports --no-cache --config .ci/cycles.toml
 
-reference: $(DEV) ## regenerate the reference pages for the CLI, the API and the Python SDK
+reference: $(DEV) ## regenerate the reference pages and the blocking client's wrappers
+	$(BIN)/python -m tests.reference.blocking_client
 	$(BIN)/python -m tests.reference
 
 docs-serve: docs ## build the manual, and serve it at http://127.0.0.1:8000

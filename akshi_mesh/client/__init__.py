@@ -18,7 +18,7 @@ Operations are the typed functions in each feature's `operations.py`:
     page = await node.call(journal.search, "notes", "train")
 """
 
-# To read the source, start with `asynchronous.py`. `blocking.py` has the same methods, and runs the
+# To read the source, start with `asynchronous.py`. `blocking.py` and the generated files run the
 # same coroutines by blocking the thread. The logic is in `tasks.py`, `handles.py`, `fan_out.py`,
 # `journals.py`, `records.py` and `batch/`, which all reach the node through `requests.py`.
 

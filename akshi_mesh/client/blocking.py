@@ -1,4 +1,7 @@
-"""The blocking client, which runs the async client's coroutines without an event loop."""
+"""The blocking client, which runs the async client's coroutines without an event loop.
+
+The methods that only wait for a coroutine are in `generated.py`.
+"""
 
 import math
 from collections.abc import AsyncIterator, Generator, Iterable, Iterator, Mapping
@@ -8,39 +11,43 @@ from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, cast, overload
 
 from akshi_mesh.api.connection import Blocking, LocalNode, NoNode, Place
 from akshi_mesh.api.operation import Operation
+from akshi_mesh.client.asynchronous import AsyncClient
 from akshi_mesh.client.batch.api import MapOptions, MapResult
-from akshi_mesh.client.fan_out import request_each
 from akshi_mesh.client.files import Files
-from akshi_mesh.client.handles import AsyncTaskHandle, TaskHandle, send_task
+from akshi_mesh.client.generated import GeneratedClientMixin
+from akshi_mesh.client.handles import TaskHandle
 from akshi_mesh.client.journals import JournalMixin
 from akshi_mesh.client.requests import P, RequestSender, ResultT, run_blocking
 from akshi_mesh.client.streams import EventStream, EventT
 from akshi_mesh.client.tasks import (
-    MessageOptions,
     OnQuestion,
     RequestOptions,
     StreamOptions,
     TaskProgress,
     TaskSession,
-    request_value,
 )
-from akshi_mesh.errors import Error
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeForm
-
     from akshi_mesh.client.records import Records
     from akshi_mesh.client.values import ValueT
     from akshi_mesh.process.home import Home  # it cannot be imported on Windows
 
 
-class Client(JournalMixin):
+class _Twin(AsyncClient):
+    """An async client that shares the connections of a blocking one, and so never suspends."""
+
+    def __init__(self, requests: RequestSender) -> None:
+        self._requests = requests
+
+
+class Client(GeneratedClientMixin, JournalMixin):
     """A blocking client. It reuses its connections, and is safe across threads and forks."""
 
     def __init__(self, place: "Path | Place", *, token: str, patience_s: float = 0.0) -> None:
         """Create a client for the node at `place`, such as the path of its socket."""
         found = LocalNode(place) if isinstance(place, Path) else place
         self._requests = RequestSender(found, token, Blocking(), patience_s)
+        self._twin = _Twin(self._requests)
 
     @classmethod
     def at(cls, home: "Home") -> Self:
@@ -81,137 +88,15 @@ class Client(JournalMixin):
 
         return Records(AsyncRecords(self._requests, journal, cls, store_validated=store_validated))
 
-    def ask(
-        self,
-        agent: str,
-        text: str,
-        *,
-        message_id: str | None = None,
-        wait_s: float = math.inf,
-        context_id: str | None = None,
-        metadata: Mapping[str, Any] | None = None,
-        on_question: OnQuestion | None = None,
-        at_least_once: bool = False,
-        files: Files = (),
-        expires_s: float | None = None,
-    ) -> str:
-        """Send a task to an agent and return the result as text. See `AsyncClient.ask`."""
-        session = TaskSession(self._requests, wait_s, on_question)
-        return run_blocking(
-            session.ask(
-                agent,
-                text,
-                files,
-                message_id=message_id,
-                context_id=context_id,
-                metadata=metadata,
-                at_least_once=at_least_once,
-                expires_s=expires_s,
-            )
-        )
-
-    def reply(
-        self,
-        task_id: str,
-        text: str,
-        *,
-        wait_s: float = math.inf,
-        on_question: OnQuestion | None = None,
-        question_id: str | None = None,
-    ) -> str:
-        """Reply to an agent's question and return the task's result. See `AsyncClient.reply`."""
-        session = TaskSession(self._requests, wait_s, on_question)
-        return run_blocking(session.reply_and_wait(task_id, text, question_id))
-
-    @overload
-    def request(
-        self,
-        agent: str,
-        data: object,
-        *,
-        returns: "type[ValueT] | None",
-        **options: Unpack[RequestOptions],
-    ) -> "ValueT": ...
-
-    @overload
-    def request(
-        self,
-        agent: str,
-        data: object,
-        *,
-        returns: "TypeForm[ValueT]",
-        **options: Unpack[RequestOptions],
-    ) -> "ValueT": ...
-
-    @overload
-    def request(
-        self, agent: str, data: object, *, returns: object = None, **options: Unpack[RequestOptions]
-    ) -> Any: ...
-
-    def request(
-        self, agent: str, data: object, *, returns: object = None, **options: Unpack[RequestOptions]
-    ) -> Any:
-        """Send JSON to an agent and return its JSON result. See `AsyncClient.request`."""
-        return run_blocking(request_value(self._requests, agent, data, returns, options))
-
-    @overload
-    def request_all(
-        self,
-        agent: str,
-        data: object,
-        *,
-        wait_s: float,
-        returns: "type[ValueT] | None",
-        **options: Unpack[MessageOptions],
-    ) -> "dict[str, ValueT | Error]": ...
-
-    @overload
-    def request_all(
-        self,
-        agent: str,
-        data: object,
-        *,
-        wait_s: float,
-        returns: "TypeForm[ValueT]",
-        **options: Unpack[MessageOptions],
-    ) -> "dict[str, ValueT | Error]": ...
-
-    @overload
-    def request_all(
-        self,
-        agent: str,
-        data: object,
-        *,
-        wait_s: float,
-        returns: object = None,
-        **options: Unpack[MessageOptions],
-    ) -> dict[str, Any | Error]: ...
-
-    def request_all(
-        self,
-        agent: str,
-        data: object,
-        *,
-        wait_s: float,
-        returns: object = None,
-        **options: Unpack[MessageOptions],
-    ) -> dict[str, Any]:
-        """Send a `request` to every node with a tag. See `AsyncClient.request_all`."""
-        return run_blocking(
-            request_each(
-                self._requests, agent, data, returns=returns, wait_s=wait_s, options=options
-            )
-        )
-
     def send(
         self, agent: str, message: object = "", **options: Unpack[RequestOptions]
     ) -> TaskHandle:
         """Store a task on the node, and return its handle. See `AsyncClient.send`."""
-        return TaskHandle(run_blocking(send_task(self._requests, agent, message, options)))
+        return TaskHandle(run_blocking(self._twin.send(agent, message, **options)))
 
     def task(self, task_id: str) -> TaskHandle:
         """Return the handle of an earlier task. See `AsyncClient.task`."""
-        return TaskHandle(AsyncTaskHandle(self._requests, task_id))
+        return TaskHandle(self._twin.task(task_id))
 
     @overload
     def stream(
@@ -268,26 +153,6 @@ class Client(JournalMixin):
                     yield run_blocking(next_of(results))
         finally:
             run_blocking(results.aclose())
-
-    def upload(self, content: bytes | str) -> dict[str, Any]:
-        """Upload content and return a message part for it. See `AsyncClient.upload`."""
-        return run_blocking(self._requests.upload(content))
-
-    def download(self, task_id: str, part: Mapping[str, Any]) -> bytes:
-        """Download one part of a task's result. See `AsyncClient.download`."""
-        return run_blocking(self._requests.download(task_id, part))
-
-    def text_of(self, task: Mapping[str, Any]) -> str:
-        """Return the full text of a task's result. See `AsyncClient.text_of`."""
-        return run_blocking(self._requests.text_of(task))
-
-    def data_part(self, value: object) -> dict[str, Any]:
-        """Return a message part for a plain JSON value. See `AsyncClient.data_part`."""
-        return run_blocking(self._requests.data_part(value))
-
-    def json_of(self, task: Mapping[str, Any]) -> str:
-        """Return the data parts of a task's result as JSON. See `AsyncClient.json_of`."""
-        return run_blocking(self._requests.json_of(task))
 
     def close(self) -> None:
         """Close the pooled connections, and unlock the batches whose loops have been left."""

@@ -33,7 +33,8 @@ async def request_each(
     from akshi_mesh.client.values import ResultReader
 
     check_options("request_all", options, MessageOptions.__optional_keys__)
-    caller_level = 4 if isinstance(requests.waits, Blocking) else 3  # `run_blocking` adds a frame
+    # The blocking client adds two frames: its wrapper and `run_blocking`.
+    caller_level = 5 if isinstance(requests.waits, Blocking) else 3
     with before_sending(options):
         if not 0 < wait_s < math.inf:
             raise UsageError(f"wait_s must be a positive number of seconds, not {wait_s}")

@@ -4,7 +4,8 @@ import math
 from typing import TYPE_CHECKING, Any, overload
 
 from akshi_mesh.client.files import Files, ResultFile, download_files
-from akshi_mesh.client.requests import RequestSender, run_blocking
+from akshi_mesh.client.generated import GeneratedTaskHandleMixin
+from akshi_mesh.client.requests import RequestSender
 from akshi_mesh.client.tasks import (
     OnQuestion,
     RequestOptions,
@@ -126,78 +127,17 @@ class AsyncTaskHandle:
         return TaskSession(self._requests, wait_s, on_question or self._on_question)
 
 
-class TaskHandle:
+class TaskHandle(GeneratedTaskHandleMixin):
     """A task on the node, from `Client.send` or `Client.task`."""
 
     id: str
 
     def __init__(self, handle: AsyncTaskHandle) -> None:
         self.id = handle.id
-        self._handle = handle
+        self._twin = handle
 
     def __repr__(self) -> str:
         return f"<TaskHandle {self.id}>"
-
-    def info(self) -> "TaskInfo":
-        """Return all that the node knows about the task now. See `AsyncTaskHandle.info`."""
-        return run_blocking(self._handle.info())
-
-    def state(self) -> TaskState:
-        """Return the task's current state. See `AsyncTaskHandle.state`."""
-        return run_blocking(self._handle.state())
-
-    @overload
-    def result(
-        self,
-        *,
-        returns: "type[ValueT] | None",
-        wait_s: float | None = None,
-        on_question: OnQuestion | None = None,
-    ) -> "ValueT": ...
-
-    @overload
-    def result(
-        self,
-        *,
-        returns: "TypeForm[ValueT]",
-        wait_s: float | None = None,
-        on_question: OnQuestion | None = None,
-    ) -> "ValueT": ...
-
-    @overload
-    def result(
-        self,
-        *,
-        returns: object = None,
-        wait_s: float | None = None,
-        on_question: OnQuestion | None = None,
-    ) -> Any: ...
-
-    def result(
-        self,
-        *,
-        returns: object = None,
-        wait_s: float | None = None,
-        on_question: OnQuestion | None = None,
-    ) -> Any:
-        """Wait for the task, and return its data or its text. See `AsyncTaskHandle.result`."""
-        return run_blocking(
-            self._handle.result(returns=returns, wait_s=wait_s, on_question=on_question)
-        )
-
-    def files(self, *, wait_s: float | None = None) -> list[ResultFile]:
-        """Wait for the task, and download its files. See `AsyncTaskHandle.files`."""
-        return run_blocking(self._handle.files(wait_s=wait_s))
-
-    def reply(
-        self, message: object = "", *, files: Files = (), question_id: str | None = None
-    ) -> None:
-        """Answer the agent's question. See `AsyncTaskHandle.reply`."""
-        run_blocking(self._handle.reply(message, files=files, question_id=question_id))
-
-    def cancel(self) -> None:
-        """Withdraw the task, or ask its node to stop it. See `AsyncTaskHandle.cancel`."""
-        run_blocking(self._handle.cancel())
 
 
 async def send_task(

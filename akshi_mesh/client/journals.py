@@ -31,32 +31,10 @@ OnRemoved = Callable[[int], object]
 
 
 class JournalMixin:
-    """The journal methods of `Client`."""
+    """The journal methods of `Client` that are not generated."""
 
     call: Any
     _requests: RequestSender
-
-    def append(
-        self,
-        journal: str,
-        text: str,
-        *,
-        tag: str = "",
-        idempotency_key: str | None = None,
-        files: "Iterable[File | Path | str]" = (),
-        on_progress: OnProgress | None = None,
-    ) -> "AppendedEntry":
-        """Write an entry to a journal, and return it. See `AsyncClient.append`."""
-        appending = _append(
-            self._requests,
-            journal,
-            text,
-            tag=tag,
-            idempotency_key=idempotency_key,
-            files=files,
-            on_progress=on_progress,
-        )
-        return run_blocking(appending)
 
     def open(
         self,
@@ -71,21 +49,6 @@ class JournalMixin:
 
         opening = open_file(self._requests, entry, index, wait_s, on_progress)
         return FileDownload(run_blocking(opening))
-
-    def wait_synced(
-        self, subject: object, /, peer: str, *, wait_s: float = math.inf, files: bool = True
-    ) -> bool:
-        """Return whether `subject` has reached `peer`. See `AsyncClient.wait_synced`."""
-        from akshi_mesh.client.delivery import wait_synced
-
-        return run_blocking(wait_synced(self._requests, subject, peer, wait_s, files=files))
-
-    def erase(self, journal: str, *entries: str) -> "ErasureReport":
-        """Permanently erase entries of a journal. See `AsyncClient.erase`."""
-        from akshi_mesh.features.journal import operations
-
-        report: ErasureReport = self.call(operations.erase, journal, entries)
-        return report
 
     def read(
         self,
@@ -164,15 +127,22 @@ class AsyncJournalMixin:
             Denied: This node may only read the journal.
             NoNode: The node could not be reached. The entry may have been written anyway.
         """
-        return await _append(
-            self._requests,
-            journal,
-            text,
-            tag=tag,
-            idempotency_key=idempotency_key,
-            files=files,
-            on_progress=on_progress,
-        )
+        from akshi_mesh.features.journal import operations
+
+        async def write(sources: "Sequence[FileSource]" = ()) -> "AppendedEntry":
+            arguments = operations.append.bind(
+                journal, text, tag=tag, idempotency_key=idempotency_key, files=sources
+            )
+            entry: AppendedEntry = await self._requests.call(operations.append, arguments)
+            self._requests.notices.update("write", journal, entry.pop("notices", ()))
+            return entry
+
+        if not files:
+            return await write()
+        from akshi_mesh.client.uploads import files_in, uploaded
+
+        async with uploaded(self._requests, journal, files_in(files), on_progress) as sources:
+            return await write(sources)
 
     async def open(
         self,
@@ -297,34 +267,6 @@ class AsyncJournalMixin:
             operations.follow, journal, after=after, tag=tag, wait=wait, erasures=bool(erasures)
         )
         return EntryStream(batches, journal, on_removed, is_from_now=after == "now")
-
-
-async def _append(
-    requests: RequestSender,
-    journal: str,
-    text: str,
-    *,
-    tag: str,
-    idempotency_key: str | None,
-    files: object,
-    on_progress: OnProgress | None,
-) -> "AppendedEntry":
-    from akshi_mesh.features.journal import operations
-
-    async def write(sources: "Sequence[FileSource]" = ()) -> "AppendedEntry":
-        arguments = operations.append.bind(
-            journal, text, tag=tag, idempotency_key=idempotency_key, files=sources
-        )
-        entry: AppendedEntry = await requests.call(operations.append, arguments)
-        requests.notices.update("write", journal, entry.pop("notices", ()))
-        return entry
-
-    if not files:
-        return await write()
-    from akshi_mesh.client.uploads import files_in, uploaded
-
-    async with uploaded(requests, journal, files_in(files), on_progress) as sources:
-        return await write(sources)
 
 
 class _Batches(Protocol):

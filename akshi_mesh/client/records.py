@@ -8,7 +8,7 @@ from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import Enum
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, cast, overload
 from uuid import UUID, uuid4
 
 from akshi_mesh.api.errors import BadRequest, NotFound, RecordConflict
@@ -16,12 +16,14 @@ from akshi_mesh.api.operation import Operation
 from akshi_mesh.client.downloads import AsyncFileDownload, FileDownload, open_file
 from akshi_mesh.client.errors import InvalidRecord, PartlyWritten
 from akshi_mesh.client.files import FETCH_WAIT_S, OnProgress
-from akshi_mesh.client.record_batches import batch_key, batches_of, joined_erasures
+from akshi_mesh.client.generated_records import GeneratedRecordsMixin
+from akshi_mesh.client.record_batches import IdT, batch_key, batches_of, joined_erasures
 from akshi_mesh.client.record_files import files_uploaded, files_written_back, keep_own_files
 from akshi_mesh.client.record_pages import PagedList
 from akshi_mesh.client.record_streams import (
     ChangeStream,
     RecordChange,
+    T,
     blocking_changes,
     report,
 )
@@ -71,9 +73,6 @@ else:
         from_info,
         value_with_files,
     )
-
-T = TypeVar("T")
-IdT = TypeVar("IdT", bound=str | UUID)
 
 
 class AsyncRecords(Generic[T]):
@@ -583,18 +582,14 @@ class AsyncRecords(Generic[T]):
         return result
 
 
-class Records(Generic[T]):
+class Records(GeneratedRecordsMixin[T]):
     """The records of one journal, from `Client.records`."""
 
     journal: str
 
     def __init__(self, records: AsyncRecords[T]) -> None:
         self.journal = records.journal
-        self._records = records
-
-    def get(self, record_id: str | UUID, *, version: str | None = None) -> Record[T] | None:
-        """Return a record, or None. See `AsyncRecords.get`."""
-        return run_blocking(self._records.get(record_id, version=version))
+        self._twin = records
 
     def open(
         self,
@@ -605,135 +600,15 @@ class Records(Generic[T]):
         on_progress: OnProgress | None = None,
     ) -> FileDownload:
         """Open the file in a field. See `AsyncRecords.open`."""
-        opening = self._records.open(record_id, field, wait_s=wait_s, on_progress=on_progress)
+        opening = self._twin.open(record_id, field, wait_s=wait_s, on_progress=on_progress)
         return FileDownload(run_blocking(opening))
-
-    def list(
-        self,
-        *,
-        where: Mapping[str, object] | None = None,
-        order_by: str = "",
-        conflicts: bool = False,
-        unsynced: str | None = None,
-        limit: int | None = None,
-    ) -> RecordList[T]:
-        """Return the matching records. See `AsyncRecords.list`."""
-        listing = self._records.list(
-            where=where, order_by=order_by, conflicts=conflicts, unsynced=unsynced, limit=limit
-        )
-        return run_blocking(listing)
-
-    def find(
-        self,
-        *conditions: tuple[str, str, Any],
-        order_by: str = "",
-        limit: int = 50,
-        after: str | None = None,
-    ) -> ResultPage[T]:
-        """Return a page of the records that meet all conditions. See `AsyncRecords.find`."""
-        finding = self._records.find(*conditions, order_by=order_by, limit=limit, after=after)
-        return run_blocking(finding)
-
-    @overload
-    def count(self, *conditions: tuple[str, str, Any], by: None = None) -> int: ...
-    @overload
-    def count(
-        self, *conditions: tuple[str, str, Any], by: str | tuple[str, ...]
-    ) -> dict[Any, int]: ...
-    def count(
-        self, *conditions: tuple[str, str, Any], by: str | tuple[str, ...] | None = None
-    ) -> int | dict[Any, int]:
-        """Count the records that meet all conditions. See `AsyncRecords.count`."""
-        return cast("int | dict[Any, int]", run_blocking(self._records.count(*conditions, by=by)))
-
-    def sum(
-        self, field: str, *conditions: tuple[str, str, Any], by: str | tuple[str, ...] | None = None
-    ) -> Any:
-        """Return the exact sum of a field over the matching records. See `AsyncRecords.sum`."""
-        return run_blocking(self._records.sum(field, *conditions, by=by))
-
-    def history(self, record_id: str | UUID, *, undone: bool = False) -> builtins.list[RecordPatch]:
-        """Return the writes of a record. See `AsyncRecords.history`."""
-        return run_blocking(self._records.history(record_id, undone=undone))
 
     def watch(
         self, *, after: str = "", wait: bool = True
     ) -> Generator[RecordChange[T], None, None]:
         """Yield every record, and then each change. See `AsyncRecords.watch`."""
-        stream = self._records.watch(after=after, wait=wait)
+        stream = self._twin.watch(after=after, wait=wait)
         return blocking_changes(run_blocking(stream.__aenter__()))
-
-    def update(
-        self,
-        record_id: str | UUID,
-        fields: T | Mapping[str, object],
-        *,
-        version: str | None = None,
-        force: bool = False,
-        replace: bool = False,
-        by: str | None = None,
-        idempotency_key: str | None = None,
-        on_progress: OnProgress | None = None,
-    ) -> RecordWrite:
-        """Create a record, or write the fields that have changed. See `AsyncRecords.update`."""
-        writing = self._records.update(
-            record_id,
-            fields,
-            version=version,
-            force=force,
-            replace=replace,
-            by=by,
-            idempotency_key=idempotency_key,
-            on_progress=on_progress,
-        )
-        return run_blocking(writing)
-
-    def update_many(
-        self,
-        updates: Mapping[IdT, T | Mapping[str, object]],
-        *,
-        versions: Mapping[IdT, str] | None = None,
-        force: bool = False,
-        replace: bool = False,
-        by: str | None = None,
-        idempotency_key: str | None = None,
-        atomic: bool = True,
-        on_progress: OnProgress | None = None,
-    ) -> builtins.list[RecordWrite]:
-        """Update several records in one transaction. See `AsyncRecords.update_many`."""
-        writing = self._records.update_many(
-            updates,
-            versions=versions,
-            force=force,
-            replace=replace,
-            by=by,
-            idempotency_key=idempotency_key,
-            atomic=atomic,
-            on_progress=on_progress,
-        )
-        return run_blocking(writing)
-
-    def erase(self, record_id: str | UUID, *, field: str | None = None) -> RecordErasure:
-        """Permanently erase a record, or the files of `field`. See `AsyncRecords.erase`."""
-        return run_blocking(self._records.erase(record_id, field=field))
-
-    def erase_many(self, record_ids: Iterable[str | UUID]) -> BatchErasure:
-        """Permanently erase several records. See `AsyncRecords.erase_many`."""
-        return run_blocking(self._records.erase_many(record_ids))
-
-    def delete(
-        self,
-        record_id: str | UUID,
-        *,
-        version: str | None = None,
-        by: str | None = None,
-        idempotency_key: str | None = None,
-    ) -> RecordWrite:
-        """Hide a record, but keep its history. See `AsyncRecords.delete`."""
-        deleting = self._records.delete(
-            record_id, version=version, by=by, idempotency_key=idempotency_key
-        )
-        return run_blocking(deleting)
 
 
 def _key_for(updates: Sequence[RecordUpdate], given: str | None) -> str | None:

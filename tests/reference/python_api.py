@@ -128,7 +128,7 @@ def class_blocks(node: ast.ClassDef, known: dict[str, ast.stmt]) -> Iterator[str
     if node.name in OPAQUE:
         yield docstring(node).partition("\n\n")[0]
         return
-    bases = [ast.unparse(base) for base in node.bases]
+    bases = [ast.unparse(base).replace("Mixin[T]", "Mixin") for base in node.bases]
     inlined = [base for base in bases if base.startswith("_") or base.endswith("Mixin")]
     members = definitions(*(known[base] for base in inlined), node)
     if node.name in RETURNED:
