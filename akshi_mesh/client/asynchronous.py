@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
 from akshi_mesh.api.connection import Place, Suspending
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.client.batch.api import MapOptions, MapResult
-from akshi_mesh.client.fan_out import request_each
 from akshi_mesh.client.files import Files
 from akshi_mesh.client.handles import AsyncTaskHandle, send_task
 from akshi_mesh.client.journals import AsyncJournalMixin
@@ -252,6 +251,8 @@ class AsyncClient(AsyncJournalMixin):
         Raises:
             NotFound: No node matches.
         """
+        from akshi_mesh.client.fan_out import request_each
+
         return await request_each(
             self._requests, agent, data, returns=returns, wait_s=wait_s, options=options
         )
