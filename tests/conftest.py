@@ -189,6 +189,12 @@ def pytest_xdist_auto_num_workers() -> int:
 _NO_TOOLCHAIN = re.compile(r": make \w+$|is not installed on this machine")
 
 
+def pytest_runtest_logreport(report: pytest.TestReport) -> None:
+    """Name a worker's failure at once, because the summary may be half an hour away."""
+    if report.failed and hasattr(report, "node"):
+        print(f"\nfailed: {report.nodeid}", flush=True)
+
+
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     """Name the slowest files, and sum up the skipped tests."""
     for line in (*_slowest_files(terminalreporter.stats), *_skipped(terminalreporter.stats)):
