@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import atexit
+import gc
 from typing import TYPE_CHECKING, Any
 
 from akshi_mesh.feature import HAS_ASSISTANT
@@ -14,6 +16,7 @@ if TYPE_CHECKING:
 def call_offline(*arguments: Any) -> Any:
     from akshi_mesh.context import stopped_node
 
+    atexit.unregister(gc.freeze)  # the last collection closes the search indexes; see `main.py`
     return stopped_node.call_offline(home_hooks(), *arguments, upgrade=_upgrade)
 
 

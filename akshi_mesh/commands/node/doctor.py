@@ -20,8 +20,7 @@ from akshi_mesh.cli.peer_rows import describe_peer, gap_hints, older_release, re
 from akshi_mesh.cli.session import Session, print_report
 from akshi_mesh.commands.node.present_status import present_status
 from akshi_mesh.errors import OperatorError, Refused
-from akshi_mesh.features.inference.checks import findings as model_findings
-from akshi_mesh.features.node import network_checks, operations
+from akshi_mesh.features.node import operations
 from akshi_mesh.features.node.machine_checks import (
     TIME_FORMAT,
     check_advisories,
@@ -37,8 +36,6 @@ from akshi_mesh.process.home import shared_cache
 from identity.errors import AkshiError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from akshi_mesh.api.shapes import AgentInfo, Finding, PeerInfo
     from akshi_mesh.config.model import Config
     from akshi_mesh.features.node.operations import IsolationInfo
@@ -106,6 +103,9 @@ def apparmor(session: Session) -> None:
 
 
 def _findings(session: Session) -> "Iterator[Finding]":
+    from akshi_mesh.features.inference.checks import findings as model_findings
+    from akshi_mesh.features.node import network_checks
+
     yield from check_program()
     yield run_check("home", lambda: _checked(session))
     if session.home.exists:
@@ -275,6 +275,7 @@ def _tier_findings(tiers: "Sequence[IsolationInfo]") -> "Iterator[Finding]":
 
 def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
     from akshi_mesh.client import NoNode
+    from akshi_mesh.features.node import network_checks
 
     if not session.home.exists:
         return
@@ -358,6 +359,7 @@ def _agent(agent: "AgentInfo") -> "Iterator[Finding]":
 
 
 def _brokers(session: Session) -> "Iterator[Finding]":
+    from akshi_mesh.features.node import network_checks
     from akshi_mesh.features.peers.operations import brokers
 
     try:

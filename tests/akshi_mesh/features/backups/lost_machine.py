@@ -65,7 +65,7 @@ class LostMachine:
             for name in files:
                 write(staged.path / name.format(described["folders"][0]["stored"]), "hostile")
             (staged.path / "backup.json").write_text(json.dumps(described))
-            return installing.install(self.new, staged, RestoreOptions(**options))
+            return installing.install(home_hooks(), self.new, staged, RestoreOptions(**options))
 
     def granted(self):
         agents = load_config(None, home=self.new.path).agents
