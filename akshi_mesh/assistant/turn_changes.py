@@ -15,6 +15,7 @@ change starts as `made`. A change that an undo could not revert is `refused`, un
 Each row stores the change's confirmation, so that the owner gets it after a crash, even if the task
 never runs again. Changes are added through `akshi_mesh.assistant.undoable_turns`.
 """
+# ruff: noqa: S608 - only constants are interpolated into SQL
 
 import json
 from dataclasses import asdict, dataclass
@@ -24,6 +25,7 @@ from sandbox.assistant.rules.undoable import ShownSize
 from sandbox.capabilities.confirmations import UndoableChange
 from sandbox.ports import TaskRun
 from sync.storage.database import Database
+from sync.tasks.fragments import AFTER_MESSAGE_DELETED, DELETED_MESSAGE_TASK, is_unfinished
 
 TURNS_MAX: Final = 100  # how many of an agent's latest turns can be undone
 IRREVERSIBLE: Final = "null"
@@ -43,18 +45,18 @@ CREATE TABLE IF NOT EXISTS turn_changes (
     other TEXT                  -- JSON: a `FactRecord`, or `IRREVERSIBLE`
 ) STRICT
 """,
-    """
-CREATE TRIGGER IF NOT EXISTS turn_changes_purged AFTER DELETE ON conversation_messages
-BEGIN DELETE FROM turn_changes WHERE task_id = old.task_id; END
+    f"""
+CREATE TRIGGER IF NOT EXISTS turn_changes_purged {AFTER_MESSAGE_DELETED}
+BEGIN DELETE FROM turn_changes WHERE task_id = {DELETED_MESSAGE_TASK}; END
 """,
     "CREATE INDEX IF NOT EXISTS turn_changes_by ON turn_changes (task_id)",
 )
 # An unfinished task keeps its rows, because its limit needs them.
-_FORGET_OLD: Final = """
+_FORGET_OLD: Final = f"""
 DELETE FROM turn_changes WHERE task_id IN (
     SELECT task_id FROM turn_changes WHERE agent = ?
     GROUP BY task_id ORDER BY max(id) DESC LIMIT -1 OFFSET ?
-) AND NOT EXISTS (SELECT 1 FROM tasks_received WHERE id = task_id AND finished_ms IS NULL)
+) AND NOT {is_unfinished("task_id")}
 """
 State = Literal["pending", "made", "refused", "undoing", "undone"]
 

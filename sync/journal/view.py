@@ -34,6 +34,12 @@ READ_MAX: Final = 1_000  # entries per read; continue from the last cursor for m
 SCANNED_MAX: Final = 20_000  # entries that `matching` examines per page: about 0.2 s
 AHEAD_MAX: Final = 10_000  # future-dated entries that `not_due` examines; takes a few ms
 BLANK: Final = Entry(0, bytes(NONCE_BYTES), "", "", "")
+# A subquery for other packages to join. It takes an author and a journal's name, and has a row for
+# each log of the other authors. `ever_shown` counts the log's entries, including the removed ones.
+OTHERS_LOGS: Final = (
+    "(SELECT key, visible - missing - withheld + removed AS ever_shown FROM journal_logs"
+    " WHERE author <> ? AND journal = (SELECT id FROM journal_names WHERE name = ?))"
+)
 _COLUMNS: Final = "e.time, l.key, l.author, l.epoch, e.seq, e.data"
 _Row = tuple[Any, ...]  # with `_COLUMNS`
 

@@ -1,8 +1,9 @@
 """Store what an assistant keeps with a conversation: each turn's tool calls, and its notes.
 
 Both are opaque text, stored under the task that wrote them. They can only be read while that task
-has a row in `conversation_messages`, because the conversation's label then includes the task's.
+has a message in the conversation, because the conversation's label then includes the task's.
 """
+# ruff: noqa: S608 - only constants are interpolated into SQL
 
 import json
 from collections.abc import Callable, Container
@@ -15,7 +16,9 @@ from sandbox.ports import TaskRun
 from sync.storage.database import Database
 from sync.tasks.conversations import UNAPPROVED, UNFINISHED
 from sync.tasks.dialogue import client_history
+from sync.tasks.fragments import MESSAGES
 from sync.tasks.rows import ReceivedTask
+from sync.tasks.transcripts import message_json, turn_times
 
 HISTORY_BYTES_MAX: Final = 2 * TURN_BYTES_MAX  # per prompt; older turns keep only their text
 # More than a prompt holds, so that a turn can be summarized before it falls out.
@@ -80,7 +83,7 @@ class HistoryStore:
     def tool_history(self, task: TaskRun) -> dict[str, str]:
         rows = self.database.rows(
             "SELECT message ->> 'messageId', task_id, octet_length(messages)"
-            " FROM conversation_messages AS earlier JOIN tool_history USING (task_id)"
+            f" FROM {MESSAGES} AS earlier JOIN tool_history USING (task_id)"
             " WHERE key = ? AND kind = 'task' ORDER BY earlier.number DESC",
             (self._key(task),),
         )
@@ -103,13 +106,7 @@ class HistoryStore:
 
     @refuse_without_storage()
     def message_times(self, task: TaskRun) -> dict[str, int]:
-        # A message is stored when its task ends, so the task's own time is used while it is known.
-        rows = self.database.rows(
-            "SELECT min(said.number), coalesce(created_ms, min(at_ms))"
-            " FROM conversation_messages AS said LEFT JOIN tasks_received ON id = task_id"
-            " WHERE key = ? GROUP BY task_id",
-            (self._key(task),),
-        )
+        rows = turn_times(self.database, self._key(task))
         times = {str(number): at_ms for number, at_ms in rows}
         received = self.received(task.id)
         return times if received is None else times | {"current": received.created_ms}
@@ -118,7 +115,7 @@ class HistoryStore:
     def wait_for_earlier_turns_ms(self, task: TaskRun) -> int:
         rows = self.database.rows(
             "SELECT task_id FROM tool_history WHERE conversation = ?1 AND task_id != ?2"
-            " AND task_id NOT IN (SELECT task_id FROM conversation_messages WHERE key = ?1)",
+            f" AND task_id NOT IN (SELECT task_id FROM {MESSAGES} WHERE key = ?1)",
             (self._key(task), task.id),
         )
         others = (self.received(task_id) for (task_id,) in rows)
@@ -145,7 +142,7 @@ class HistoryStore:
         """Describe a conversation's messages, oldest first. See docs/spec/agent-abi.md."""
         rows = self.database.rows(
             "SELECT said.number, message ->> 'messageId', octet_length(message), kind,"
-            " said.task_id, octet_length(messages) FROM conversation_messages AS said"
+            f" said.task_id, octet_length(messages) FROM {MESSAGES} AS said"
             " LEFT JOIN tool_history AS calls ON calls.task_id = said.task_id"
             " AND conversation = key AND kind IN ('task', ?2, ?3)"
             " WHERE key = ?1 ORDER BY said.number DESC",
@@ -175,7 +172,7 @@ class HistoryStore:
         """Return the row number of the newest readable notes, their task's position, and text."""
         row = self.database.row(
             "SELECT notes.number, said.number, text FROM conversation_notes AS notes"
-            " JOIN conversation_messages AS said ON key = conversation"
+            f" JOIN {MESSAGES} AS said ON key = conversation"
             " AND said.task_id = notes.task_id"
             " WHERE conversation = ? ORDER BY notes.number DESC LIMIT 1",
             (key,),
@@ -187,8 +184,7 @@ class HistoryStore:
         return str(self.database.value(sql, (task_id,)))
 
     def _message(self, number: int) -> object:
-        sql = "SELECT message FROM conversation_messages WHERE number = ?"
-        return json.loads(self.database.value(sql, (number,)))
+        return json.loads(message_json(self.database, number))
 
     def _key(self, task: TaskRun) -> bytes | None:
         """Return the database key of the conversation that `task` belongs to.

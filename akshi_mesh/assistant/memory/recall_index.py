@@ -22,15 +22,15 @@ from sandbox.rules.origins import UNTYPED
 from sync.storage.database import WAL_BYTES_KEPT, Database
 from sync.tasks.conversations import TASK_ID, received_key
 from sync.tasks.delegated import is_delegated_name
+from sync.tasks.fragments import CONVERSATIONS
 from sync.tasks.messages import joined_text
+from sync.tasks.transcripts import has_message_with, last_changes, spoken_messages
 
 FILE_NAME: Final = "search-conversations-1.db"  # `fsck --repair` deletes search-*.db
 MATCHES_MAX: Final = 300  # messages per term; a word that is in more of them says little
 RESCORED_MAX: Final = 40  # the best messages, which are then checked for all terms
 SCORE_SHARE_MIN: Final = 0.3  # of the best score; weaker matches only distract a model
 PREFIX_CHARS: Final = 4  # prefixes of other lengths have no index, and so no bounded cost
-_MESSAGES: Final = """SELECT number, at_ms, message FROM conversation_messages
-    WHERE key = ? AND kind IN ('task', 'question', 'reply', 'answer', 'post')"""
 _SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS messages (
         number INTEGER PRIMARY KEY, key BLOB NOT NULL, shelf TEXT NOT NULL, at_ms INTEGER NOT NULL
@@ -91,10 +91,7 @@ class ConversationIndex:
         sql = "SELECT key, max(at_ms), max(number) FROM messages GROUP BY key"
         # A conversation is up to date if its latest time and message number are the same in both.
         indexed = {key: last for key, *last in self._db.rows(sql)}
-        rows = source.rows(
-            "SELECT key, updated_ms, max(number) FROM conversations"
-            " JOIN conversation_messages USING (key) GROUP BY key ORDER BY updated_ms"
-        )
+        rows = last_changes(source)
         stored = {key: last for key, *last in rows if shelf_of(source, key, shelves)}
         changed = [key for key, last in stored.items() if indexed.get(key) != last]
         return [*changed, *(indexed.keys() - stored.keys())]
@@ -102,7 +99,7 @@ class ConversationIndex:
     def update(self, source: Database, key: bytes, shelves: Collection[Shelf]) -> None:
         """Make the index of the conversation `key` agree with node.db."""
         shelf = shelf_of(source, key, shelves)
-        rows = source.rows(_MESSAGES, (key,)) if shelf else []
+        rows = spoken_messages(source, key) if shelf else []
         stored = {(number, at_ms): message for number, at_ms, message in rows}
         indexed = set(self._db.rows("SELECT number, at_ms FROM messages WHERE key = ?", (key,)))
         with self._db.transaction():
@@ -191,7 +188,8 @@ class ConversationIndex:
 def shelf_of(source: Database, key: bytes, shelves: Collection[Shelf]) -> Shelf | None:
     """Return the shelf of a conversation, or None if it belongs on none of `shelves`."""
     row = source.row(
-        "SELECT agent, peer, context_id FROM conversations LEFT JOIN recall_purges USING (agent)"
+        f"SELECT agent, peer, context_id FROM {CONVERSATIONS}"  # noqa: S608 - a constant
+        " LEFT JOIN recall_purges USING (agent)"
         " WHERE key = ? AND updated_ms > coalesce(until_ms, -1)",
         (key,),
     )
@@ -203,6 +201,5 @@ def shelf_of(source: Database, key: bytes, shelves: Collection[Shelf]) -> Shelf 
     if shelf not in shelves or key != received_key(device, agent, name) or is_delegated_name(name):
         return None
     # A scheduled run's own conversation is named after its task, and has text that nobody typed.
-    sql = "SELECT 1 FROM conversation_messages WHERE key = ? AND instr(message, ?)"
-    is_scheduled_run = TASK_ID.fullmatch(name) and source.value(sql, (key, _UNTYPED_JSON))
+    is_scheduled_run = TASK_ID.fullmatch(name) and has_message_with(source, key, _UNTYPED_JSON)
     return None if is_scheduled_run else shelf

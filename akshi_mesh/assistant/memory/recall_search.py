@@ -1,13 +1,12 @@
 """Select the passages and private facts for a query, few enough for a small context window."""
 
-import json
 import re
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta, tzinfo
 from itertools import islice, pairwise
-from typing import Final, NamedTuple
+from typing import Final
 
 from akshi_mesh.assistant.memory.recall_index import (
     ConversationIndex,
@@ -21,6 +20,7 @@ from sandbox.builtin.documents.words import terms_of, words_of
 from sandbox.formats.plain_text import truncate
 from sandbox.formats.schedule_words import WEEKDAYS
 from sync.storage.database import Database
+from sync.tasks.transcripts import TranscriptRow, messages_by
 
 PASSAGES_MAX: Final = 4  # of up to 1,000 characters each
 DAY_PASSAGES_MAX: Final = 3  # keeps a place for another day, since people misremember dates
@@ -32,22 +32,6 @@ _YESTERDAY: Final = (
     "أمس אתמול कल kemarin 昨天 昨日 어제 เมื่อวาน"
 )
 _ISO_DATE: Final = re.compile(r"2\d{3}-\d\d-\d\d", re.ASCII)
-# A turn is left out if a lost device wrote it into another device's conversation.
-_PASSAGE: Final = """
-    SELECT said.number, task_id, kind, at_ms, said.message FROM conversation_messages AS said
-    LEFT JOIN tasks_received AS task ON task.id = task_id
-    WHERE key = ?1 AND said.number IN (SELECT value FROM json_each(?2))
-    AND (peer IS NULL OR peer IN (SELECT unhex(value) FROM json_each(?3))) ORDER BY said.number"""
-
-
-class _Row(NamedTuple):
-    """A result of `_PASSAGE`."""
-
-    number: int
-    task_id: bytes
-    kind: str
-    at_ms: int
-    message: str
 
 
 def days_in(query: str, today: date) -> tuple[date, date] | None:
@@ -120,7 +104,6 @@ class RecallQuery:
         passages from that period come first. No message appears twice.
         """
         shown: set[int] = set()
-        authors_json = json.dumps([key.hex() for key in authors])
 
         def read(hits: Sequence[int]) -> Iterator[dict[str, object]]:
             for hit in hits:
@@ -130,8 +113,9 @@ class RecallQuery:
                 # The text comes from node.db, so the index cannot bring back a deleted message.
                 if shelf_of(source, key, shelves) is None:
                     continue
-                unseen = json.dumps([number for number in numbers if number not in shown])
-                rows = [_Row(*row) for row in source.rows(_PASSAGE, (key, unseen, authors_json))]
+                unseen = [number for number in numbers if number not in shown]
+                # A turn is left out if a lost device wrote it into another device's conversation.
+                rows = messages_by(source, key, unseen, authors)
                 if found := next((row for row in rows if row.number == hit), None):
                     shown.update(numbers)
                     yield self._passage(rows, hit=found)
@@ -142,7 +126,7 @@ class RecallQuery:
         passages = list(islice(read(ranking.extra), DAY_PASSAGES_MAX))
         return [*passages, *islice(read(ranking.matches), PASSAGES_MAX - len(passages))]
 
-    def _passage(self, rows: Sequence[_Row], *, hit: _Row) -> dict[str, object]:
+    def _passage(self, rows: Sequence[TranscriptRow], *, hit: TranscriptRow) -> dict[str, object]:
         messages = [
             {
                 "role": "user" if row.kind in ("task", "reply") else "assistant",

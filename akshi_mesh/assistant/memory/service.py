@@ -1,4 +1,5 @@
 """The tables of assistants' memory, and the owner's access to the stored facts."""
+# ruff: noqa: S608 - only constants are interpolated into SQL
 
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, replace
@@ -16,6 +17,15 @@ from identity.keys import Did
 from sandbox.assistant.ports import own_ports
 from sandbox.formats.plain_text import truncate
 from sync.storage.database import Database
+from sync.tasks.fragments import (
+    AFTER_CONVERSATION_DELETED,
+    AFTER_MESSAGE_DELETED,
+    AFTER_RECEIVED_TASK_ENDED,
+    DELETED_CONVERSATION_KEY,
+    DELETED_MESSAGE_KEY,
+    DELETED_MESSAGE_TASK,
+    ENDED_TASK,
+)
 
 if TYPE_CHECKING:
     from akshi_mesh.assistant.memory.adding import FactAdder
@@ -53,9 +63,10 @@ CREATE TABLE IF NOT EXISTS tool_history (
 """,
     "CREATE INDEX IF NOT EXISTS tool_history_of ON tool_history (agent, number)",
     "CREATE INDEX IF NOT EXISTS tool_history_in ON tool_history (conversation)",
-    """
-CREATE TRIGGER IF NOT EXISTS tool_history_purged AFTER DELETE ON conversation_messages
-BEGIN DELETE FROM tool_history WHERE task_id = old.task_id AND conversation = old.key; END
+    f"""
+CREATE TRIGGER IF NOT EXISTS tool_history_purged {AFTER_MESSAGE_DELETED}
+BEGIN DELETE FROM tool_history WHERE task_id = {DELETED_MESSAGE_TASK} \
+AND conversation = {DELETED_MESSAGE_KEY}; END
 """,
     """
 CREATE TABLE IF NOT EXISTS conversation_notes (
@@ -68,9 +79,10 @@ CREATE TABLE IF NOT EXISTS conversation_notes (
 """,
     "CREATE INDEX IF NOT EXISTS conversation_notes_in ON conversation_notes (conversation)",
     "CREATE INDEX IF NOT EXISTS conversation_notes_of ON conversation_notes (agent, number)",
-    """
-CREATE TRIGGER IF NOT EXISTS conversation_notes_purged AFTER DELETE ON conversation_messages
-BEGIN DELETE FROM conversation_notes WHERE task_id = old.task_id AND conversation = old.key; END
+    f"""
+CREATE TRIGGER IF NOT EXISTS conversation_notes_purged {AFTER_MESSAGE_DELETED}
+BEGIN DELETE FROM conversation_notes WHERE task_id = {DELETED_MESSAGE_TASK} \
+AND conversation = {DELETED_MESSAGE_KEY}; END
 """,
     """
 CREATE TABLE IF NOT EXISTS own_words (
@@ -84,9 +96,9 @@ CREATE TABLE IF NOT EXISTS own_words (
 ) STRICT
 """,
     "CREATE INDEX IF NOT EXISTS own_words_in ON own_words (conversation)",
-    """
-CREATE TRIGGER IF NOT EXISTS own_words_purged AFTER DELETE ON conversations
-BEGIN DELETE FROM own_words WHERE conversation = old.key; END
+    f"""
+CREATE TRIGGER IF NOT EXISTS own_words_purged {AFTER_CONVERSATION_DELETED}
+BEGIN DELETE FROM own_words WHERE conversation = {DELETED_CONVERSATION_KEY}; END
 """,
     """
 CREATE TABLE IF NOT EXISTS task_offers (
@@ -97,9 +109,9 @@ CREATE TABLE IF NOT EXISTS task_offers (
     PRIMARY KEY (task_id, purpose)
 ) STRICT, WITHOUT ROWID
 """,
-    """
-CREATE TRIGGER IF NOT EXISTS task_offers_ended AFTER UPDATE OF finished_ms ON tasks_received
-WHEN new.finished_ms NOT NULL BEGIN DELETE FROM task_offers WHERE task_id = new.id; END
+    f"""
+CREATE TRIGGER IF NOT EXISTS task_offers_ended {AFTER_RECEIVED_TASK_ENDED} \
+BEGIN DELETE FROM task_offers WHERE task_id = {ENDED_TASK}; END
 """,
 )
 
@@ -166,7 +178,7 @@ class MemoryService:
         for table in ("tool_history", "conversation_notes", "note_changes", "turn_changes"):
             if agent not in self.agents() and self.database.has_table(table):
                 with self.database.transaction():
-                    sql = f"DELETE FROM {table} WHERE agent = ?"  # noqa: S608 - a constant name
+                    sql = f"DELETE FROM {table} WHERE agent = ?"
                     self.database.execute(sql, (agent,))
         if agent not in self.agents():
             self.on_purge()

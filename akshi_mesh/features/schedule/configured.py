@@ -21,7 +21,7 @@ from akshi_mesh.features.schedule.clock import DuePlan, Jump, ScheduleClock
 from akshi_mesh.features.schedule.config import ScheduleConfig, agent_of
 from akshi_mesh.features.schedule.due import MODEL_WAIT_MS, occurrence_of
 from akshi_mesh.features.schedule.runs import NewRun, RunTracker
-from sync.journal.view import JournalView
+from sync.journal.view import OTHERS_LOGS, JournalView
 from sync.tasks.device_context import DeviceContext
 
 SCHEMA: Final = (
@@ -214,14 +214,11 @@ class ConfiguredSchedules:
         journal = self.schedules[schedule_id].on_journal
         if journal is None or self.schedules[schedule_id].entries:
             return {}
-        # Removed entries still count. After a fork, a log may show fewer entries than before, and
-        # those are not counted again.
+        # After a fork, a log may show fewer entries than before, and those are not counted again.
         grown = self.database.rows(
-            "SELECT key, visible - missing - withheld + removed - coalesce(entries, 0) AS new"
-            " FROM journal_logs LEFT JOIN schedule_entries ON agent = ? AND log = key"
-            " WHERE author <> ? AND journal = (SELECT id FROM journal_names WHERE name = ?)"
-            " AND new > 0",
-            (schedule_id, self.author_of(agent_of(schedule_id)), journal),
+            f"SELECT key, ever_shown - coalesce(entries, 0) AS new FROM {OTHERS_LOGS}"  # noqa: S608
+            " LEFT JOIN schedule_entries ON agent = ? AND log = key WHERE new > 0",
+            (self.author_of(agent_of(schedule_id)), journal, schedule_id),
         )
         return dict(grown)
 

@@ -12,6 +12,7 @@ from akshi_mesh.features.schedule.due import occurrence_of
 from akshi_mesh.features.schedule.listing import describe_held
 from akshi_mesh.features.schedule.rows import CLOCK_SKIPPED, RESTORED, select, zone_if_known
 from sync.journal.consumers import Consumer, JournalConsumers
+from sync.journal.tables.handled import has_consumer_tables
 from sync.storage.database import Database
 
 # A row means that node.db has lost consumers, so those that seem new at the next start are not.
@@ -43,7 +44,7 @@ def pass_over_due_tasks(database: Database, now_ms: int) -> list[str]:
 def hold_consumers(database: Database) -> list[str]:
     """Make each consumer wait for the owner, in the caller's transaction, and return notes."""
     consumers = JournalConsumers(database)
-    held = consumers.all() if database.has_table("consumers") else []
+    held = consumers.all() if has_consumer_tables(database) else []
     for consumer in held:
         consumers.save(replace(consumer, is_restored=True))
     return list(map(describe_restored, held))

@@ -3,6 +3,7 @@
 `stored_schedules` has the pending schedules. `delivered_reminders` has the same columns, so that
 `delivered.py` can move rows between the two.
 """
+# ruff: noqa: S608 - only constants are interpolated into SQL
 
 import json
 from collections.abc import Iterable, Iterator
@@ -20,6 +21,7 @@ from sandbox.rules.labels import CLEAN, HISTORY, Label
 from sandbox.rules.time_zone import LOCAL, zone_named
 from sync.storage.database import Database
 from sync.tasks.device_context import DeviceContext
+from sync.tasks.fragments import AFTER_CONVERSATION_DELETED, DELETED_CONVERSATION_KEY
 
 _COLUMNS: Final = """
     agent TEXT NOT NULL,
@@ -59,9 +61,9 @@ CREATE TABLE IF NOT EXISTS delivered_reminders (
 ) STRICT
 """,
     "CREATE INDEX IF NOT EXISTS delivered_reminders_of ON delivered_reminders (key)",
-    """
-CREATE TRIGGER IF NOT EXISTS delivered_reminders_purged AFTER DELETE ON conversations BEGIN
-    DELETE FROM delivered_reminders WHERE key = old.key;
+    f"""
+CREATE TRIGGER IF NOT EXISTS delivered_reminders_purged {AFTER_CONVERSATION_DELETED} BEGIN
+    DELETE FROM delivered_reminders WHERE key = {DELETED_CONVERSATION_KEY};
 END
 """,
 )
@@ -188,7 +190,7 @@ def insert(database: Database, schedule: StoredSchedule) -> int:
     }
     columns = ", ".join(row)
     marks = ", ".join("?" for _ in row)
-    sql = f"INSERT INTO stored_schedules ({columns}) VALUES ({marks}) RETURNING number"  # noqa: S608
+    sql = f"INSERT INTO stored_schedules ({columns}) VALUES ({marks}) RETURNING number"
     ((number,),) = database.rows(sql, tuple(row.values()))
     return int(number)
 
@@ -201,7 +203,7 @@ def select(
     table: str = "stored_schedules",
 ) -> Iterator[StoredSchedule]:
     """Yield the schedules that meet an SQL condition, by due time. A `limit` of -1 means all."""
-    sql = f"SELECT number, {COLUMN_NAMES} FROM {table} WHERE {condition}"  # noqa: S608
+    sql = f"SELECT number, {COLUMN_NAMES} FROM {table} WHERE {condition}"
     names = ("number", *COLUMN_NAMES.split(", "))
     for values in database.rows(f"{sql} ORDER BY due_ms LIMIT {limit}", params):
         yield _decode(dict(zip(names, values, strict=True)))

@@ -54,6 +54,7 @@ from sandbox.formats.schedule_words import describe_rule
 from sandbox.rules.journal_grants import rules_for_unattended
 from sync.errors import StorageUnavailable, SubmitRefused
 from sync.journal.consumers import Consumer, JournalConsumers
+from sync.journal.tables.handled import has_consumer_tables
 from sync.storage.database import Database
 
 if TYPE_CHECKING:
@@ -110,7 +111,7 @@ class StoppedSchedules:
     def clear(self, agent: str) -> int:
         """Delete an agent's stored schedules and consumers, and return how many there were."""
         consumers = JournalConsumers(self.database)
-        known = consumers.all() if self.database.has_table("consumers") else []
+        known = consumers.all() if has_consumer_tables(self.database) else []
         names = [consumer.name for consumer in known if agent_of(consumer.schedule) == agent]
         for name in names:
             self._remove_consumer(name)

@@ -67,6 +67,10 @@ class EntryRange(NamedTuple):
     stop: int
 
 
+def has_consumer_tables(database: SqlConnection) -> bool:
+    return database.has_table("consumers")
+
+
 class HandledTable:
     """The progress of all consumers. Change it in a transaction."""
 

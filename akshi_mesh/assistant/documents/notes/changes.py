@@ -6,6 +6,7 @@ A row is `pending` from just before its file is swapped until the outcome is kno
 if the swap did not happen. It is `confirmed` once the owner has been told, and `closed` once it has
 been undone or has turned out to be impossible to undo. An undo has a row only while it is pending.
 """
+# ruff: noqa: S608 - only constants are interpolated into SQL
 
 import json
 from collections.abc import Sequence
@@ -17,6 +18,7 @@ from akshi_mesh.assistant.documents.notes.folder import FolderFile, Swap
 from akshi_mesh.assistant.documents.notes.undoing import Reversal
 from sandbox.assistant.calls.notes import Kind
 from sync.storage.database import Database
+from sync.tasks.fragments import AFTER_MESSAGE_DELETED, DELETED_MESSAGE_TASK, latest_task_of
 
 CHANGES_MAX: Final = 100  # per agent, that can be undone
 TABLES: Final = (
@@ -37,9 +39,9 @@ CREATE TABLE IF NOT EXISTS note_changes (
     state TEXT NOT NULL         -- pending, made, confirmed, or closed to undo
 ) STRICT
 """,
-    """
-CREATE TRIGGER IF NOT EXISTS note_changes_purged AFTER DELETE ON conversation_messages
-BEGIN DELETE FROM note_changes WHERE task_id = old.task_id AND state != 'pending'; END
+    f"""
+CREATE TRIGGER IF NOT EXISTS note_changes_purged {AFTER_MESSAGE_DELETED}
+BEGIN DELETE FROM note_changes WHERE task_id = {DELETED_MESSAGE_TASK} AND state != 'pending'; END
 """,
     "CREATE INDEX IF NOT EXISTS note_changes_by ON note_changes (task_id)",
     *turn_changes.TABLES,
@@ -181,8 +183,7 @@ class ChangeLog:
         Return "" if there is no such change, or if the agent's latest task made it.
         """
         row = self.database.row(
-            "SELECT quote, task_id = (SELECT id FROM tasks_received WHERE agent = ?1"
-            " ORDER BY number DESC LIMIT 1) FROM note_changes WHERE agent = ?1"
+            f"SELECT quote, task_id = {latest_task_of('?1')} FROM note_changes WHERE agent = ?1"
             " AND state != 'closed' AND kind != ?2 ORDER BY id DESC LIMIT 1",
             (agent, _UNDO),
         )
@@ -203,7 +204,7 @@ class ChangeLog:
 
     def _where(self, condition: str, *values: str | bytes | int) -> list[RecordedChange]:
         columns = "id, agent, kind, quote, state, root, below, before, after, reversal"
-        rows = self.database.rows(f"SELECT {columns} FROM note_changes WHERE {condition}", values)  # noqa: S608 - constants
+        rows = self.database.rows(f"SELECT {columns} FROM note_changes WHERE {condition}", values)
         return [
             RecordedChange(
                 change_id,

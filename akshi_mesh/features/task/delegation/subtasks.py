@@ -3,6 +3,7 @@
 delegations              the subtasks that `DelegationWatcher` follows
 delegated_conversations  for each of the owner's conversations, the one it continues per agent
 """
+# ruff: noqa: S608 - only constants are interpolated into SQL
 
 import hashlib
 import json
@@ -22,6 +23,12 @@ from sync.tasks.conversations import POST, sent_conversation, task_ids_of_kind
 from sync.tasks.delegated import delegated_name, is_delegated_name
 from sync.tasks.device_context import DeviceContext
 from sync.tasks.dialogue import compact
+from sync.tasks.fragments import (
+    AFTER_CONVERSATION_DELETED,
+    CONVERSATIONS,
+    DELETED_CONVERSATION_KEY,
+    OPEN_SENT_TASKS,
+)
 from sync.tasks.pools import key_of, node_of
 from sync.tasks.rows import ReceivedTask, SentTask
 from sync.tasks.sender import Origin
@@ -47,9 +54,9 @@ SCHEMA: Final = (
     ) STRICT, WITHOUT ROWID
     """,
     "CREATE INDEX IF NOT EXISTS delegated_conversations_of ON delegated_conversations (key)",
-    """
-    CREATE TRIGGER IF NOT EXISTS delegated_conversations_purged AFTER DELETE ON conversations
-    BEGIN DELETE FROM delegated_conversations WHERE key = old.key; END
+    f"""
+    CREATE TRIGGER IF NOT EXISTS delegated_conversations_purged {AFTER_CONVERSATION_DELETED}
+    BEGIN DELETE FROM delegated_conversations WHERE key = {DELETED_CONVERSATION_KEY}; END
     """,
 )
 
@@ -132,9 +139,9 @@ class Delegations:
         if parent is None or not self._is_owner(task):
             return {}
         rows = self._db.rows(
-            "SELECT subtask, parent FROM delegations JOIN tasks_sent ON id = subtask"
-            " WHERE ended_ms IS NULL AND context_id IN ("
-            "  SELECT context_id FROM delegated_conversations JOIN conversations USING (key)"
+            f"SELECT subtask, parent FROM delegations JOIN {OPEN_SENT_TASKS} ON id = subtask"
+            " WHERE context_id IN ("
+            f"  SELECT context_id FROM delegated_conversations JOIN {CONVERSATIONS} USING (key)"
             "  WHERE parent = ? AND target = coalesce(?, target)) ORDER BY number",
             (parent.conversation_key, target),
         )

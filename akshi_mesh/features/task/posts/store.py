@@ -7,6 +7,7 @@
 The text is only stored in the conversation. A trigger deletes a post's other rows with its message,
 so posts follow the conversation's retention limits and deletion.
 """
+# ruff: noqa: S608 - only constants are interpolated into SQL
 
 import enum
 import hashlib
@@ -31,6 +32,14 @@ from sync.tasks.conversations import (
     StoredMessage,
     account_of_peer,
     received_key,
+)
+from sync.tasks.fragments import (
+    AFTER_MESSAGE_DELETED,
+    CONVERSATIONS,
+    DELETED_MESSAGE_IS_POST,
+    DELETED_MESSAGE_KEY,
+    DELETED_MESSAGE_TASK,
+    MESSAGES,
 )
 from sync.tasks.messages import TITLE_CHARACTERS_MAX, text_parts, timestamp
 
@@ -58,23 +67,24 @@ SCHEMA: Final = (
         PRIMARY KEY (number, peer, kind)
     ) STRICT, WITHOUT ROWID
     """,
-    """
-    CREATE TRIGGER IF NOT EXISTS posts_purged AFTER DELETE ON conversation_messages
-    WHEN old.kind = 'post' BEGIN
+    f"""
+    CREATE TRIGGER IF NOT EXISTS posts_purged {AFTER_MESSAGE_DELETED}
+    WHEN {DELETED_MESSAGE_IS_POST} BEGIN
         DELETE FROM post_outbox
-            WHERE number IN (SELECT number FROM posts WHERE id = old.task_id AND key = old.key);
-        DELETE FROM posts WHERE id = old.task_id AND key = old.key;
+            WHERE number IN (SELECT number FROM posts WHERE id = {DELETED_MESSAGE_TASK} \
+AND key = {DELETED_MESSAGE_KEY});
+        DELETE FROM posts WHERE id = {DELETED_MESSAGE_TASK} AND key = {DELETED_MESSAGE_KEY};
     END
     """,
 )
 TEXT_BYTES_MAX: Final = 48 << 10  # a post travels in one link message
 _CUT_NOTICE: Final = "\n\n(The rest of this message was cut, because it is too long.)"
-_SELECT: Final = """
+_SELECT: Final = f"""
     SELECT posts.number, id, peer, agent, context_id, message, reason, at_ms,
         is_private, is_read, is_silent
-    FROM posts JOIN conversations USING (key)
-    JOIN conversation_messages AS stored ON stored.key = posts.key AND task_id = id
-    WHERE {} ORDER BY posts.number LIMIT {}
+    FROM posts JOIN {CONVERSATIONS} USING (key)
+    JOIN {MESSAGES} AS stored ON stored.key = posts.key AND task_id = id
+    WHERE {{}} ORDER BY posts.number LIMIT {{}}
 """
 
 
