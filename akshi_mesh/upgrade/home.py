@@ -33,7 +33,7 @@ from akshi_mesh.upgrade.old_agents import OldAgent
 from identity.files import replace_file
 from sync.errors import StorageUnavailable
 from sync.storage.database import Database
-from sync.storage.migrations import is_old_home
+from sync.storage.migrations import clear_kept_defaults, is_old_home
 
 _Report = Callable[[Sequence[str]], None]
 
@@ -118,7 +118,7 @@ def _upgrade_data(home: Home, database: Database, files: Sequence[Path], report:
         lines += readers.keep_refusing(database, documents)
         lines += marks.notes_on_services(documents)
         old_agents.record(home, database, marks, documents)
-        database.execute("DELETE FROM kept_defaults")
+        clear_kept_defaults(database)
         report(lines)  # before the commit, since a crash after it would lose them
 
 

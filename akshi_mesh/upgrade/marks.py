@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from sync.storage.database import Database
-from sync.storage.migrations import DECODED_GZIP, SEVEN_FIELDS, SMALL_RESPONSES
+from sync.storage.migrations import DECODED_GZIP, SEVEN_FIELDS, SMALL_RESPONSES, kept_defaults
 
 PARTLY_0_1: Final = "0.1+0.3"
 OF_0_1: Final = ("0.1", PARTLY_0_1)  # the values of `defaults` that select the defaults of 0.1
@@ -28,7 +28,7 @@ class Marks:
 
     def __init__(self, database: Database) -> None:
         self._releases: dict[tuple[str, str], str] = {}
-        for column, name in database.rows("SELECT kind, name FROM kept_defaults"):
+        for column, name in kept_defaults(database):
             kind, _, release = column.partition(" ")
             self._releases[kind, name] = release or PARTLY_0_1
         self.home_release = self._releases.get(("home", ""))

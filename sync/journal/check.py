@@ -8,6 +8,7 @@ If a database page is unreadable, `salvage_journals` copies the other batches to
 because a corrupt file is never written to.
 """
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -258,6 +259,12 @@ def _add_batches(
         if is_erasures(log.name.journal):
             target.tombstones.index(copy, batch.start, batch.entries)
     return copy
+
+
+def entry_counts(database: SqlConnection) -> Counter[bytes]:
+    """Count the entries that are stored of each log, by its key."""
+    sql = "SELECT key, size - missing - erased - withheld FROM journal_logs"
+    return Counter(dict(database.rows(sql)))
 
 
 def kept_membership(database: SqlConnection, node: bytes, *, network: str) -> Membership | None:

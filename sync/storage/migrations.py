@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
 PAGES_A_STEP: Final = 4_096  # pages copied per backup step
 
+REGISTRY_TABLE: Final = "store_tables"
 # Records the expected tables, to distinguish a lost table from one that was never created.
 _TABLES: Final = """CREATE TABLE IF NOT EXISTS store_tables (
     name TEXT PRIMARY KEY, columns TEXT NOT NULL
@@ -615,6 +616,22 @@ def is_old_home(database: "Database") -> bool:
     """Return whether `akshi_mesh/upgrade/` has yet to upgrade the home of this database."""
     sql = "SELECT 1 FROM kept_defaults WHERE kind = ?"
     return database.has_table("kept_defaults") and bool(database.value(sql, (OLD_HOME,)))
+
+
+def kept_defaults(database: "Database") -> list[tuple[str, str]]:
+    """Return the kind and name of each mark that says who keeps an old default."""
+    return database.rows("SELECT kind, name FROM kept_defaults")
+
+
+def clear_kept_defaults(database: "Database") -> None:
+    """Delete all marks, after which the home no longer counts as old."""
+    database.execute("DELETE FROM kept_defaults")
+
+
+def never_had_table(database: "Database", table: str) -> bool:
+    """Return whether it is certain that `table` never existed, and so was not lost."""
+    sql = "SELECT 1 FROM store_tables WHERE name = ?"
+    return database.has_table(REGISTRY_TABLE) and not database.value(sql, (table,))
 
 
 def copy_into(source: apsw.Connection, path: Path, target: apsw.Connection) -> None:

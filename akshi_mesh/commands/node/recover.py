@@ -1,6 +1,5 @@
 """Add the journal entries of a database that was set aside to the one that has replaced it."""
 
-from collections import Counter
 from collections.abc import Callable
 from contextlib import closing, suppress
 from pathlib import Path
@@ -18,9 +17,10 @@ from akshi_mesh.features.node.salvage import (
 )
 from akshi_mesh.process.home import Home, did_of
 from identity.files import load_trust
-from sync.journal.check import kept_membership, salvage_journals
+from sync.journal.check import entry_counts, kept_membership, salvage_journals
 from sync.journal.merge import MayErase
-from sync.journal.tables.tombstones import OWNER
+from sync.journal.repair_tables import PROGRESS_TABLES
+from sync.journal.tables.tombstones import copy_owner_erasures
 from sync.storage.database import Database
 
 
@@ -74,19 +74,16 @@ def _add_entries(
 ) -> list[Finding]:
     require_journal_columns(old, database)
     with suppress(*GARBLED):  # the tombstones then count as missing entries
-        sql = "SELECT log, seq, journal, eraser FROM erasures WHERE eraser = ? AND source = x''"
-        for row in old.rows(sql, (OWNER,)):
-            sql = "INSERT OR IGNORE INTO erasures (log, seq, journal, eraser) VALUES (?, ?, ?, ?)"
-            database.execute(sql, row)
+        copy_owner_erasures(old, database)
     sql = "SELECT journal FROM journal_removals WHERE is_dropped"
     removed = [name for (name,) in database.rows(sql)]
     findings = [
         warned(f"journal {name}", "skipped, because you removed it and have not refetched it", "")
         for name in removed
     ]
-    before = _entry_counts(database)
+    before = entry_counts(database)
     found = salvage_journals(old, database, network=network, skipped=removed, may_erase=may_erase)
-    added = _entry_counts(database) - before
+    added = entry_counts(database) - before
     for log in found.shown:
         why = f"{added[log.log]} entries added"
         if log.lost:
@@ -100,10 +97,5 @@ def _add_entries(
                 on_recovery(old, database, added.keys())
             except GARBLED as damage:
                 findings.append(lost(what, str(damage)))
-        findings += take_precautions(hooks, database, {"consumer_handled"})
+        findings += take_precautions(hooks, database, set(PROGRESS_TABLES))
     return findings or [passed("recovery", f"{old.path} has no journals")]
-
-
-def _entry_counts(database: Database) -> Counter[bytes]:
-    sql = "SELECT key, size - missing - erased - withheld FROM journal_logs"
-    return Counter(dict(database.rows(sql)))

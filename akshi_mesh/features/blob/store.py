@@ -20,6 +20,7 @@ from identity.cid import wasm_cid
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.pacing.rate import settle
 from sync.storage.database import Database
+from sync.tasks.joins import RECEIVED_ACTIVITY, SENT_ACTIVITY
 
 SCHEMA: Final = (
     """
@@ -72,13 +73,12 @@ _FETCH_AGE: Final = "age_ms + iif(boot = ?1, ?2 - boot_ms, 0)"
 OVERLAP_BYTES: Final = 32 << 10  # more than the longest encoding of a secret
 REMOVED_AT_ONCE: Final = 16  # chunks deleted per event loop step
 # NULL if no task references the blob. True if such a task, or its peer, still needs it.
-_NEEDS: Final = """
-    SELECT max(needs) FROM (
-        SELECT ended_ms IS NULL AS needs
-            FROM blob_holders JOIN tasks_sent ON id = holder WHERE blob = ?1
-        UNION ALL SELECT finished_ms IS NULL OR outbox IS NOT NULL
-            FROM blob_holders JOIN tasks_received ON id = holder WHERE blob = ?1)
-"""
+_NEEDS: Final = f"""
+    SELECT max(is_active) FROM (
+        SELECT is_active FROM blob_holders JOIN {SENT_ACTIVITY} ON id = holder WHERE blob = ?1
+        UNION ALL
+        SELECT is_active FROM blob_holders JOIN {RECEIVED_ACTIVITY} ON id = holder WHERE blob = ?1)
+"""  # noqa: S608 - constants
 
 
 @dataclass(eq=False, repr=False)

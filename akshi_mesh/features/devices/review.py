@@ -32,19 +32,11 @@ from sandbox.pacing.signal import Signal
 from sync.tasks.conversations import has_messages, received_key
 from sync.tasks.device_context import DeviceContext
 from sync.tasks.rows import read_provenance
+from sync.tasks.usage import conversations_used_by
 
 ANSWER_S: Final = 20.0  # a device scans its audit log for the answer
 RESEND_S: Final = 2.0  # a request is lost if its link is full or is being replaced
 REQUESTS_MAX: Final = 64  # unanswered requests from other devices; they ask again
-# A chain names the device if one of its tasks reached the agent through another agent.
-_USED: Final = """
-SELECT peer, agent, chain, IFNULL(context_id, lower(hex(id))) AS name, context_id IS NOT NULL,
-    COUNT(*), MAX(created_ms) AS last_ms
-FROM tasks_received
-WHERE (peer = ? OR instr(chain, ?) > 0)
-    AND (context_id IS NOT NULL OR instr(?, ' ' || agent || ' '))
-GROUP BY peer, agent, chain, name ORDER BY last_ms DESC
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,8 +174,8 @@ class DeviceReviews:
 
     def _conversations(self, key: bytes) -> Iterator[_UsedConversation]:
         """Yield the named conversations and the workspaces that the device used, newest first."""
-        coding = " ".join(name for name, spec in self.node.agents.items() if spec.workspace)
-        rows = self.node.database.rows(_USED, (key, str(Did(key)), f" {coding} "))
+        coding = [name for name, spec in self.node.agents.items() if spec.workspace]
+        rows = conversations_used_by(self.node.database, key, unnamed_of=coding)
         for peer, agent, provenance, name, is_named, tasks, last_ms in rows:
             chain, _ = read_provenance(provenance)
             named = None if chain else DeviceContext.parse(name)

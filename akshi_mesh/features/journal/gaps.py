@@ -23,24 +23,16 @@ from sync.journal.engine import JournalEngine
 from sync.journal.erasures import DAILY_MAX
 from sync.journal.quota import RAISE_QUOTA, describe_quota
 from sync.journal.remedies import Remedy
+from sync.journal.tables.differences import forget_acknowledged_differences
+from sync.journal.tables.holes import INCOMPLETE_LOGS, count_absent_since
 from sync.journal.view import AHEAD_MAX, JournalView
 from sync.storage.database import Database
 
 LOSS_SHOWN_MS: Final = 30 * DAY_MS  # long enough for a monthly look at an unattended node
 _UNSET: Final = "remove {} from [[journals]] on this node, then: akshi-node reload"
 _SPARE: Final = _UNSET.format("keep_unsynced = false")
-_INCOMPLETE: Final = (
-    "WHERE (missing OR withheld) AND journal = (SELECT id FROM journal_names WHERE name = ?)"
-)
 # A new gap can only open beyond the size that its log had when the owner acknowledged the others.
-_UNACKNOWLEDGED: Final = f"""
-SELECT total(max(0, removed - known_removed)), total(
-    (SELECT total(max(0, stop - max(start, first))) FROM journal_holes WHERE log = l.id)
-    + (SELECT count(*) FROM journal_tombstones WHERE log = l.id AND seq >= first AND NOT is_erased))
-FROM (SELECT id, journal_logs.removed, coalesce(known.removed, 0) AS known_removed,
-    max(journal_logs.removed, coalesce(known.size, 0)) AS first
-    FROM journal_logs LEFT JOIN journal_known_gaps known USING (key) {_INCOMPLETE}) l
-"""  # noqa: S608 - a constant
+_UNACKNOWLEDGED: Final = count_absent_since("journal_known_gaps")
 
 
 @dataclass(eq=False, repr=False)
@@ -119,9 +111,8 @@ class JournalGaps:
     def acknowledge(self, journal: str) -> int:
         """Stop reporting the journal's present holes and losses, and count the missing entries."""
         with self.database.transaction():
-            logs = f"SELECT key, size, removed FROM journal_logs {_INCOMPLETE}"  # noqa: S608
             for sql in (
-                f"REPLACE INTO journal_known_gaps {logs}",
+                f"REPLACE INTO journal_known_gaps {INCOMPLETE_LOGS}",
                 "UPDATE journal_removals SET lost = 0, is_dropped = 0 WHERE journal = ?",
                 "DELETE FROM journal_late WHERE journal = ?",
             ):
@@ -130,12 +121,9 @@ class JournalGaps:
 
     def forget_acknowledgments(self, journal: str) -> None:
         """Report the journal's holes and differences again. This needs a transaction."""
-        logs = f"SELECT key FROM journal_logs {_INCOMPLETE}"  # noqa: S608
-        for sql in (
-            f"DELETE FROM journal_known_gaps WHERE key IN ({logs})",  # noqa: S608
-            "DELETE FROM acknowledged_differences WHERE journal = ?",
-        ):
-            self.database.execute(sql, (journal,))
+        sql = f"DELETE FROM journal_known_gaps WHERE key IN (SELECT key FROM ({INCOMPLETE_LOGS}))"  # noqa: S608
+        self.database.execute(sql, (journal,))
+        forget_acknowledged_differences(self.database, journal)
 
     def removed(self, journal: str) -> Iterator[JournalGap]:
         """Describe the entries that this node removed, unless its `keep` accounts for them."""

@@ -26,38 +26,31 @@ from identity.files import flush_path
 from identity.log_counter import counter_path
 from sync.errors import DatabaseDamaged
 from sync.journal.check import UNREADABLE, JournalCheck, LogCheck, check_journals, salvage_journals
+from sync.journal.repair_tables import (
+    CATALOG_TABLES,
+    OPTIONAL_TABLES,
+    PLAIN_TABLES,
+    SIGNED_TABLES,
+    is_optional_column,
+)
 from sync.record_tables import discard_index
 from sync.storage import log_link
 from sync.storage.database import Database
 from sync.storage.lost_schema import copy_tables
-from sync.storage.migrations import FORMAT, OLD_HOME_FORMAT_MAX, mark_old_home
+from sync.storage.migrations import (
+    FORMAT,
+    OLD_HOME_FORMAT_MAX,
+    REGISTRY_TABLE,
+    mark_old_home,
+    never_had_table,
+)
 from sync.storage.raw_pages import RawPages
 
 GARBLED: Final = (*UNREADABLE, apsw.Error)  # disk failures are other `StoreError`s
-_SIGNED_TABLES: Final = ("journal_entries", "journal_checkpoints", "journal_subtrees")
-# `salvage_journals` rebuilds the other journal tables, which describe the stored logs.
-_PLAIN_TABLES: Final = (
-    "journal_unsealed",
-    "journal_staged",
-    "journal_committed",
-    "journal_removals",
-    "journal_late",
-    "journal_known_gaps",
-    "journal_peers",
-    "journal_relayed",
-)
-# Earlier releases did not have these tables, and journals can be verified without them.
-_OPTIONAL_TABLES = (
-    *("journal_records", "journal_record_feeds", "journal_record_runs"),
-    *("journal_record_indexes", "journal_record_keys"),
-    *("journal_patches", "journal_patches_hidden"),
-    *("journal_handed_over", "journal_members", "journal_removals", "journal_relayed"),
-    *("journal_arrivals", "journal_feed_runs", "journal_withdrawals", "journal_returns"),
-    *("journal_files", "journal_file_usage", "journal_file_backlog"),
-    *("journal_file_holders", "journal_file_peers", "journal_file_removals"),
-    *("journal_marks", "journal_late", "journal_known_gaps"),
-    *("journal_tombstones", "journal_confirmations", "journal_peers"),
-)
+# The journal feature's own tables, which earlier releases did not have.
+_FEATURE_TABLES: Final = ("journal_removals", "journal_late", "journal_known_gaps")
+_PLAIN_TABLES: Final = (*PLAIN_TABLES, *_FEATURE_TABLES)
+_OPTIONAL_TABLES: Final = (*OPTIONAL_TABLES, *_FEATURE_TABLES, "journal_handed_over")
 
 
 def salvage(
@@ -75,7 +68,7 @@ def salvage(
         _delete(fresh_path)
     fresh = Database.open(str(fresh_path), schemas=schemas)
     with closing(fresh), fresh.transaction(fsync=True):
-        tables = [table for table in _tables(fresh) if table not in _SIGNED_TABLES]
+        tables = [table for table in _tables(fresh) if table not in SIGNED_TABLES]
         incomplete: set[str] = set()
         if journals is None:
             tables = [
@@ -88,7 +81,7 @@ def salvage(
                     incomplete, journals = _copy_rows(gathered, fresh, tables, network)
                 incomplete |= not_found.intersection(tables)
                 unverified = set(tables)
-                if not_found.intersection(("journal_names", "journal_logs")):
+                if not_found.intersection(CATALOG_TABLES):
                     journals.append(lost("journals", "some may be lost; peers may have them"))
         discard_index(fresh)  # no signature covers it
         findings = [_describe(fresh, table, incomplete, unverified) for table in tables]
@@ -207,7 +200,7 @@ def _copy_rows(
 
 def _tables(database: Database) -> list[str]:
     names = database.rows("SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY rowid")
-    return [name for (name,) in names if not name.startswith(("sqlite_", "store_tables"))]
+    return [name for (name,) in names if not name.startswith(("sqlite_", REGISTRY_TABLE))]
 
 
 def _copy_table(damaged: Database, fresh: Database, table: str) -> bool:
@@ -221,8 +214,7 @@ def _copy_table(damaged: Database, fresh: Database, table: str) -> bool:
         column for column in fresh.rows(f"PRAGMA table_info({quoted})") if column[1] in there
     ]
     if not columns:
-        sql = "SELECT 1 FROM store_tables WHERE name = ?"  # the tables that ever existed
-        return damaged.has_table("store_tables") and not damaged.value(sql, (table,))
+        return never_had_table(damaged, table)
     # In `table_info`, field 1 is the column's name and field 5 its position in the primary key.
     key = [
         f'"{column[1]}"' for column in sorted(columns, key=lambda column: column[5]) if column[5]
@@ -253,9 +245,7 @@ def require_journal_columns(damaged: Database, fresh: Database) -> None:
     lacking = set(fresh.rows(columns)) - set(damaged.rows(columns))
     there = {table for table, _ in damaged.rows(columns)}
     lacking = {pair for pair in lacking if pair[0] in there or pair[0] not in _OPTIONAL_TABLES}
-    lacking.discard(("journal_logs", "unsynced_from"))  # added in format 16
-    lacking -= {("journal_logs", "erased"), ("journal_logs", "withheld")}  # in format 18
-    lacking = {pair for pair in lacking if pair[0] != "journal_staged"}  # no log depends on it
+    lacking = {pair for pair in lacking if not is_optional_column(*pair)}
     if lacking:
         table, column = min(lacking)
         raise DatabaseDamaged(damaged.path, f"table {table} has no column {column}")

@@ -139,3 +139,7 @@ def _difference(row: tuple[Any, ...]) -> Difference:
 
 def has_difference_tables(database: SqlConnection) -> bool:
     return database.has_table("peer_differences")
+
+
+def forget_acknowledged_differences(database: SqlConnection, journal: str) -> None:
+    database.execute("DELETE FROM acknowledged_differences WHERE journal = ?", (journal,))

@@ -15,6 +15,11 @@ COUNT_HOLES: Final = (
     "UPDATE journal_logs SET (missing, whole_from) = (SELECT coalesce(sum(stop - start), 0),"
     " coalesce(max(stop), 0) FROM journal_holes WHERE log = ?1) WHERE id = ?1"
 )
+_INCOMPLETE: Final = (
+    "WHERE (missing OR withheld) AND journal = (SELECT id FROM journal_names WHERE name = ?)"
+)
+# This takes a journal's name, and selects each log that lacks entries.
+INCOMPLETE_LOGS: Final = f"SELECT key, size, removed FROM journal_logs {_INCOMPLETE}"  # noqa: S608
 
 
 class HoleTable:
@@ -63,3 +68,18 @@ class HoleTable:
                     (number, log.row, hole.start, bytes(hole.before), hole.end, bytes(hole.after)),
                 )
         self._db.execute(COUNT_HOLES, (log.row,))
+
+
+def count_absent_since(snapshot: str) -> str:
+    """Return a query for the counts of removed and of lacking entries that are new in a journal.
+
+    `snapshot` names a table with earlier rows of `INCOMPLETE_LOGS`. The query takes the journal.
+    """
+    return f"""
+SELECT total(max(0, removed - known_removed)), total(
+    (SELECT total(max(0, stop - max(start, first))) FROM journal_holes WHERE log = l.id)
+    + (SELECT count(*) FROM journal_tombstones WHERE log = l.id AND seq >= first AND NOT is_erased))
+FROM (SELECT id, journal_logs.removed, coalesce(known.removed, 0) AS known_removed,
+    max(journal_logs.removed, coalesce(known.size, 0)) AS first
+    FROM journal_logs LEFT JOIN {snapshot} known USING (key) {_INCOMPLETE}) l
+"""  # noqa: S608 - only constants

@@ -126,3 +126,7 @@ class PendingEntries:
             self._db.execute("DELETE FROM journal_staged WHERE task = ?", (task_id,))
             self._db.execute("DELETE FROM journal_committed WHERE task = ?", (task_id,))
         return Released(entries, is_all=True)
+
+
+def has_pending_tables(database: SqlConnection) -> bool:
+    return database.has_table("journal_unsealed")

@@ -308,3 +308,11 @@ def named_places(records: Sequence[bytes], start: int = 0) -> Iterator[tuple[int
             yield seq, EntryPlace.parse(Entry.parse(data).text)
         except JournalError:
             continue  # the peer that forwarded the record is not at fault
+
+
+def copy_owner_erasures(source: SqlConnection, target: SqlConnection) -> None:
+    """Copy the erasures that this node's owner made locally, which no log holds."""
+    select = "SELECT log, seq, journal, eraser FROM erasures WHERE eraser = ? AND source = x''"
+    insert = "INSERT OR IGNORE INTO erasures (log, seq, journal, eraser) VALUES (?, ?, ?, ?)"
+    for row in source.rows(select, (OWNER,)):
+        target.execute(insert, row)

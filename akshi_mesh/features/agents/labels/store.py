@@ -18,8 +18,10 @@ from akshi_mesh.process.home import Home
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.labels import DATABASE, JOURNAL, LabelStep, TaskLabel
 from sandbox.rules.labels import CLEAN, Label
+from sync.journal.tables.pending import has_pending_tables
 from sync.journal.view import JournalView
 from sync.storage.database import Database
+from sync.tasks.joins import CONVERSATION_TASKS, purge_triggers
 
 _TABLES: Final = (
     """
@@ -39,23 +41,10 @@ CREATE TABLE IF NOT EXISTS store_labels (
 ) STRICT, WITHOUT ROWID
 """,
 )
-_PURGE: Final = """
-CREATE TRIGGER IF NOT EXISTS task_labels_of_{table} AFTER DELETE ON {table} BEGIN
-    DELETE FROM task_labels WHERE task_id = old.{id}
-        AND NOT EXISTS (SELECT 1 FROM tasks_sent WHERE id = old.{id})
-        AND NOT EXISTS (SELECT 1 FROM tasks_received WHERE id = old.{id})
-        AND NOT EXISTS (
-            SELECT 1 FROM conversation_messages
-            WHERE key = task_labels.conversation AND task_id = old.{id}
-        );
-END
-"""
 # Must be created after the task tables, which the triggers refer to.
 LABELS_SCHEMA: Final = (
     *_TABLES,
-    _PURGE.format(table="tasks_sent", id="id"),
-    _PURGE.format(table="tasks_received", id="id"),
-    _PURGE.format(table="conversation_messages", id="task_id"),
+    *purge_triggers("task_labels", task_id="task_id", conversation="conversation"),
 )
 
 
@@ -109,8 +98,8 @@ class LabelStore:
         A task with no stored label counts as having the label `otherwise`.
         """
         rows = self._db.rows(
-            "SELECT DISTINCT label FROM conversation_messages AS message LEFT JOIN task_labels"
-            " ON task_labels.task_id = message.task_id AND conversation = key WHERE key = ?",
+            f"SELECT DISTINCT label FROM {CONVERSATION_TASKS} AS message LEFT JOIN task_labels"  # noqa: S608
+            " ON task_labels.task_id = message.task_id AND conversation = ?1",
             (key,),
         )
         label = CLEAN
@@ -189,7 +178,7 @@ class LabelStore:
         `store` selects which to check. For any other store, the result is False.
         """
         if store == JOURNAL:
-            has_run = self._db.has_table("journal_unsealed")  # a new home has no journals
+            has_run = has_pending_tables(self._db)  # a new home has no journals
             return has_run and bool(JournalView(self._db).authors(agent))
         return store == DATABASE and (home.databases_path / f"{agent}.db").exists()
 

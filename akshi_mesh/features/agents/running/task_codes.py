@@ -30,6 +30,8 @@ from sandbox.runtimes.wasm.compiler import WasmImage
 from sandbox.runtimes.wasm.runtime import PythonImage, WasmRuntime
 from sync.errors import DatabaseDamaged, StorageUnavailable, StoreError
 from sync.storage.database import Database
+from sync.tasks.joins import is_unfinished
+from sync.tasks.usage import begun_tasks, has_begun_task
 
 log = structlog.get_logger()
 
@@ -37,15 +39,7 @@ log = structlog.get_logger()
 PAUSE_S: Final = 1.0
 PAUSE_S_MAX: Final = 600.0
 RUNNER: Final = "runner:"  # followed by a CID, this is the code ID of a tier 2 Python agent
-_BEGUN: Final = """
-    SELECT id, EXISTS (SELECT 1 FROM task_calls WHERE task_id = id) AS has_called
-    FROM tasks_received WHERE agent = ? AND finished_ms IS NULL
-    AND (has_called OR id IN (SELECT task_id FROM tasks_running))
-"""
-_DELETE_ENDED: Final = """
-    DELETE FROM task_codes WHERE NOT EXISTS
-    (SELECT 1 FROM tasks_received WHERE id = task_id AND finished_ms IS NULL)
-"""
+_DELETE_ENDED: Final = f"DELETE FROM task_codes WHERE NOT {is_unfinished('task_id')}"  # noqa: S608
 _DELETE_UNUSED_GRANTS: Final = """
     DELETE FROM code_grants WHERE code NOT IN
     (SELECT code FROM agent_codes UNION ALL SELECT code FROM task_codes)
@@ -206,7 +200,7 @@ class TaskCodes:
         return {*self._pinned.values()} | {
             code
             for agent, code in codes
-            if code and (agent in self._agents or self._database.row(_BEGUN, (agent,)))
+            if code and (agent in self._agents or has_begun_task(self._database, agent))
         }
 
     def code_of(self, agent: str) -> str | None:
@@ -214,7 +208,7 @@ class TaskCodes:
         return None if found is None else str(found)
 
     def _pin(self, agent: str, code: str, waiting: set[bytes]) -> None:
-        for task_id, has_called in self._database.rows(_BEGUN, (agent,)):
+        for task_id, has_called in begun_tasks(self._database, agent):
             if has_called or task_id not in waiting:
                 row = (task_id, code)
                 self._database.execute("INSERT OR IGNORE INTO task_codes VALUES (?, ?)", row)
