@@ -11,6 +11,8 @@ ROOT = Path(__file__).parent.parent
 PACKAGES = ("akshi_mesh", "sandbox", "identity")
 # These indexes are databases of their own, whose tables have everyday names.
 OTHER_DATABASES = ("sync/search.py", "sync/tag_index.py")
+# Each line has a file, and the tables that it still uses directly. The list may only shrink.
+EXCEPTIONS = ROOT / "tests/sync_tables_exceptions.txt"
 FIELDS = ("tasks_running", "tasks_parked")  # the API has fields with the names of these tables
 CREATED = re.compile(r"CREATE (?:VIRTUAL )?(?:TABLE|VIEW) IF NOT EXISTS (\w+)")
 IN_STATEMENT = re.compile(r"\b(?:FROM|JOIN|INTO|UPDATE|TABLE|ON|REFERENCES)\s+(\w+)")
@@ -60,4 +62,7 @@ def test_only_sync_uses_its_tables() -> None:
             if any_table.search(source := path.read_text()):  # parsing is slower
                 file = path.relative_to(ROOT).as_posix()
                 used |= {(file, table) for table in tables_named(source, tables)}
-    assert not used, "move these statements into the module of sync that owns the table"
+    rows = (line.split() for line in EXCEPTIONS.read_text().splitlines())
+    excepted = {(file, table) for file, *names in rows for table in names}
+    assert not used - excepted, "move these statements into the module of sync that owns the table"
+    assert not excepted - used, f"remove these from {EXCEPTIONS.name}"

@@ -3,7 +3,6 @@
 SQLite flattens these subqueries, so a join with one uses the indexes of the table behind it.
 Arguments are names or expressions from the caller's source, never data.
 """
-# ruff: noqa: S608 - only constants are interpolated into SQL
 
 from typing import Final
 
@@ -27,11 +26,6 @@ CREATE TRIGGER IF NOT EXISTS {table}_of_{source} AFTER DELETE ON {source} BEGIN
         );
 END
 """
-
-
-def is_unfinished(task_id: str) -> str:
-    """Return the condition that the column `task_id` names a received task that is unfinished."""
-    return f"EXISTS (SELECT 1 FROM tasks_received WHERE id = {task_id} AND finished_ms IS NULL)"
 
 
 def purge_triggers(table: str, *, task_id: str, conversation: str) -> list[str]:

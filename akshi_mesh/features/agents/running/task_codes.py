@@ -30,7 +30,7 @@ from sandbox.runtimes.wasm.compiler import WasmImage
 from sandbox.runtimes.wasm.runtime import PythonImage, WasmRuntime
 from sync.errors import DatabaseDamaged, StorageUnavailable, StoreError
 from sync.storage.database import Database
-from sync.tasks.joins import is_unfinished
+from sync.tasks.fragments import is_unfinished
 from sync.tasks.usage import begun_tasks, has_begun_task
 
 log = structlog.get_logger()
