@@ -11,8 +11,6 @@ ROOT = Path(__file__).parent.parent
 PACKAGES = ("akshi_mesh", "sandbox", "identity")
 # These indexes are databases of their own, whose tables have everyday names.
 OTHER_DATABASES = ("sync/search.py", "sync/tag_index.py")
-# Each line has a file, and the tables that it still uses directly. The list may only shrink.
-EXCEPTIONS = ROOT / "tests/sync_tables_exceptions.txt"
 FIELDS = ("tasks_running", "tasks_parked")  # the API has fields with the names of these tables
 CREATED = re.compile(r"CREATE (?:VIRTUAL )?(?:TABLE|VIEW) IF NOT EXISTS (\w+)")
 IN_STATEMENT = re.compile(r"\b(?:FROM|JOIN|INTO|UPDATE|TABLE|ON|REFERENCES)\s+(\w+)")
@@ -35,7 +33,7 @@ def tables_of_sync() -> set[str]:
 
 def tables_named(source: str, tables: set[str]) -> set[str]:
     """Return the `tables` that statements use, or that a string names on its own."""
-    found = set()
+    found = set(re.findall(r'has_table\("(\w+)"\)', source))
     for text in strings_in(source):
         found.update(IN_STATEMENT.findall(text))
         if "_" in text and text not in FIELDS:  # "consumers" is also an ordinary word
@@ -62,7 +60,4 @@ def test_only_sync_uses_its_tables() -> None:
             if any_table.search(source := path.read_text()):  # parsing is slower
                 file = path.relative_to(ROOT).as_posix()
                 used |= {(file, table) for table in tables_named(source, tables)}
-    rows = (line.split() for line in EXCEPTIONS.read_text().splitlines())
-    excepted = {(file, table) for file, *names in rows for table in names}
-    assert not used - excepted, "move these statements into the module of sync that owns the table"
-    assert not excepted - used, f"remove these from {EXCEPTIONS.name}"
+    assert not used, "move these statements into the module of sync that owns the table"

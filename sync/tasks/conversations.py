@@ -558,3 +558,7 @@ def has_messages(database: SqlConnection, key: bytes) -> bool:
 def task_ids_of_kind(database: SqlConnection, key: bytes | None, kind: str) -> list[tuple[bytes]]:
     sql = "SELECT task_id FROM conversation_messages WHERE key = ? AND kind = ?"
     return database.rows(sql, (key, kind))
+
+
+def has_conversation_table(database: SqlConnection) -> bool:
+    return database.has_table("conversations")

@@ -5,7 +5,7 @@ The senders keep their own copies of the conversations.
 
 from sync.storage.database import Database
 from sync.tasks import dropped_turns
-from sync.tasks.conversations import ConversationTable
+from sync.tasks.conversations import ConversationTable, has_conversation_table
 
 
 async def erase_history(database: Database, conversations: ConversationTable, agent: str) -> None:
@@ -16,7 +16,7 @@ async def erase_history(database: Database, conversations: ConversationTable, ag
     """
     import trio  # loaded late: commands that only read files need no event loop
 
-    if not database.has_table("conversations"):  # the node has never run
+    if not has_conversation_table(database):  # the node has never run
         return
     database.create(dropped_turns.SCHEMA)  # missing if the node last ran an older release
     with database.transaction():
