@@ -32,7 +32,7 @@ def test_coding_job_output_has_short_ids_and_hints_only_on_terminal(
     is_terminal, monkeypatch, tmp_path
 ):
     monkeypatch.setattr(Session, "call", lambda _, operation, *__, **___: RESULTS.get(operation))
-    monkeypatch.setattr(commands, "_names", lambda _: lambda _: "bob")
+    monkeypatch.setattr(commands, "_names", lambda _, **__: lambda _: "bob")
 
     def printed(command, *arguments, **options):
         screen = Screen() if is_terminal else io.StringIO()
