@@ -7,7 +7,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.commands.agents.packages import uploaded
 from akshi_mesh.commands.agents.remove import confirm_removal
-from akshi_mesh.commands.deploy.commands import follow
+from akshi_mesh.commands.deploy.commands import follow as follow_deployment
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.deploy import operations
 from akshi_mesh.presentation import human
@@ -16,12 +16,12 @@ from akshi_mesh.presentation import human
 def deploy(session: Session, file: str, to: Sequence[str], *, wait_s: float) -> None:
     with uploaded(session, file) as upload:
         agent = session.call(operations.start, upload, to=to).agent
-    follow(session, agent, wait_s)
+    follow_deployment(session, agent, wait_s)
 
 
 def rollback(session: Session, agent: str, to: Sequence[str], *, wait_s: float) -> None:
     session.call(operations.rollback, agent, to=to)
-    follow(session, agent, wait_s)
+    follow_deployment(session, agent, wait_s)
 
 
 def remove(
@@ -32,7 +32,7 @@ def remove(
     if is_asked:
         confirm_removal(f"{agent} from {', '.join(to) or 'all nodes that it was deployed to'}")
     session.call(operations.remove, agent, to=to)
-    follow(session, agent, wait_s)
+    follow_deployment(session, agent, wait_s)
 
 
 def print_errors(session: Session, address: str, *, follow: bool, task: str) -> None:
