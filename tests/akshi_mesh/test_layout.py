@@ -78,6 +78,20 @@ def test_no_import_cycle_spans_folders(imports):
     assert cycle_between_folders(imports) is None
 
 
+def test_node_code_loads_neither_the_command_line_nor_the_assistant_by_name(imports):
+    def is_in(module, *packages):
+        return any(f"{module}.".startswith(f"akshi_mesh.{package}.") for package in packages)
+
+    upward = [
+        (module, imported)
+        for module in imports
+        if is_in(module, "features", "authoring", "context")
+        for imported in imports[module]
+        if is_in(imported, "program", "assistant", "commands", "cli", "client")
+    ]
+    assert upward == []
+
+
 def test_cycle_through_an_import_by_name_is_found(imports):
     source = 'import_module("akshi_mesh.program.hook_providers")'
     planted = {"akshi_mesh.context.home_hooks": imported_by_name(source, imports.keys())}

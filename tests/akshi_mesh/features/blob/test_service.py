@@ -166,6 +166,22 @@ async def test_agent_cannot_evict_blobs_of_other_agents(
         assert node.blobs.read(holder, cid, offset=0, count=1) == b"x"
 
 
+async def test_blob_is_not_evicted_until_its_result_is_delivered(
+    node: World, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(store, "ACCOUNT_BYTES_MAX", store.COUNTED_BYTES_MIN)
+    await node.hold(is_sent=False)
+    with node.db.transaction():
+        node.db.execute("UPDATE tasks_received SET finished_ms = 1, outbox = 1")
+    await trio.sleep(store.FRESH_S)
+    with pytest.raises(PortRefused, match="no space"):
+        await node.put(b"more")
+    with node.db.transaction():
+        node.db.execute("UPDATE tasks_received SET outbox = NULL")
+    await node.put(b"more")
+    assert node.store.find(TASK, CID) is None
+
+
 async def test_blob_is_deleted_with_its_task(
     node: World, autojump_clock: trio.testing.MockClock
 ) -> None:
