@@ -2,6 +2,7 @@
 
 import ast
 import re
+import tomllib
 from collections.abc import Iterator
 
 import pytest
@@ -11,6 +12,15 @@ from tests.sources import IN_GUESTS, PRODUCT, ROOT, SOURCES
 FUNCTION_LINES_MAX = 60
 # A public class here may have the name of its twin in the Python SDK, such as `Entry`.
 PUBLIC_APIS = ("sandbox/runtimes/native/in_jail/akshi_agent.py", "akshi_mesh/client/")
+# The only parts of the manual that may name a past release.
+HISTORY = ("CHANGELOG.md", "docs/adr/", "docs/spec/", "docs/reference/compatibility.md")
+NOT_YET_CLEAN = ("docs/threat-model.md", "docs/reference/libraries.md")
+# A number such as 0.11 after a word that makes it a release, unless a unit makes it an amount.
+RELEASE = re.compile(
+    r"\b(?:releases?|akshi|since|before|after|until|up to|than|from|on|in|of|runs?|running|needs)"
+    r" (0\.[1-9]\d*)(?:\.\d+)?(?![.,]\d|[\w%]| (?:%|×|[mµ]?s|seconds|[kKMG]i?B|to)(?!\w))",
+    re.IGNORECASE,
+)
 
 
 def _statements(node: ast.AST) -> Iterator[ast.AST]:
@@ -107,6 +117,33 @@ def test_pages_that_tend_to_become_logs_stay_short(page: str, bytes_max: int) ->
 def test_newest_release_notes_stay_short() -> None:
     newest = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1]
     assert len(newest.encode()) <= 20_000  # each break and each changed default needs a line
+
+
+@pytest.mark.parametrize(
+    ("text", "releases"),
+    [
+        ("Since 0.10, it syncs. Release 0.7.0 did not.", ["0.10", "0.7"]),
+        ("A peer on 0.11 stays an equal, as in releases up to 0.9.", ["0.11", "0.9"]),
+        ("It starts in 0.5 s, after 0.25 ms, and in 0.3 to 0.8 MiB.", []),
+        ("WASI 0.2 components cost 0.9 times the limit of 0.50EUR.", []),
+    ],
+)
+def test_releases_are_told_from_other_numbers(text: str, releases: list[str]) -> None:
+    assert RELEASE.findall(text) == releases
+
+
+def test_manual_names_no_past_release() -> None:
+    """What concerns old data or an old peer belongs in docs/reference/compatibility.md."""
+    version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+    pages = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*.md")]
+    mentions = [
+        f"{place}: {found[0]}"
+        for page in (*pages, ROOT / "llms.txt")
+        if not (place := str(page.relative_to(ROOT))).startswith(HISTORY + NOT_YET_CLEAN)
+        for found in RELEASE.finditer(page.read_text())
+        if not version.startswith(f"{found[1]}.")
+    ]
+    assert mentions == []
 
 
 def test_no_page_has_merge_conflict_markers() -> None:
