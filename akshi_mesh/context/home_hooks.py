@@ -99,7 +99,7 @@ class FilesHomeProvider(Protocol):
     ) -> tuple[list[Finding], list[str]]:
         """Check the files of entries. Return the findings, and the names of the lost files."""
 
-    def to_back_up(self, database: Database) -> list[StoredFile]:
+    def to_back_up(self, home: Home, database: Database) -> list[StoredFile]:
         """Return every file that the node stores, including those of unfinished tasks."""
 
 

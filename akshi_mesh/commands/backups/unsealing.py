@@ -57,7 +57,7 @@ def _stored_files(staged: Home) -> list[StoredFile]:
         return []
     try:
         with closing(Database.read_only(str(staged.database_path), as_found=True)) as database:
-            return to_back_up(database)
+            return to_back_up(staged, database)
     except DatabaseDamaged:  # the caller reports the damage
         output.note("the copy's files cannot be restored, because its database is damaged")
         return []

@@ -115,7 +115,7 @@ def _list_entry_files(hooks: HomeHooks, home: Home, snapshot: HomeSnapshot) -> N
     path = (snapshot.scratch if snapshot.copies_databases else home.path) / home.database_path.name
     if path.exists():
         with closing(Database.read_only(str(path))) as database:
-            snapshot.files = hooks.files.to_back_up(database)
+            snapshot.files = hooks.files.to_back_up(home, database)
 
 
 def _add_entry_files(home: Home, snapshot: HomeSnapshot) -> None:

@@ -29,7 +29,7 @@ def check_files(
     """Return the findings, and the names of the lost files. `hashes` also sets those aside."""
     table = FileTable(database)
     folder = FileFolder(home.files_path)
-    held = table.select("sponsor IS NOT NULL")
+    held = _held(table, folder.path)
     findings = []
     lost = []
     for row in held:
@@ -51,20 +51,46 @@ def check_files(
         checked = "hashes" if hashes else "sizes"
         why = f"{len(held) - len(findings)} of {len(held)} {checked} match"
         findings[SHOWN_MAX:] = [warned("files", why, "") if findings else passed("files", why)]
-    findings += _check_copies(table, StoredCopies(hooks, home, config or Config(), database))
+    findings += _check_copies(table, held, StoredCopies(hooks, home, config or Config(), database))
     if count := sum(not table.named(name) for name in sizes_in(folder.path)):
         why = f"{count} kept in {folder.path}, although damaged or without an entry"
         findings.append(warned("files", why, ""))
     return findings, lost
 
 
-def _check_copies(table: FileTable, copies: StoredCopies) -> Iterator[Finding]:
-    if count := len(table.select(f"sponsor IS NULL AND {IS_VISIBLE} AND NOT {IS_AT_PEER}")):
+def _held(table: FileTable, folder: Path) -> list[FileRow]:
+    """Return the files that the node stores in `folder`.
+
+    A repair lists every file as missing, until the node's next start finds it in the folder.
+    """
+    found = [row for row in table.select("sponsor IS NULL") if _is_in(folder, row)]
+    return [*table.select("sponsor IS NOT NULL"), *found]
+
+
+def _is_in(folder: Path, row: FileRow) -> bool:
+    for name in (row.stored, _earlier_name(row)):
+        with suppress(OSError):
+            return (folder / name).stat().st_size == row.size_bytes
+    return False
+
+
+def _earlier_name(row: FileRow) -> str:
+    """Return where the file is until the node has moved its upload."""
+    return f"incoming/{row.upload}" if row.upload else row.stored
+
+
+def _check_copies(table: FileTable, held: list[FileRow], copies: StoredCopies) -> Iterator[Finding]:
+    held_ids = {row.id for row in held}
+
+    def missing(condition: str) -> list[FileRow]:
+        rows = table.select(f"sponsor IS NULL AND {IS_VISIBLE} AND {condition}")
+        return [row for row in rows if row.id not in held_ids]
+
+    if count := len(missing(f"NOT {IS_AT_PEER}")):
         remedy = "to see whether they are on their way or lost: akshi-node peers"
         yield warned("files", f"{count} neither here nor at a known peer", remedy)
     fetchable = copies.for_fetching()
-    listed = table.select(f"sponsor IS NULL AND {IS_VISIBLE} AND {IS_AT_PEER}")
-    if count := sum(row not in fetchable for row in listed):
+    if count := sum(row not in fetchable for row in missing(IS_AT_PEER)):
         why = (
             f"{count} only at peers that may not serve them, because this node does not share "
             "their journal with that peer, or that peer's release is too old"
@@ -94,13 +120,12 @@ def mark_absent(database: Database) -> int:
     return len(absent)
 
 
-def files_to_back_up(database: Database) -> list[StoredFile]:
+def files_to_back_up(database: Database, folder: Path) -> list[StoredFile]:
     """Return the files that unfinished tasks have attached, and those of stored entries."""
     files = [
         StoredFile(path, path, size_bytes, sha256)
         for path, size_bytes, sha256 in staged_uploads(database)
     ]
-    for row in FileTable(database).select("sponsor IS NOT NULL"):
-        earlier = f"incoming/{row.upload}" if row.upload else row.stored
-        files.append(StoredFile(row.stored, earlier, row.size_bytes, row.sha256))
+    for row in _held(FileTable(database), folder):
+        files.append(StoredFile(row.stored, _earlier_name(row), row.size_bytes, row.sha256))
     return files

@@ -38,8 +38,8 @@ def _note_absent_files(database: Database) -> list[str]:
     return [note] if count else []
 
 
-def to_back_up(database: Database) -> list[StoredFile]:
+def to_back_up(home: Home, database: Database) -> list[StoredFile]:
     from akshi_mesh.features.files.checks import files_to_back_up
     from sync.journal.tables.files import has_file_tables
 
-    return files_to_back_up(database) if has_file_tables(database) else []
+    return files_to_back_up(database, home.files_path) if has_file_tables(database) else []

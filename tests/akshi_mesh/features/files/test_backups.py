@@ -1,6 +1,7 @@
 """Files return after a restore: from the backup, or else from a peer."""
 
 import shutil
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -8,9 +9,11 @@ import trio
 from akshi_mesh.config.load import load_config
 from akshi_mesh.features.files.checks import files_to_back_up
 from akshi_mesh.features.files.copies import StoredCopies
+from akshi_mesh.features.node import salvage
 from akshi_mesh.program.hook_providers import home_hooks
 from identity.keys import Did
 from sync import support
+from sync.errors import DatabaseDamaged
 from tests.akshi_mesh.features.files.stores import (
     Filer,
     attach,
@@ -45,7 +48,7 @@ async def test_only_a_trusted_peer_that_keeps_everything_is_a_copy(tmp_path, rig
         await trio.to_thread.run_sync(node.must, "trust", "add", str(Did(bob.id)), "--allow", right)
     given = (node.process.home, load_config(None, home=node.home), ann.database)
     assert len(StoredCopies(home_hooks(), *given).of_held_files()) == (1 if is_copy else 0)
-    assert len(files_to_back_up(ann.database)) == 1
+    assert len(files_to_back_up(ann.database, tmp_path / "files")) == 1
 
 
 def test_files_return_after_a_restore_and_after_fsck(tmp_path, monkeypatch):
@@ -88,3 +91,26 @@ def test_files_return_after_a_restore_and_after_fsck(tmp_path, monkeypatch):
                 world.wait_until(lambda node=node: paths_with(node, b"shared"), "the second fetch")
                 assert read_back(node, shared) == b"shared"
                 assert not paths_with(node, b"rotten")
+
+
+def test_backup_right_after_a_repair_has_the_files(tmp_path, monkeypatch):
+    (tmp_path / "passphrase").write_text("correct horse battery staple")
+    (tmp_path / "passphrase").chmod(0o600)
+    with world.directory() as parent:
+        ada = world.node(parent, "ada")
+        with world.running(ada):
+            attach(ada, "notes", b"roof")
+        with world.running(ada):  # the start moves that file out of `incoming`
+            attach(ada, "notes", b"wall")
+        damage = DatabaseDamaged("node.db", "its content is corrupt")
+        monkeypatch.setattr(salvage, "_copy_whole", Mock(side_effect=damage))
+        salvage.salvage(home_hooks(), ada.process.home.database_path, network="akshi", now_ms=1)
+        checked = ada.must("fsck").out
+        monkeypatch.setenv("AKSHI_PASSPHRASE_FILE", str(tmp_path / "passphrase"))
+        ada.must("backup", str(tmp_path / "backup"))
+        shutil.rmtree(ada.home)
+        ada.must("restore", str(tmp_path / "backup"))
+        assert paths_with(ada, b"roof")
+        assert paths_with(ada, b"wall")
+        assert "2 of 2 sizes match" in checked
+        assert "neither here" not in checked

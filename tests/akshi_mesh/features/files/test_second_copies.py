@@ -116,7 +116,7 @@ async def test_file_that_stays_for_a_consumer_is_backed_up_but_not_offered(tmp_p
             consumers.set_aside(replace(consumer, batch=batch), why="bad")
         assert trim(ann) == 1
         assert only_here(ann) == [ann.row(place).stored]
-        assert len(files_to_back_up(ann.node.database)) == 1
+        assert len(files_to_back_up(ann.node.database, ann.node.home.files_path)) == 1
         assert "whose files take 4 B" in ann.warnings()
         assert ann.node.files.exchange.holders.held_here(place.log, 0, 100) == []
         await cat.link(ann)

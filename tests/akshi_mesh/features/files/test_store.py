@@ -133,7 +133,7 @@ async def test_staged_file_survives_a_restart_and_ends_with_its_task(mesh, ann, 
     ann.files.uploads.attach([upload.id], bytes.fromhex(entry_id))
     mesh.now_s += UPLOAD_KEPT_MS
     await ann.restart()
-    (saved,) = files_to_back_up(ann.node.database)
+    (saved,) = files_to_back_up(ann.node.database, ann.path)
     assert (ann.path / saved.name).read_bytes() == b"thumb"
     read = TaskFiles(ann.files, None).read
     call = Mock(journal="notes", place=f"staged:{int(entry_id, 16)}", index=0, offset=0)
