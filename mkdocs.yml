@@ -136,8 +136,7 @@ nav:
       - Features:
           - Agents: docs/reference/agents.md
           - Batches: docs/reference/batches.md
-          - Python libraries: docs/reference/python-libraries.md
-          - Python agents in tier 2: docs/reference/libraries.md
+          - Python libraries: docs/reference/libraries.md
           - Steps: docs/reference/steps.md
           - Native agents: docs/reference/native-agents.md
           - Coding agents: docs/reference/coding-agents.md
