@@ -169,7 +169,6 @@ nav:
           - docs/architecture.md
           - docs/threat-model.md
           - docs/explanation/sandbox.md
-          - docs/explanation/attacks.md
           - docs/explanation/scale.md
           - docs/explanation/proofs.md
       - Contributing:

@@ -108,7 +108,7 @@ def test_adr_numbers_are_unique() -> None:
 
 
 @pytest.mark.parametrize(
-    ("page", "bytes_max"), [("docs/roadmap.md", 4_000), ("docs/explanation/attacks.md", 25_000)]
+    ("page", "bytes_max"), [("docs/roadmap.md", 4_000), ("docs/threat-model.md", 50_000)]
 )
 def test_pages_that_tend_to_become_logs_stay_short(page: str, bytes_max: int) -> None:
     assert (ROOT / page).stat().st_size <= bytes_max
