@@ -141,9 +141,7 @@ nav:
           - Native agents: docs/reference/native-agents.md
           - Coding agents: docs/reference/coding-agents.md
           - Documents: docs/reference/documents.md
-          - Assistant: docs/reference/assistant.md
-          - Chat: docs/reference/chat.md
-          - What the model sees: docs/reference/conversations.md
+          - Assistant and chat: docs/reference/chat.md
           - Approvals: docs/reference/approvals.md
           - Secrets: docs/reference/secrets.md
           - Dashboard: docs/reference/dashboard.md
