@@ -66,8 +66,7 @@ nav:
           - Offline records: docs/howto/records.md
           - Queries and counters: docs/howto/record-queries.md
           - Attach files: docs/howto/files.md
-          - Import a spreadsheet: docs/howto/import-records.md
-          - Export records: docs/howto/export-records.md
+          - Import and export: docs/howto/import-records.md
           - Read-only journals: docs/howto/read-only.md
           - A tree of sites: docs/howto/sites.md
           - Batches: docs/howto/batches.md
