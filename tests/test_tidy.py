@@ -14,7 +14,6 @@ FUNCTION_LINES_MAX = 60
 PUBLIC_APIS = ("sandbox/runtimes/native/in_jail/akshi_agent.py", "akshi_mesh/client/")
 # The only parts of the manual that may name a past release.
 HISTORY = ("CHANGELOG.md", "docs/adr/", "docs/spec/", "docs/reference/compatibility.md")
-NOT_YET_CLEAN = ("docs/threat-model.md", "docs/reference/libraries.md")
 # A number such as 0.11 after a word that makes it a release, unless a unit makes it an amount.
 RELEASE = re.compile(
     r"\b(?:releases?|akshi|since|before|after|until|up to|than|from|on|in|of|runs?|running|needs)"
@@ -139,7 +138,7 @@ def test_manual_names_no_past_release() -> None:
     mentions = [
         f"{place}: {found[0]}"
         for page in (*pages, ROOT / "llms.txt")
-        if not (place := str(page.relative_to(ROOT))).startswith(HISTORY + NOT_YET_CLEAN)
+        if not (place := str(page.relative_to(ROOT))).startswith(HISTORY)
         for found in RELEASE.finditer(page.read_text())
         if not version.startswith(f"{found[1]}.")
     ]
