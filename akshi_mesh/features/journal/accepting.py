@@ -42,7 +42,9 @@ def choose_peer(
         raise NotFound(why, hint="akshi-node journal list")
     names = [trust.name_of(peer) for peer in found]
     if len(found) > 1:
-        hint = f"akshi-node journal {verb} {journal} --from {names[0]}"
+        hint = f"akshi-node journal accept {journal} --from {names[0]}"
+        if verb != "accept":
+            hint = f"add --from {names[0]}"
         raise BadRequest(
             f"{' and '.join(names)} offer {journal!r}; choose one of these peers with --from",
             hint=f"{hint} --all-writers" if all_writers else hint,

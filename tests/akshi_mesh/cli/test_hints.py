@@ -545,6 +545,7 @@ ELSEWHERE = {  # other tests run these as printed
     "agents deny X filesystem:X --write": "tests/promises/test_notes.py",
     "models vectors": "tests/akshi_mesh/commands/inference/test_encoder_setup.py",
     "models add PROVIDER --replace": "tests/akshi_mesh/commands/inference/test_commands.py",
+    "models add PROVIDER --name X": "tests/akshi_mesh/commands/inference/test_commands.py",
     "agents allow X --budget AMOUNT": "tests/stories/test_dashboard.py",
     "models test": "tests/akshi_mesh/commands/inference/test_commands.py",
     "models test X": "tests/akshi_mesh/commands/inference/test_commands.py",
