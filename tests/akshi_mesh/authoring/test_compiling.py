@@ -18,7 +18,7 @@ async def test_compilation_notice_appears_only_while_compiling(tmp_path, monkeyp
     notes = []
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     monkeypatch.setattr(compiling, "POLL_S", 0.001)
-    monkeypatch.setattr(compiling.output, "note", notes.append)
+    monkeypatch.setattr(compiling.diagnostics, "note", notes.append)
     async with CodeCache(tmp_path / "akshi", bytes(KEY_BYTES)).lock_if_missing(bytes(32)):
         with compiling.noting_compilation(), trio.fail_after(30):
             while not notes:
