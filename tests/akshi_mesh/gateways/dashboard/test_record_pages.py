@@ -48,6 +48,7 @@ def node():
 
 
 def look(page, name):
+    page.wait_for_load_state()  # a click returns before the next page has its styles
     assert list(find_problems(page)) == [], name
     folder = os.environ.get("AKSHI_PICTURES")
     for size in DESK, PHONE:
