@@ -25,7 +25,7 @@ def ask_value(name: str) -> str:
         if len(lines) > 1:
             output.note(f"joined {len(lines)} wrapped lines into {len(value)} characters")
         return value
-    data = sys.stdin.buffer.read(_BYTES_MAX + 3)  # with room for the line end
+    data = sys.stdin.buffer.read(_BYTES_MAX + 3)  # plus the line ending
     return _decoded(data.removesuffix(b"\n").removesuffix(b"\r"), "value")
 
 

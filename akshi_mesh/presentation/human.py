@@ -1,4 +1,4 @@
-"""Format times, sizes and counts for people."""
+"""Format times, sizes and counts as human-readable text."""
 
 import time
 

@@ -1,4 +1,4 @@
-"""Look up what an agent has begun, and what a device has used, among the received tasks."""
+"""Look up the received tasks that an agent has begun, and the conversations of a device."""
 
 from collections.abc import Iterable
 from typing import Final

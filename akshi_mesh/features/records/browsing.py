@@ -1,4 +1,4 @@
-"""Serve a table that a person searches, and pages through in both directions."""
+"""Search a table of records, and page through it in both directions."""
 
 from dataclasses import replace
 from typing import TYPE_CHECKING

@@ -18,7 +18,7 @@ COUNT_HOLES: Final = (
 _INCOMPLETE: Final = (
     "WHERE (missing OR withheld) AND journal = (SELECT id FROM journal_names WHERE name = ?)"
 )
-# This takes a journal's name, and selects each log that lacks entries.
+# This takes a journal's name, and selects each log with missing entries.
 INCOMPLETE_LOGS: Final = f"SELECT key, size, removed FROM journal_logs {_INCOMPLETE}"  # noqa: S608
 
 
