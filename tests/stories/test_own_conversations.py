@@ -156,7 +156,7 @@ def test_page_of_unnamed_task_shows_answer_and_reply_box(home):
     task = home.laptop.ask("server/clerk", "**milk**")
     with browser(call(home.server, dashboard.open_)) as web:
         page = web.get(f"/tasks/{task['id']}").text
-        assert "got <strong>milk</strong>" in page
+        assert "got **milk**" in page
         action, form = re.findall(r'(?s)action="([^"]*)" aria-label="Reply">(.*?)</form>', page)[0]
         fields = {k: html.unescape(v) for k, v in re.findall(r'name="(\w+)" value="(.*?)"', form)}
         chat = web.post(action, data=fields | {"text": "count"}).headers["location"]
