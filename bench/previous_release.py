@@ -17,7 +17,7 @@ from bench.figure import Promise, Sample
 from bench.local_node import pss_mb, temporary_directory
 from testnet.processes import COMMAND, NodeProcess, agent
 
-RELEASE = "57baee13"  # version 0.10
+RELEASE = "0d406cc91"  # version 0.11
 STARTS = 15
 
 

@@ -12,9 +12,10 @@ from typing import Final
 
 from bench.figure import NO_GOAL, ROUNDS, Promise, Sample
 from bench.local_node import temporary_directory
-from bench.previous_release import RELEASE, command_at
+from bench.previous_release import command_at
 
 WORKLOADS: Final = Path(__file__).with_name("sync_workloads.py")
+BEFORE_TALLIES: Final = "57baee13"  # version 0.10
 BEFORE_TREES: Final = "0d406cc91"  # version 0.11
 
 
@@ -39,7 +40,9 @@ def _run_together(commands: list[list[str]]) -> Sample:
     return Sample(float(current), float(previous))
 
 
-def _promise(key: str, unit: str, must: float, workload: str, release: str = RELEASE) -> Promise:
+def _promise(
+    key: str, unit: str, must: float, workload: str, release: str = BEFORE_TALLIES
+) -> Promise:
     rounds = 1 if unit == "bytes" else ROUNDS  # the bytes are the same in each run
     stretch = NO_GOAL if must == NO_GOAL else 1.0
     return Promise(key, unit, must, stretch, partial(_median, workload, release, rounds))
