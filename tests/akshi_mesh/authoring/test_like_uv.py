@@ -213,7 +213,7 @@ CASES = {
 
 
 def in_the_jail(agent, notes, monkeypatch):
-    monkeypatch.setattr("akshi_mesh.authoring.runner.output.note", notes.append)
+    monkeypatch.setattr("akshi_mesh.presentation.diagnostics.note", notes.append)
     spec = replace(spec_of("a", "agent.py", {}), source=str(agent), tier=2)
     code = install_code(Home(agent.parents[2] / "home"), spec)
     return re.findall("RuntimeError: <<(.*)>>", trio.run(import_failure, spec, code))[-1]
