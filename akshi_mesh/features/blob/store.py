@@ -20,7 +20,7 @@ from identity.cid import wasm_cid
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.pacing.rate import settle
 from sync.storage.database import Database
-from sync.tasks.joins import RECEIVED_ACTIVITY, SENT_ACTIVITY
+from sync.tasks.fragments import RECEIVED_ACTIVITY, SENT_ACTIVITY
 
 SCHEMA: Final = (
     """

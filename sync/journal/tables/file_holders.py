@@ -1,4 +1,8 @@
-"""Store which files each peer holds, and how it treats each journal's files."""
+"""Store which files each peer holds, and how it treats each journal's files.
+
+A file is delivered to a peer if the peer holds it, or held it before its `keep` removed the entry.
+`files.py` has the tables. The public SQL conditions expect `journal_files` under the alias `f`.
+"""
 # ruff: noqa: S608 - only constants are interpolated into SQL
 
 from typing import Final
@@ -10,7 +14,9 @@ _IS_LISTED: Final = (
     "SELECT 1 FROM journal_files JOIN journal_file_holders ON file = id AND peer = ?"
     " WHERE log = ? LIMIT 1"
 )
+# A file's number in its log. An entry has at most 16 files.
 _NUMBER: Final = "seq * 16 + number"
+# Parameters 1 to 3 are the log, and the first and last number. The test of `seq` uses the index.
 _IN_RANGE: Final = f"log = ?1 AND seq BETWEEN ?2 / 16 AND ?3 / 16 AND {_NUMBER} BETWEEN ?2 AND ?3"
 PAGE_FILES: Final = 256  # that one digest covers
 _PAGE: Final = (
@@ -30,6 +36,7 @@ REMOVED_BY: Final = f"EXISTS ({_REMOVAL} AND peer = ?)"
 WAS_DELIVERED: Final = f"EXISTS ({_REMOVAL} AND was_held)"
 # This takes the peer twice.
 DELIVERED_TO: Final = f"({HELD_BY} OR EXISTS ({_REMOVAL} AND was_held AND peer = ?))"
+# Parameter 4 is the peer, and 5 the number of entries that it has removed from the log's start.
 _NOTE_REMOVED: Final = (
     "INSERT INTO journal_file_removals SELECT id, ?4, peer IS NOT NULL, true FROM journal_files"
     f" LEFT JOIN journal_file_holders ON file = id AND peer = ?4 WHERE {_IN_RANGE} AND seq < ?5"

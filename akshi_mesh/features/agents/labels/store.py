@@ -21,7 +21,7 @@ from sandbox.rules.labels import CLEAN, Label
 from sync.journal.tables.pending import has_pending_tables
 from sync.journal.view import JournalView
 from sync.storage.database import Database
-from sync.tasks.joins import CONVERSATION_TASKS, purge_triggers
+from sync.tasks.fragments import CONVERSATION_TASKS, purge_triggers
 
 _TABLES: Final = (
     """
