@@ -92,7 +92,7 @@ ALLOWED_MAX = 256  # entries per allowlist; each call checks all of them
 _NOT_AGENTS = frozenset({"rail", "route"})
 # The names under which services of the node get their secrets.
 SERVICES: Final = frozenset({"notify", "telemetry"})
-_ASSISTANT_KEYS: Final = (
+ASSISTANT_KEYS: Final = (
     *("instructions", "model", "long_jobs", "grant_tools"),
     *("memory", "shared_memory", "summarize", "show_steps"),
 )
@@ -120,18 +120,9 @@ class PeerDescription:
 class AgentSpec:
     """The configuration of one agent: its code, its permissions and its limits.
 
-    `peers_allowed` and `filesystem_allowed` (absolute directory paths) are allowlists: if empty,
-    nothing is allowed. `wasm_cid`, if set, is the content hash that the agent's WebAssembly
-    component must have. A capability missing from `approval` uses `RULE_DEFAULT`; one missing from
-    `rates` has no rate limit.
-
-    `tier` selects the kind of sandbox. Tier 1 runs a component or Python file in WebAssembly. Tier
-    2 runs the native program `command` in the directory `source`. Tier 3 runs a native program in a
-    microVM.
-
-    `workspace` is the path of a git repository, which is cloned for each conversation. `copy_files`
-    lists git-ignored files to copy into each clone. `read` lists additional paths that the program
-    may read and execute.
+    Paths are absolute, and an empty allowlist allows nothing. A capability missing from `approval`
+    uses `RULE_DEFAULT`; one missing from `rates` has no rate limit. The loader replaces some
+    defaults for each kind of agent: see `config/limits.py` and `sandbox.builtin.BUILTINS`.
     """
 
     # Unsupported [[agents]] keys, with a hint about what to use instead.
@@ -149,84 +140,176 @@ class AgentSpec:
         "tags": "'tags' are not shown in this release",
     }
 
+    #: The name, which also determines the agent's key and journal.
     name: str
+    #: The agent's [WebAssembly component](../spec/agent-abi.md). Default: `NAME.wasm`
     wasm_path: str  # empty if there is a `source`
     capabilities: frozenset[Capability] = field(default_factory=frozenset)
+    #: Agents to call, as `self/AGENT`, `NAME/AGENT`, `did:key:…/AGENT`, or `@TAG/AGENT` for [a
+    #: pool](../howto/fleet.md). `*` in `AGENT` is a wildcard.
     peers_allowed: tuple[str, ...] = ()
+    #: Directories to read. Each appears under its last component, which must be unique:
+    #: `"/srv/notes"` is `/notes`.
     filesystem_allowed: tuple[str, ...] = ()
+    #: Up to {MEMORY_MB_MAX}, or {NATIVE_MEMORY_MB_MAX} for all processes of a native agent. With a
+    #: `workspace`, it is per conversation.
     memory_mb: int = 16
+    #: The compute limit in tier 1. Ten billion is about 2.5 s of CPU time.
     fuel: int = FUEL_DEFAULT
+    #: The time limit, up to {WALL_CLOCK_S_MAX}, which each progress report resets.
+    #: [Waiting](agents.md#parking) does not count.
     wall_clock_s: float = 30.0
+    #: The most concurrent tasks, including waiting ones, up to {WORKERS_MAX}. If unset, any number
+    #: can wait while others compute, and an agent with a `workspace` runs 4 conversations at a
+    #: time. Default: none
     workers: int = 1
+    #: The most queued tasks, up to {QUEUE_MAX}. More are refused as `busy`.
     queue: int = 256
+    #: How many times a crashed worker is replaced before the agent is stopped, up to
+    #: {RESTARTS_MAX}.
     max_restarts: int = 10
+    #: The delay before the first replacement, which doubles each time. A task whose worker was
+    #: killed also waits this long.
     restart_backoff_s: float = 5.0
     wasi: Literal["none", "empty"] = "none"
+    #: Reuse a worker process for tasks from different originators. A tier 1 Python agent never
+    #: does.
     share_originators: bool = False
+    #: Pins the component to a CID from `agents inspect`. If unset, the first component that runs is
+    #: approved, and a change needs `agents reload`.
     wasm_cid: str | None = None
     endpoints: tuple[EndpointRule, ...] = ()
     approval: Mapping[Capability, ApprovalRule] = field(default_factory=dict)
     rates: Mapping[Capability, Rate] = field(default_factory=dict)
     spend: SpendPolicy | None = None
     mcp_servers: tuple[McpServerSpec, ...] = ()
-    source: str = ""  # a Python file, or a folder with agent.py and its libraries
+    #: Instead of `wasm_path`: [a Python file](../howto/python-agents.md), or a directory with
+    #: `agent.py` and its libraries.
+    source: str = ""
+    #: The [sandbox](../explanation/sandbox.md#which-tier): WebAssembly, a jail or a microVM. Tier 3
+    #: has the keys of tier 2, but needs a `command` and cannot have a `workspace`.
     tier: Literal[1, 2, 3] = 1
-    command: tuple[str, ...] = ()  # a program and its arguments
-    a2a_port: int = 0  # if the program is an A2A server, its port inside the jail
+    #: In tier 2, the executable and its arguments, run in `source` (default `NAME`). A bare name is
+    #: looked up in its `.venv/bin`, `venv/bin` and `node_modules/.bin`, then in `/usr/local/bin`,
+    #: `/usr/bin` and `/bin`.
+    command: tuple[str, ...] = ()
+    #: The port inside the jail, if `command` is [an A2A
+    #: server](native-agents.md#project-detection). Default: none
+    a2a_port: int = 0
+    #: Marks `command` as a [coding agent](../spec/acp.md). Needs `workspace`.
     protocol: Literal["acp"] | None = field(default=None, metadata=HASHED_IF_SET)
+    #: With `protocol`, the git repository that [each conversation
+    #: clones](../spec/acp.md#workspaces).
     workspace: str = field(default="", metadata=HASHED_IF_SET)
+    #: In tier 2, up to {ENV_MAX} environment variables. API keys, passwords and the prefixes
+    #: `AKSHI_` and `LD_` are rejected. Default: none
     environment: tuple[tuple[str, str], ...] = field(default=(), metadata=HASHED_IF_SET)
+    #: With `workspace`, up to {PATHS_MAX} more paths to read and execute, such as [a
+    #: toolchain](coding-agents.md#toolchains).
     read: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET)
+    #: With `workspace`, up to {PATHS_MAX} [git-ignored files that each clone
+    #: gets](../spec/acp.md#copied-files).
     copy_files: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET)
+    #: With `workspace`, the space for each conversation's clone, home and `/tmp`, up to
+    #: {DISK_MB_MAX}.
     disk_mb: int = field(default=DISK_MB, metadata=HASHED_IF_SET)
+    #: With `workspace`, the days from a conversation's last task until its clone is deleted, up to
+    #: {KEEP_DAYS_MAX}.
     keep_days: float = field(default=KEEP_DAYS, metadata=NOT_HASHED)
-    resume: bool = field(default=False, metadata=NOT_HASHED)  # resume interrupted tasks
-    utc: bool = field(default=False, metadata=NOT_HASHED, kw_only=True)  # hides the time zone
-    url: str = ""  # a remote A2A server to proxy to; `source` is then A2A_SERVER
+    #: With `workspace`, [resume interrupted tasks](../spec/acp.md#interruptions).
+    resume: bool = field(default=False, metadata=NOT_HASHED)
+    #: For Python in tier 1 and any agent in tier 2, local time is UTC instead of the machine's
+    #: zone. A deployment writes `true`.
+    utc: bool = field(default=False, metadata=NOT_HASHED, kw_only=True)
+    #: Instead of `wasm_path`: [a remote A2A server](capabilities/a2a.md) that handles the tasks.
+    #: The agent may send requests to that host.
+    url: str = ""
+    #: With `url` or `a2a_port`, leave out the parts that Google ADK marks as reasoning.
     hide_thoughts: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
-    builtin: str = field(default="", metadata=HASHED_IF_SET)  # then `source` is in sandbox/builtin
-    instructions: str = field(default="", metadata=HASHED_IF_SET)  # for the built-in assistant
-    model: str = field(default="", metadata=HASHED_IF_SET)  # the built-in assistant's route
-    # More settings of the built-in assistant. Its defaults are in `sandbox.builtin.BUILTINS`.
+    #: Instead of `wasm_path`: an agent that is upgraded with the node, without approval:
+    #: [`"assistant"`](../howto/assistant.md),
+    #: [`"research"`](../howto/assistant-tools.md#let-it-research-on-the-web),
+    #: [`"python"`](chat.md#the-python-tool) or [`"documents"`](documents.md).
+    builtin: str = field(default="", metadata=HASHED_IF_SET)
+    #: The system prompt, up to {INSTRUCTIONS_CHARS_MAX} characters. Default: a helpful assistant
+    instructions: str = field(default="", metadata=HASHED_IF_SET)
+    #: The route to use. Also for the research agent. Default: the default route
+    model: str = field(default="", metadata=HASHED_IF_SET)
+    #: `"local"` or an IANA name, for the dates that the model sees. It enables the [schedule
+    #: tools](../howto/reminders.md), also in another agent with `inference`. `""` turns both off.
     timezone: str = field(default="", metadata=HASHED_IF_SET, kw_only=True)
+    #: [Summarize old turns](chat.md#summaries).
     summarize: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
+    #: Report each tool call to the sender.
     show_steps: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
+    #: With `false`, a task stops at 200,000 paid tokens or 250 turns. The budget applies either
+    #: way.
     long_jobs: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
+    #: Give the model [tools for what the agent was granted](../howto/assistant-tools.md).
     grant_tools: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
+    #: [Remember facts across
+    #: conversations](../howto/assistant.md#remember-facts-across-conversations). Needs labels and
+    #: `database`. Also for your own Python agent.
     memory: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
+    #: This node's user and the full devices of its group share their facts. Also for your own
+    #: Python agent.
     shared_memory: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
-    # Those of `filesystem_allowed` in which the owner's tasks may write notes.
+    #: Those of them in which your own tasks may [write
+    #: notes](capabilities/filesystem.md#writing-notes). Needs labels.
     filesystem_writable: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
-    # The `filesystem_allowed` folders that the runner's jail mounts; see `rules.data_folders`.
+    #: Those that [tier 2 libraries can open](libraries.md#data-folders). Needs labels.
     filesystem_mounted: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
-    # The journals that the agent may read by name, and those of them that it may append to.
+    #: [Other journals](capabilities/journal.md#use-other-journals) to read, even without the
+    #: `journal` capability.
     journals_allowed: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
+    #: Those of them that the agent may append to.
     journals_writable: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
     postgres: tuple[PostgresGrant, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
-    # Environment variables that hold a placeholder URL until one of `postgres` fills them.
+    #: In tier 2, environment variables that hold a placeholder URL until [a
+    #: database](#agentspostgres) fills them.
     url_env: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
     s3: tuple[BucketGrant, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
     # The votes that `akshi.approval` needs. 0 forbids it, and None only does so for a package.
     decision_quorum: int | None = field(default=None, metadata=NOT_HASHED, kw_only=True)
-    # A web agent holds nothing private, and a message to it is public; see docs/spec/labels.md.
+    #: Declares a [web agent](../spec/labels.md#web-agents), which holds nothing private.
     world: Literal["web"] | None = field(default=None, metadata=HASHED_IF_SET, kw_only=True)
-    search: str = field(default="", metadata=HASHED_IF_SET, kw_only=True)  # a `SearchService`
+    #: For the research agent: the URL of a SearXNG instance, `"brave"` or `"brave:URL"`.
+    search: str = field(default="", metadata=HASHED_IF_SET, kw_only=True)
+    #: Up to 64 [Agent Skills](../howto/assistant-tools.md#add-skills), as `"NAME@sha256:HASH"`.
+    #: `agents skills` writes them.
     pinned_skills: tuple[SkillPin, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
+    #: Tables that `agents allow` writes, with an `agent` and the `description` that
+    #: [`ask_agent`](../howto/delegation.md) shows the model. `documents = true` marks [your
+    #: documents agent](../spec/labels.md#the-owners-documents-agents).
     peer_descriptions: tuple[PeerDescription, ...] = field(
         default=(), metadata=NOT_HASHED, kw_only=True
     )
+    #: What the agent does. Cards and lists show the first 1,024 characters. Default: from its
+    #: server's card or its docstring
     description: str = field(default="", metadata=HASHED_IF_SET)
-    skills: tuple[str | Skill, ...] = field(default=(), metadata=HASHED_IF_SET)  # a str is a name
+    #: Up to {SKILLS_MAX} skills for the agent's card: names, or tables with `name` and optionally
+    #: `description`, `id`, and 8 `tags` and `examples` each. Default: from its server's card
+    skills: tuple[str | Skill, ...] = field(default=(), metadata=HASHED_IF_SET)
+    #: [A table](#agentslabels), or `false`, which also keeps [a later
+    #: grant](approvals.md#which-agents-have-labels) from turning labels on. Default: on for a
+    #: built-in agent that uses a model
     labels: LabelRules | None = field(default=None, metadata=HASHED_IF_SET)
-    # informational; the CID decides what runs
+    #: One word, for users and [packages](../howto/deploy.md). It does not decide what runs.
     version: str = field(default="", metadata=NOT_HASHED)
     has_workers: bool = field(default=False, metadata=NOT_HASHED)  # `workers` was set explicitly
+    #: Resources without which the agent is still [ready for pool tasks](fleets.md#readiness).
     optional: tuple[Need, ...] = field(default=(), metadata=NOT_HASHED)
+    #: Extra WebAssembly features, whose advisories `doctor` then includes. `externref` needs
+    #: `"gc"`.
     wasm_features: tuple[WasmFeature, ...] = field(default=(), metadata=HASHED_IF_SET)
     # True if the limit was left at its default. Such a limit resets whenever a task makes progress.
     renews_fuel: bool = field(default=False, metadata=NOT_HASHED)
     renews_clock: bool = field(default=False, metadata=NOT_HASHED)
+    #: The size of [the database](capabilities/database.md), up to {DATABASE_MB_MAX}. A larger file
+    #: still opens, but cannot grow.
     database_mb: int = field(default=DATABASE_MB_DEFAULT, metadata=NOT_HASHED)
+    #: The size of a native agent's `/tmp`, and of its `/dev/shm`, which take memory beyond
+    #: `memory_mb`. With a `workspace`, it is only for `/dev/shm`.
     scratch_mb: int = field(default=SCRATCH_MB, metadata=NOT_HASHED, kw_only=True)
 
     def __post_init__(self) -> None:
@@ -538,7 +621,7 @@ class AgentSpec:
             raise self._malformed("pinned_skills", why)
 
     def _check_builtin(self) -> None:
-        for key in _ASSISTANT_KEYS:
+        for key in ASSISTANT_KEYS:
             is_for_research = self.builtin == RESEARCH and key == "model"
             is_for_own_agent = self.is_own_python and key in ("memory", "shared_memory")
             applies = self.is_assistant or is_for_research or is_for_own_agent

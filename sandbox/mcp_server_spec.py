@@ -71,30 +71,8 @@ def variable_error(name: str, value: str) -> str | None:
 class McpServerSpec:
     """The configuration of one MCP server, with its permissions and limits.
 
-    Every list is an allowlist: if empty, nothing is allowed. The constructor raises MalformedInput
-    for an invalid value.
-
-    Attributes:
-        argv: The program (a name or absolute path) and its arguments. Empty if `url` is set.
-        url: The URL of a remote server (streamable HTTP). None if `argv` is set.
-        tools: Allowed tool names, in which `*` is a wildcard.
-        env: Names of environment variables to inherit from the node.
-        read: Absolute paths that it may read, besides system libraries and its own program.
-        write: Absolute paths that it may read and write.
-        network: Whether it may make TCP and UDP connections.
-        timeout_s: The time limit for one call.
-        renews_timeout: Whether each progress report from the server restarts the time limit. True
-            unless the owner configured a timeout explicitly.
-        memory_mb: The private memory limit per process.
-        processes: The limit on concurrent processes and threads.
-        oauth_issuer: The issuer for `mcp login`, which may have a private address.
-        env_values: Environment variables with literal values.
-        env_secrets: Environment variables filled from the vault, with their secret names.
-        ask: Which tool calls need the user's approval. With "risk", the call's risk level decides.
-            With "writes", all do, except calls to tools that the owner has confirmed as read-only.
-            With "always", every call does.
-        world: What the server can reach, for data flow checks: the owner's data ("own"), the public
-            internet ("web"), or "both".
+    Every list is an allowlist: if empty, nothing is allowed. Paths are absolute, and `env` has only
+    the names of inherited variables. The constructor raises MalformedInput for an invalid value.
     """
 
     # Keys that other MCP clients use. The configuration loader rejects them with this advice.
@@ -103,22 +81,44 @@ class McpServerSpec:
         "headers": "configure a credential header under [[secrets]] for this url",
     }
 
+    #: The name that the agent and `akshi-node mcp` use.
     name: str
+    #: The executable, as a path or a name in the node's `PATH`, and its arguments. Paths among the
+    #: arguments must be absolute.
     argv: tuple[str, ...] = ()
+    #: Instead of `argv`, a remote server (streamable HTTP).
     url: str | None = None
+    #: Up to {TOOLS_MAX} tools that the agent may call; `*` is a wildcard. **An empty list allows
+    #: none.**
     tools: tuple[str, ...] = ()
+    #: The server's only environment variables, up to {ENV_MAX}: a list of names to inherit from the
+    #: node, or a table with `A = "value"`, `B = true` to inherit, or `C = { secret = "NAME" }`.
     env: tuple[str, ...] = ()
+    #: Up to {PATHS_MAX} paths that the server may read, besides system libraries and its own
+    #: program.
     read: tuple[str, ...] = ()
+    #: As many that it may also write, but not execute.
     write: tuple[str, ...] = ()
+    #: Allow TCP and UDP connections to any address.
     network: bool = False
+    #: The timeout per call, up to {TIMEOUT_S_MAX}, after which the server is stopped. Progress
+    #: notifications reset only the default.
     timeout_s: float = 30.0
+    #: The private memory per process, {SERVER_MEMORY_MB_MIN} to {SERVER_MEMORY_MB_MAX}.
     memory_mb: int = 512
+    #: The most processes and threads, up to {PROCESSES_MAX}.
     processes: int = 64
+    #: [Overrides the issuer](capabilities/mcp.md#private-issuers) that the server advertises.
     oauth_issuer: str | None = field(default=None, metadata=HASHED_IF_SET)
+    # The variables with literal values, and those filled from the vault, with their secret names.
     env_values: tuple[tuple[str, str], ...] = field(default=(), metadata=HASHED_IF_SET)
     env_secrets: tuple[tuple[str, str], ...] = field(default=(), metadata=HASHED_IF_SET)
+    #: Which calls [need approval](capabilities/mcp.md#which-calls-need-approval).
     ask: Ask = field(default="risk", metadata=HASHED_IF_SET)
+    #: For labels, [what a networked or remote server can
+    #: access](approvals.md#labels-and-mcp-servers).
     world: World = field(default="both", metadata=HASHED_IF_SET)
+    # Whether each progress report restarts the timeout: true unless the owner configured one.
     renews_timeout: bool = field(default=True, metadata=NOT_HASHED)
 
     def __post_init__(self) -> None:

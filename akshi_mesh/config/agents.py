@@ -77,6 +77,7 @@ AGENT_KEYS: Final[Mapping[str, tuple[str, ...]]] = {
     "journals_allowed": ("journals", "allowed"),
     "journals_writable": ("journals", "writable"),
 }
+SERVER_KEYS: Final = {"timeout_s": ("timeout_secs",)}  # the same for `McpServerSpec`
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,12 +98,19 @@ class SecretTable:
         "secret values cannot be in this file; store the value with: akshi-node secrets set NAME",
     )
 
+    #: The secret's name. Several tables can use the same one.
     name: str
+    #: `[http://]HOST[:PORT][/PATH]`, without `*`.
     endpoint: str
+    #: Add the secret only for these HTTP methods. Default: all
     methods: tuple[str, ...] | None = None
+    #: Add the secret only for this agent. Default: all
     agent: str | None = None
+    #: The header that carries the secret. It replaces the agent's own.
     header: str = HEADER_DEFAULT
+    #: `{}` is the value, and `{base64}` its base64 encoding.
     format: str = FORMAT_DEFAULT
+    #: Read the value from there, where anyone who can read the node's environment can see it.
     secret_env_var: Variable | None = None
 
     def __post_init__(self) -> None:
@@ -423,15 +431,27 @@ class EndpointTable:
         "path_prefix": "write path",
     }
 
+    #: A host name, a `*.` wildcard or an IP address. The prefix `http://` allows plain HTTP.
     host: str
+    #: The only allowed port. Default: 443, or 80 for http
     port: int | None = None
+    #: The allowed path, including subpaths. Default: `"/"`
     path: str | None = None
+    #: Any of DELETE, GET, HEAD, OPTIONS, PATCH, POST and PUT. Default: all
     methods: tuple[str, ...] | None = None
+    #: Allow loopback and other non-public addresses.
     private: bool = False
+    #: [Follow up to five redirects](capabilities/http_fetch.md#limits) between endpoints that both
+    #: have this key.
     redirects: bool = False
+    #: A secret to add to these requests.
     secret_env_var: Variable | None = None
+    #: Its header. Default: as in [`[[secrets]]`](#secrets)
     header: str | None = None
+    #: Its format. Default: as in `[[secrets]]`
     format: str | None = None
+    #: Treat the endpoint as [a package index](capabilities/http_fetch.md#package-indexes). Omit
+    #: `methods`.
     index: bool = False
 
     def __post_init__(self) -> None:
@@ -539,9 +559,14 @@ class ApprovalTable:
         "timeout_secs": "write timeout_s here; timeout_secs is for all capabilities"
     }
 
+    #: `"medium"` includes high risk.
     when: When = "always"
+    #: Without a decision by then, the call fails with `approval-timeout`. Default: `timeout_secs`,
+    #: or else {TIMEOUT_S_DEFAULT}
     timeout_s: Timeout | None = None
+    #: How many must approve, of this node and `[approval] operators`. One denial refuses the call.
     quorum: int = 1
+    #: Rules for calls that never need approval. `approvals always` writes them.
     allow: Annotated[tuple[str, ...], Length(0, SCOPES_MAX)] = ()
 
 
@@ -598,7 +623,7 @@ def _wrong_quorum(table: Section, key: str, voters: int) -> None:
 # --- [agents.spend] -------------------------------------------------------------------------------
 
 # Accepted spellings of each key. Keys that end in `_usd` take a number.
-_ALIASES: Final[Mapping[str, tuple[str, ...]]] = {
+SPEND_KEYS: Final[Mapping[str, tuple[str, ...]]] = {
     "daily": ("daily", "daily_budget_usd", "budget_cap"),
     "per_action": ("per_action", "per_inference_max_usd", "per_action_limit"),
     "rails": ("rails", "allowed_rails"),
@@ -622,7 +647,7 @@ def _read_spend(section: Section, granted: frozenset[Capability]) -> SpendPolicy
     if not granted & {Capability.SPEND, Capability.INFERENCE}:
         why = "[agents.spend] has no effect: 'spend' and 'inference' are off"
         section.note("spend", why=why)
-    keys = {field: (_written(spend, names),) for field, names in _ALIASES.items()}
+    keys = {field: (_written(spend, names),) for field, names in SPEND_KEYS.items()}
     dollars = {
         field: spend.get(key, Annotated[Money, Parsed(_dollars, takes=float)], _NO_MONEY)
         for field, (key,) in keys.items()
@@ -708,7 +733,7 @@ def _read_mcp_servers(section: Section) -> tuple[McpServerSpec, ...]:
             argv = (table.files.place(argv[0]), *argv[1:])
         spec = table.read(
             McpServerSpec,
-            keys={"timeout_s": ("timeout_secs",)},
+            keys=SERVER_KEYS,
             given={
                 "argv": argv,
                 "renews_timeout": "timeout_secs" not in table,

@@ -16,10 +16,14 @@ def parse_bind(text: str) -> str:
 class ListenerConfig:
     """An HTTP listener's address, and the TLS certificate required for non-loopback addresses."""
 
+    #: With `false`, the node does not open the port at startup.
     enabled: bool = True
     port: int = 0
+    #: A non-loopback address requires TLS.
     bind: Annotated[str, Parsed(parse_bind, "an IP address of this machine")] = "127.0.0.1"
+    #: The certificate, as a PEM file.
     tls_cert: Annotated[str | None, ExistingFile()] = None
+    #: Its unencrypted private key.
     tls_key: Annotated[str | None, ExistingFile()] = None
 
     def __post_init__(self) -> None:

@@ -1,10 +1,13 @@
 """Parse an agent's [[agents.postgres]] tables in runtime.toml."""
 
 from dataclasses import replace
+from typing import Final
 
 from akshi_mesh.config.section import Section
 from sandbox.rules.postgres_grants import DATABASES_MAX, PostgresGrant, secret_name
 from sandbox.rules.secrets import PLAIN, SecretBinding
+
+POSTGRES_KEYS: Final = {"address": ("url",)}  # the field whose key differs from its name
 
 
 def read_postgres(agent: Section, name: str) -> tuple[PostgresGrant, ...]:
@@ -14,7 +17,7 @@ def read_postgres(agent: Section, name: str) -> tuple[PostgresGrant, ...]:
         table.gone("password", "`agents allow` stores the password in the vault")
         default = secret_name(name, table.get("name", str, ""))
         given = {"secret": table.get("secret", str, default)}
-        if grant := table.read(PostgresGrant, keys={"address": ("url",)}, given=given):
+        if grant := table.read(PostgresGrant, keys=POSTGRES_KEYS, given=given):
             grants.append(_with_placed_ca_file(table, grant))
     return tuple(grants)
 

@@ -139,18 +139,15 @@ def check_rail(name: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class SpendPolicy:
-    """The budget of one agent.
+    """The budget of one agent."""
 
-    Attributes:
-        daily: the spending limit per UTC day, including amounts reserved for calls in progress.
-        per_action: the spending limit per call, or None if only the daily limit applies.
-        rails: the allowed payment methods. Model calls do not need one.
-        simulation: amounts are checked and counted, but nothing is paid.
-    """
-
+    #: The limit per UTC day, including reservations and payments with an unknown outcome.
     daily: Money
+    #: The limit per call, in the same currency.
     per_action: Money | None = None
+    #: `ledger`, or names from `[[spend.rails]]`. Without a rail, the agent can pay only for models.
     rails: tuple[str, ...] = ()
+    #: Check and count payments, but do not make them.
     simulation: bool = False
 
     def __post_init__(self) -> None:

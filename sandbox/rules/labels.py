@@ -123,19 +123,19 @@ def _joined(old: frozenset[str], new: frozenset[str]) -> frozenset[str]:
 
 @dataclass(frozen=True, slots=True)
 class LabelRules:
-    """The [agents.labels] section: trusted and public sources, and calls exempt from approval.
+    """The [agents.labels] section: trusted and public sources, and calls exempt from approval."""
 
-    Attributes:
-        trusted: Sources that only the owner writes.
-        public: Sources without private data.
-        allow: Rules that exempt calls from approval, such as `GET https://example.org`.
-        ask_less: Changes that the owner can see and undo, and calls that a clean prompt wrote, need
-            no approval.
-    """
-
+    #: Up to {SCOPES_MAX} [sources](../spec/labels.md#sources) that only you write to, such as
+    #: `"files:/notes"`.
     trusted: tuple[str, ...] = ()
+    #: As many sources without private data. Neither list may have a directory that an MCP server
+    #: can write to.
     public: tuple[str, ...] = ()
+    #: As many [rules](../spec/labels.md#allow-rules) for calls that skip label checks, such as
+    #: `"POST https://hooks.example.org"`. `approvals always` writes them.
     allow: tuple[str, ...] = ()
+    #: [Skip approval](../spec/labels.md#asking-less) for changes that you can undo, and for calls
+    #: written from your words alone.
     ask_less: bool = field(default=False, metadata=HASHED_IF_SET)
 
     def __post_init__(self) -> None:

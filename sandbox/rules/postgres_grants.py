@@ -34,20 +34,18 @@ _RESERVED: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class PostgresGrant:
-    """One of an agent's databases. The constructor raises MalformedInput for an invalid value.
+    """One of an agent's databases. The constructor raises MalformedInput for an invalid value."""
 
-    Attributes:
-        name: The NAME in the permission `postgres:NAME`.
-        address: The server, role and database that the node logs in to.
-        secret: The name of the role's password in the vault.
-        url_env: The environment variable in which the agent gets its URL, or empty.
-        retry: Whether an interrupted task may run again, and so repeat its statements.
-    """
-
+    #: Up to 32 of `a-z 0-9 _ -`. Each task needs the permission `postgres:NAME` from every sender.
     name: str
+    #: [The server, role and database](../spec/services.md#the-url), without a password.
     address: DatabaseAddress
+    #: The password's name in the vault. Store it again if `url` gets another host, port, role or
+    #: database. Default: `postgres.AGENT.NAME`
     secret: str
+    #: The environment variable in which the agent gets its own URL.
     url_env: str = ""
+    #: Run an interrupted task again even if it used the database, which repeats its statements.
     retry: bool = False
 
     def __post_init__(self) -> None:

@@ -73,18 +73,17 @@ def _fully_decoded(name: str) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class BucketGrant:
-    """An agent's access to the objects under one prefix of a bucket.
+    """An agent's access to the objects under one prefix of a bucket."""
 
-    Attributes:
-        path: `s3://BUCKET/` or `s3://BUCKET/PREFIX/`.
-        url: The S3 server's origin, and the path below which it has its buckets, if any.
-        secret: The name of the access key in the vault.
-    """
-
+    #: `s3://BUCKET/` or `s3://BUCKET/PREFIX/`, with the final slash.
     path: str
+    #: The server's origin, and any path above its buckets. It may be a private address.
     url: str
+    #: The region in the signature.
     region: str
+    #: The key's name in the vault. Store it again if `path` or `url` changes.
     secret: str
+    #: Also allow put, delete and multipart uploads.
     write: bool = False
 
     def __post_init__(self) -> None:

@@ -14,8 +14,9 @@ _A_SIZE: Final = Fits(
 
 @dataclass(frozen=True, slots=True)
 class AuditConfig:
-    """[audit]: when the log exceeds the size `keep`, its oldest exported records are removed."""
+    """[audit]: the size of the audit log."""
 
+    #: Above this size, the oldest [exported records are deleted](node.md#audit-retention).
     keep: Annotated[Keep | None, _A_SIZE] = None
 
 

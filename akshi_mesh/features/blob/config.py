@@ -13,6 +13,8 @@ class BlobsConfig:
     """[blobs]: how many MiB of attachments and results each sender and agent may store."""
 
     # At least the size of one message, and at most the node's total.
+    #: The MiB of attachments and large results to store [per sender and per
+    #: agent](../spec/blobs.md#quotas-and-retention).
     quota_mb: Annotated[int, Between(128, 4_096)] = QUOTA_MB_DEFAULT
 
 

@@ -29,20 +29,16 @@ def _is_agent(text: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class ClientsConfig(ListenerConfig):
-    """The [clients] section of runtime.toml, which configures the HTTP server for API clients.
+    """[clients]: the HTTP server for API clients, which starts once a client has been added."""
 
-    The server only starts once a client has been added.
-
-    Attributes:
-        port: the port to listen on; 0 picks any free port.
-        url: the node's external URL, if clients use a proxy or host name.
-        push: the non-public addresses that may receive push notifications.
-        card: the agent whose A2A agent card is served at the well-known path.
-    """
-
+    #: `0` selects a free port.
     port: Annotated[int, Between(0, 65_535)] = PORT_DEFAULT
+    #: The public URL, if clients use a proxy or a host name.
     url: Annotated[str | None, Fits(_is_url, "a URL such as https://example.org")] = None
+    #: Private addresses that may receive push notifications, as
+    #: [endpoints](#agentspeers-agentsfilesystem-agentsendpoints).
     push: tuple[EndpointRule, ...] = ()
+    #: The agent whose [card](gateways.md#agent-cards-and-descriptions) is also served at the root.
     card: Annotated[str | None, Fits(_is_agent, "an agent such as self/reader")] = None
 
 

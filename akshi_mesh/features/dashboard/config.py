@@ -28,18 +28,20 @@ def parse_public_url(text: str) -> Url:
 
 @dataclass(frozen=True, slots=True)
 class DashboardConfig(ListenerConfig):
-    """The [dashboard] section. If it is present, the dashboard starts with the node.
+    """[dashboard]: if the section is present, the dashboard starts with the node."""
 
-    Otherwise `akshi-node dashboard` starts it on demand. `host` is the name that remote browsers
-    use for this machine (default: its host name). `public_url` is the URL of a reverse proxy that
-    terminates TLS and connects to the node on `port` or on the Unix socket `socket`.
-    """
-
+    #: If it is in use, the node takes the next free one, unless `public_url` is set.
     port: Annotated[int, Between(1, 65_535)] = PORT_DEFAULT
+    #: With a non-default `bind`, the only host name that browsers may use. Default: the machine's
     host: Annotated[str | None, Fits(HOST.fullmatch, "a host name")] = None
+    #: Requests per minute from one browser.
     rate_limit: Annotated[int, Between(10, 60_000)] = 300
+    #: Requests per burst.
     rate_limit_burst: Annotated[int, Between(10, 10_000)] = 50
+    #: Instead of `host`, a reverse proxy that terminates TLS.
     public_url: Annotated[Url | None, Parsed(parse_public_url, PUBLIC_URL)] = None
+    #: With `public_url`, [a Unix socket](dashboard.md#shared-machines) to listen on instead of the
+    #: port.
     socket: Annotated[str | None, Fits(re.compile("/.+").fullmatch, "an absolute path")] = None
 
     def __post_init__(self) -> None:

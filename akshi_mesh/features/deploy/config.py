@@ -6,12 +6,10 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class DeployConfig:
-    """The [deploy] section of runtime.toml.
+    """[deploy]: the rules for agents that other nodes deploy here."""
 
-    `require_labels` enables information flow labels ([agents.labels]) for every agent that another
-    node deploys here.
-    """
-
+    #: Enable [labels](#agentslabels) for every agent that is [deployed](../howto/deploy.md) here.
+    #: Existing agents get them with their next version.
     require_labels: bool = False
 
 

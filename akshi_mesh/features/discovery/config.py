@@ -6,14 +6,12 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class DiscoveryConfig:
-    """[discovery]: how to find trusted peers whose address has changed.
+    """[discovery]: how to find trusted peers whose address has changed."""
 
-    `lan` announces this node on the local network and looks for peers there, which reveals its DID
-    to everyone on that network. `peers` shares this node's addresses with its trusted peers, and
-    asks them for the addresses of others.
-    """
-
+    #: Announce this node with mDNS, and [find trusted peers](mesh.md#address-discovery) on the
+    #: local IPv4 network.
     lan: bool = False
+    #: Exchange [address records](../spec/addresses.md) through trusted peers.
     peers: bool = False
 
 

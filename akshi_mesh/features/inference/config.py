@@ -112,36 +112,80 @@ class PriceTier:
 class RouteConfig:
     """[[router.routes]]: one model. Prices are per million tokens."""
 
+    #: The name that agents use.
     name: Name
+    #: `"openai"` is also any OpenAI-compatible service.
     provider: ProviderName
+    #: The provider's model name.
     model: Model
+    #: The API URL including its version, such as `https://api.openai.com/v1`. Default: the
+    #: provider's; required for openai and azure
     base_url: Url | None = None
+    #: `"${VARIABLE}"` in the node's environment, never the key itself. `models add` stores a key in
+    #: the vault instead, for the agent `route.NAME`.
     api_key: str | None = None
+    #: The price per million input tokens. Required, with `price_out`, unless the model is a peer's,
+    #: or is local and has no [paid
+    #: name](capabilities/inference.md#cloud-models-and-local-gateways).
     price_in: Money | None = None
+    #: The price per million output tokens.
     price_out: Money | None = None
+    #: The longest response, including reasoning. Default:
+    #: [automatic](capabilities/inference.md#output-token-limits)
     max_tokens: Annotated[int, Between(1, TOKENS_MAX)] | None = None
+    #: The timeout for a complete response. Default: from `[router]`
     timeout_secs: Timeout | None = None
+    #: The price of input read from the provider's cache. Default: `price_in`
     price_cached: Money | None = None
+    #: The price of input written to that cache. Default: `price_in`, times 1.25 with a cache marker
     price_cache_write: Money | None = None
+    #: Used unless the prompt specifies one. Default: the provider's
     reasoning_effort: Effort | None = None
+    #: Further prompts are queued, and their timeouts start when they are sent. Default: 2 for
+    #: ollama, 4 for llama.cpp, {BORROWED_CONCURRENCY} with `node`, else 1,024
     concurrency: Annotated[int, Between(1, CONCURRENCY_MAX)] | None = None
+    #: Set to `false` if a local server [forwards prompts
+    #: elsewhere](capabilities/inference.md#cloud-models-and-local-gateways). Default: by address
+    #: and model
     local: bool | None = None
+    #: Unless it is `"plain"`, [a helper process](../adr/0033-provider-helper-process.md) builds
+    #: requests by each model's rules. Default: by provider, host and model
     dialect: Dialect | None = None
+    #: A known model whose rules apply to this one, as for an Azure deployment.
     like: Model | None = None
+    #: For Ollama, the context size in tokens. Default: Ollama's
     num_ctx: Annotated[int, Between(1, 100 * TOKENS_MAX)] | None = None
+    #: Extra fields for every request except embeddings. They cannot override the model, messages or
+    #: token limit. Default: none
     extra_body: Annotated[str, Parsed(_extra_body, takes=dict)] = "{}"
+    #: Tables with `above_tokens` and the `price_` keys above. Their prices apply to all tokens of a
+    #: longer prompt and its response.
     price_tiers: Annotated[
         tuple[PriceTier, ...], Length(0, TIERS_MAX), Distinct("above_tokens")
     ] = ()
+    #: With `false`, client requests are always translated, so [unknown fields](passed-requests.md)
+    #: never reach the provider.
     pass_through: bool = True
+    #: Add cache markers for Claude.
     prompt_cache: bool = True
+    #: For Ollama, fields to omit from requests.
     omit_fields: tuple[Literal["shift", "truncate"], ...] = ()
+    #: The idle timeout during a response. Default: [120 or 600](#model-timeouts)
     silence_secs: Timeout | None = None
+    #: Marks an embedding model, which does not count when choosing the default route. The first one
+    #: serves the model `vectors`, so it receives all text that [the documents
+    #: agent](documents.md#retrieval) indexes. Default: by name, if local
     vectors: bool | None = None
+    #: The context window reported to agents. It does not affect requests. Default: detected
     context_tokens: Annotated[int, Between(1, CONTEXT_TOKENS_MAX)] | None = None
+    #: Whether agents are told that the model accepts images. Default: detected
     images: bool | None = None
+    #: The name or DID of [the peer that serves `model`](../howto/remote-models.md). The prices must
+    #: be at least the peer's.
     node: Model | None = None
+    #: A key such as `lm-studio`, for a server on loopback. It is neither encrypted nor redacted.
     plain_key: PlainKey | None = None
+    #: For Ollama, how long the model stays loaded, as an age. Default: Ollama's
     keep_alive: Annotated[int, Parsed(_duration_s)] | None = None
 
     def __post_init__(self) -> None:
@@ -294,13 +338,22 @@ class RouteConfig:
 class TranscriptionConfig:
     """[router.transcription]: the server that turns voice notes into text. It gets no prompts."""
 
+    #: The API URL including its version.
     base_url: Url
+    #: The server's model name.
     model: Model
+    #: As for a model. A stored key belongs to `route.transcription`.
     api_key: str | None = None
+    #: Required unless the server is on this machine.
     price_per_minute: Money | None = None
-    budget: Money | None = None  # per day
+    #: The daily limit, which a paid route requires. `[spend] daily` and the kill switch also apply.
+    budget: Money | None = None
+    #: The spoken language, such as `"de"`. Default: detected
     language: Annotated[str, Length(2, 3), Fits(str.isalpha, "a code such as en")] | None = None
-    timeout_secs: Timeout = 60.0  # later messages in the chat wait this long
+    #: The timeout for a recording, which later messages in the chat wait for. A failed request is
+    #: not retried.
+    timeout_secs: Timeout = 60.0
+    #: The endpoint below `base_url`.
     path: Annotated[str, Fits(_PATH.fullmatch, "a path such as /inference")] = TRANSCRIPTION_PATH
 
     def __post_init__(self) -> None:
@@ -359,10 +412,15 @@ def _key_source(
 class RouteProfile:
     """[agents.route_profile]: how to route an agent's prompts that do not specify a model."""
 
+    #: The preferred route.
     prefer: str
+    #: The route to use if the preferred one [is
+    #: unreachable](capabilities/inference.md#fallback-routes) or exceeds a limit below.
     fallback: str | None = None
+    #: Use the fallback if the preferred route was slower than this in the last 30 s.
     max_latency_ms: Annotated[int, Between(1, 1_000 * TIMEOUT_S_MAX)] | None = None
-    max_cost: Money | None = None  # per prompt
+    #: The highest possible cost per prompt.
+    max_cost: Money | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -403,11 +461,20 @@ class RouterConfig:
         for key in ("profile", "threshold", "fallback_model", "local_model", "cloud_model")
     }
 
+    #: The model for prompts that do not specify one. Default: the only route
     default_route: str | None = None
+    #: For routes that set [no timeout](#model-timeouts) of their own.
     timeout_secs: Timeout | None = None
-    client_rate: Rate | None = None  # the prompt rate limit per API client
+    #: The limit for each [API client](../howto/clients.md), and for each peer without its own
+    #: `--rate`.
+    client_rate: Rate | None = None
+    #: The models, as `[[router.routes]]` with the keys below.
     routes: Annotated[tuple[RouteConfig, ...], Length(0, ROUTES_MAX), Distinct("name")] = ()
+    #: `[[router.follow]]` tables with a `name`, and a peer's DID as `node`. Each chat model that
+    #: [the peer shares](../howto/remote-models.md#use-all-of-a-devices-models) is the route
+    #: `NAME.MODEL`, unless `routes` has that name.
     follow: Annotated[tuple[FollowedPeer, ...], Length(0, FOLLOWED_MAX), Distinct("name")] = ()
+    #: [The route for voice notes](#routertranscription).
     transcription: TranscriptionConfig | None = None
 
     def __post_init__(self) -> None:

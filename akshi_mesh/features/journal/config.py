@@ -13,6 +13,9 @@ from sync.journal.quota import QUOTA_MB_DEFAULT
 class EmbeddingsConfig:
     """[embeddings]: the model directory for semantic search; None selects the built-in embedder."""
 
+    #: A sentence encoder's directory, with `tokenizer.json` and `model.onnx`,
+    #: `onnx/model_quantized.onnx` or `onnx/model.onnx`, in that order of preference. Default:
+    #: required
     model_path: Annotated[str | None, Directory()] = None
 
 
@@ -20,8 +23,10 @@ class EmbeddingsConfig:
 class QuotaConfig:
     """[quota]: how many MiB of entries and files each peer and each local agent may store."""
 
+    #: The MiB of journal entries to store per remote node, local agent and API client.
     journal_mb: Annotated[int, Between(1, 1 << 20)] = QUOTA_MB_DEFAULT
-    files_mb: Annotated[int | None, Between(1, 1 << 30)] = None  # None: ten times `journal_mb`
+    #: The same for their files. It also applies to you. Default: ten times `journal_mb`
+    files_mb: Annotated[int | None, Between(1, 1 << 30)] = None
 
 
 SECTIONS: Final = {"embeddings": EmbeddingsConfig, "quota": QuotaConfig}

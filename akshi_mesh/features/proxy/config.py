@@ -16,8 +16,9 @@ DIRECT_MAX: Final = 256  # each is checked on every request
 
 @dataclass(frozen=True, slots=True)
 class ProxyConfig:
-    """[proxy]: the proxy URL, the secret that holds `user:password`, and hosts that bypass it."""
+    """[proxy]: the HTTP proxy for outgoing requests."""
 
+    #: `http://HOST:PORT` or `https://HOST:PORT`. The proxy must allow `CONNECT`.
     url: (
         Annotated[
             str,
@@ -28,8 +29,12 @@ class ProxyConfig:
         ]
         | None
     ) = None
+    #: The secret that contains `user:password`.
     secret: Name | None = None
+    #: Hosts that bypass the proxy, as loopback always does: `NAME`, `*.NAME`, an IP address or
+    #: `ADDRESS/BITS`.
     direct: Annotated[tuple[DirectHosts, ...], Length(0, DIRECT_MAX)] = ()
+    #: Let the proxy resolve the host names that agents fetch. It must then block private addresses.
     resolves: bool = False
 
     def __post_init__(self) -> None:

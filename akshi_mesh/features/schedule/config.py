@@ -33,28 +33,42 @@ class ScheduleConfig:
     The trigger is exactly one of `every`, `cron` and `on_journal`. The constructor rejects several
     triggers. It accepts none, because an invalid trigger is parsed as None; the module's `check`
     reports that case.
-
-    Results are posted into `conversation`. With `watch`, only news is. With `wait_for_model`, a run
-    waits for an unreachable model instead of getting an error at once.
-
-    With `entries`, the agent gets each entry of the journal once. With `from_now`, it does not get
-    those that the node has when the schedule is first applied.
     """
 
+    #: An interval such as `"15m"` or `"1h30m"`, from 1 s to 366 days.
     every: Interval | None = None
+    #: Minute, hour, day of the month, month and day of the week.
     cron: Cron | None = None
+    #: Run when anyone except the agent writes to this journal. Without `entries`, it must be in
+    #: `[[journals]]`, or be an agent's.
     on_journal: Name | None = None
+    #: The task's message.
     text: Annotated[str, Length(1, TEXT_CHARACTERS_MAX)] = TEXT_DEFAULT
+    #: The IANA time zone of `cron`. Default: the machine's
     timezone: str | None = None
-    notify: Literal["failure", "always", "never"] | None = None  # None follows [notify] events
+    #: Notify on the first failure and on recovery; also on every success; or never. With
+    #: `conversation`, each message is announced unless this is `"never"`. Default: as `[notify]`
+    #: says
+    notify: Literal["failure", "always", "never"] | None = None
+    #: Deliver each result and failure [into this conversation](../howto/reminders.md).
     conversation: Annotated[str | None, Length(1, NAME_CHARACTERS_MAX)] = None
+    #: With `conversation`, show each run the last delivered result, and deliver only news.
     watch: bool = False
+    #: Let a run [wait for an unreachable model](../spec/schedules.md#runs).
     wait_for_model: bool = True
+    #: Give the agent [each entry of `on_journal` once](../spec/consumers.md).
     entries: bool = False
+    #: With `entries`, leave out those that exist when the consumer is created.
     from_now: bool = False
+    #: With `entries`, what happens at [an entry that fails](../spec/consumers.md#failures).
     on_failure: Literal["stop", "set-aside"] = "stop"
+    #: With `entries`, the most entries per task, up to {ENTRIES_MAX}.
     batch: int | None = None
+    #: With `entries`, also [report erased entries](../spec/consumers.md#erased-entries).
     erasures: bool = False
+    #: With `entries`, stop after this many [retries that cost
+    #: money](../spec/consumers.md#failures), up to {PAID_RETRIES_LIMIT}. Default: 3 per entry, and
+    #: no limit in an outage
     paid_retries: int | None = None
 
     def __post_init__(self) -> None:
@@ -117,6 +131,7 @@ class ScheduleConfig:
 class NamedSchedule(ScheduleConfig):
     """[[agents.schedules]]: one of an agent's schedules."""
 
+    #: Only in `[[agents.schedules]]`. Commands take `AGENT/NAME`.
     name: Name
 
 

@@ -17,14 +17,13 @@ CONVERSATIONS_KEPT: Final = Keep.parse("500MB")  # about a thousand conversation
 
 @dataclass(frozen=True, slots=True)
 class TasksConfig:
-    """The [tasks] section.
+    """[tasks]: how long sent tasks and named conversations are kept."""
 
-    Attributes:
-        keep: how long a sent task and its result are kept after the task ends.
-        keep_conversations: the age or size limit for the owner's named conversations.
-    """
-
+    #: How long a finished task that this node sent remains available to `task get`.
     keep: Annotated[Keep, _AN_AGE] = Keep.parse("7d")  # noqa: RUF009 - it is frozen
+    #: [Retention](agents.md#retention-of-chat-history) of your own devices' named conversations:
+    #: the time since the last message, or the total size. With an age, the default size also
+    #: applies.
     keep_conversations: Annotated[Keep, _AGE_OR_SIZE] = CONVERSATIONS_KEPT
 
 

@@ -1,20 +1,21 @@
 """The reference pages cover every command, option, configuration key, event and dependency."""
 
-import ast
 import re
 import tomllib
-from dataclasses import fields, is_dataclass
+from dataclasses import dataclass, fields, is_dataclass
 from itertools import chain
+from typing import Annotated, Literal
 
 import click
 import pytest
 
 from akshi_mesh.config import agents, model
-from akshi_mesh.config.load import read_config
 from akshi_mesh.feature import each
 from akshi_mesh.program.commands import app
+from identity.cbor import Between
 from identity.trust import Capability
-from tests.akshi_mesh.config.reading import FakeFiles
+from tests.akshi_mesh.config.reading import read, wrong
+from tests.reference import events, runtime_toml
 from tests.reference.cli import (
     CLI,
     EVERYWHERE,
@@ -28,6 +29,8 @@ from tests.reference.cli import (
     rows_of,
     short_name,
 )
+
+SAMPLE_MAX = 1_500
 
 
 def test_cli_reference_page_is_current() -> None:
@@ -74,44 +77,82 @@ def test_regenerating_never_drops_notes() -> None:
         regenerated(f"{GENERATED}### task sned\n\n{NOTES}Keep this.")
 
 
-def test_runtime_toml_reference_has_valid_example_and_every_key() -> None:
-    page = (REFERENCE / "runtime-toml.md").read_text()
-    (example,) = re.findall(r"```toml\n(.*?)```", page, re.DOTALL)
-    assert read_config(example, file="runtime.toml", files=FakeFiles()).notes == ()
+@pytest.mark.parametrize("generator", [events, runtime_toml])
+def test_generated_tables_are_current(generator) -> None:
+    page = generator.PAGE.read_text()
+    assert page == generator.regenerated(page), "make reference"
+
+
+def test_runtime_toml_example_is_valid_and_has_every_capability() -> None:
+    (example,) = re.findall(r"```toml\n(.*?)```", runtime_toml.PAGE.read_text(), re.DOTALL)
+    assert read(example).notes == ()
     (agent,) = tomllib.loads(example)["agents"]
-    # The page mentions every key of every section.
-    keys = {key for place in agents.AGENT_KEYS.values() for key in place}
-    for module in (agents, model, agents, *each("config")):
-        for shape in vars(module).values():
-            if (
-                is_dataclass(shape)
-                and shape.__module__ == module.__name__
-                and shape is not model.Config
-            ):
-                keys |= {field.name for field in fields(shape)}
-    assert {key for key in keys if key not in page} == set()
     assert agent["capabilities"].keys() == set(Capability)
 
 
-@pytest.mark.parametrize("package", ["akshi_mesh", "sandbox", "sync"])
-def test_every_log_event_is_in_reference(package: str) -> None:
-    page = (REFERENCE / "events.md").read_text()
-    methods = {"debug", "info", "warning", "error", "exception", "note", "_note"}
-    may_log = re.compile(rf"""\.({"|".join(methods)})\(\s*(#|["'][a-z]+\.)""")
-    for path in (ROOT / package).rglob("*.py"):
-        source = path.read_text()
-        if not may_log.search(source):
-            continue
-        for call in ast.walk(ast.parse(source)):
-            if (
-                isinstance(call, ast.Call)
-                and isinstance(call.func, ast.Attribute)
-                and call.func.attr in methods
-                and call.args
-                and isinstance(call.args[0], ast.Constant)
-                and re.fullmatch(r"[a-z]+\.[a-z_]+", str(call.args[0].value))
-            ):
-                assert f"`{call.args[0].value}`" in page, f"{path.name}: {call.args[0].value}"
+def test_loader_knows_every_listed_key_under_its_header() -> None:
+    for name, table in runtime_toml.tables().items():
+        header = name.split()[0]
+        above = "[[agents]]" if "[agents." in header else ""
+        for key in runtime_toml.rows(table):
+            problems = wrong(f"{above}\n{header}\n{key} = 1\nbogus = 1")
+            assert re.findall(r"unknown key '(\w+)'", str(problems)) == ["bogus"], (name, key)
+
+
+def test_keys_of_config_classes_without_a_table_are_mentioned() -> None:
+    page = runtime_toml.PAGE.read_text()
+    listed = tuple(table.shape for table in runtime_toml.tables().values())
+    for module in (agents, model, *each("config")):
+        for shape in filter(is_dataclass, vars(module).values()):
+            if shape.__module__ == module.__name__ and shape not in (*listed, model.Config):
+                for member in fields(shape):
+                    assert re.search(rf"[`{{] ?{member.name}\b", page), shape
+
+
+@dataclass
+class Sample:
+    #: How many,
+    #: at most {SAMPLE_MAX}.
+    count: Annotated[int, Between(1, 2_000)]
+    #: The mode. Default: by `count`
+    mode: Literal["a", "b"] | None = None
+    #: Whether it is on.
+    is_on: bool = True
+    undescribed: str = ""
+
+
+def test_rows_come_from_fields_and_their_comments() -> None:
+    table = runtime_toml.Table(Sample, {"is_on": "on"}, frozenset({"count", "mode", "is_on"}))
+    assert list(runtime_toml.rows(table).values()) == [
+        "| `count` (1 to 2,000) | required | How many, at most 1,500. |\n",
+        '| `mode` (`"a"`, `"b"`) | by `count` | The mode. |\n',
+        "| `on` | `true` | Whether it is on. |\n",
+    ]
+    with pytest.raises(AssertionError, match="undescribed needs"):
+        runtime_toml.rows(runtime_toml.Table(Sample))
+
+
+def events_page(source: str) -> str:
+    page = f"{events.HEADER}| `a.b` | old | old | Described. |\n\n"
+    return events.with_table(page, events.log_calls(source, "sample.py"))
+
+
+def test_event_row_merges_direct_and_wrapped_calls() -> None:
+    page = events_page('log.error("a.b", why=1, did=2)\ncontained("a.b")')
+    assert "| `a.b` | warning, error | *did*, why | Described. |" in page
+
+
+@pytest.mark.parametrize(
+    ("source", "error"),
+    [
+        ('log.info("a.b"); contained("a.c")', r"describe \['a.c'\]"),
+        ("", r"nothing logs \['a.b'\]"),
+        ('log.info("a.b"); log.info(event)', "not in WRAPPERS"),
+    ],
+)
+def test_events_that_differ_from_the_page_are_refused(source: str, error: str) -> None:
+    with pytest.raises(AssertionError, match=error):
+        events_page(source)
 
 
 def test_every_dependency_is_listed_in_reference() -> None:

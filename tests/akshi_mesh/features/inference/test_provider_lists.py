@@ -17,7 +17,6 @@ def test_provider_type_and_table_agree():
     ("file", "listing"),
     [
         ("docs/reference/cli.md", r"\| `PROVIDER` \|.*"),  # generated from the help
-        ("docs/reference/runtime-toml.md", r"\| `provider` \| required .*"),
         ("docs/howto/models.md", r"(?m)^\|.*`.*"),
         ("akshi_mesh/gateways/dashboard/pages/models.py", r'(?m)^    "[a-z.]+":'),
     ],
