@@ -15,6 +15,18 @@ from typing import Any
 FENCE = re.compile(r"```(\w*)\n(.*?)^```$", re.S | re.M)
 NAMED = re.compile(r"`([\w./-]+)`[^`\n]*:$")
 PORT = re.compile(r"\b(?:127\.0\.0\.1|localhost):(\d+)\b")
+# The default addresses that a page relies on, as (its text, the same with the addresses). Tests
+# need them written out, so that they can swap each port for a free one.
+DEFAULT_ADDRESSES = {
+    "clients": (
+        'model = "llama3.2"\n\n',
+        'model = "llama3.2"\nbase_url = "http://127.0.0.1:11434"\n\n[clients]\nport = 3211\n\n',
+    ),
+    "models": (
+        "$ akshi-node models add llama.cpp\n",
+        "$ akshi-node models add llama.cpp --url http://127.0.0.1:8080\n",
+    ),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +60,8 @@ class Page:
     @classmethod
     def read(cls, path: Path) -> "Page":
         text = path.read_text(encoding="utf-8")
+        if path.stem in DEFAULT_ADDRESSES:
+            text = text.replace(*DEFAULT_ADDRESSES[path.stem])
         return cls(path.stem, text, tuple(_steps(text)))
 
     @property
