@@ -44,6 +44,7 @@ akshi-node models add ollama --model llama3.2
 akshi-node agents add assistant
 akshi-node chat self/assistant
 """
+SAVED_FILE = re.compile(r"Save this as `(\S+)`:\n\n```python\n(.*?)```", flags=re.S)
 LIMIT_S = 540
 ARRIVED = "until akshi-node records get orders 17 --home alice | grep -q Oslo; do sleep 0.1; done\n"
 
@@ -87,8 +88,10 @@ def assert_library_example_works(directory, environment, *, text=README, **ident
 
 
 def assert_two_node_example_works(directory, environment=None, *, text=README, **identity):
-    """Run the example with trust, a task and a record outside a clone of the repository."""
+    """Run the examples with trust, a task, a record and an approval outside a clone."""
     script = "".join(block for block in blocks("sh", text) if "--home bob" in block)
+    for name, source in SAVED_FILE.findall(text):
+        (directory / name).write_text(source)
     stop = "for node in alice bob; do akshi-node stop --home $node || true; done"
     with reserved_port() as port:
         script = script.replace("4821", str(port.getsockname()[1])).replace("sleep 1\n", ARRIVED)
