@@ -348,4 +348,8 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "the pattern matches the part and the number of parts only together",
     ),
+    ("sandbox/capabilities/s3_fetch.py", "_with_body", "constant changed"): (
+        1,
+        "only a system in FIPS mode reads `usedforsecurity`",
+    ),
 }

@@ -51,8 +51,7 @@ def test_owner_can_forbid_decisions():
     "body",
     [
         *((summary, None, 60) for summary in ("", " ", "a\n", "a\u2028b", "a" * 121, 7)),
-        *(("a", None, timeout_s) for timeout_s in (0, True, 1.5, 31 * 24 * 3_600)),
-        ("a", "x" * 20_000, 60),
+        *(("a", None, timeout_s) for timeout_s in (0, True, 1.5, 2_592_001)),
         ("a", None),
     ],
 )
@@ -60,6 +59,18 @@ def test_bad_arguments_are_refused_before_anyone_is_asked(body):
     verdict = decide(agent(), request_of(*body), STATE)
     assert isinstance(verdict, Deny)
     assert verdict.code is FaultCode.INVALID
+
+
+@pytest.mark.parametrize(("summary", "timeout_s"), [("a", 1), ("a" * 120, 2_592_000)])
+def test_arguments_at_their_limits_are_accepted(summary, timeout_s):
+    verdict = decide(agent(), request_of(summary, None, timeout_s), STATE)
+    assert verdict.rule.timeout_s == timeout_s
+
+
+@pytest.mark.parametrize(("size", "expected"), [(16_384, NeedApproval), (16_385, Deny)])
+def test_body_over_the_size_of_an_approval_request_is_refused(size, expected):
+    data = "x" * (size - len(json.dumps(["a", "", 60])))
+    assert isinstance(decide(agent(), request_of("a", data, 60), STATE), expected)
 
 
 EXPIRED = "nobody decided in time; a task lives for one day, unless its sender passes expires_s"

@@ -28,5 +28,9 @@ def test_rule_without_private_is_refused_with_the_rule_that_works(origin):
     assert not isinstance(verdict(f"private GET {origin}", origin), Deny)
 
 
+def test_host_without_any_rule_is_not_called_private():
+    assert "not public" not in verdict("a.example", "https://b.example").reason
+
+
 def test_other_name_is_not_offered_private():
     assert "private" not in allow_command(verdict("a.example", "http://a.localhost").missing)

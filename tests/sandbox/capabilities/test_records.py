@@ -211,6 +211,12 @@ def test_list_leaves_out_ignored_conditions_and_replay_compares_everything_else(
     assert request("record-get", ignored=[]).hash != request("record-get").hash
 
 
+def test_list_without_disregarded_options_is_compared_byte_for_byte():
+    url = f"{records.ORIGIN.decode()}record-list"
+    argument = json_cbor.dumps({"url": url, "method": "POST", "body": '{"journal":"é"}'})
+    assert records.ListRecords.compared_part(argument) == argument
+
+
 @pytest.mark.parametrize(("excess", "is_parsed"), [(0, True), (1, False)])
 def test_list_over_the_size_limit_is_hashed_without_being_parsed(excess, is_parsed):
     def argument(padding):

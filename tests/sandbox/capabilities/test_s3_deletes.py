@@ -94,6 +94,15 @@ def test_long_batch_is_shown_by_what_bounds_its_keys():
     assert shown_of(*keys, "2027/wanted")["batch"]["every key starts with"] == "2027/"
 
 
+@pytest.mark.parametrize(("size", "is_whole"), [(16_256, True), (16_257, False)])
+def test_batch_is_shown_whole_if_128_bytes_of_the_approval_request_remain(size, is_whole):
+    keys = [f"2027/{number}/{'a' * 900}" for number in range(17)]
+    (short,) = deleting(*keys, "2027/z").shown_arguments
+    padding = "z" * (size - len(guest_json.write(short)))
+    shown = shown_of(*keys, f"2027/z{padding}")
+    assert ("body" in shown, "batch" in shown) == (is_whole, not is_whole)
+
+
 def test_other_request_is_shown_like_any_fetch():
     arguments = {"url": "https://s3.example/prices/2027/a", "method": "DELETE"}
     assert call(**arguments).shown_arguments == Fetch.read(arguments).shown_arguments

@@ -103,6 +103,11 @@ def test_bucket_is_an_outside_and_private_source():
     assert call("GET /prices/2027/a").flow(vouching, context()).source == CLEAN
 
 
+def test_bucket_has_the_same_label_for_an_agent_without_label_rules():
+    unlabeled = replace(QUOTER, labels=None)
+    assert call("GET /prices/2027/a", unlabeled).flow(unlabeled, context()).source == BUCKET
+
+
 @pytest.mark.parametrize(
     ("line", "label", "rule", "expected"),
     [
@@ -144,6 +149,8 @@ def test_always_writes_the_rule_that_the_gate_compares(line):
         ("GET /prices/2027/a", "http_fetch:a.example", Deny),
         ("GET /prices?prefix=2027/tea/", "http_fetch:GET s3.example/prices/2027/tea", Allow),
         ("GET /prices?prefix=2027/tea", "http_fetch:GET s3.example/prices/2027/tea", Deny),
+        ("POST /prices/2027/a?uploads", "http_fetch:POST s3.example", Allow),
+        ("DELETE /prices/2027/a?uploadId=1", "http_fetch:PUT s3.example", Deny),
     ],
 )
 def test_sender_needs_the_permission(line, cap, expected):

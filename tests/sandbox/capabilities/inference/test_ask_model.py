@@ -9,7 +9,12 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.confirmations import ModelTakeover
 from sandbox.capabilities.inference import model_wait
 from sandbox.capabilities.inference.answer import ModelAnswer
-from sandbox.capabilities.inference.ask_model import AskModel, ResponseInterrupted, on_text
+from sandbox.capabilities.inference.ask_model import (
+    AskModel,
+    ResponseInterrupted,
+    on_late_cost,
+    on_text,
+)
 from sandbox.capabilities.inference.route import Route
 from sandbox.errors import ActFailed, FaultCode, ModelRefused, ProviderRefusal
 from sandbox.ports import RunTerms
@@ -77,6 +82,11 @@ async def test_interrupted_response_is_charged_its_estimate():
     with pytest.raises(ActFailed) as raised:
         await ask(context)
     assert (raised.value.code, context.spent) == (FaultCode.UNKNOWN, estimate)
+
+
+async def test_late_cost_of_a_later_prompt_is_not_charged_to_this_call():
+    await ask(context_with(Model("Hi")))
+    assert on_late_cost.get() is None
 
 
 @pytest.mark.parametrize(
