@@ -352,4 +352,16 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "only a system in FIPS mode reads `usedforsecurity`",
     ),
+    ("sandbox/rules/s3_grants.py", "is_traversal", "constant changed"): (
+        1,
+        "only the text before the first match is used",
+    ),
+    ("sandbox/rules/s3_grants.py", "is_plain_key", "operand dropped"): (
+        1,
+        "a key that cannot be decoded has just been refused; the type checker does not know",
+    ),
+    ("sandbox/rules/s3_requests.py", "_batch_of", "always true"): (
+        1,
+        "a batch that lost all its keys would be outside every prefix too",
+    ),
 }

@@ -79,6 +79,11 @@ def test_result_keeps_only_the_key_and_code_of_a_failure():
     assert b"12ab" not in result
 
 
+def test_failure_without_a_usable_code_is_unknown():
+    body = b"<DeleteResult><Error><Key>b</Key><Code>signature 12ab</Code></Error></DeleteResult>"
+    assert b"<Key>b</Key><Code>Unknown</Code>" in batch_result(body)
+
+
 def shown_of(*keys):
     return guest_json.read(deleting(*keys).shown_arguments[0], chars_max=SHOWN_BYTES_MAX)
 
@@ -121,6 +126,17 @@ def test_batch_needs_write():
 def test_prefix_without_its_slash_is_never_deleted():
     assert deleting("2027", "2027/a").s3.batch.keys == ("2027/a",)
     assert isinstance(deleting("2027"), s3_fetch.RefusedS3Fetch)
+
+
+def test_prefix_without_its_slash_is_deleted_if_a_shorter_prefix_covers_it():
+    agent = replace(QUOTER, s3=(GRANT, replace(GRANT, path="s3://prices/2027/old/", secret="old")))
+    keys = ("2027/old", "2027/old/a")
+    assert deleting(*keys, agent=agent).s3.batch.keys == keys
+
+
+def test_batch_cannot_span_two_granted_prefixes():
+    agent = replace(QUOTER, s3=(GRANT, replace(GRANT, path="s3://prices/2026/", secret="old")))
+    assert "outside any one of" in deleting("2026/a", "2027/a", agent=agent).why
 
 
 @pytest.mark.parametrize(

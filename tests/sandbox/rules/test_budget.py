@@ -296,3 +296,13 @@ def test_overdrawn_budget_has_nothing_left():
 def test_certain_cost_replaces_an_unknown_outcome() -> None:
     actual = Money(1, NOW.money.currency)
     assert NOW.lose().resolve(actual) == NOW.resolve(actual) == NOW.commit(actual)
+
+
+def test_certain_cost_never_lowers_a_committed_one() -> None:
+    committed, _ = NOW.commit(NOW.money)
+    assert committed.resolve(Money(1, "EUR")) == (committed, 0)
+
+
+def test_certain_cost_of_a_released_reservation_counts_in_full() -> None:
+    released, _ = NOW.release()
+    assert released.resolve(Money(700, "EUR"))[1] == 700

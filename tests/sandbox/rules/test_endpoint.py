@@ -555,4 +555,8 @@ def test_includes_and_overlaps_agree_with_the_requests_that_rules_cover():
 @pytest.mark.parametrize("rule", ["public web", "GET a.example"])
 def test_only_a_private_rule_includes_a_private_one(rule):
     assert not EndpointRule.parse(rule).includes(EndpointRule.parse("private GET a.example"))
-    assert not EndpointRule.parse("public web").overlaps(EndpointRule.parse("GET localhost"))
+
+
+@pytest.mark.parametrize("other", ["GET localhost", "GET 127.0.0.2", "private GET nas.example"])
+def test_public_web_overlaps_no_loopback_or_private_rule(other):
+    assert not EndpointRule.parse("public web").overlaps(EndpointRule.parse(other))

@@ -168,6 +168,7 @@ def test_value_may_be_other_than_ascii_only_if_databases_alone_get_it():
     other = SecretBinding.parse("password", "https://api.example")
 
     check_value("password", PASSWORD, [database])
+    check_value("password", "é" * 2_048, [database])
     refused = [(PASSWORD, [database, other]), (PASSWORD, [])]
     refused += [(value, [database]) for value in ("a\0b", "a\nb", "a\ud800", "é" * 2_049)]
     for value, bindings in refused:

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from sandbox.errors import MalformedInput
 from sandbox.rules.endpoint import METHODS, ObjectUrl
-from sandbox.rules.s3_grants import PREFIX_CHARS_MAX, BucketGrant, check_path
+from sandbox.rules.s3_grants import PREFIX_CHARS_MAX, BucketGrant, check_path, is_for_s3
 from sandbox.rules.s3_requests import S3Operation, S3Refusal, recognize
 
 ORIGIN = "https://s3.example"
@@ -94,6 +94,7 @@ def test_request_outside_the_prefix_is_refused(line):
     [
         ("GET /other/a", [READ], "it may use s3://prices/2027/"),
         ("GET /other/a", [], "it may use nothing"),
+        ("PUT /a", [], "outside the agent's S3 prefixes"),
         ("PUT /prices", [WRITE], "does not sign PUT of a bucket;"),
         ("PUT /prices/2027/a?acl", [WRITE], r"does not sign PUT of an object with \?acl;"),
     ],
@@ -346,6 +347,21 @@ def test_only_acl_is_for_the_owner_of_the_bucket(acl):
         recognized("PUT /prices/2027/a", headers={"x-amz-acl": acl})
 
 
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("x-amz-acl", "bucket-owner-full-control"),
+        ("x-amz-tagging", "a=b"),
+        ("x-amz-server-side-encryption-aws-kms-key-id", "key"),
+    ],
+)
+def test_acl_tags_and_kms_key_are_signed_only_for_a_put(name, value):
+    assert recognized("PUT /prices/2027/a", headers={name: value})
+    for method in ("GET", "DELETE"):
+        with pytest.raises(S3Refusal, match=name):
+            recognized(f"{method} /prices/2027/a", headers={name: value})
+
+
 BELOW_PATH = replace(WRITE, url=f"{ORIGIN}/storage/v1")
 
 
@@ -359,6 +375,11 @@ def test_endpoint_may_have_a_path():
 def test_request_beside_the_path_of_the_endpoint_is_refused(start):
     with pytest.raises(S3Refusal):
         recognized(f"GET {start}/prices/2027/a", [BELOW_PATH])
+
+
+@pytest.mark.parametrize("end", ["", "/"])
+def test_root_of_an_endpoint_with_a_path_belongs_to_the_s3_server(end):
+    assert is_for_s3([BELOW_PATH], (), ObjectUrl.parse(BELOW_PATH.url + end), "GET")
 
 
 def test_key_of_an_endpoint_with_a_path_is_not_the_key_of_a_bucket():
