@@ -39,6 +39,8 @@ _IMPORT: Final = """\
 import importlib
 import traceback
 
+import akshi
+
 def answer(task):
     try:
         agent = importlib.import_module(task.text)
@@ -47,10 +49,16 @@ def answer(task):
         where = "" if place.filename.startswith("<") else f"{place.filename} line {place.lineno}: "
         is_located = isinstance(why, (ImportError, SyntaxError))
         return f"{'' if is_located else where}{type(why).__name__}: {why}"
+    if not hasattr(agent, "WitWorld"):
+        if not callable(getattr(agent, "answer", None)):
+            return "it has no function answer(task)"
+        try:
+            akshi.agent(agent.answer)
+        except TypeError as mistake:
+            return str(mistake)
     if signature := getattr(getattr(agent, "answer", None), "__dict__", {}).get("_akshi_signature"):
         return signature.schemas["input_schema"].get("$comment", "")
-    can_answer = callable(getattr(agent, "answer", None)) or hasattr(agent, "WitWorld")
-    return "" if can_answer else "it has no function answer(task)"
+    return ""
 """
 
 

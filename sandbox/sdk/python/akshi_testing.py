@@ -533,6 +533,7 @@ def run_here(path: str, task: str) -> str:
     with _imported(Path(path)) as agent:
         if libraries := _native_libraries(agent):
             _note_tier_2(path, Path(str(agent.__file__)), ", ".join(sorted(libraries)))
+        akshi.agent(agent.answer)  # checks the declaration, which the wrapper below hides
 
         @wraps(agent.answer)
         def answered(*arguments: Any) -> Any:  # older copies of the SDK do not run coroutines

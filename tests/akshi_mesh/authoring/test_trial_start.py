@@ -68,6 +68,14 @@ def test_an_agent_that_cannot_start_is_not_added(add, text, options, why, monkey
 
 
 @needs_jail
+@pytest.mark.parametrize("options", [(), TIER_2], ids=["tier 1", "tier 2"])
+def test_an_agent_that_is_declared_wrongly_is_not_added(add, options) -> None:
+    added, said = add("import akshi\n@akshi.agent\ndef answer(task): return 'hi'", *options)
+    assert not added
+    assert "remove `@akshi.agent`" in said
+
+
+@needs_jail
 def test_trial_run_detects_a2a_server_port(add) -> None:
     (added,), said = add(SERVER % 200, *TIER_2)
     assert added["a2a_port"] == 9123
@@ -145,7 +153,7 @@ def test_copied_env_settings_reach_the_test_run_and_the_configuration(add, tmp_p
 
 
 def test_a_sandboxed_python_agent_is_added_with_a_note_about_its_env_file(add, tmp_path):
-    program = "import akshi\n@akshi.agent\ndef answer(task): return 'hi'"
+    program = "import akshi\ndef answer(task): return 'hi'"
     write(tmp_path / "clerk", {".env": "DRY_RUN=true\n", "agent.py": program})
     added, printed = add(program, "--tier", "1", "--no-trial")
     assert added

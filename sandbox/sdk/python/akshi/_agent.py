@@ -18,6 +18,7 @@ from akshi_values import (
 )
 from componentize_py_types import Err
 
+from akshi._declaration import check_declaration
 from akshi._files import _compact, _loaded, _written, files
 from akshi._host import _fault, _is_library_value, _named, _Parameters, _plain, _ResultT, runtime
 
@@ -47,7 +48,13 @@ def agent(answer: Callable[..., object]) -> type:
     `answer` may return a string, bytes, a dict, a dataclass, a list of dataclasses, a list of parts
     or a `Message`. Pydantic models and NumPy values work like dataclasses. An uncaught `Fault` or
     `GiveUp` fails the task with its message. Any other exception is treated as a bug, and traps.
+
+    This is not a decorator, and an agent that the node runs from its source does not need it.
+
+    Raises:
+        TypeError: `answer` is not a function that takes a task.
     """
+    check_declaration(answer)
     signature = getattr(answer, "__dict__", {}).get("_akshi_signature")
 
     class WitWorld:

@@ -36,6 +36,7 @@ def develop(node, source, code, *allow):
         ("print('hi')\nraise ValueError('one\\ntwo')" + ANSWER, "ValueError: one two"),
         ("import sys, time\ntime.time()\nsys.exit(3)" + ANSWER, "SystemExit: 3"),
         ("def anwser(task): pass", "no function `answer(task)`"),
+        ("import akshi\n@akshi.agent" + ANSWER, "remove `@akshi.agent`"),
     ],
 )
 def test_list_names_a_failed_import_until_it_is_fixed(node, tmp_path, code, failure):
@@ -46,6 +47,15 @@ def test_list_names_a_failed_import_until_it_is_fixed(node, tmp_path, code, fail
     assert failure in node.must("agents", "list").out
     assert node.ask("self/broken", "hi")["result"]["metadata"]["code"] == "guest-error"
     assert "import_failure" not in develop(node, tmp_path / "broken.py", "print(1)" + ANSWER)
+
+
+@pytest.mark.parametrize("options", [(), ("--plain",)], ids=["jail", "plain"])
+def test_dev_says_how_to_declare_an_agent(node, tmp_path, options):
+    source = tmp_path / "decorated.py"
+    source.write_text("import akshi\n@akshi.agent" + ANSWER)
+    refused = node.type("agents", "dev", str(source), "--once", "--check", *options)
+    assert refused.code
+    assert "remove `@akshi.agent`" in refused.out + refused.err
 
 
 def test_import_check_has_no_capabilities_and_does_not_blame_their_use(node, tmp_path):
