@@ -316,12 +316,13 @@ class Agent:
         """
         acts = self._ports.acts
         was_paused = self._pauses.is_paused
+        earlier_hold = self._pauses.hold
         with acts.draining(self.spec.name):
             if what := acts.describe(self.spec.name):
                 self._ports.log.note("agent.draining", agent=self.spec.name, waits_for=what)
             with trio.move_on_after(drain.DRAIN_S):
                 await acts.wait_arrived(self.spec.name)
-            if was_paused or not self._pauses.is_paused:
+            if (was_paused and self._pauses.hold is earlier_hold) or not self._pauses.is_paused:
                 on_restart()
                 self.restart()
                 self.start()
@@ -330,6 +331,7 @@ class Agent:
         """Load the current files and return their CID, which must match `approved` if given.
 
         Running tasks finish in their old workers. If this fails, the agent keeps running unchanged.
+        An agent that was paused with `hold` stays paused.
 
         Raises:
             ModuleRefused: The file is not approved.
@@ -355,7 +357,7 @@ class Agent:
         self.usage.reset_failures(trio.current_time())
         if self._pauses.is_paused:
             image.close()
-            self.start()
+            self.try_again()
         else:
             self._pool.forget_failures()
             self._pool.end_pause()

@@ -133,6 +133,7 @@ def reload(
     """Load an agent's changed code. Running tasks finish on the old code.
 
     With --approve, --tier moves a Python agent to that tier. It keeps its permissions and data.
+    An agent that you have stopped stays stopped.
 
     Example: akshi-node agents reload reader --approve
     """
@@ -189,6 +190,8 @@ def _load(session: Session, agent: str, cid: str | None, *, has_trial: bool) -> 
                 info = session.call(operations.show, agent)
             text = ability_text(info)
         session.answer(info, text=f"{agent} {text}")
+        if info["why"] in (operations.HELD, operations.HELD_AT_START):
+            output.hint(f"akshi-node agents start {agent}")
 
 
 def add(

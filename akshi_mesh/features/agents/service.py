@@ -26,6 +26,7 @@ from akshi_mesh.features.agents.history import erase_history
 from akshi_mesh.features.agents.labels.store import LABELS_SCHEMA, LabelStore
 from akshi_mesh.features.agents.operations import (
     HELD,
+    HELD_AT_START,
     AgentBuild,
     AgentCaps,
     LogLine,
@@ -483,13 +484,9 @@ class AgentService(StoppedAgents):
         runner = self.supervisor.agent(name)
         self._note(name, "restarted")
         await runner.restart_in_order(lambda: self.on_stop(name))
-        return self._after_start(runner.status)
-
-    def _after_start(self, status: "AgentStatus") -> AgentInfo:
-        """Forget the owner's stop, unless they have stopped the agent again in the meantime."""
-        if status.why != HELD:
-            self.save_stopped(status.name, False)
-        return self._info(status)
+        if runner.status.why != HELD:  # the owner may have stopped it again in the meantime
+            self.save_stopped(name, False)
+        return self._info(runner.status)
 
     async def reload(self, name: str, *, cid: str | None, trial: bool) -> AgentInfo:
         """Load an agent's current code if it is approved. Passing `cid` approves that version."""
@@ -504,7 +501,11 @@ class AgentService(StoppedAgents):
         runner = self.supervisor.agent(name)
         taken = await runner.reload(approved=cid)
         self._note(name, "reloaded", detail=taken)
-        return self._after_start(runner.status)
+        # The command may have spent minutes on libraries before it called the node, so an earlier
+        # stop can be the owner's last word. Only a hold that the node itself has set is lifted.
+        if runner.status.why not in (HELD, HELD_AT_START):
+            runner.start()
+        return self._info(runner.status)
 
     async def _refuse_broken_import(self, spec: AgentSpec, cid: str | None) -> None:
         """Try the code that a reload would switch to. Code that is not approved never runs."""

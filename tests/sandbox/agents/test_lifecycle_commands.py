@@ -332,3 +332,33 @@ async def test_spec_change_restarts_failed_agent_but_not_one_stopped_by_owner(
     world.supervisor.agent("hostile").hold("its owner said stop")
     world.supervisor.agent("hostile").change(hostile(workers=2))
     assert world.status("hostile").why == "its owner said stop"
+
+
+async def test_stop_during_a_reload_stays(start: ..., monkeypatch: pytest.MonkeyPatch) -> None:
+    world = await start(echo())
+    await ready(world, "echo")
+    agent = world.supervisor.agent("echo")
+    prepare = agent._runtime.prepare
+
+    async def prepare_while_stopped(spec: AgentSpec) -> object:
+        agent.hold("its owner said stop")
+        return await prepare(spec)
+
+    monkeypatch.setattr(agent._runtime, "prepare", prepare_while_stopped)
+    await agent.reload()
+    assert world.status("echo").why == "its owner said stop"
+
+
+async def test_stop_during_the_restart_of_a_stopped_agent_stays(
+    start: ..., monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = await start(echo())
+    agent = world.supervisor.agent("echo")
+    agent.hold("its owner said stop")
+
+    async def stop_again(*_: object) -> None:
+        agent.hold("its owner said stop")
+
+    monkeypatch.setattr(type(agent._ports.acts), "wait_arrived", stop_again)
+    await agent.restart_in_order(lambda: None)
+    assert world.status("echo").why == "its owner said stop"

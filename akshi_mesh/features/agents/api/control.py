@@ -169,7 +169,8 @@ async def reload(
 
     The code must be approved; `cid` approves exactly that version. If the agent's settings in
     runtime.toml are new or have changed, it is restarted with them. Python code that cannot be
-    imported without permissions is refused, unless `trial` is false.
+    imported without permissions is refused, unless `trial` is false. An agent that you have stopped
+    stays stopped.
     """
     return await agents.reload(agent, cid=cid, trial=trial)
 

@@ -219,11 +219,10 @@ def test_stopped_agent_stays_stopped_until_it_is_started(node):
     assert not call(tasks.get, task["id"])["final"]
     call(agents.start, "echo")
     assert call(tasks.wait, task["id"], wait_s=world.WAIT_S)["text"] == "later"
-    for resume in (agents.restart, agents.reload):
-        call(agents.stop, "echo")
-        call(resume, "echo")
-        node.start()
-        assert call(agents.show, "echo")["state"] != "stopped"
+    call(agents.stop, "echo")
+    call(agents.restart, "echo")
+    node.start()
+    assert call(agents.show, "echo")["state"] != "stopped"
 
 
 def test_schedules_that_cannot_run_show_their_state(page, node, call):
