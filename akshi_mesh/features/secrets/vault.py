@@ -40,6 +40,7 @@ from nacl.pwhash import argon2id
 
 from akshi_mesh.api.errors import BadRequest, Damaged, Denied, NotFound, Unavailable
 from akshi_mesh.process.home import SECRETS_KEY_FILE, Home
+from akshi_mesh.process.passphrase import FILE_VARIABLE
 from identity import cbor
 from identity.cbor import NULLABLE, Between, Length, Record
 from identity.errors import FileExists, FileMissing, Malformed
@@ -313,7 +314,9 @@ class KeySource:
     keyring: Callable[[], Keyring | None]
 
     def silent(self) -> Self:
-        """Return a copy that never asks for a passphrase, for a running node."""
+        """Return a source that never prompts for a passphrase, for a running node."""
+        if self.environ.get(FILE_VARIABLE):  # both functions then read that file
+            return self
         return replace(self, passphrase=None, new_passphrase=None)
 
     def make(self, kind: KeyKind | None) -> tuple[VaultLock, bytes]:
@@ -502,8 +505,9 @@ def _key(text: str | None, where: str) -> bytes:
 def _stretched(passphrase: Callable[[], str] | None, salt: bytes) -> bytes:
     if passphrase is None:
         raise SecretStoreLocked(
-            "the secrets are encrypted with a passphrase, and there is no terminal to ask for it",
-            hint="akshi-node stop, then the same command again",
+            "the first secret sets the vault's passphrase, which a running node cannot ask for",
+            hint="run `akshi-node stop`, store this secret again, and start the node; "
+            "later secrets need no restart",
         )
     typed = passphrase()
     if not typed:
