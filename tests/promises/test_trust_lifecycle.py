@@ -71,6 +71,8 @@ def test_trust_removal_closes_link_and_stops_peers_tasks(alice: Node, bob: Node)
     assert killed["task_id"] == task
     world.wait_until(lambda: not alice.is_linked(bob.did), "end of the link at the other side")
     assert bob.peer(alice.did) is None
+    assert "alice (removed)/spin" in bob.must("task", "list").out
+    assert "self/spin for alice (removed)" in bob.must("task", "get", task).out
     # Once it is trusted again, the peer can read the task's outcome.
     bob.trust(alice, "a2a:*", address=False)
     world.wait_until(lambda: "canceled" in alice.must("task", "get", task).out, "result")

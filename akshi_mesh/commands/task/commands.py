@@ -4,6 +4,7 @@ import shlex
 import string
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -253,14 +254,15 @@ def conversations(
     """
     fetch = partial(session.call, operations.conversations, of_devices=of_devices)
     found, more = page_at(fetch, before=before, limit=limit)
-    names = _names(session, with_removed=sys.stdout.isatty())
+    names = _names(session)
+    devices = _names(session, with_removed=False)  # `--device` needs a removed device's DID
 
     def row(conversation: operations.ConversationInfo) -> tuple[str, ...]:
         did, _, agent = conversation["target"].partition("/")
         when = human.when(conversation["updated_ms"])
         target = f"{names(did)}/{agent}"
         return (
-            shown_name(conversation, names),
+            shown_name(conversation, devices),
             when,
             target,
             title_of(conversation),
@@ -485,7 +487,7 @@ def get(
         [
             ("id      ", task["id"]),
             ("text    ", task["title"] or "-"),
-            ("agent   ", (_agent_of if sys.stdout.isatty() else _address)(task, _names(session))),
+            ("agent   ", _agent_of(task, _names(session))),
             ("state   ", TaskState(task["state"]).word),
             ("delivery", task["delivery"] + (f": {why}" if why else "")),
             ("created ", human.when(task["created_ms"])),
@@ -498,7 +500,7 @@ def get(
     print_steps(steps)
     texts = list(filter(None, (trace, answers.text_of(session, task))))
     # Keeps the answer apart from the last step's output.
-    if steps and texts and sys.stdout.isatty():
+    if steps and texts:
         output.print_lines("the agent says:")
     for text in texts:
         output.print_quoted(text)
@@ -534,7 +536,7 @@ def list_tasks(
     a2a = None if state is None else _a2a(state)
     fetch = partial(session.call, operations.list_, state=a2a, limit=limit)
     tasks, more = page_at(fetch, before=before, limit=limit)
-    names = _names(session, with_removed=sys.stdout.isatty())
+    names = _names(session)
 
     def row(task: TaskInfo) -> tuple[str, ...]:
         when = human.when(task["created_ms"])
@@ -682,7 +684,7 @@ def _a2a(state: str) -> str:
     return found
 
 
-def _names(session: Session, *, with_removed: bool = False) -> Callable[[str], str]:
+def _names(session: Session, *, with_removed: bool = True) -> Callable[[str], str]:
     """Return a function that turns a DID into the name of the node."""
     from functools import cache
 
@@ -699,7 +701,8 @@ def _names(session: Session, *, with_removed: bool = False) -> Callable[[str], s
         key = Did.parse(did).public_key
         # The names of fleet members and removed peers are in the node's database.
         if trust.fleets or (with_removed and trust.get(key) is None):
-            return session.call(trust_operations.name_of, did)
+            with suppress(Denied):  # the caller is an API client
+                return session.call(trust_operations.name_of, did)
         return trust.name_of(key)
 
     return name_of

@@ -261,8 +261,8 @@ def print_result(
 
 
 def hint_checkout(session: Session, task: TaskInfo) -> None:
-    """On a terminal, suggest `task checkout` if a coding agent's result has a patch."""
-    if session.as_json or not sys.stdout.isatty() or not task.get("step_count"):
+    """Suggest `task checkout` if a coding agent's result has a patch."""
+    if session.as_json or not task.get("step_count"):
         return
     from akshi_mesh.client import parts_of
     from akshi_mesh.presentation.delegated import is_delegated

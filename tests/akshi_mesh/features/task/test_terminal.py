@@ -1,4 +1,4 @@
-"""A terminal gets short ids and hints. A pipe gets the stable output that scripts expect."""
+"""A terminal gets short ids and a pipe gets stable columns, but both get the same facts."""
 
 import io
 
@@ -28,11 +28,9 @@ RESULTS = {
 
 
 @pytest.mark.parametrize("is_terminal", [True, False])
-def test_coding_job_output_has_short_ids_and_hints_only_on_terminal(
-    is_terminal, monkeypatch, tmp_path
-):
+def test_coding_job_output_has_short_ids_only_on_terminal(is_terminal, monkeypatch, tmp_path):
     monkeypatch.setattr(Session, "call", lambda _, operation, *__, **___: RESULTS.get(operation))
-    monkeypatch.setattr(commands, "_names", lambda _, **__: lambda _: "bob")
+    monkeypatch.setattr(commands, "_names", lambda _: lambda _: "bob")
 
     def printed(command, *arguments, **options):
         screen = Screen() if is_terminal else io.StringIO()
@@ -51,7 +49,8 @@ def test_coding_job_output_has_short_ids_and_hints_only_on_terminal(
     listed = printed(commands.list_tasks)
     assert (listed.split()[0], "a fix" in listed) == (shown, is_terminal)
     got, watched = printed(commands.get, shown), printed(commands.watch, shown)
-    assert ("the agent says:" in got, "working  bash" not in watched) == (is_terminal, is_terminal)
+    assert "the agent says:" in got
+    assert ("working  bash" not in watched) == is_terminal
     for text in (got, watched):
         hint = "task checkout bob/reader --conversation 'a fix' --device bob"
-        assert (hint in text) == is_terminal
+        assert hint in text
