@@ -179,13 +179,15 @@ class JournalService:
         return await trio.to_thread.run_sync(answer)
 
     def listed(self) -> list[JournalInfo]:
-        """Return the journals of this node, and those that connected peers offer."""
+        """Return the journals of this node, and the undeclined offers of connected peers."""
         found = {info["name"]: info for info in self.reader().journals()}
         for name, shares in self.shares().items():
             found.setdefault(name, self._empty(name))["shares"] = shares
         announced = self.mesh.journals.peers.announced() if self.mesh else {}
         for peer, (mine, theirs) in sorted(announced.items()):
-            for name in theirs:
+            offered = set(theirs).difference(mine)
+            hidden = offered & declined.of_peer(self.database, peer) if offered else set()
+            for name in set(theirs) - hidden:
                 info = found.setdefault(name, self._empty(name))
                 info["shared_with" if name in mine else "offered_by"].append(self._peer_name(peer))
         for config in self.journals:

@@ -161,12 +161,15 @@ async def peer(view: View) -> Response:
     choices = _choices(view)
     allowed = set(trusted.allow) if trusted else set()
     offers = await view.call(journal_operations.offers, view.path["did"])
+    # A declined or revoked journal is shared under "Allow more", even if this node has no entries.
+    listed = {journal["name"] for journal in view.node["journals"]}
+    declined = {offer.journal for offer in offers if offer.is_declined}
+    journals = sorted({*choices["journals"], *(declined - listed)})
     return view.page(
         "peer.j2",
         peer=row(found[0]),
         trusted=trusted,
-        # A declined or revoked journal that has entries here is shared under "Allow more".
-        offers=[offer for offer in offers if not (offer.is_declined and offer.entries_here)],
+        offers=[offer for offer in offers if not offer.is_declined],
         passed_on=_passed_on(view, found[0]),
         capabilities={
             key: name
@@ -174,9 +177,7 @@ async def peer(view: View) -> Response:
             if trusted and key not in trusted.caps
         },
         agents=[name for name in choices["agents"] if not allowed & {f"a2a:{name}", "a2a:*"}],
-        journals=[
-            name for name in choices["journals"] if not allowed & {f"journal:{name}", "journal:*"}
-        ],
+        journals=[name for name in journals if not allowed & {f"journal:{name}", "journal:*"}],
     )
 
 
@@ -319,7 +320,7 @@ async def accept_journal(view: View) -> Response:
 async def decline_journal(view: View) -> Response:
     did = view.path["did"]
     await view.call(journal_operations.decline, view.form.get("journal", ""), peer=did)
-    return view.go(f"/peers/{did}", flash="Declined. You can still share the journal here.")
+    return view.go(f"/peers/{did}", flash="Declined. You can still share it under “Allow more”.")
 
 
 # --- invitations ----------------------------------------------------------------------------------

@@ -314,7 +314,8 @@ def test_offer_is_declined_for_good_or_shared_after_a_confirmation(page, node, m
     confirm(page, "Accept", row)
     wait_until(lambda: entries(bob, "notes") == 2, "entries")
     node.start(listen=node.address)
-    wait_until(lambda: "offered by bob" in node.must("journal", "list").out, "offer")
+    wait_until(lambda: node.process.client.call(journals.offers, bob.did), "offer")
+    assert "adverts" not in repr(node.must("journal", "list"))
     assert node.peer(bob.did)["offers"] == []
     node.must("journal", "accept", "adverts")
 
@@ -333,6 +334,17 @@ def test_revoked_journal_does_not_return_as_an_offer(page, node, mesh):
     page.reload()
     assert page.locator("[name=journal][value=rates]").count() == 0
     assert call(journals.share, "rates", "bob", read_only=True).state == "shared"
+
+
+def test_revoked_empty_journal_has_no_accept_button_but_can_be_shared_again(page, node, mesh):
+    bob, call = mesh.bob, node.process.client.call
+    call(journals.share, "blank", "bob")
+    wait_until(lambda: bob.type("journal", "accept", "blank").code == 0, "offer")
+    node.must("journal", "unshare", "blank", "--with", "bob")
+    wait_until(lambda: "blank" in [o.journal for o in call(journals.offers, bob.did)], "names")
+    visit(page, f"/peers/{bob.did}")
+    assert page.locator("[name=journal][value=blank]").count() == 0
+    assert page.locator('[value="journal:blank"]').count() == 1
 
 
 def test_removed_peer_stays_away_and_keeps_its_name(page, node, mesh):
