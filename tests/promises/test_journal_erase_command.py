@@ -52,10 +52,11 @@ def test_command_shows_the_entry_escaped_and_erases_nothing_without_consent(node
     assert len(texts(node, "asking")) == 1
 
 
-def test_command_names_the_record_that_an_erasure_would_remove(node):
+@pytest.mark.parametrize("options", [(), ("--everywhere",)])
+def test_command_names_the_record_that_an_erasure_would_remove(node, options):
     node.must("records", "update", "orders", "17", "status=open")
     (entry,) = node.process.client.call(operations.newest, "orders")["entries"]
-    refused = node.type("journal", "erase", "orders", entry["id"])
+    refused = node.type("journal", "erase", "orders", entry["id"], *options)
     assert refused.code == 3
     assert "record '17' will be gone" in refused.err
     assert 'status: "open" -> no value' in refused.err

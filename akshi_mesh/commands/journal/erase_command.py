@@ -1,6 +1,5 @@
 """`journal erase`: show the entries, ask, erase them, and say which peers have confirmed."""
 
-import json
 from pathlib import Path
 from typing import Annotated
 
@@ -8,11 +7,10 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.commands.journal import review_commands
-from akshi_mesh.commands.journal.erase_prompt import TEXT_CHARS_SHOWN, confirm_erasure
+from akshi_mesh.commands.journal.erase_prompt import TEXT_CHARS_SHOWN, confirm_erasure, note_effects
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.operations import ErasedEntry, ErasureReport
-from akshi_mesh.features.records import operations as records
 from akshi_mesh.presentation import human
 from sandbox.formats.plain_text import truncate
 
@@ -81,9 +79,8 @@ def _erase_entries(session: Session, journal: str, entries: list[str], *, yes: b
     if new and not (yes or report.refusal):  # a refused erasure needs no question
         for target in new:
             output.note(_preview(target))
-        if places := [target.place for target in new if target.entry and target.entry["record"]]:
-            for effect in session.call(records.erasure_effects, journal, places):
-                output.note(_effect_line(effect))
+        patches = [target.place for target in new if target.entry and target.entry["record"]]
+        note_effects(session, journal, patches)
         confirm_erasure(f"permanently erase {human.plural(len(new), 'entry')} from {journal}?")
     _show(session, session.call(operations.erase, journal, [target.place for target in targets]))
 
@@ -96,19 +93,6 @@ def _preview(target: ErasedEntry) -> str:
         return f"{where}: {target.place}, which is not stored here"
     text = truncate(entry["text"], TEXT_CHARS_SHOWN)
     return f"{where}: {human.when(entry['at_ms'])}  {entry['writer']}  {text!r}"
-
-
-def _effect_line(effect: records.ErasureEffect) -> str:
-    changes = ", ".join(
-        f"{change['field']}: {_shown(change['before'])} -> {_shown(change['after'])}"
-        for change in effect["changes"]
-    )
-    line = f"record {effect['id']!r} {effect['outcome']}"
-    return f"{line} ({truncate(changes, TEXT_CHARS_SHOWN)})" if changes else line
-
-
-def _shown(value: object) -> str:
-    return "no value" if value is None else json.dumps(value, ensure_ascii=False)
 
 
 def _show(session: Session, report: ErasureReport) -> None:

@@ -1,12 +1,18 @@
 """The question that every command asks before it erases entries or records."""
 
+import json
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
 import click
 
+from akshi_mesh.cli import output
+from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import Refused
+from akshi_mesh.features.records import operations as records
+from sandbox.formats.plain_text import truncate
 
 TERMINAL: Final = Path("/dev/tty")
 TEXT_CHARS_SHOWN: Final = 200  # of each entry in the preview above the question
@@ -36,3 +42,23 @@ def _confirm_on_terminal(question: str) -> bool:
             return terminal.readline().strip().lower() in {"y", "yes"}
     except OSError:
         return False
+
+
+def note_effects(session: Session, journal: str, places: Sequence[str]) -> None:
+    """Say what erasing the patches at `places` would do to their records."""
+    if places:
+        for effect in session.call(records.erasure_effects, journal, places):
+            output.note(_effect_line(effect))
+
+
+def _effect_line(effect: records.ErasureEffect) -> str:
+    changes = ", ".join(
+        f"{change['field']}: {_shown(change['before'])} -> {_shown(change['after'])}"
+        for change in effect["changes"]
+    )
+    line = f"record {effect['id']!r} {effect['outcome']}"
+    return f"{line} ({truncate(changes, TEXT_CHARS_SHOWN)})" if changes else line
+
+
+def _shown(value: object) -> str:
+    return "no value" if value is None else json.dumps(value, ensure_ascii=False)

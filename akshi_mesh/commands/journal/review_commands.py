@@ -16,7 +16,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.shortened import note_shortened, same_command
 from akshi_mesh.cli.transfers import describe_file
-from akshi_mesh.commands.journal.erase_prompt import TEXT_CHARS_SHOWN, confirm_erasure
+from akshi_mesh.commands.journal.erase_prompt import TEXT_CHARS_SHOWN, confirm_erasure, note_effects
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.operations import EntryInfo, ErasureReview, ReviewedEntry
@@ -83,7 +83,12 @@ def read_by_arrival(
 def erase_everywhere(session: Session, review: ErasureReview, *, yes: bool) -> None:
     """Erase the reviewed entries here, and say how the other nodes erase them too."""
     journal = review["journal"]
-    _confirm(session, review, f"permanently erase {_count(review)} from {journal}?", yes=yes)
+    _list(session, review)
+    if review["entries"] and not yes:
+        items = [item for page in _pages(session, review) for item in page]
+        patches = [item["place"] for item in items if item["entry"] and item["entry"]["record"]]
+        note_effects(session, journal, patches)
+        confirm_erasure(f"permanently erase {_count(review)} from {journal}?")
     if not _erase(session, review, "erased here"):
         return
     others = [author for author in review["authors"] if author["node"] != review["signer"]]
@@ -139,7 +144,9 @@ def erase_refused(session: Session, journal: str, path: Path, *, yes: bool) -> N
     question = f"save {_count(review)} to {path}, and permanently erase them from {journal}?"
     if any(_is_redacted(item) for page in _pages(session, review) for item in page):
         output.note(f"the archive will have {MARK} in place of the secrets that this node knows")
-    _confirm(session, review, question, yes=yes)
+    _list(session, review)
+    if not yes:
+        confirm_erasure(question)
     entries = (item["entry"] for page in _pages(session, review) for item in page)
     save_entries(session, filter(None, entries), path)
     output.note(f"saved the entries and their files to {shlex.quote(str(path))}")
@@ -158,12 +165,6 @@ def _count(review: ErasureReview) -> str:
 def _pages(session: Session, review: ErasureReview) -> Iterator[list[ReviewedEntry]]:
     for skip in range(0, review["entries"], operations.REVIEWED_MAX):
         yield session.call(operations.reviewed, review["review"], skip=skip)
-
-
-def _confirm(session: Session, review: ErasureReview, question: str, *, yes: bool) -> None:
-    _list(session, review)
-    if review["entries"] and not yes:
-        confirm_erasure(question)
 
 
 def _list(session: Session, review: ErasureReview) -> None:
