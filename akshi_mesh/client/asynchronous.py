@@ -11,7 +11,7 @@ from akshi_mesh.client.batch.api import MapOptions, MapResult
 from akshi_mesh.client.files import Files
 from akshi_mesh.client.handles import AsyncTaskHandle, send_task
 from akshi_mesh.client.journals import AsyncJournalMixin
-from akshi_mesh.client.requests import P, RequestSender, ResultT
+from akshi_mesh.client.requests import P, RequestSender, ResultT, check_operation
 from akshi_mesh.client.streams import EventStream, EventT
 from akshi_mesh.client.tasks import (
     MessageOptions,
@@ -46,6 +46,7 @@ class AsyncClient(AsyncJournalMixin):
             NoNode: The node is not running or did not respond in time.
             ControlError: The node rejected the call.
         """
+        check_operation(operation)
         assert not operation.is_stream, f"{operation.name} is a stream: use `events`"
         found: ResultT = await self._requests.call(operation, operation.bind(*args, **kwargs))
         return found
@@ -54,6 +55,7 @@ class AsyncClient(AsyncJournalMixin):
         self, operation: Operation[P, Iterator[EventT]], /, *args: P.args, **kwargs: P.kwargs
     ) -> "EventStream[EventT]":
         """Return an async iterator over a streaming operation, such as `approvals.watch`."""
+        check_operation(operation)
         return EventStream(self._requests, operation, operation.bind(*args, **kwargs))
 
     @overload

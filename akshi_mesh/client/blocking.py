@@ -17,7 +17,7 @@ from akshi_mesh.client.files import Files
 from akshi_mesh.client.generated import GeneratedClientMixin
 from akshi_mesh.client.handles import TaskHandle
 from akshi_mesh.client.journals import JournalMixin
-from akshi_mesh.client.requests import P, RequestSender, ResultT, run_blocking
+from akshi_mesh.client.requests import P, RequestSender, ResultT, check_operation, run_blocking
 from akshi_mesh.client.streams import EventStream, EventT
 from akshi_mesh.client.tasks import (
     OnQuestion,
@@ -67,6 +67,7 @@ class Client(GeneratedClientMixin, JournalMixin):
             NoNode: The node is not running or did not respond in time.
             ControlError: The node rejected the call.
         """
+        check_operation(operation)
         passed = operation.bind(*args, **kwargs)
         if operation.is_stream:
             return cast(ResultT, blocking_events(EventStream(self._requests, operation, passed)))

@@ -418,3 +418,12 @@ def _trace_headers() -> list[tuple[bytes, bytes]]:
         return []
     text = f"00-{span.trace_id:032x}-{span.span_id:016x}-{span.trace_flags:02x}"
     return [(b"traceparent", text.encode())]
+
+
+def check_operation(operation: object) -> None:
+    """Raise TypeError unless `operation` is one. Its name is the usual mistake."""
+    if not isinstance(operation, Operation):
+        raise TypeError(
+            f"expected an operation, not {operation!r:.80}; import it from its feature, as in "
+            "`from akshi_mesh.features.node import operations`, and pass `operations.status`"
+        )
