@@ -77,6 +77,7 @@ from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.rate import LoopShare
 from sandbox.ports import SecretsPort, StopCheck
 from sandbox.rules.endpoint import Url
+from sandbox.runtimes.native.output import AgentLines
 from sandbox.runtimes.native.program import NativeJail, probe, require
 from sync.errors import StoreError
 
@@ -166,6 +167,7 @@ class McpService:
         environ: the node's environment; a server only gets its configured variables.
         secrets: keeps secrets out of tool arguments and results.
         logins: the OAuth logins of remote servers.
+        agent_log: receives what local servers print.
     """
 
     changing: NodeSetup  # only set on a running node
@@ -180,6 +182,7 @@ class McpService:
         environ: Mapping[str, str],
         secrets: SecretsPort | None = None,
         logins: Logins | None = None,
+        agent_log: AgentLines | None = None,
     ) -> None:
         self._servers: dict[tuple[str, str], Server] = {}
         self._retired: list[Server] = []  # replaced, but still finishing calls
@@ -193,6 +196,7 @@ class McpService:
         self._environ = environ
         self._find_jail = probe
         self._logins = logins
+        self._agent_log = agent_log
         self._jail: NativeJail | None = None
         self._background = Background()
         self.run = self._background.run
@@ -622,7 +626,7 @@ class McpService:
             if self._jail.level == "no-namespaces":
                 log.warning("mcp.weaker_jail", why=self._jail.why, hint="akshi-node doctor")
         level = require(self._jail)
-        stderr_log = StderrLog(server.agent, spec.name)
+        stderr_log = StderrLog(server.agent, spec.name, self._agent_log)
         server.said = stderr_log.last
         policy = policy_of(
             spec,
@@ -697,6 +701,7 @@ def build(node: NodeContext) -> McpService:
             wall_ms=wall_ms,
             acts=node.ports.acts,
         ),
+        agent_log=node.ports.log,
     )
     service.changing = NodeSetup(node)
     node.follow(lambda config: service.change(config.agents))

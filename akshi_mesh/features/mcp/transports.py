@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from typing import Any, Final, Protocol, Self
 
-import structlog
 import trio
 
 from akshi_mesh.presentation.escape import escape_text
@@ -25,9 +24,8 @@ from sandbox.formats.lines import LineSplitter, LineTooLong
 from sandbox.hostcall import RESULT_BYTES_MAX
 from sandbox.jail.policy import JailPolicy
 from sandbox.pacing.rate import LineLimit, settle
+from sandbox.runtimes.native.output import AgentLines
 from sandbox.runtimes.native.program import Level, Program, running
-
-log = structlog.get_logger()
 
 LINES_AT_ONCE: Final = 20  # burst of stderr lines to log, then one per second
 LAST_LINES_MAX: Final = 40  # enough to include the error above a Node stack trace
@@ -123,26 +121,36 @@ class SessionExpired(NotServed):
 
 
 class StderrLog:
-    """Logs a server's non-protocol output, escaped and rate-limited."""
+    """Writes a server's non-protocol output to its agent's log, escaped and rate-limited.
 
-    def __init__(self, agent: str, server: str) -> None:
+    A server may print the arguments and results of its tools. An erasure reaches the agent's log,
+    but not the node's. Without `agent_log`, only the last lines of stderr are kept.
+    """
+
+    def __init__(self, agent: str, server: str, agent_log: AgentLines | None) -> None:
         self.last: deque[str] = deque(maxlen=LAST_LINES_MAX)  # the most recent stderr lines
         self.is_over = trio.Event()
-        self._who = {"agent": agent, "server": server}
+        self._agent = agent
+        self._server = server
+        self._agent_log = agent_log
         self._lines = LineLimit(burst=LINES_AT_ONCE, per_s=1, now_s=trio.current_time())
 
     def log_stderr(self, line: str) -> None:
         self.last.append(line)
-        self._log("mcp.said", line)
+        self._log(line)
 
     def noise(self, line: str) -> None:
         """Log a line on stdout that was ignored because it is not a message."""
-        self._log("mcp.noise", line)
+        self._log(line)
 
-    def _log(self, event: str, line: str) -> None:
+    def _log(self, line: str) -> None:
         left_out = self._lines.take(trio.current_time())
-        if left_out is not None:
-            log.info(event, text=escape_text(line), left_out=left_out, **self._who)
+        if left_out is None or self._agent_log is None:
+            return
+        note = f" ({left_out} lines before this one were left out)" if left_out else ""
+        text = f"MCP server {self._server}: {escape_text(line)}{note}"
+        # The server is shared by the agent's tasks, so the erasure of any of them deletes the line.
+        self._agent_log.log_guest_line(agent=self._agent, task_id=b"", level="info", text=text)
 
 
 async def bounded(answer: object, lost: FaultCode, *, bytes_max: int = RESULT_BYTES_MAX) -> str:

@@ -87,6 +87,19 @@ def test_server_is_added_to_stopped_node_and_removed_from_running_node(node):
     assert traces(node)[2] == before[2]
 
 
+def test_what_a_server_prints_is_erased_with_a_task_and_is_not_in_the_nodes_log(node):
+    with world.running(node):
+        noisy = ("sh", "-c", 'printf "%s to %s\\n" talks itself >&2; exec "$@"', "sh", *PROGRAM)
+        readable = (f"--read={path}" for path in (SERVER.parent, sys.prefix, sys.base_prefix))
+        node.must("mcp", "add", "noisy", "--reads", "environment", *readable, "--", *noisy)
+        task = node.ask("self/clerk", "noisy environment {}")
+        assert "MCP server noisy: talks to itself" in node.must("agents", "logs", "clerk").out
+        node.must("task", "remove", task["id"], "--yes")
+        assert "talks to itself" not in node.must("agents", "logs", "clerk").out
+        assert "talks to itself" not in "".join(node.process.stderr_lines)
+        node.must("mcp", "remove", "clerk/noisy")
+
+
 @pytest.mark.parametrize(
     ("words", "said"),
     [

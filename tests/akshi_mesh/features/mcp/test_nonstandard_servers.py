@@ -45,15 +45,16 @@ async def test_server_with_one_protocol_quirk_works(mode: str) -> None:
 
 
 @needs_jail
-async def test_invalid_lines_are_logged() -> None:
+async def test_printed_lines_go_to_the_agents_log_and_not_to_the_nodes() -> None:
     with capture_logs() as logs:
         async with World(odd("a banner")).running() as world:
             await world.list()
-    said = [(line["event"], line["text"]) for line in logs if "text" in line]
-    assert sorted(said) == [
-        ("mcp.noise", "Odd server 1.0"),
-        ("mcp.noise", "listening on stdio ..."),
-        ("mcp.said", "a warning"),
+    assert "a warning" not in repr(logs)
+    assert "Odd server" not in repr(logs)
+    assert sorted(world.lines) == [
+        "MCP server tools: Odd server 1.0",
+        "MCP server tools: a warning",
+        "MCP server tools: listening on stdio ...",
     ]
 
 

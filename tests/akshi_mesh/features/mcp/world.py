@@ -93,7 +93,12 @@ class World:
             environ=environ if environ is not None else {},
             secrets=secrets,
             logins=logins,
+            agent_log=self,
         )
+        self.lines: list[str] = []
+
+    def log_guest_line(self, *, agent: str, task_id: bytes, level: str, text: str) -> None:
+        self.lines.append(text)
 
     async def call(self, tool: str, arguments: str = "{}", *, server: str = "tools") -> str:
         wish = read_call_tool(server, tool, arrived(arguments))
