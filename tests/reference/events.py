@@ -26,7 +26,6 @@ WRAPPERS = {
     "log.note": "akshi_mesh/features/agents/running/agent_log.py",
     "sink.note": "akshi_mesh/router.py",
     "self._note": "akshi_mesh/router.py",
-    "self._log": "akshi_mesh/features/mcp/transports.py",
 }
 _LOGGER_CALL = re.compile(rf"(?:log|get_logger\(\))\.({'|'.join(LEVELS)}|exception)\Z")
 _MAY_LOG = re.compile(rf'\(\s*(#.*\s*)?"{EVENT.pattern}"|\blog\.({"|".join(LEVELS)})\(')
