@@ -18,8 +18,8 @@
 
 With one of these names as a flag, such as `--devices`, only its two files are written. With
 `--home`, all other files are written. With `--database`, only node.db is kept, as
-formats/N.db.xz. Formats 1 to 5 were in no release; 7bdc7104, fbb697b3, a88c7195, 5a80ef88 and
-b4cb7ca8 wrote them. The keys in the files guard nothing.
+formats/N.db.xz. Formats 1 to 5 and 36 were in no release; 7bdc7104, fbb697b3, a88c7195, 5a80ef88,
+b4cb7ca8 and 383130137 wrote them. The keys in the files guard nothing.
 """
 
 import json
