@@ -343,7 +343,10 @@ def _agent(agent: "AgentInfo") -> "Iterator[Finding]":
     state = readiness(agent)
     if agent["why"]:
         why = f"{agent['state']}: {agent['why']}"
-        yield failed(what, why, agent["hint"] or "akshi-node agents list")
+        if agent["state"] == "starting" and not agent["restarts"]:
+            yield passed(what, why)  # nothing has failed, so `why` only reports the progress
+        else:
+            yield failed(what, why, agent["hint"] or "akshi-node agents list")
     elif lacks := lacks_of(agent):
         yield from (failed(what, f"{lack['state']}: {lack['why']}", lack["hint"]) for lack in lacks)
     elif "import_failure" in agent:
