@@ -120,6 +120,13 @@ class CopySender:
 
     async def _poll(self) -> NoReturn:
         offered_ms = wall_ms()
+        if self.progress.error:
+            # The restart may have removed the cause. For example, installing a release replaces
+            # the packer under the old node. Report the failure only if it happens again.
+            self._set_progress(replace(self.progress, error=""))
+            with contained("copy.failed"):
+                await self.make_if_changed()
+            self._should_send.notify()
         while True:
             await trio.sleep(POLL_S)
             if abs(wall_ms() - offered_ms) >= REOFFER_MS:  # a holder's copy may have been damaged

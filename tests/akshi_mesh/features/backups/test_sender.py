@@ -278,6 +278,27 @@ async def test_transient_failure_leaves_no_warning_on_an_idle_node(tmp_path, mon
         assert list(copier.health.problems(sender.wall_ms() + DAY_MS)) == []
 
 
+@pytest.mark.parametrize("is_repaired", [True, False])
+async def test_failure_of_an_earlier_run_is_retried_at_the_start(
+    tmp_path, monkeypatch, is_repaired
+):
+    """An upgrade replaces the packer under the old node, whose last attempt then fails."""
+    async with copying(tmp_path) as (node, _):
+        settings = CopySettings.load(node.home)
+        with monkeypatch.context() as failing:
+            failing.setattr(folders, "fingerprint", Mock(side_effect=OSError("earlier")))
+            await sender.CopySender(node, settings).make_if_changed()
+        copier = sender.CopySender(node, settings)
+        assert copier.progress.error == "earlier"
+        make_part = AsyncMock(side_effect=None if is_repaired else OSError("again"))
+        monkeypatch.setattr(copier, "_make_part_if_due", make_part)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(copier.run)
+            await wait_until(lambda: make_part.await_count, poll_s=POLL_S)
+            copier.stop()
+        assert copier.progress.error == ("" if is_repaired else "again")
+
+
 @pytest.mark.usefixtures("made")
 @pytest.mark.parametrize("lost", ["part", "files.json"])
 async def test_damaged_local_files_lead_to_a_new_full_copy(tmp_path, lost):
