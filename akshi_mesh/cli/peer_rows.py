@@ -79,14 +79,14 @@ def describe_backlog(peer: "PeerInfo") -> str:
         if files["is_full"]:
             parts.append("it has no space for files")
     if parts and peer.get("comparison") == "different":
-        parts.insert(0, WITH_GAPS)  # a peer that refuses this node's entries stays behind
+        # A peer that refuses this node's entries stays behind.
+        parts.insert(0, _with_remarks(WITH_GAPS, peer))
     # A link that lets nothing through has no current comparison. Journals sync despite a clock.
     is_stuck = peer.get("condition") == "blocked" and peer.get("cause") != "clock"
     if parts or entries is None or is_stuck:
         return ", ".join(parts)
     state = sync_state(peer)
-    remarks = sync_remarks(peer) if state == UP_TO_DATE else ""
-    return f"{state} ({remarks})" if remarks else state
+    return _with_remarks(state, peer) if state in (UP_TO_DATE, WITH_GAPS) else state
 
 
 def sync_state(peer: "PeerInfo") -> str:
@@ -96,9 +96,10 @@ def sync_state(peer: "PeerInfo") -> str:
     return "comparison pending" if peer.get("comparison") == "pending" else UP_TO_DATE
 
 
-def sync_remarks(peer: "PeerInfo") -> str:
-    """Say what "up to date" does not cover on this link, or return an empty string."""
-    return ", ".join(peer.get("remarks", ()))
+def _with_remarks(state: str, peer: "PeerInfo") -> str:
+    """Add what the comparison does not cover on this link, and how to convert it to a tree."""
+    remarks = ", ".join(peer.get("remarks", ()))
+    return f"{state} ({remarks})" if remarks else state
 
 
 def needs_comparison(peer: "PeerInfo") -> bool:

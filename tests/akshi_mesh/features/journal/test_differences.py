@@ -2,6 +2,8 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from akshi_mesh.cli.peer_rows import describe_backlog
 from akshi_mesh.features.journal.differences import DifferenceReports
 from akshi_mesh.features.journal.gaps import JournalGaps
@@ -87,6 +89,16 @@ def test_keep_is_named_on_both_sides():
     for node, peer, where in ((small, large, "here"), (large, small, "there")):
         remarks = DifferenceReports(node.database, node.engine, TRUST).remarks(peer.id)
         assert remarks == [f"keep trims 'notes' {where}"]
+
+
+@pytest.mark.parametrize(
+    ("entries_behind", "expected"),
+    [(0, "synced with gaps (a)"), (1, "synced with gaps (a), behind by 1 entry")],
+)
+def test_link_with_gaps_shows_its_remarks(entries_behind, expected):
+    """One remark says how to convert a link to a tree, which is what closes many gaps."""
+    peer = {"entries_behind": entries_behind, "comparison": "different", "remarks": ["a"]}
+    assert describe_backlog(peer) == expected
 
 
 def test_only_a_finished_comparison_without_gaps_is_up_to_date():
