@@ -89,9 +89,11 @@ class TreePositions:
         for peer, count in sorted(trees.refused(journal).items()):
             name = self._name_of(peer)
             remove = f"akshi-node trust remove {shlex.quote(name)} --undo-after 3h"
+            review = f"akshi-node journal erase {shlex.quote(journal)} --from {shlex.quote(name)}"
             yield (
                 f"this node refused {plural(count, 'ruling')} from {name} in {journal!r}, which "
-                f"went beyond its branch; if it was stolen, for example three hours ago: {remove}"
+                f"went beyond its branch; if it was stolen, for example three hours ago: {remove}; "
+                f"if it erased entries while it was still an equal, review them: {review}"
             )
         for peer in trees.refused_by(journal):
             name = self._name_of(peer)

@@ -186,6 +186,25 @@ async def test_refused_ruling_warns_on_both_nodes_despite_acknowledge(tmp_path):
         await shows(hq, 1)
 
 
+async def test_erasure_from_before_a_conversion_warns_until_the_upstream_applies_it(tmp_path):
+    async with nodes(tmp_path, hq="", north="") as (hq, north):
+        await join(north, hq, invite={"allow": []})
+        for member, other in ((hq, north), (north, hq)):
+            await member.node.call(trust.add, other.name, allow=["journal:stock"])
+        await hq.node.call(records.update, "stock", "rope", {"qty": 1})
+        await shows(north, 1)
+        await north.node.call(records.erase, "stock", "rope")
+        await hq.node.call(journals.share, "stock", "north")
+        await until(lambda: north.node.journal.remarks_on(hq.key))
+        await north.node.call(journals.accept, "stock")
+        await until(lambda: "this node refused" in hq.warnings())
+        assert "akshi-node journal erase stock --from north" in hq.warnings()
+
+        review = await hq.node.call(journals.review_erasures_of_others, "stock", "north")
+        await hq.node.call(journals.erase_reviewed, review["review"])
+        await until(lambda: "refused" not in hq.warnings() + north.warnings())
+
+
 async def test_owner_destroys_a_hidden_entry_by_its_id(tmp_path):
     async with nodes(tmp_path, hq="", north="") as (hq, north):
         await join(north, hq)
