@@ -59,7 +59,7 @@ def add(
     Reads the bot token or account from a prompt or standard input. Then prints a single-use link
     and QR code, and waits until you open it on your phone.
 
-    Example: akshi-node channels add telegram --agent assistant
+    Example: akshi-node channels add telegram
     """
     from akshi_mesh.assistant.channels.messenger import get_kind
 

@@ -425,11 +425,9 @@ class Explainer:
             why = f"it is waiting for a process of agent {agent.name}"
             return f"{why}: {agent.why or agent.queue_reason}", AGENTS
         if agent.condition is Condition.STARTING and not agent.cid:
-            if self.supervisor.agent(agent.name).spec.is_native:
-                return f"agent {agent.name} is starting", ""
-            why = (
-                f"agent {agent.name} is being compiled (once; the first takes about half a minute)"
-            )
+            why = f"agent {agent.name} is starting"
+            if not self.supervisor.agent(agent.name).spec.is_native:
+                why += " (about half a minute if it has to be compiled)"
             return why, ""
         if (parked_for := self.mesh.tasks.views.parked_for(view.id)) is not None:
             # The state already explains the wait.

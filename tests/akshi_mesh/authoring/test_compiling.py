@@ -42,3 +42,8 @@ async def test_task_reports_slow_agent_start_on_peer(monkeypatch):
         assert a.task.get(OWNER, sent["id"])["why"] == ""
         monkeypatch.setattr(why, "SLOW_START_MS", 0)
         assert "echo is starting on" in a.task.get(OWNER, sent["id"])["why"]
+        # The node does not know yet whether the machine code is cached.
+        local = await send.run(b.task, OWNER, send.bind("self/echo", "hi"))
+        assert b.task.get(OWNER, local["id"])["why"] == (
+            "agent echo is starting (about half a minute if it has to be compiled)"
+        )

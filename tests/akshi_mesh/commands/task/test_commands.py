@@ -25,7 +25,7 @@ from tests.akshi_mesh.cli.screen import Screen
 from tests.akshi_mesh.features.session import session_over
 from tests.akshi_mesh.features.task.world import FixedTasks, info, step
 
-COMPILED = "agent reader is being compiled; this happens once"
+COMPILED = "agent reader is starting (about half a minute if it has to be compiled)"
 
 
 class Compiling:
