@@ -138,6 +138,14 @@ def test_invalid_url_gets_its_cause_and_a_hint(url, cause):
     assert "hunter2" not in str(raised.value)
 
 
+def test_settings_at_their_limits_are_accepted():
+    name = "a" * 2_000
+    address = DatabaseAddress.parse(
+        f"postgresql://a@db/s?connect_timeout=3600&application_name={name}"
+    )
+    assert (address.connect_timeout_s, address.application_name) == (3_600, name)
+
+
 def test_constructor_refuses_a_port_out_of_range():
     with pytest.raises(MalformedInput, match="port"):
         DatabaseAddress("db", 65536, "a", "s")

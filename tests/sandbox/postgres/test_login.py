@@ -159,7 +159,7 @@ async def test_servers_error_is_explained_without_its_text(sqlstate, kind, cause
     assert PASSWORD not in f"{raised.value} {raised.value.hint}"
 
 
-@pytest.mark.parametrize("sqlstate", ["42501", "08P01"])
+@pytest.mark.parametrize("sqlstate", ["42501", "08P01", "22023"])
 async def test_refusal_mentions_no_settings_if_none_were_sent(sqlstate):
     with pytest.raises(DatabaseLoginFailed) as raised:
         await start(error(sqlstate), DriverStartup())
@@ -173,6 +173,11 @@ async def test_driver_without_settings_is_not_blamed_for_one():
         await start(
             error("22023"), DriverStartup(), dataclasses.replace(ADDRESS, options="--jit=x")
         )
+
+
+async def test_driver_is_blamed_for_a_setting_in_its_options():
+    with pytest.raises(StartupRefused, match=r"settings jit$"):
+        await start(error("22023"), DriverStartup(options=(ServerSetting(b"jit", b"x"),)))
 
 
 @pytest.mark.parametrize("tls", [DatabaseTls.OFF, DatabaseTls.VERIFY_FULL])
@@ -218,6 +223,20 @@ def test_hint_quotes_the_roles_to_revoke():
     assert """`REVOKE "a""b", "pg_monitor" FROM "quoter";`""" in raised.value.hint
 
 
+@pytest.mark.parametrize(
+    "rows",
+    [
+        [("rds_superuser", "rds_superuser")],
+        # Revoking pg_monitor would not remove this power.
+        [("rolsuper", "rds_superuser"), ("revoke", "pg_monitor")],
+    ],
+)
+def test_hint_has_no_revoke_statement_unless_one_removes_the_power(rows):
+    with pytest.raises(RoleTooPowerful) as raised:
+        check_role(ADDRESS, [*rows, ("end", "")])
+    assert raised.value.hint.startswith("revoke its membership in 'rds_superuser', or ")
+
+
 def test_sql_for_a_narrow_role_quotes_the_database():
     sql = narrow_role_sql(dataclasses.replace(ADDRESS, database='a"b'))
     assert 'GRANT CONNECT ON DATABASE "a""b" TO "a""b_agent";' in sql
@@ -240,6 +259,12 @@ def test_rights_on_parameters_are_checked_unless_the_server_is_known_to_lack_the
             False,
             "1 table and change none, and cannot create tables; what it can do through 2 "
             "SECURITY DEFINER functions is unknown",
+        ),
+        (
+            ("1", "0", "f", "1"),
+            False,
+            "1 table and change none, and cannot create tables; what it can do through 1 "
+            "SECURITY DEFINER function is unknown",
         ),
     ],
 )
@@ -273,6 +298,11 @@ def test_only_whole_errors_and_notices_are_a_farewell(count):
     for parts in itertools.product([*codes, READY, b"E", b"E\0\0\0\0"], repeat=count):
         is_farewell = parts and all(part in codes for part in parts)
         assert farewell_code(b"".join(parts)) == (codes[parts[-1]] if is_farewell else None)
+
+
+def test_farewell_is_framed_by_its_whole_length():
+    assert farewell_code(b"E" + (4).to_bytes(4)) == "08004"
+    assert farewell_code(b"E" + (2**24 + 4).to_bytes(4)) is None
 
 
 def test_message_size_is_bounded():
