@@ -7,7 +7,15 @@ only recorded in the audit log. A Python agent serves its approved copy in the m
 """
 
 import os
-from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping, Sequence
+from collections.abc import (
+    Awaitable,
+    Callable,
+    Collection,
+    Iterable,
+    Mapping,
+    MutableMapping,
+    Sequence,
+)
 from contextlib import closing, suppress
 from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import partial
@@ -398,6 +406,7 @@ class AgentService(StoppedAgents):
     parked: Callable[[str], int] = lambda _: 0  # returns an agent's number of parked tasks
     on_stop: Callable[[str], None]  # called with the name of an agent that is stopped
     save_stopped: Callable[[str, bool], None] = lambda _name, _is_stopped: None
+    saved_stops: Callable[[], Collection[str]] = tuple  # the agents that the owner has stopped
     on_removed: Callable[[str, str], None] = lambda _name, _why: None
     schedules: Callable[[], Mapping[str, object]]  # returns the schedules by agent name
     configured: Callable[[str], AgentSpec | None]  # reads an agent from runtime.toml on disk
@@ -504,7 +513,10 @@ class AgentService(StoppedAgents):
         # The command may have spent minutes on libraries before it called the node, so an earlier
         # stop can be the owner's last word. Only a hold that the node itself has set is lifted.
         if runner.status.why not in (HELD, HELD_AT_START):
-            runner.start()
+            if name in self.saved_stops():  # the node's hold has replaced the owner's
+                runner.hold(HELD, hint=f"akshi-node agents start {name}")
+            else:
+                runner.start()
         return self._info(runner.status)
 
     async def _refuse_broken_import(self, spec: AgentSpec, cid: str | None) -> None:

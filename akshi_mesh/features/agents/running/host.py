@@ -488,6 +488,7 @@ class AgentHost:
             parked=lambda name: node.tasks.parked.counts[name],
             on_stop=on_stop,
             save_stopped=self._records.set_stopped,
+            saved_stops=self._records.stopped,
             on_removed=self._end_removed,
             schedules=lambda: node.schedule.rules_by_agent(),
             configured=in_file.find,

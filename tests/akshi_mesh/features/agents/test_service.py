@@ -10,6 +10,8 @@ from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.features.agents import service
 from akshi_mesh.features.agents.operations import (
+    HELD,
+    HELD_AT_START,
     ApprovedAgent,
     approve,
     build,
@@ -128,3 +130,23 @@ def test_only_the_owners_stop_is_saved() -> None:
     assert saved == {}
     world.service.stop("reader")
     assert saved == {"reader": True}
+
+
+@pytest.mark.parametrize(("is_stopped_by_owner", "why"), [(True, HELD), (False, "")])
+async def test_reload_lifts_the_nodes_hold_but_not_an_earlier_stop_by_the_owner(
+    is_stopped_by_owner: bool, why: str
+) -> None:
+    agents = World().service
+    saved: dict[str, bool] = {}
+    agents.save_stopped = saved.__setitem__
+    agents.saved_stops = saved.keys
+    if is_stopped_by_owner:
+        agents.stop("reader")
+    agents.stop("reader", why="its lock has a namesake")
+    assert (await agents.reload("reader", cid=None, trial=False))["why"] == why
+
+
+async def test_reload_keeps_the_hold_of_a_node_that_was_started_with_hold() -> None:
+    world = World()
+    world.runner.hold(HELD_AT_START, hint="")
+    assert (await world.service.reload("reader", cid=None, trial=False))["why"] == HELD_AT_START
