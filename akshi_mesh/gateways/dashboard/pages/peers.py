@@ -162,9 +162,9 @@ async def peer(view: View) -> Response:
     allowed = set(trusted.allow) if trusted else set()
     offers = await view.call(journal_operations.offers, view.path["did"])
     # A declined or revoked journal is shared under "Allow more", even if this node has no entries.
-    listed = {journal["name"] for journal in view.node["journals"]}
+    local = {journal["name"] for journal in view.node["journals"] if journal.get("is_kept_local")}
     declined = {offer.journal for offer in offers if offer.is_declined}
-    journals = sorted({*choices["journals"], *(declined - listed)})
+    journals = sorted({*choices["journals"], *(declined - local)})
     return view.page(
         "peer.j2",
         peer=row(found[0]),

@@ -347,6 +347,18 @@ def test_revoked_empty_journal_has_no_accept_button_but_can_be_shared_again(page
     assert page.locator('[value="journal:blank"]').count() == 1
 
 
+def test_declined_journal_can_be_shared_although_another_peer_offers_it(page, node, mesh):
+    call = node.process.client.call
+    for peer in (mesh.bob, mesh.carol):
+        peer.must("journal", "share", "flyers", "--with", "alice")
+    for peer in (mesh.bob, mesh.carol):
+        wait_until(lambda did=peer.did: "flyers" in node.peer(did)["offers"], "offer")
+    call(journals.decline, "flyers", peer=mesh.bob.did)
+    visit(page, f"/peers/{mesh.bob.did}")
+    assert page.locator('[value="journal:flyers"]').count() == 1
+    call(journals.decline, "flyers", peer=mesh.carol.did)
+
+
 def test_removed_peer_stays_away_and_keeps_its_name(page, node, mesh):
     carol = mesh.carol
     for name in ("bob", "carol"):
