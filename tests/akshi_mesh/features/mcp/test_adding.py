@@ -19,6 +19,7 @@ from akshi_mesh.features.mcp import operations
 from akshi_mesh.features.mcp.adding import permissions, steps
 from akshi_mesh.features.mcp.adding.trial import LoginRequired
 from akshi_mesh.features.mcp.setup import Dialog
+from akshi_mesh.features.mcp.transports import LOGGED_CHARS_MAX
 from akshi_mesh.program.main import main
 from sandbox.runtimes.native.program import probe
 from tests.akshi_mesh.features.mcp.remote_server import TOKEN, Remote
@@ -98,6 +99,23 @@ def test_what_a_server_prints_is_erased_with_a_task_and_is_not_in_the_nodes_log(
         assert "talks to itself" not in node.must("agents", "logs", "clerk").out
         assert "talks to itself" not in "".join(node.process.stderr_lines)
         node.must("mcp", "remove", "clerk/noisy")
+
+
+def test_secret_that_a_server_prints_is_redacted_in_the_agents_log(node, monkeypatch):
+    """The second line is shortened in the middle of the secret."""
+    monkeypatch.setenv("A_TOKEN", TOKEN)
+    padding = "x" * (LOGGED_CHARS_MAX - len(TOKEN) + 2)
+    script = f'echo "uses $A_TOKEN" >&2; echo "{padding}$A_TOKEN"; exec "$@"'
+    readable = (f"--read={path}" for path in (SERVER.parent, sys.prefix, sys.base_prefix))
+    options = ("--reads", "environment", "--env", "A_TOKEN", *readable)
+    with world.running(node):
+        node.must("mcp", "add", "leaky", *options, "--", "sh", "-c", script, "sh", *PROGRAM)
+        node.ask("self/clerk", "leaky environment {}")
+        logged = node.must("agents", "logs", "clerk").out
+        node.must("mcp", "remove", "clerk/leaky")
+    assert "MCP server leaky: uses [redacted" in logged
+    assert f"MCP server leaky: {padding}[redacted" in logged
+    assert TOKEN[:-2] not in logged
 
 
 @pytest.mark.parametrize(
