@@ -18,6 +18,7 @@ def with_text(function):
     return functools.wraps(function)(lambda text: function(text.text, 1))
 
 """
+MODEL = "import pydantic\nclass Model(pydantic.BaseModel):\n    city: str\n"
 LAZY = "from __future__ import annotations\n"
 
 
@@ -44,6 +45,7 @@ def ask(guest, tmp_path, request):  # noqa: F811
         ("def answer(text: str): pass", "add `@akshi.typed`"),
         ("def answer(query: Query): pass", "add `@akshi.typed`"),
         ("def answer(order: Order): pass", "add `@akshi.typed`"),
+        (f"{MODEL}def answer(model: Model): pass", "add `@akshi.typed`"),
         ("def answer(query: Query, task: akshi.Task): pass", "add `@akshi.typed`"),
     ],
 )

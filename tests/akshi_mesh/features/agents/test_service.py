@@ -150,3 +150,23 @@ async def test_reload_keeps_the_hold_of_a_node_that_was_started_with_hold() -> N
     world = World()
     world.runner.hold(HELD_AT_START, hint="")
     assert (await world.service.reload("reader", cid=None, trial=False))["why"] == HELD_AT_START
+
+
+@pytest.mark.parametrize("is_stopped_meanwhile", [True, False])
+async def test_restart_forgets_the_owners_stop_unless_it_is_repeated_meanwhile(
+    is_stopped_meanwhile: bool,
+) -> None:
+    world = World()
+    saved: dict[str, bool] = {}
+    world.service.save_stopped = saved.__setitem__
+    world.service.stop("reader")
+
+    async def restart_in_order(_on_restart: object) -> None:
+        if is_stopped_meanwhile:
+            world.service.stop("reader")
+        else:
+            world.runner.start()
+
+    world.runner.restart_in_order = restart_in_order
+    await world.service.restart("reader")
+    assert saved == {"reader": is_stopped_meanwhile}

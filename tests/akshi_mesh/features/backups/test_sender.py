@@ -3,6 +3,7 @@
 import os
 import time
 from contextlib import closing
+from dataclasses import replace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -297,6 +298,24 @@ async def test_failure_of_an_earlier_run_is_retried_at_the_start(
             await wait_until(lambda: make_part.await_count, poll_s=POLL_S)
             copier.stop()
         assert copier.progress.error == ("" if is_repaired else "again")
+
+
+async def test_copy_from_the_retry_at_the_start_is_sent_before_the_next_poll(tmp_path, monkeypatch):
+    async with copying(tmp_path) as (node, _):
+        copier = sender.CopySender(node, CopySettings.load(node.home))
+        copier.progress = replace(copier.progress, error="earlier")
+        send = AsyncMock()
+
+        async def make_after_the_first_offer():
+            await wait_until(lambda: send.await_count, poll_s=POLL_S)
+
+        monkeypatch.setattr(sender, "PAUSE_S", POLL_S)
+        monkeypatch.setattr(copier, "_catch_up", send)
+        monkeypatch.setattr(copier, "_make_part_if_due", make_after_the_first_offer)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(copier.run)
+            await wait_until(lambda: send.await_count == 2, poll_s=POLL_S)
+            copier.stop()
 
 
 @pytest.mark.usefixtures("made")
