@@ -44,6 +44,7 @@ if TYPE_CHECKING:
 log = structlog.get_logger()
 
 POLL_S: Final = 300.0  # a change is on a holder within 15 minutes, even if one attempt fails
+STARTUP_S: Final = 30.0  # a node that has just started first catches up with its peers
 PAUSE_S: Final = 2.0  # between offers, since a device that keeps reconnecting causes them
 REOFFER_MS: Final = DAY_MS  # an offer makes a holder read and verify the whole copy
 NOTIFY_AFTER_MS: Final = 3 * DAY_MS  # a holder may be off for a weekend
@@ -127,8 +128,11 @@ class CopySender:
             with contained("copy.failed"):
                 await self.make_if_changed()
             self._should_send.notify()
+        # The period counts from the newest copy rather than from the start. Otherwise a node that
+        # is only ever on for a few minutes, or that keeps crashing, would never make another one.
+        age_s = abs(wall_ms() - self.progress.made_ms) / 1_000  # the clock may have been set back
+        await trio.sleep(min(max(POLL_S - age_s, STARTUP_S), POLL_S))
         while True:
-            await trio.sleep(POLL_S)
             if abs(wall_ms() - offered_ms) >= REOFFER_MS:  # a holder's copy may have been damaged
                 offered_ms = wall_ms()
                 self._confirmed.clear()
@@ -138,6 +142,7 @@ class CopySender:
                 self._notify_if_long_behind()
             if self._outdated_destinations():
                 self._should_send.notify()
+            await trio.sleep(POLL_S)
 
     def _notify_if_long_behind(self) -> None:
         progress = self.progress

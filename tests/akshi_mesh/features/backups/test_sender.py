@@ -86,6 +86,28 @@ async def test_change_is_copied_as_a_difference_and_an_idle_node_makes_none(tmp_
         assert node.status()["warnings"] == []
 
 
+@pytest.mark.parametrize(
+    ("age_s", "due_s"), [(0, 300), (200, 100), (290, 30), (86_400, 30), (-86_400, 30)]
+)
+async def test_restart_does_not_postpone_the_next_copy(tmp_path, autojump_clock, age_s, due_s):
+    """Otherwise a node that never runs for a whole period would never make a copy."""
+    process = NodeProcess.create("server", tmp_path / "home", "")
+    settings = CopySettings(1, CopyPermit.sign(RECOVERY, DEVICE.public_key, "server"), "")
+    copier = sender.CopySender(Mock(home=process.home), settings)
+    made_ms = sender.wall_ms() - 1_000 * age_s
+    copier.progress = Mock(made_ms=made_ms, error="", behind_since_ms=0, notified_ms=0)
+    checks_s = []
+    began_s = trio.current_time()
+    copier._find_destinations = AsyncMock()
+    copier._outdated_destinations = list
+    copier.make_if_changed = AsyncMock(
+        side_effect=lambda: checks_s.append(trio.current_time() - began_s)
+    )
+    with trio.move_on_after(due_s + 310):
+        await copier.run()
+    assert checks_s == pytest.approx([due_s, due_s + 300], abs=5)
+
+
 async def test_difference_is_consistent_while_the_node_writes(tmp_path, made, monkeypatch):
     run_packer = making._run_packer
 
